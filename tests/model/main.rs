@@ -6,13 +6,13 @@
 // Nothing of a test program is exported; `pub` says what other files of it use.
 #![allow(unreachable_pub)]
 
+mod failover;
 mod rules;
-mod succession;
 
 use std::time::Instant;
 
+use failover::{Action, Bounds, FailoverModel, Occurrence, State};
 use stateright::{Checker, HasDiscoveries, Model, Path};
-use succession::{Action, Bounds, Occurrence, State, Succession};
 
 const THREADS: usize = 2;
 
@@ -31,7 +31,7 @@ const CALM: Bounds = Bounds {
 };
 
 /// The steps of a path, one per line.
-fn told(path: Path<State, Action>) -> String {
+fn describe_path(path: Path<State, Action>) -> String {
     let mut text = String::new();
     for (state, action) in path.into_vec() {
         match action {
@@ -44,12 +44,12 @@ fn told(path: Path<State, Action>) -> String {
 
 /// Explores everything within bounds: nothing is violated. Adds up what was reached.
 fn explore(name: &str, bounds: Bounds, reached: &mut [u64]) {
-    let model = Succession::new(bounds, &[]);
+    let model = FailoverModel::new(bounds, &[]);
     let occurrences = model.occurrences.clone();
     let began = Instant::now();
     let checker = model.checker().threads(THREADS).finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     if let Some((property, path)) = checker.discoveries().into_iter().next() {
-        panic!("{name}: {property} is violated:\n{}", told(path));
+        panic!("{name}: {property} is violated:\n{}", describe_path(path));
     }
     assert!(checker.is_done(), "{name}: not explored to the end");
     // Only what held to the end is told as a number.

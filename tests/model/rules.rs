@@ -2,8 +2,8 @@
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::succession::{Bounds, Broken, Succession};
-use crate::{told, CALM};
+use crate::failover::{Bounds, Broken, FailoverModel};
+use crate::{describe_path, CALM};
 
 /// A rule, how far to look, and what breaks without it.
 const TABLE: &[(Broken, Bounds, &str)] = &[
@@ -27,14 +27,14 @@ const TABLE: &[(Broken, Bounds, &str)] = &[
 #[test]
 fn without_any_one_rule_a_promise_is_broken() {
     for (broken, bounds, property) in TABLE {
-        let model = Succession::new(*bounds, std::slice::from_ref(broken));
+        let model = FailoverModel::new(*bounds, std::slice::from_ref(broken));
         let until = HasDiscoveries::AnyOf([*property].into());
         let checker = model.checker().finish_when(until).spawn_bfs().join();
         let Some(path) = checker.discovery(property) else {
             panic!("{broken:?}: {property} holds in all {} states", checker.unique_state_count());
         };
         let steps = path.clone().into_actions().len();
-        println!("{broken:?}: {property} is broken after {steps} steps\n{}", told(path));
+        println!("{broken:?}: {property} is broken after {steps} steps\n{}", describe_path(path));
     }
 }
 
@@ -42,7 +42,7 @@ fn without_any_one_rule_a_promise_is_broken() {
 #[test]
 fn with_all_rules_the_same_runs_break_nothing() {
     for (broken, bounds, _) in TABLE {
-        let checker = Succession::new(*bounds, &[]).checker().spawn_bfs().join();
+        let checker = FailoverModel::new(*bounds, &[]).checker().spawn_bfs().join();
         let broken_all_the_same: Vec<_> = checker.discoveries().into_keys().collect();
         assert!(broken_all_the_same.is_empty(), "bounds of {broken:?}: {broken_all_the_same:?}");
     }
@@ -50,9 +50,9 @@ fn with_all_rules_the_same_runs_break_nothing() {
 
 /// The mark catches who read a WAL short, and nobody does while the other rules hold: a second line of defence.
 #[test]
-fn without_the_mark_alone_nothing_is_broken() {
+fn without_the_end_marker_alone_nothing_is_broken() {
     let bounds = Bounds { wipes: 1, breaks: 1, lags: 1, ..CALM };
-    let checker = Succession::new(bounds, &[Broken::NoMark]).checker().threads(2).spawn_bfs().join();
+    let checker = FailoverModel::new(bounds, &[Broken::NoMark]).checker().threads(2).spawn_bfs().join();
     let broken: Vec<_> = checker.discoveries().into_keys().collect();
     assert!(broken.is_empty(), "{broken:?}");
 }

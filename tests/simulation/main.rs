@@ -16,10 +16,10 @@ extern crate bequest_planted as bequest;
 
 mod checkers;
 mod environment;
-mod faults;
-#[path = "../model/succession/mod.rs"]
+#[path = "../model/failover/mod.rs"]
 #[allow(dead_code)]
-mod succession;
+mod failover;
+mod faults;
 mod suites;
 
 use std::cell::Cell;
@@ -42,7 +42,7 @@ fn steps() -> u64 {
 }
 
 /// The words of a panic.
-fn said(payload: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
     let text = payload.downcast_ref::<String>().cloned();
     text.or_else(|| payload.downcast_ref::<&str>().map(ToString::to_string)).unwrap_or_default()
 }
@@ -73,7 +73,7 @@ fn of_seed(seed: u64) -> Trial {
     Trial { seed, mix: mix::of_seed(seed), steps: steps(), until: mix::Micros::MAX, allowed: Allowed::All }
 }
 
-fn complaint(seed: u64, what: &str) -> String {
+fn failure_message(seed: u64, what: &str) -> String {
     let mix = mix::of_seed(seed).name;
     let settings: String = ["BEQUEST_STEPS", "BEQUEST_MIX", "BEQUEST_WITHOUT"]
         .iter()

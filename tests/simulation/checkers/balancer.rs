@@ -72,7 +72,7 @@ impl World {
                 *stranded_since = None;
             } else if serves && now - *stranded_since.get_or_insert(now) > NOTICED_WITHIN {
                 let checks = Vec::from_iter(self.processes.values().map(Process::balancer_check));
-                panic!("I14: {pid:?} serves, but no node keeps its clients: {checks:?}: {}", self.situation());
+                panic!("I14: {pid:?} serves, but no node keeps its clients: {checks:?}: {}", self.describe());
             }
         }
     }
@@ -84,7 +84,7 @@ impl World {
             matches!(replica.role(), Role::Leader | Role::Follower)
                 && replica.details.reason_code.is_some_and(ReasonCode::can_serve)
                 && replica.status.as_ref().is_some_and(|status| status.term == group.mirror.ballot.0.term)
-                && replica.host.applied() == group.mirror.end().index
+                && replica.machine.applied() == group.mirror.end().index
         };
         process.backend.has_written || process.replicas.iter().zip(&self.groups).any(is_current)
     }

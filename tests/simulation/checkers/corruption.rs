@@ -124,13 +124,13 @@ impl Member {
 }
 
 #[derive(Debug, Default)]
-pub struct Truth {
+pub struct CorruptionChecker {
     members: BTreeMap<u64, Member>,
     /// By index: the node that published each snapshot, and the snapshot's standing.
     snapshots: BTreeMap<u64, (u64, Standing)>,
 }
 
-impl Truth {
+impl CorruptionChecker {
     /// The application of `node` reports its state.
     pub fn reporting(&mut self, node: u64) {
         self.members.entry(node).or_default().is_reporting = true;
@@ -176,14 +176,14 @@ impl Truth {
 
     fn observe(&mut self, now: Micros, node: u64, replica: &mut Replica, counts: &mut Counts) {
         let mut member = self.members.remove(&node).unwrap_or_default();
-        for fact in replica.host.facts.drain(..) {
+        for fact in replica.machine.facts.drain(..) {
             match fact {
                 Fact::Saved(safeguard, state) => member.save(safeguard, state),
                 Fact::TookChunk => member.took_chunk_at = now,
                 Fact::Replaced { old, new } => member.replace(node, old, new, self.snapshot(new.origin), counts),
             }
         }
-        let state = replica.host.state();
+        let state = replica.machine.state();
         member.origin = state.origin;
         if state.applied == 0 {
             (member.standings, member.taken_over) = Default::default();
@@ -204,8 +204,8 @@ impl World {
     }
 
     /// Runs after every event.
-    pub fn check_truth(&mut self) {
-        let Some(mut truth) = self.truth.take() else { return };
+    pub fn check_corruption(&mut self) {
+        let Some(mut corruption) = self.corruption.take() else { return };
         let mirror = &self.groups[0].mirror;
         let newest = match mirror.published().next() {
             Some(catalog) => Some(catalog.snapshot().end.index),
@@ -213,21 +213,22 @@ impl World {
         };
         // A publication is fenced, so the ballot names its author.
         let author = mirror.ballot.0.node;
-        let standing = truth.members.entry(author).or_default().standing();
+        let standing = corruption.members.entry(author).or_default().standing();
         if let Some(index) = newest {
-            truth.snapshots.entry(index).or_insert((author, standing));
+            corruption.snapshots.entry(index).or_insert((author, standing));
         }
-        let reporting = Vec::from_iter(truth.members.iter().filter(|(_, it)| it.is_reporting).map(|(node, _)| *node));
+        let reporting =
+            Vec::from_iter(corruption.members.iter().filter(|(_, it)| it.is_reporting).map(|(node, _)| *node));
         for node in reporting {
             if self.notes().report(node) == Some(CAUSE) {
-                truth.members.entry(node).or_default().is_reporting = false;
+                corruption.members.entry(node).or_default().is_reporting = false;
                 let reported = Standing::Reported(self.now);
-                truth.change(node, |standing| if standing == Standing::Unclear { reported } else { standing });
+                corruption.change(node, |standing| if standing == Standing::Unclear { reported } else { standing });
             }
         }
         for process in self.processes.values_mut() {
-            truth.observe(self.now, process.place.node, &mut process.replicas[0], &mut self.counts);
+            corruption.observe(self.now, process.place.node, &mut process.replicas[0], &mut self.counts);
         }
-        self.truth = Some(truth);
+        self.corruption = Some(corruption);
     }
 }

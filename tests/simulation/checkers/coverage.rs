@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::checkers::fault_coverage::Blows;
+use crate::checkers::fault_coverage::FaultCoverage;
 
 /// How often each thing happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     things: BTreeMap<String, u64>,
     /// Faults, by what they hit.
-    pub blows: Blows,
+    pub fault_hits: FaultCoverage,
 }
 
 /// Without these the runs show nothing: at least once in a suite of full size.
@@ -135,7 +135,7 @@ impl Counts {
         for (what, count) in &other.things {
             self.add(what, *count);
         }
-        self.blows.merge(&other.blows);
+        self.fault_hits.merge(&other.fault_hits);
     }
 
     /// The important things that never happened.

@@ -8,7 +8,7 @@ use crate::faults::mix::Fault;
 
 /// Something that hurts: drawn as a fault, or what befalls single messages, requests and effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Blow {
+pub enum FaultHit {
     Drawn(Fault),
     MessageDropped,
     MessageTwice,
@@ -25,20 +25,20 @@ pub enum Blow {
     RolledBack,
 }
 
-const OTHERS: [Blow; 8] = [
-    Blow::MessageDropped,
-    Blow::MessageTwice,
-    Blow::MessageLate,
-    Blow::MessageFromThePast,
-    Blow::GivenUp,
-    Blow::BetweenEffects,
-    Blow::NoView,
-    Blow::RolledBack,
+const OTHERS: [FaultHit; 8] = [
+    FaultHit::MessageDropped,
+    FaultHit::MessageTwice,
+    FaultHit::MessageLate,
+    FaultHit::MessageFromThePast,
+    FaultHit::GivenUp,
+    FaultHit::BetweenEffects,
+    FaultHit::NoView,
+    FaultHit::RolledBack,
 ];
 const ROWS: usize = Fault::ALL.len() + OTHERS.len();
 const STEPS: usize = Step::ALL.len();
 
-impl Blow {
+impl FaultHit {
     pub fn all() -> impl Iterator<Item = Self> {
         Fault::ALL.into_iter().map(Self::Drawn).chain(OTHERS)
     }
@@ -61,7 +61,9 @@ impl Blow {
     fn row(self) -> usize {
         match self {
             Self::Drawn(fault) => fault as usize,
-            other => Fault::ALL.len() + OTHERS.iter().position(|blow| *blow == other).expect("all are listed"),
+            other => {
+                Fault::ALL.len() + OTHERS.iter().position(|fault_hit| *fault_hit == other).expect("all are listed")
+            }
         }
     }
 
@@ -78,7 +80,7 @@ impl Blow {
     }
 }
 
-impl fmt::Display for Blow {
+impl fmt::Display for FaultHit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Drawn(fault) => fault.name(),
@@ -96,19 +98,19 @@ impl fmt::Display for Blow {
 
 /// The counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Blows {
+pub struct FaultCoverage {
     // How many there were of each kind, and how many replicas were hit in which step.
     total: [u64; ROWS],
     cells: [[u64; STEPS]; ROWS],
 }
 
-impl Default for Blows {
+impl Default for FaultCoverage {
     fn default() -> Self {
         Self { total: [0; ROWS], cells: [[0; STEPS]; ROWS] }
     }
 }
 
-impl Blows {
+impl FaultCoverage {
     pub fn merge(&mut self, other: &Self) {
         let pairs = self.total.iter_mut().zip(&other.total);
         pairs.for_each(|(sum, count)| *sum += count);
@@ -124,36 +126,39 @@ impl Blows {
     /// What never struck in a step in which it can.
     pub fn missing(&self) -> Vec<String> {
         // Once at the end of few lives: `backwards.rs` sees to it for itself.
-        let drawn = Blow::all().filter(|blow| *blow != Blow::RolledBack);
-        let missing = drawn.flat_map(|blow| self.never_struck(blow).into_iter().map(move |step| (blow, step)));
-        missing.map(|(blow, step)| format!("{blow} in {step}")).collect()
+        let drawn = FaultHit::all().filter(|fault_hit| *fault_hit != FaultHit::RolledBack);
+        let missing =
+            drawn.flat_map(|fault_hit| self.missed_steps(fault_hit).into_iter().map(move |step| (fault_hit, step)));
+        missing.map(|(fault_hit, step)| format!("{fault_hit} in {step}")).collect()
     }
 
     /// The steps in which something never struck, though it can.
-    pub fn never_struck(&self, blow: Blow) -> Vec<Step> {
-        let never = |step: &Step| self.cells[blow.row()][*step as usize] == 0 && blow.never(*step).is_none();
+    pub fn missed_steps(&self, fault_hit: FaultHit) -> Vec<Step> {
+        let never = |step: &Step| self.cells[fault_hit.row()][*step as usize] == 0 && fault_hit.never(*step).is_none();
         Step::ALL.into_iter().filter(never).collect()
     }
 
     /// What struck in a step of which it is said that it cannot.
     pub fn impossible(&self) -> Vec<String> {
-        let cells = Blow::all().flat_map(|blow| Step::ALL.map(|step| (blow, step)));
+        let cells = FaultHit::all().flat_map(|fault_hit| Step::ALL.map(|step| (fault_hit, step)));
         cells
-            .filter(|(blow, step)| self.cells[blow.row()][*step as usize] > 0 && blow.never(*step).is_some())
-            .map(|(blow, step)| format!("{blow} in {step}"))
+            .filter(|(fault_hit, step)| {
+                self.cells[fault_hit.row()][*step as usize] > 0 && fault_hit.never(*step).is_some()
+            })
+            .map(|(fault_hit, step)| format!("{fault_hit} in {step}"))
             .collect()
     }
 }
 
-impl fmt::Display for Blows {
+impl fmt::Display for FaultCoverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:<27}{:>9}", "", "all")?;
         Step::ALL.iter().try_for_each(|step| write!(f, " {step:>9}"))?;
         writeln!(f)?;
-        for blow in Blow::all() {
-            write!(f, "{blow:<27}{:>9}", self.total[blow.row()])?;
+        for fault_hit in FaultHit::all() {
+            write!(f, "{fault_hit:<27}{:>9}", self.total[fault_hit.row()])?;
             for step in Step::ALL {
-                match (self.cells[blow.row()][step as usize], blow.never(step)) {
+                match (self.cells[fault_hit.row()][step as usize], fault_hit.never(step)) {
                     (0, Some(_)) => write!(f, " {:>9}", "-")?,
                     (count, _) => write!(f, " {count:>9}")?,
                 }
@@ -166,29 +171,29 @@ impl fmt::Display for Blows {
 
 impl World {
     /// Something strikes one process.
-    pub fn struck(&mut self, blow: Blow, pid: Pid) {
-        self.struck_some(blow, &[pid]);
+    pub fn record_hit(&mut self, fault_hit: FaultHit, pid: Pid) {
+        self.record_hits(fault_hit, &[pid]);
     }
 
     /// Something strikes one replica.
-    pub fn struck_at(&mut self, blow: Blow, step: Step) {
-        self.counts.blows.total[blow.row()] += 1;
-        self.counts.blows.cells[blow.row()][step as usize] += 1;
+    pub fn record_hit_in_step(&mut self, fault_hit: FaultHit, step: Step) {
+        self.counts.fault_hits.total[fault_hit.row()] += 1;
+        self.counts.fault_hits.cells[fault_hit.row()][step as usize] += 1;
     }
 
     /// Something strikes several at once.
-    pub fn struck_some(&mut self, blow: Blow, pids: &[Pid]) {
-        self.counts.blows.total[blow.row()] += 1;
+    pub fn record_hits(&mut self, fault_hit: FaultHit, pids: &[Pid]) {
+        self.counts.fault_hits.total[fault_hit.row()] += 1;
         for pid in pids {
             for step in self.steps_of(*pid) {
-                self.counts.blows.cells[blow.row()][step as usize] += 1;
+                self.counts.fault_hits.cells[fault_hit.row()][step as usize] += 1;
             }
         }
     }
 
     /// Something strikes everybody.
-    pub fn struck_all(&mut self, blow: Blow) {
+    pub fn record_hit_on_all(&mut self, fault_hit: FaultHit) {
         let pids = self.pids();
-        self.struck_some(blow, &pids);
+        self.record_hits(fault_hit, &pids);
     }
 }

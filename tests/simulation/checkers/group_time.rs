@@ -44,7 +44,7 @@ impl Timeline {
     }
 
     /// A command was applied. From here on, a lease of any length that it granted must not expire early.
-    pub fn took(&mut self, index: u64, value: u64) {
+    pub fn record_applied(&mut self, index: u64, value: u64) {
         let granted = self.advances.get(&index).map_or(Duration::ZERO, |advance| advance.now);
         self.lag = self.lag.max(Duration::from_micros(self.proposed[&value]).saturating_sub(granted));
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bequest::replica::status::GroupStatus;
 
 use crate::checkers::accounts::{between, Accounts};
-use crate::environment::apply_thread::Host;
-use crate::environment::machine::{Took, KEYS};
+use crate::environment::apply_thread::ApplyThread;
+use crate::environment::machine::{AppliedWrite, KEYS};
 use crate::environment::world::Pid;
 
 /// A value a client wants in a list.
@@ -20,7 +20,7 @@ pub struct Write {
     /// Where it took effect, as the client was told.
     pub acknowledged: Option<u64>,
     /// Where it took effect, as a machine was seen to do.
-    pub took: Option<u64>,
+    pub applied_at: Option<u64>,
 }
 
 /// What was known when a read began.
@@ -29,13 +29,13 @@ pub struct Known {
     /// Up to which index.
     pub floor: u64,
     // How many values of each list.
-    told: [usize; KEYS as usize],
+    lengths: [usize; KEYS as usize],
 }
 
 impl Known {
     /// What a read with a minimum index must not miss.
     pub fn up_to(floor: u64) -> Self {
-        Self { floor, told: [0; KEYS as usize] }
+        Self { floor, lengths: [0; KEYS as usize] }
     }
 }
 
@@ -45,13 +45,13 @@ pub struct History {
     /// By value.
     pub writes: BTreeMap<u64, Write>,
     // What each index did, as the first machine that applied it showed; `None` where it did nothing.
-    effects: BTreeMap<u64, Took>,
+    effects: BTreeMap<u64, AppliedWrite>,
     // The same by list: index and value. Whatever applies an index first has all before it in its state.
     lists: BTreeMap<u64, Vec<(u64, u64)>>,
     // The accounts after each transfer, by its index.
     ledger: Vec<(u64, Accounts)>,
     // How long each list was at least, as far as clients have been told.
-    told: [usize; KEYS as usize],
+    lengths: [usize; KEYS as usize],
     /// Highest index whose entry was acknowledged, or shown by a read that was answered.
     pub floor: u64,
     leaders: BTreeMap<u64, Pid>,
@@ -76,9 +76,9 @@ impl History {
     fn check_refused(&self, value: u64) {
         let write = &self.writes[&value];
         assert!(
-            write.open > 0 || write.acknowledged.is_some() || write.took.is_none(),
+            write.open > 0 || write.acknowledged.is_some() || write.applied_at.is_none(),
             "I7: value {value} took effect at {:?} though every attempt was refused",
-            write.took
+            write.applied_at
         );
     }
 
@@ -86,7 +86,11 @@ impl History {
     pub fn acknowledged(&mut self, value: u64, index: u64, end: u64) {
         assert!(index <= end, "I1: value {value} was acknowledged at {index}, beyond the log in zookeeper ({end})");
         let write = self.writes.entry(value).or_default();
-        assert_eq!(write.took, Some(index), "I1: value {value} was acknowledged at an index where it took no effect");
+        assert_eq!(
+            write.applied_at,
+            Some(index),
+            "I1: value {value} was acknowledged at an index where it took no effect"
+        );
         assert!(
             write.acknowledged.is_none_or(|before| before == index),
             "I5: value {value} was acknowledged twice, at {index} and {:?}",
@@ -95,14 +99,14 @@ impl History {
         write.acknowledged = Some(index);
         self.floor = self.floor.max(index);
         let key = write.key;
-        if let Some(told) = self.told.get_mut(key as usize) {
+        if let Some(lengths) = self.lengths.get_mut(key as usize) {
             let up_to = self.lists.get(&key).map_or(0, |list| list.partition_point(|(at, _)| *at <= index));
-            *told = up_to.max(*told);
+            *lengths = up_to.max(*lengths);
         }
     }
 
     /// A machine applied something.
-    pub fn took(&mut self, pid: Pid, took: Took) {
+    pub fn record_applied(&mut self, pid: Pid, took: AppliedWrite) {
         if let Some(before) = self.effects.get(&took.index) {
             assert_eq!(*before, took, "I4: {pid:?} did something else at the same index");
             return;
@@ -110,13 +114,13 @@ impl History {
         let write = self.writes.get_mut(&took.value).expect("only what clients proposed is applied");
         assert_eq!(write.key, took.key, "I4: another key");
         assert!(
-            write.took.is_none(),
+            write.applied_at.is_none(),
             "I5: value {} took effect twice, at {:?} and {}",
             took.value,
-            write.took,
+            write.applied_at,
             took.index
         );
-        write.took = Some(took.index);
+        write.applied_at = Some(took.index);
         self.effects.insert(took.index, took);
         if let Some(between) = between(took.key) {
             let mut accounts = self.ledger.last().map_or_else(Accounts::default, |(_, accounts)| *accounts);
@@ -141,8 +145,8 @@ impl History {
     }
 
     /// Checks that a machine's state is the one of its index.
-    pub fn check_state(&self, whose: &str, host: &Host) {
-        let (applied, (accounts, lists)) = (host.applied(), host.scan());
+    pub fn check_state(&self, whose: &str, machine: &ApplyThread) {
+        let (applied, (accounts, lists)) = (machine.applied(), machine.scan());
         for (key, list) in (0..).zip(lists) {
             assert_eq!(list, self.list(key, applied), "I4: {whose} has another state of {applied}, key {key}");
         }
@@ -152,26 +156,29 @@ impl History {
 
     /// What a read that begins now must not miss.
     pub fn known(&self) -> Known {
-        Known { floor: self.floor, told: self.told }
+        Known { floor: self.floor, lengths: self.lengths }
     }
 
     /// A read was answered with this list, in a state at `applied`.
     pub fn read(&mut self, pid: Pid, known: &Known, applied: u64, key: u64, list: &[u64]) {
-        let Known { floor, told } = known;
+        let Known { floor, lengths } = known;
         assert!(
             applied >= *floor,
             "I5: {pid:?} answered a read from {applied}, though {floor} was known when it began"
         );
-        let told = told[key as usize];
-        assert!(list.len() >= told, "I5: {pid:?} listed {list:?} under {key}, {told} values were known when it began");
+        let lengths = lengths[key as usize];
+        assert!(
+            list.len() >= lengths,
+            "I5: {pid:?} listed {list:?} under {key}, {lengths} values were known when it began"
+        );
         assert_eq!(
             list,
             self.list(key, applied),
             "I4: {pid:?} answered a read of key {key} at {applied} with another state"
         );
         self.floor = self.floor.max(applied);
-        let told = &mut self.told[key as usize];
-        *told = list.len().max(*told);
+        let lengths = &mut self.lengths[key as usize];
+        *lengths = list.len().max(*lengths);
     }
 
     /// A scan was answered, in a state at `applied`: it is a read of each list, all at one moment, and of the accounts.

@@ -6,7 +6,7 @@ use bequest::ReasonCode;
 use rand::Rng;
 
 use crate::environment::forwarding::LONG_TIMEOUT;
-use crate::environment::rng::Part;
+use crate::environment::rng::StreamId;
 use crate::environment::world::{Group, Pid, World};
 use crate::faults::crash::Death;
 use crate::faults::mix::{Micros, MILLI, SECOND};
@@ -20,11 +20,11 @@ const FAILS_OVER_WITHIN: Micros = 40 * SECOND;
 
 impl World {
     /// A whole run, as its mix wants it.
-    pub fn live(&mut self, steps: u64, until: Micros) {
+    pub fn run_to_end(&mut self, steps: u64, until: Micros) {
         if self.mix.backwards {
-            self.live_backwards(steps, until, None);
+            self.run_with_rollback(steps, until, None);
         } else {
-            self.live_and_heal(steps, until);
+            self.run_and_heal(steps, until);
         }
         self.counts.one("runs");
         self.counts.add("steps", self.steps);
@@ -34,7 +34,7 @@ impl World {
     }
 
     /// Chaos for so many steps, or so long, then healing.
-    fn live_and_heal(&mut self, steps: u64, until: Micros) {
+    fn run_and_heal(&mut self, steps: u64, until: Micros) {
         self.run(steps, until, |_| false);
         self.heal();
         if self.groups[0].mirror.is_deleted {
@@ -94,8 +94,8 @@ impl World {
         if !has_standby {
             return;
         }
-        let death = if self.roll(Part::Driver).random_bool(0.5) { Death::Process } else { Death::Power };
-        self.die(leader, death);
+        let death = if self.rng(StreamId::Driver).random_bool(0.5) { Death::Process } else { Death::Power };
+        self.terminate(leader, death);
         let first = self.groups[0].history.writes.keys().next_back().map_or(0, |value| value + 1);
         let is_acknowledged = self.run(u64::MAX, self.now + FAILS_OVER_WITHIN, |world| {
             let Group { clients, history, .. } = &world.groups[0];
@@ -105,7 +105,7 @@ impl World {
             }
             is_done
         });
-        assert!(is_acknowledged, "I12: a standby was reported ready, but no write succeeds: {}", self.situation());
+        assert!(is_acknowledged, "I12: a standby was reported ready, but no write succeeds: {}", self.describe());
         self.counts.one("ready standby took over");
         self.must_keep_clients();
     }
@@ -115,7 +115,7 @@ impl World {
         let repairs = |world: &Self| world.counts.get("stopped: damaged object");
         let mut before = repairs(self);
         while !self.serves_in_time() {
-            assert!(repairs(self) > before, "I8: nobody serves after the last fault: {}", self.situation());
+            assert!(repairs(self) > before, "I8: nobody serves after the last fault: {}", self.describe());
             before = repairs(self);
         }
     }
@@ -136,7 +136,7 @@ impl World {
                 next = world.now + 20 * MILLI;
                 for group in &open {
                     let leaders: Vec<_> = world.leaders(*group).into_keys().collect();
-                    if let Some(pid) = world.roll(Part::Driver).pick(&leaders) {
+                    if let Some(pid) = world.rng(StreamId::Driver).pick(&leaders) {
                         world.write(*group, pid);
                         world.read(*group, pid);
                     }
@@ -156,35 +156,35 @@ impl World {
                     let end = group.mirror.end().index;
                     group.clients.waiting() == 0
                         && world.processes.values().all(|process| {
-                            let host = &process.replicas[number].host;
-                            host.applied() == end && !host.has_deadline()
+                            let machine = &process.replicas[number].machine;
+                            machine.applied() == end && !machine.has_deadline()
                         })
                 })
         });
         for (number, group) in self.groups.iter().enumerate() {
             if let Some((token, pid, purpose)) = group.clients.first_waiting() {
-                panic!("{token:?} ({purpose:?}) was never answered by {pid:?}: {}", self.situation());
+                panic!("{token:?} ({purpose:?}) was never answered by {pid:?}: {}", self.describe());
             }
             let end = group.mirror.end().index;
             for process in self.processes.values() {
-                assert!(self.is_member(process.place.node), "a removed node still runs: {}", self.situation());
-                let applied = process.replicas[number].host.applied();
-                assert_eq!(applied, end, "{:?} does not catch up: {}", process.pid, self.situation());
+                assert!(self.is_member(process.place.node), "a removed node still runs: {}", self.describe());
+                let applied = process.replicas[number].machine.applied();
+                assert_eq!(applied, end, "{:?} does not catch up: {}", process.pid, self.describe());
                 assert!(
-                    !process.replicas[number].host.has_deadline(),
+                    !process.replicas[number].machine.has_deadline(),
                     "I8: a lease never expires: {}",
-                    self.situation()
+                    self.describe()
                 );
                 self.check_state(process.pid, number);
             }
             for (value, write) in &group.history.writes {
-                assert!(write.acknowledged.is_none() || write.took.is_some(), "I1: value {value} was lost");
+                assert!(write.acknowledged.is_none() || write.applied_at.is_some(), "I1: value {value} was lost");
             }
         }
     }
 
     /// Everybody's status in a few words, for a failure's message.
-    pub fn situation(&self) -> String {
+    pub fn describe(&self) -> String {
         let mut text = String::new();
         for (number, group) in self.groups.iter().enumerate() {
             let ballot = &group.mirror.ballot.0;
@@ -207,9 +207,9 @@ impl World {
                     status.map(|status| status.term),
                     status.map(|status| status.last),
                     status.map(|status| status.commit),
-                    replica.host.applied(),
+                    replica.machine.applied(),
                     status.map(|status| status.reason.as_str()),
-                    process.keeper.connection.is_some(),
+                    process.zk_client.connection.is_some(),
                 ));
             }
         }

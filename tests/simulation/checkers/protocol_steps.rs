@@ -13,23 +13,23 @@ use crate::environment::world::{Pid, World};
 use crate::faults::mix::{Micros, MILLI};
 
 // A challenge is repeated while its challenger doubts; this long after the last one it has made up its mind.
-const DOUBT: Micros = 200 * MILLI;
+const PROBE_WINDOW: Micros = 200 * MILLI;
 
 /// A step of the protocol, as a replica goes through it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Step {
     /// Registers, and reads what there is before it may follow.
-    Birth,
+    Starting,
     /// Takes the state from a snapshot.
     Restoring,
     Following,
     /// Has asked a leader that fell silent whether it leads.
-    Challenging,
+    Probing,
     Sealing,
     /// Reads the sealed WALs.
     Reading,
     /// Replays, and writes the first entry of its term.
-    Standing,
+    Campaigning,
     /// Leads, and neither of the next two.
     Leading,
     Snapshotting,
@@ -39,13 +39,13 @@ pub enum Step {
 
 impl Step {
     pub const ALL: [Self; 11] = [
-        Self::Birth,
+        Self::Starting,
         Self::Restoring,
         Self::Following,
-        Self::Challenging,
+        Self::Probing,
         Self::Sealing,
         Self::Reading,
-        Self::Standing,
+        Self::Campaigning,
         Self::Leading,
         Self::Snapshotting,
         Self::Trimming,
@@ -56,13 +56,13 @@ impl Step {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::Birth => "birth",
+            Self::Starting => "birth",
             Self::Restoring => "restore",
             Self::Following => "follow",
-            Self::Challenging => "challenge",
+            Self::Probing => "challenge",
             Self::Sealing => "seal",
             Self::Reading => "read",
-            Self::Standing => "stand",
+            Self::Campaigning => "stand",
             Self::Leading => "lead",
             Self::Snapshotting => "snapshot",
             Self::Trimming => "trim",
@@ -73,8 +73,8 @@ impl fmt::Display for Step {
 
 /// What a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ask {
-    Challenge,
+enum RequestKind {
+    Probe,
     Seal,
     /// A look at the ballot.
     Ballot,
@@ -89,27 +89,27 @@ enum Ask {
 
 /// What a process has asked of ZooKeeper and has not been answered.
 #[derive(Debug, Default)]
-pub struct Asked {
+pub struct PendingRequests {
     // With the group, unless the node itself asks.
-    open: BTreeMap<RequestId, (Option<usize>, Ask)>,
+    open: BTreeMap<RequestId, (Option<usize>, RequestKind)>,
     /// The same for calls to the snapshot store.
-    store_calls: BTreeMap<u64, (Option<usize>, Ask)>,
-    challenged: Option<Micros>,
+    store_calls: BTreeMap<u64, (Option<usize>, RequestKind)>,
+    probed_at: Option<Micros>,
 }
 
 fn group_of(path: &str) -> Option<usize> {
     path.strip_prefix(GROUPS)?.strip_prefix("/g")?.split('/').next()?.parse().ok()
 }
 
-fn ask_of(request: &Request) -> Option<(Option<usize>, Ask)> {
+fn kind_of(request: &Request) -> Option<(Option<usize>, RequestKind)> {
     let ops = match request {
         Request::Multi(ops) => ops,
         Request::Get { path, .. } | Request::Exists { path, .. } | Request::Children { path, .. } => {
             let group = group_of(path)?;
             return match path {
-                path if path.ends_with("/ballot") => Some((Some(group), Ask::Ballot)),
+                path if path.ends_with("/ballot") => Some((Some(group), RequestKind::Ballot)),
                 path if ["/wal", "/snapshot", "/chunks"].iter().any(|part| path.contains(part)) => {
-                    Some((Some(group), Ask::Read))
+                    Some((Some(group), RequestKind::Read))
                 }
                 _ => None,
             };
@@ -118,33 +118,33 @@ fn ask_of(request: &Request) -> Option<(Option<usize>, Ask)> {
     let any = |what: &dyn Fn(&Op) -> bool| ops.iter().any(what);
     let writes =
         |op: &Op, part: &str| matches!(op, Op::Create { path, .. } | Op::Set { path, .. } if path.contains(part));
-    let ask = if any(&|op| writes(op, "/challenge/")) {
-        return Some((None, Ask::Challenge));
+    let kind = if any(&|op| writes(op, "/challenge/")) {
+        return Some((None, RequestKind::Probe));
     } else if any(&|op| matches!(op, Op::Delete { .. })) {
-        Ask::Deletion
+        RequestKind::Deletion
     } else if any(&|op| writes(op, "/ballot")) {
-        Ask::Seal
+        RequestKind::Seal
     } else if any(&|op| writes(op, "/wal/")) {
-        Ask::Append
+        RequestKind::Append
     } else if any(&|op| writes(op, "/chunks/") || writes(op, "/snapshot")) {
-        Ask::Archive
+        RequestKind::Archive
     } else if any(&|op| matches!(op, Op::Check { path, .. } if path.ends_with("/ballot"))) {
         // The beginning or the end of a read pass, or the fence of a read.
-        Ask::Read
+        RequestKind::Read
     } else {
         return None;
     };
-    Some((group_of(ops.first()?.path()).or_else(|| group_of(ops.last()?.path())), ask))
+    Some((group_of(ops.first()?.path()).or_else(|| group_of(ops.last()?.path())), kind))
 }
 
-impl Asked {
+impl PendingRequests {
     /// A request is submitted.
     pub fn asks(&mut self, id: RequestId, request: &Request, now: Micros) {
-        let Some((group, ask)) = ask_of(request) else { return };
-        if ask == Ask::Challenge {
-            self.challenged = Some(now);
+        let Some((group, kind)) = kind_of(request) else { return };
+        if kind == RequestKind::Probe {
+            self.probed_at = Some(now);
         }
-        self.open.insert(id, (group, ask));
+        self.open.insert(id, (group, kind));
     }
 
     /// A request's outcome is told.
@@ -153,12 +153,12 @@ impl Asked {
     }
 
     pub fn calls_store(&mut self, id: u64, group: usize, request: &store::Request) {
-        let ask = match request {
-            store::Request::Put(..) => Ask::Archive,
-            store::Request::Get(_) => Ask::Download,
-            _ => Ask::Deletion,
+        let kind = match request {
+            store::Request::Put(..) => RequestKind::Archive,
+            store::Request::Get(_) => RequestKind::Download,
+            _ => RequestKind::Deletion,
         };
-        assert!(self.store_calls.insert(id, (Some(group), ask)).is_none(), "two open calls have the id {id}");
+        assert!(self.store_calls.insert(id, (Some(group), kind)).is_none(), "two open calls have the id {id}");
     }
 
     pub fn store_answered(&mut self, id: u64) {
@@ -167,10 +167,10 @@ impl Asked {
 
     /// Whether this outstanding request is an append.
     pub fn is_append(&self, id: RequestId) -> bool {
-        matches!(self.open.get(&id), Some((_, Ask::Append)))
+        matches!(self.open.get(&id), Some((_, RequestKind::Append)))
     }
 
-    fn has(&self, group: usize, what: Ask) -> bool {
+    fn has(&self, group: usize, what: RequestKind) -> bool {
         self.open.values().chain(self.store_calls.values()).any(|open| *open == (Some(group), what))
     }
 }
@@ -180,19 +180,19 @@ impl Process {
     pub fn step_of(&self, group: usize, now: Micros) -> Option<Step> {
         let replica = &self.replicas[group];
         let asks = |what| self.asked.has(group, what);
-        let restores = replica.host.restoring() || asks(Ask::Download);
+        let restores = replica.machine.restoring() || asks(RequestKind::Download);
         Some(match replica.role() {
             Role::Birth | Role::Successor if restores => Step::Restoring,
-            Role::Birth => Step::Birth,
-            Role::Follower if self.asked.challenged.is_some_and(|at| at + DOUBT > now) => Step::Challenging,
+            Role::Birth => Step::Starting,
+            Role::Follower if self.asked.probed_at.is_some_and(|at| at + PROBE_WINDOW > now) => Step::Probing,
             Role::Follower => Step::Following,
-            Role::Successor if asks(Ask::Append) => Step::Standing,
-            Role::Successor if asks(Ask::Seal) => Step::Sealing,
-            Role::Successor if asks(Ask::Read) => Step::Reading,
-            Role::Successor if asks(Ask::Ballot) => Step::Sealing,
-            Role::Successor => Step::Standing,
-            Role::Leader if asks(Ask::Deletion) => Step::Trimming,
-            Role::Leader if asks(Ask::Archive) || replica.host.uploading() => Step::Snapshotting,
+            Role::Successor if asks(RequestKind::Append) => Step::Campaigning,
+            Role::Successor if asks(RequestKind::Seal) => Step::Sealing,
+            Role::Successor if asks(RequestKind::Read) => Step::Reading,
+            Role::Successor if asks(RequestKind::Ballot) => Step::Sealing,
+            Role::Successor => Step::Campaigning,
+            Role::Leader if asks(RequestKind::Deletion) => Step::Trimming,
+            Role::Leader if asks(RequestKind::Archive) || replica.machine.uploading() => Step::Snapshotting,
             Role::Leader => Step::Leading,
             Role::Resigning => Step::SteppingDown,
             Role::Stopped => return None,

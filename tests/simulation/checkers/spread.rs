@@ -36,11 +36,11 @@ impl World {
         // The faults' late requests and silent connections may still depose a leader.
         self.run(u64::MAX, self.now + 3 * SECOND, |_| false);
         let is_spread = self.run(u64::MAX, self.now + SPREADS_WITHIN, |world| world.is_spread());
-        assert!(is_spread, "the nodes lead {:?} groups: {}", self.led(), self.situation());
+        assert!(is_spread, "the nodes lead {:?} groups: {}", self.led(), self.describe());
         // The last round may have other transfers in flight.
         self.run(u64::MAX, self.now + SECOND / 2, |_| false);
         let settled = self.terms();
         self.run(u64::MAX, self.now + STAYS_FOR, |_| false);
-        assert_eq!(self.terms(), settled, "leadership flaps: {}", self.situation());
+        assert_eq!(self.terms(), settled, "leadership flaps: {}", self.describe());
     }
 }

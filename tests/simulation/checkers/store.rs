@@ -10,10 +10,10 @@ use bequest_recovery::record::{self, Pin, Uuid};
 use bequest_recovery::store::{Request, DELETE_NAMES_MAX};
 
 use crate::checkers::wal::Publication;
-use crate::environment::apply_thread::Host;
+use crate::environment::apply_thread::ApplyThread;
 use crate::environment::bootstrap;
 use crate::environment::store::is_probe;
-use crate::environment::world::{Group, Happening, World};
+use crate::environment::world::{Group, SimEvent, World};
 use crate::faults::mix::{MILLI, SECOND};
 
 /// A healthy group under load has deleted its garbage within this time. A dead reader's pin may keep it from being
@@ -45,7 +45,7 @@ impl World {
                 assert!(names.len() <= DELETE_NAMES_MAX && names.iter().all(|name| name.group == uuid), "{names:?}");
                 let published = self.published_objects(group);
                 // The mirror does not follow ZooKeeper beyond a rollback.
-                if let Some(name) = names.iter().find(|name| self.fork.is_none() && published.contains(name)) {
+                if let Some(name) = names.iter().find(|name| self.rollback.is_none() && published.contains(name)) {
                     panic!("I10: an object is deleted though the pointer names it: {name}");
                 }
                 self.store.condemned.extend(names);
@@ -109,12 +109,12 @@ impl World {
         packs
     }
 
-    pub fn restore(&self, group: usize, snapshot: &Extent) -> Host {
+    pub fn restore(&self, group: usize, snapshot: &Extent) -> ApplyThread {
         let chunks = self.packs(group, snapshot).into_iter().flat_map(|pack| match pack {
             Pack::Chunks(chunks) => chunks.clone(),
             Pack::Log(_) => panic!("I10: a snapshot holds a log pack: {snapshot:?}"),
         });
-        Host::restored(self.mix.uses_time, chunks.collect(), snapshot.end.index)
+        ApplyThread::restored(self.mix.uses_time, chunks.collect(), snapshot.end.index)
     }
 
     fn check_log(&self, group: usize, log: &Extent) {
@@ -150,7 +150,7 @@ impl World {
             let mut garbage = self.garbage(group);
             self.counts.add("store: garbage after healing", garbage.len() as u64);
             while let Some(name) = garbage.first() {
-                assert!(self.now < until, "I8: garbage is never collected: {name}; {}", self.situation());
+                assert!(self.now < until, "I8: garbage is never collected: {name}; {}", self.describe());
                 self.write_burst(group);
                 // An upload that was open at first is no longer garbage once it is published.
                 garbage = &garbage & &self.garbage(group);
@@ -170,9 +170,9 @@ impl World {
     pub fn must_repair(&mut self) {
         let until = self.now + REPAIRS_WITHIN;
         while !(0..self.groups.len()).all(|group| self.is_intact(group)) {
-            assert!(self.now < until, "I6: a damaged object is never replaced: {}", self.situation());
+            assert!(self.now < until, "I6: a damaged object is never replaced: {}", self.describe());
             self.counts.one("store: seconds until repaired");
-            self.after(SECOND, Happening::Moment);
+            self.after(SECOND, SimEvent::Moment);
             self.run(u64::MAX, self.now + SECOND, |_| false);
         }
     }
@@ -182,7 +182,7 @@ impl World {
         if let Some(pid) = self.leaders(group).into_keys().next().filter(|_| clients.waiting() == 0) {
             (0..8).for_each(|_| self.write(group, pid));
         }
-        self.after(20 * MILLI, Happening::Moment);
+        self.after(20 * MILLI, SimEvent::Moment);
         self.run(u64::MAX, self.now + 20 * MILLI, |_| false);
     }
 }

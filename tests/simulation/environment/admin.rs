@@ -15,9 +15,9 @@ use bequest_recovery::record::{Limits, Uuid};
 use rand::Rng;
 
 use crate::environment::bootstrap;
-use crate::environment::rng::{Part, Roll};
+use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::store;
-use crate::environment::world::{Group, Happening, Pid, World};
+use crate::environment::world::{Group, Pid, SimEvent, World};
 use crate::faults::crash::Death;
 use crate::faults::mix::{Administration, Micros, MILLI, SECOND};
 use call::{Call, Mailbox};
@@ -63,10 +63,10 @@ async fn apply(zk: &Mailbox, change: Change, id: u64, has_store: bool) -> Result
 impl World {
     /// Applies a change at once.
     pub fn reconfigure(&mut self, change: Change) -> Result<bool, AdminError> {
-        let (id, has_store) = (self.fresh(), self.mix.store.is_some());
+        let (id, has_store) = (self.next_serial(), self.mix.store.is_some());
         let result = Call::new(async move |zk| apply(zk, change, id, has_store).await).complete(&mut self.zoo);
         self.groups[0].mirror.follow(&self.zoo, &mut self.counts);
-        self.pump();
+        self.deliver_responses();
         result
     }
 
@@ -75,29 +75,29 @@ impl World {
         if self.healing {
             return;
         }
-        let mut roll = self.roll(Part::Admin(admin));
-        let mut delay = ROUND * roll.random_range(1..=3) - self.now % ROUND;
-        if let Some(mut operation) = self.operations.remove(&admin).or_else(|| self.start_operation(&mut roll)) {
+        let mut rng = self.rng(StreamId::Admin(admin));
+        let mut delay = ROUND * rng.random_range(1..=3) - self.now % ROUND;
+        if let Some(mut operation) = self.operations.remove(&admin).or_else(|| self.start_operation(&mut rng)) {
             match operation.call.advance() {
                 Break(result) => self.check_operation(&operation, result),
-                Continue(_) if self.hurts(&mut roll, "crash", 100) => self.counts.one("admin: crashed"),
+                Continue(_) if self.draw_fault(&mut rng, "crash", 100) => self.counts.one("admin: crashed"),
                 Continue(request) => {
-                    operation.call.reply(self.admin_request(&mut roll, operation.session, request));
+                    operation.call.reply(self.admin_request(&mut rng, operation.session, request));
                     self.operations.insert(admin, operation);
-                    delay = 2 * self.takes(&mut roll, self.mix.keeper);
+                    delay = 2 * self.draw_latency(&mut rng, self.mix.zookeeper);
                 }
             }
         }
-        self.after(delay, Happening::Admin(admin));
+        self.after(delay, SimEvent::Admin(admin));
     }
 
-    fn start_operation(&mut self, roll: &mut Roll) -> Option<Operation> {
+    fn start_operation(&mut self, rng: &mut SimRng) -> Option<Operation> {
         let configurations = &self.groups[0].mirror.configurations;
-        let (revision, node) = (configurations.current().revision, roll.random_range(1..=self.mix.nodes));
+        let (revision, node) = (configurations.current().revision, rng.random_range(1..=self.mix.nodes));
         let deletes = self.mix.administration == Administration::Deletion && self.steps >= STEPS_BEFORE_DELETION;
         let has_store = self.mix.store.is_some();
         let moves = has_store && configurations.current().snapshot_store.is_empty() && self.steps >= STEPS_BEFORE_MOVE;
-        let change = match roll.random_range(0..12) {
+        let change = match rng.random_range(0..12) {
             _ if !configurations.is_upgraded() => Change::Upgrade,
             _ if moves => Change::MoveToStore(store::location()),
             _ if deletes => Change::Delete(bootstrap::uuid(0)),
@@ -105,27 +105,27 @@ impl World {
             1..7 => Change::Add(node),
             _ => Change::Remove(node),
         };
-        if !self.comes_true(roll, "change", || format!("{change:?}")) {
+        if !self.try_inject(rng, "change", || format!("{change:?}")) {
             return None;
         }
-        let (id, server, copy) = (self.fresh(), self.some_server(roll)?, change.clone());
+        let (id, server, copy) = (self.next_serial(), self.some_server(rng)?, change.clone());
         let call = Call::new(async move |zk| apply(zk, copy, id, has_store).await);
         Some(Operation { change, id, revision, session: self.zoo.connect(server), call })
     }
 
-    fn admin_request(&mut self, roll: &mut Roll, session: SessionId, request: Request) -> Outcome {
+    fn admin_request(&mut self, rng: &mut SimRng, session: SessionId, request: Request) -> Outcome {
         let unknown = Outcome::Unknown("connection lost".to_owned());
-        if self.keepers.down || self.hurts(roll, "request-lost", 500) {
+        if self.ensemble.down || self.draw_fault(rng, "request-lost", 500) {
             return unknown;
         }
-        if self.hurts(roll, "request-late", 1_000) {
-            let longest = if roll.random_bool(0.7) { 10 * MILLI } else { SECOND };
-            self.after(roll.random_range(1..longest), Happening::LateAdminRequest(session, request));
+        if self.draw_fault(rng, "request-late", 1_000) {
+            let longest = if rng.random_bool(0.7) { 10 * MILLI } else { SECOND };
+            self.after(rng.random_range(1..longest), SimEvent::LateAdminRequest(session, request));
             return unknown;
         }
         let outcome = self.zoo.execute(session, &request);
-        self.pump();
-        if self.hurts(roll, "reply-lost", 1_000) {
+        self.deliver_responses();
+        if self.draw_fault(rng, "reply-lost", 1_000) {
             self.counts.one("admin: reply lost");
             return unknown;
         }
@@ -135,7 +135,7 @@ impl World {
     pub fn late_admin_request(&mut self, session: SessionId, request: &Request) {
         if !self.healing {
             self.zoo.execute(session, request);
-            self.pump();
+            self.deliver_responses();
         }
     }
 
@@ -187,12 +187,12 @@ impl World {
         self.reconfigure(Change::Delete(bootstrap::uuid(0))).expect("a deletion can be resumed");
         let until = self.now + 60 * SECOND;
         self.run(u64::MAX, until, |world| world.processes.is_empty());
-        assert!(self.processes.is_empty(), "a node outlived its group: {}", self.situation());
+        assert!(self.processes.is_empty(), "a node outlived its group: {}", self.describe());
         self.disks.clear();
         self.groups[0] = Group::new(0, self.mix, &self.zoo);
         for change in [Change::Add(1), Change::Add(2), Change::Remove(NEW_MEMBER)] {
             assert_eq!(self.reconfigure(change), Ok(true));
         }
-        self.places().into_iter().for_each(|place| self.give_birth(place));
+        self.places().into_iter().for_each(|place| self.start_process(place));
     }
 }

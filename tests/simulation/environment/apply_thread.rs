@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::checkers::accounts::Accounts;
 use crate::checkers::corruption::{Fact, StateFacts};
 use crate::checkers::group_time::Advance;
-use crate::environment::machine::{self, Lists, State, Took, Window};
+use crate::environment::machine::{self, AppliedWrite, Lists, MachineProbe, State};
 use crate::environment::releases::VERSION_MAX;
 
 /// Begins a chunk that only adds to a snapshot's size.
@@ -38,7 +38,7 @@ pub enum Output {
     Event(MachineEvent),
     Answer(Token, Answer),
     Query(Token),
-    Took(Took),
+    AppliedWrite(AppliedWrite),
     Advance(Advance),
     Deadline(Option<Duration>),
     Report(MachineReport),
@@ -56,9 +56,9 @@ struct Upload {
 
 /// The machine's thread.
 #[derive(Debug)]
-pub struct Host {
+pub struct ApplyThread {
     applier: Applier,
-    window: Arc<Mutex<Window>>,
+    probe: Arc<Mutex<MachineProbe>>,
     jobs: VecDeque<Job>,
     upload: Option<Upload>,
     restore: Option<(u64, Vec<Bytes>)>,
@@ -75,10 +75,10 @@ pub struct Host {
     pub facts: Vec<Fact>,
 }
 
-impl Host {
+impl ApplyThread {
     /// Opens the machine on what the disk has. That of a `release` supports versions up to it, and records digests.
     pub fn new(durable: bool, uses_time: bool, release: Option<u32>, disk: &State) -> Self {
-        let (machine, window) = Lists::new(durable, uses_time, release.unwrap_or(VERSION_MAX), disk);
+        let (machine, probe) = Lists::new(durable, uses_time, release.unwrap_or(VERSION_MAX), disk);
         let mut applier = Applier::recover(Box::new(machine)).expect("the machine's own state is whole");
         if release.is_some() {
             applier.record_digests();
@@ -86,7 +86,7 @@ impl Host {
         let version = applier.version();
         Self {
             applier,
-            window,
+            probe,
             jobs: VecDeque::new(),
             upload: None,
             restore: None,
@@ -101,9 +101,9 @@ impl Host {
 
     /// A volatile machine that has restored this snapshot.
     pub fn restored(uses_time: bool, chunks: Vec<Bytes>, applied: u64) -> Self {
-        let mut host = Self { restore: Some((0, chunks)), ..Self::new(false, uses_time, None, &State::default()) };
-        host.finish(0, applied);
-        host
+        let mut machine = Self { restore: Some((0, chunks)), ..Self::new(false, uses_time, None, &State::default()) };
+        machine.finish(0, applied);
+        machine
     }
 
     /// Index of the last entry in the state.
@@ -130,18 +130,18 @@ impl Host {
     }
 
     pub fn spoil_next_answer(&mut self) {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner).spoils_answer = true;
+        self.probe.lock().unwrap_or_else(PoisonError::into_inner).spoils_answer = true;
     }
 
     /// Makes the next command give a wrong answer, and leave a state of this [side](State::side).
     pub fn diverge(&mut self, side: u64) {
         self.spoil_next_answer();
-        self.window.lock().unwrap_or_else(PoisonError::into_inner).next_side = Some(side);
+        self.probe.lock().unwrap_or_else(PoisonError::into_inner).next_side = Some(side);
     }
 
     /// Makes the next command leave a state that only the application can tell from a sound one.
-    pub fn rot(&mut self) {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner).rots = true;
+    pub fn corrupt_silently(&mut self) {
+        self.probe.lock().unwrap_or_else(PoisonError::into_inner).corrupts_silently = true;
     }
 
     pub fn state(&self) -> StateFacts {
@@ -169,7 +169,7 @@ impl Host {
 
     /// Whether the machine would lead.
     pub fn set_ready(&mut self, ready: bool) {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner).ready = ready;
+        self.probe.lock().unwrap_or_else(PoisonError::into_inner).ready = ready;
     }
 
     pub fn push(&mut self, job: Job) {
@@ -217,18 +217,18 @@ impl Host {
             }
             job => self.carry_out(job),
         };
-        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut probe = self.probe.lock().unwrap_or_else(PoisonError::into_inner);
         // What an apply did comes before its answers, as it does for a client that looks at once.
-        let mut all: Vec<Output> = window.took.drain(..).map(Output::Took).collect();
-        all.extend(window.advances.drain(..).map(Output::Advance));
+        let mut all: Vec<Output> = probe.took.drain(..).map(Output::AppliedWrite).collect();
+        all.extend(probe.advances.drain(..).map(Output::Advance));
         // In log order. A command follows the advance of its index.
         all.sort_by_key(|output| match output {
             Output::Advance(advance) => (advance.index, 0),
-            Output::Took(took) => (took.index, 1),
+            Output::AppliedWrite(took) => (took.index, 1),
             _ => unreachable!("only these were added"),
         });
-        all.extend(window.committed.take().map(Output::Write));
-        all.extend(window.upgrades.drain(..).map(|(version, index)| Output::Upgraded { version, index }));
+        all.extend(probe.committed.take().map(Output::Write));
+        all.extend(probe.upgrades.drain(..).map(|(version, index)| Output::Upgraded { version, index }));
         all.append(&mut output);
         if std::mem::replace(&mut self.version, self.applier.version()) != self.version {
             all.push(Output::Report(MachineReport::Version(self.version)));

@@ -10,14 +10,14 @@ use bequest::{ProposeError, ReadError};
 use rand::Rng;
 
 use crate::checkers::accounts::{between, transfer, ACCOUNTS};
-use crate::checkers::fault_coverage::Blow;
+use crate::checkers::fault_coverage::FaultHit;
 use crate::checkers::history::Known;
 use crate::checkers::protocol_steps::Step;
 use crate::environment::apply_thread::Output;
 use crate::environment::machine::{answered_index, command, KEYS};
 use crate::environment::process::{number, Process};
-use crate::environment::rng::{Organ, Part, Roll};
-use crate::environment::world::{Group, Happening, Pid, World};
+use crate::environment::rng::{Component, SimRng, StreamId};
+use crate::environment::world::{Group, Pid, SimEvent, World};
 use crate::faults::effects::Outcome;
 use crate::faults::mix::Forwarding;
 
@@ -96,51 +96,51 @@ impl World {
         if self.groups[group].clients.stopped {
             return;
         }
-        let mut roll = self.roll(Part::Client(group, client));
-        let think = self.lasts(&mut roll, self.mix.think);
-        self.after(think, Happening::Client(group, client));
+        let mut rng = self.rng(StreamId::Client(group, client));
+        let think_time = self.draw_duration(&mut rng, self.mix.think_time);
+        self.after(think_time, SimEvent::Client(group, client));
         let quarters = if self.mix.forwarding == Forwarding::Sometimes { 1 } else { 3 };
-        if self.mix.forwarding != Forwarding::Off && roll.random_ratio(quarters, 4) {
-            return self.call_any_node(&mut roll, group);
+        if self.mix.forwarding != Forwarding::Off && rng.random_ratio(quarters, 4) {
+            return self.call_any_node(&mut rng, group);
         }
-        let act = roll.random_range(0..100);
-        let Some(pid) = self.somebody(&mut roll, group) else { return };
+        let act = rng.random_range(0..100);
+        let Some(pid) = self.pick_process(&mut rng, group) else { return };
         match act {
             0..18 => self.read(group, pid),
             18..25 => self.scan(group, pid),
             25..55 => self.write(group, pid),
-            _ => self.write_in_session(&mut roll, group, pid, client),
+            _ => self.write_in_session(&mut rng, group, pid, client),
         }
     }
 
     /// Mostly who leads, sometimes anybody.
-    fn somebody(&self, roll: &mut Roll, group: usize) -> Option<Pid> {
+    fn pick_process(&self, rng: &mut SimRng, group: usize) -> Option<Pid> {
         let free = |process: &Process| process.replicas[group].tokens.len() < WAITING_MAX;
         let leaders = self.leaders(group).into_keys();
         let leaders: Vec<Pid> = leaders.filter(|pid| free(&self.processes[pid])).collect();
         let joined = self.processes.values().filter(|process| process.replicas[group].joined && free(process));
         let all: Vec<Pid> = joined.map(|process| process.pid).collect();
-        let anybody = roll.random_ratio(1, 8);
-        roll.pick(&if leaders.is_empty() || anybody { all } else { leaders })
+        let anybody = rng.random_ratio(1, 8);
+        rng.pick(&if leaders.is_empty() || anybody { all } else { leaders })
     }
 
     /// A linearizable read of some key.
     pub fn read(&mut self, group: usize, pid: Pid) {
-        let key = self.roll(Part::Keys(group)).random_range(0..KEYS);
+        let key = self.rng(StreamId::Keys(group)).random_range(0..KEYS);
         let token = self.ask(group, pid, Purpose::Read { key, known: self.groups[group].history.known() });
-        self.tell(pid, Event::Read { group: number(group), token });
+        self.send_event(pid, Event::Read { group: number(group), token });
     }
 
     /// A linearizable look at all lists and accounts at once.
     pub fn scan(&mut self, group: usize, pid: Pid) {
         let token = self.ask(group, pid, Purpose::Scan { known: self.groups[group].history.known() });
-        self.tell(pid, Event::Read { group: number(group), token });
+        self.send_event(pid, Event::Read { group: number(group), token });
     }
 
     /// A write without a session.
     pub fn write(&mut self, group: usize, pid: Pid) {
         let (token, data) = self.new_write(group, pid);
-        self.tell(pid, Event::Propose { group: number(group), token, data });
+        self.send_event(pid, Event::Propose { group: number(group), token, data });
     }
 
     /// Records a write in the history, and returns its token and command.
@@ -165,19 +165,19 @@ impl World {
         self.groups[group].history.attempt(key, value);
         let token = self.ask(group, pid, Purpose::Write { value });
         let data = Command::Plain(command(key, value, padding)).encode();
-        self.tell(pid, Event::Propose { group: number(group), token, data });
+        self.send_event(pid, Event::Propose { group: number(group), token, data });
     }
 
     fn new_value(&mut self, group: usize) -> (u64, u64) {
-        let mut roll = self.roll(Part::Keys(group));
-        let key = roll.random_range(0..KEYS);
+        let mut rng = self.rng(StreamId::Keys(group));
+        let key = rng.random_range(0..KEYS);
         let clients = &mut self.groups[group].clients;
         clients.values += 1;
         let value = clients.values;
         self.groups[group].timeline.proposed(value, self.now);
-        if roll.random_ratio(1, 4) {
-            let from = roll.random_range(0..ACCOUNTS);
-            let to = (from + roll.random_range(1..ACCOUNTS)) % ACCOUNTS;
+        if rng.random_ratio(1, 4) {
+            let from = rng.random_range(0..ACCOUNTS);
+            let to = (from + rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
             return (transfer(from, to), value);
         }
         (key, value)
@@ -193,7 +193,7 @@ impl World {
         command(key, value, padding)
     }
 
-    fn write_in_session(&mut self, roll: &mut Roll, group: usize, pid: Pid, place: u64) {
+    fn write_in_session(&mut self, rng: &mut SimRng, group: usize, pid: Pid, place: u64) {
         let client = &mut self.groups[group].clients.clients[place as usize];
         let Some(session) = client.session else {
             if !std::mem::replace(&mut client.opening, true) {
@@ -201,11 +201,11 @@ impl World {
             }
             return;
         };
-        let retry = client.open.len() >= OPEN_MAX || (!client.open.is_empty() && roll.random_bool(0.4));
+        let retry = client.open.len() >= OPEN_MAX || (!client.open.is_empty() && rng.random_bool(0.4));
         let (sequence, value) = if retry {
             let open: Vec<(u64, u64)> =
                 self.groups[group].clients.clients[place as usize].open.iter().map(|(s, v)| (*s, *v)).collect();
-            roll.pick(&open).expect("some are open")
+            rng.pick(&open).expect("some are open")
         } else {
             self.new_request(group, place)
         };
@@ -221,7 +221,7 @@ impl World {
         history.attempt(key, value);
         let data = Command::InSession(request, self.padded(key, value)).encode();
         let token = self.ask(group, pid, Purpose::InSession { client: place, value, request });
-        self.tell(pid, Event::Propose { group: number(group), token, data });
+        self.send_event(pid, Event::Propose { group: number(group), token, data });
     }
 
     fn new_request(&mut self, group: usize, place: u64) -> (u64, u64) {
@@ -236,7 +236,7 @@ impl World {
     /// Opens a session for a client.
     pub fn open_session(&mut self, group: usize, pid: Pid, place: u64) {
         let token = self.ask(group, pid, Purpose::Open { client: place });
-        self.tell(pid, Event::Propose { group: number(group), token, data: Command::OpenSession.encode() });
+        self.send_event(pid, Event::Propose { group: number(group), token, data: Command::OpenSession.encode() });
     }
 
     /// A client's next write in its session, or once more the oldest that is open; `false` if there is none.
@@ -251,9 +251,9 @@ impl World {
     }
 
     pub fn ask(&mut self, group: usize, pid: Pid, purpose: Purpose) -> Token {
-        let token = self.fresh_token();
-        if let Some(tale) = &mut self.tale {
-            tale.asked(token, &purpose);
+        let token = self.next_token();
+        if let Some(transcript) = &mut self.transcript {
+            transcript.asked(token, &purpose);
         }
         self.groups[group].clients.tokens.insert(token, (pid, purpose));
         if let Some(process) = self.processes.get_mut(&pid) {
@@ -326,72 +326,72 @@ impl World {
     pub fn machine_job(&mut self, pid: Pid, group: usize) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
-            process.frozen.push(Happening::MachineJob(pid, group));
+            process.frozen.push(SimEvent::MachineJob(pid, group));
             return;
         }
         if self.exit_if_outdated(pid, group) || (self.durable && (self.disk_broken(pid) || self.read_fails(pid))) {
             return;
         }
-        let struck = self.job_struck(pid);
-        let Some(mut roll) = self.roll_of(pid, Organ::Machine(group)) else { return };
-        let fails =
-            self.hurts(&mut roll, "snapshot-fails", self.mix.snapshot_fails) || struck == Some(Outcome::Refused);
-        if self.mix.corrupt_states > 0 && self.hurts(&mut roll, "state-corrupt", self.mix.corrupt_states) {
+        let effect_fault = self.inject_into_job(pid);
+        let Some(mut rng) = self.rng_of(pid, Component::Machine(group)) else { return };
+        let fails = self.draw_fault(&mut rng, "snapshot-fails", self.mix.snapshot_fails)
+            || effect_fault == Some(Outcome::Refused);
+        if self.mix.corrupt_states > 0 && self.draw_fault(&mut rng, "state-corrupt", self.mix.corrupt_states) {
             self.counts.one("state found corrupt");
             self.report_machine(pid, group, bequest::replica::input::MachineReport::Corrupt("bad page".to_owned()));
         }
         let Some(process) = self.processes.get_mut(&pid) else { return };
-        let host = &mut process.replicas[group].host;
-        let before = host.applied();
-        let snapshots = host.uploading();
-        let output = host.work(fails);
+        let machine = &mut process.replicas[group].machine;
+        let before = machine.applied();
+        let snapshots = machine.uploading();
+        let output = machine.work(fails);
         let failed = |output: &Output| matches!(output, Output::Event(MachineEvent::SnapshotFailed { .. }));
         let no_view = snapshots && output.iter().any(failed);
-        let after = host.applied();
-        if let Some(tale) = &mut self.tale {
-            tale.machine_did(self.now, pid, (before, after), &output);
+        let after = machine.applied();
+        if let Some(transcript) = &mut self.transcript {
+            transcript.machine_did(self.now, pid, (before, after), &output);
         }
         if output.iter().any(failed) {
             self.counts.one("snapshot failed in the machine");
         }
         if no_view {
-            self.struck_at(Blow::NoView, Step::Snapshotting);
+            self.record_hit_in_step(FaultHit::NoView, Step::Snapshotting);
         }
         self.check_applied(pid, group, before, after, &output);
         if output.iter().any(|output| matches!(output, Output::Write(_))) {
-            if let Some(there) = self.write_fails(pid) {
-                self.machine_fails(pid, group, output, there);
+            if let Some(is_written) = self.write_fails(pid) {
+                self.machine_fails(pid, group, output, is_written);
                 return;
             }
         }
-        if let Some(outcome @ (Outcome::CrashAfter | Outcome::WipeAfter)) = struck {
+        if let Some(outcome @ (Outcome::CrashAfter | Outcome::WipeAfter)) = effect_fault {
             self.machine_dies(pid, group, output, outcome == Outcome::WipeAfter);
             return;
         }
         self.machine_output(pid, group, output);
-        let delay = self.takes(&mut roll, self.mix.machine);
+        let delay = self.draw_latency(&mut rng, self.mix.machine);
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let replica = &mut process.replicas[group];
-        replica.machine_busy = !replica.host.idle();
+        replica.machine_busy = !replica.machine.idle();
         if replica.machine_busy {
-            self.after(delay, Happening::MachineJob(pid, group));
+            self.after(delay, SimEvent::MachineJob(pid, group));
         }
     }
 
     /// Nothing is applied that is not in ZooKeeper, and a restored state is the one of its index.
     fn check_applied(&mut self, pid: Pid, group: usize, before: u64, after: u64, output: &[Output]) {
-        if self.knows_no_better(pid, group) {
+        if self.is_unaware_of_rollback(pid, group) {
             return;
         }
         let end = self.groups[group].mirror.end().index;
-        if after > end && (self.is_whole_again(group) || self.follows_another(pid, group, after)) {
+        if after > end && (self.is_whole_again(group) || self.follows_new_history(pid, group, after)) {
             return;
         }
         assert!(after <= end, "I1: {pid:?} applied {after}, the log in zookeeper ends at {end}");
         if output.iter().any(|output| matches!(output, Output::Restored)) {
             self.counts.one("restore finished");
             self.note(("restored", pid.0, after), || format!("{pid:?} restored the state at {after}"));
-            if !self.restored_another(pid, group, after) {
+            if !self.restored_new_history(pid, group, after) {
                 self.check_state(pid, group);
             }
         } else {
@@ -401,20 +401,21 @@ impl World {
 
     /// A machine's state is the one of its index.
     pub fn check_state(&self, pid: Pid, group: usize) {
-        self.groups[group].history.check_state(&format!("{pid:?}"), &self.processes[&pid].replicas[group].host);
+        self.groups[group].history.check_state(&format!("{pid:?}"), &self.processes[&pid].replicas[group].machine);
     }
 
     /// A machine's process dies right behind a job: what it did is done, and nobody is told.
     fn machine_dies(&mut self, pid: Pid, group: usize, mut output: Vec<Output>, wipe: bool) {
-        output.retain(|output| matches!(output, Output::Took(_) | Output::Advance(_) | Output::Write(_)));
+        output.retain(|output| matches!(output, Output::AppliedWrite(_) | Output::Advance(_) | Output::Write(_)));
         self.machine_output(pid, group, output);
         self.kill_now(pid, wipe);
     }
 
     /// A machine's state could not be written: nobody is told of what it did.
-    fn machine_fails(&mut self, pid: Pid, group: usize, mut output: Vec<Output>, there: bool) {
+    fn machine_fails(&mut self, pid: Pid, group: usize, mut output: Vec<Output>, is_written: bool) {
         output.retain(|output| {
-            matches!(output, Output::Took(_) | Output::Advance(_)) || there && matches!(output, Output::Write(_))
+            matches!(output, Output::AppliedWrite(_) | Output::Advance(_))
+                || is_written && matches!(output, Output::Write(_))
         });
         self.machine_output(pid, group, output);
     }
@@ -431,20 +432,20 @@ impl World {
                     if let MachineEvent::SnapshotTaken { applied, .. } = event {
                         self.replica_mut(pid, group).lifecycle.taken.push(applied);
                     }
-                    self.tell(pid, Event::Machine(number(group), event));
+                    self.send_event(pid, Event::Machine(number(group), event));
                 }
-                Output::Took(took) if self.took_in_ours(pid, group, &took) => {
-                    self.groups[group].history.took(pid, took);
-                    self.groups[group].timeline.took(took.index, took.value);
+                Output::AppliedWrite(took) if self.applied_in_original_history(pid, group, &took) => {
+                    self.groups[group].history.record_applied(pid, took);
+                    self.groups[group].timeline.record_applied(took.index, took.value);
                 }
                 Output::Advance(advance) => {
                     let expired = self.groups[group].timeline.advanced(pid, self.now, advance);
                     self.counts.add("lease expired", expired as u64);
                 }
-                Output::Deadline(remaining) => self.tell_group(pid, group, GroupInput::Deadline(remaining)),
+                Output::Deadline(remaining) => self.send_group_input(pid, group, GroupInput::Deadline(remaining)),
                 Output::Report(report) => self.report_machine(pid, group, report),
                 Output::Upgraded { version, index } => self.version_reached(pid, group, version, index),
-                Output::Took(_) => {}
+                Output::AppliedWrite(_) => {}
                 Output::Write(state) => {
                     if let Some(disk) = self.disk(pid) {
                         disk.write(crate::environment::disk::Write::Machine(group, state));
@@ -464,7 +465,7 @@ impl World {
     fn proposal_answered(&mut self, pid: Pid, group: usize, token: Token, answer: &Answer) {
         let purpose = self.answered(group, pid, token);
         self.processes.entry(pid).and_modify(|process| process.backend.has_written = true);
-        if self.answers_elsewhere(pid, group, token.0, false) {
+        if self.answers_in_new_history(pid, group, token.0, false) {
             return;
         }
         let end = self.groups[group].mirror.end().index;
@@ -510,34 +511,34 @@ impl World {
 
     fn query(&mut self, pid: Pid, group: usize, token: Token) {
         let purpose = self.answered(group, pid, token);
-        if self.answers_elsewhere(pid, group, token.0, true) {
+        if self.answers_in_new_history(pid, group, token.0, true) {
             return;
         }
-        let applied = self.processes[&pid].replicas[group].host.applied();
+        let applied = self.processes[&pid].replicas[group].machine.applied();
         let (Purpose::Read { known, .. } | Purpose::Scan { known }) = purpose else {
             panic!("{token:?} was answered as a read: {purpose:?}");
         };
         // All that its disk knew of is there, and what it cannot know of is not.
-        if applied < known.floor && self.follows_another(pid, group, applied + 1) {
+        if applied < known.floor && self.follows_new_history(pid, group, applied + 1) {
             return;
         }
-        let host = &self.processes[&pid].replicas[group].host;
+        let machine = &self.processes[&pid].replicas[group].machine;
         let Group { history, clients, .. } = &mut self.groups[group];
         clients.answered += 1;
         let key = match purpose {
             Purpose::Read { key, .. } => key,
             _ => {
-                let (accounts, lists) = host.scan();
+                let (accounts, lists) = machine.scan();
                 history.scan(pid, &known, applied, &lists, &accounts);
                 self.counts.one("scan");
                 self.note(("scan", applied), || format!("{pid:?} answers a scan at {applied}"));
                 return;
             }
         };
-        let list = host.list(key);
+        let list = machine.list(key);
         history.read(pid, &known, applied, key, &list);
-        if let Some(tale) = &mut self.tale {
-            tale.read_answered(self.now, pid, token, applied, &list);
+        if let Some(transcript) = &mut self.transcript {
+            transcript.read_answered(self.now, pid, token, applied, &list);
         }
         self.counts.one("read");
         self.note(("read", key, applied), || format!("{pid:?} answers a read of key {key} at {applied}"));

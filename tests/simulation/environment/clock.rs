@@ -34,7 +34,7 @@ impl Clock {
     }
 
     /// From now on it goes this many millionths as fast as the world's.
-    pub fn go_at(&mut self, rate: Micros, now: Micros) {
+    pub fn set_rate(&mut self, rate: Micros, now: Micros) {
         (self.shown, self.since, self.rate) = (self.reading(now), now, rate.max(1));
     }
 
@@ -49,7 +49,7 @@ impl Clock {
     }
 
     /// It goes on where it stood; for how long it did.
-    pub fn go_on(&mut self, now: Micros) -> Micros {
+    pub fn resume(&mut self, now: Micros) -> Micros {
         if !std::mem::replace(&mut self.stopped, false) {
             return 0;
         }
@@ -63,11 +63,11 @@ impl Clock {
 fn a_clock_that_stood_still_or_changed_its_rate_never_goes_back() {
     let mut clock = Clock::showing(1_000, 10);
     assert_eq!(clock.reading(110), 1_100);
-    clock.go_at(2 * MILLION, 110);
+    clock.set_rate(2 * MILLION, 110);
     assert_eq!((clock.reading(160), clock.until(100)), (1_200, 50));
     clock.stop(160);
     assert_eq!(clock.reading(900), 1_200);
-    assert_eq!((clock.go_on(900), clock.go_on(950)), (740, 0));
+    assert_eq!((clock.resume(900), clock.resume(950)), (740, 0));
     clock.leap(5);
     assert_eq!(clock.reading(901), 1_207);
 }

@@ -16,8 +16,8 @@ use crate::checkers::history::Known;
 use crate::environment::clients::Purpose;
 use crate::environment::machine::KEYS;
 use crate::environment::process::{number, Process};
-use crate::environment::rng::{Part, Roll};
-use crate::environment::world::{Happening, Pid, World};
+use crate::environment::rng::{SimRng, StreamId};
+use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::mix::Forwarding;
 
 /// Longer than any failover.
@@ -100,17 +100,17 @@ impl CallChecker {
 
 impl World {
     /// Makes one call on a random node.
-    pub fn call_any_node(&mut self, roll: &mut Roll, group: usize) {
+    pub fn call_any_node(&mut self, rng: &mut SimRng, group: usize) {
         let may_fail = self.mix.forwarding != Forwarding::MustSucceed;
         let accepts = |process: &&Process| {
             let replica = &process.replicas[group];
             replica.joined && (may_fail || replica.tokens.len() < QUEUED_MAX)
         };
         let pids: Vec<Pid> = self.processes.values().filter(accepts).map(|process| process.pid).collect();
-        let Some(pid) = roll.pick(&pids) else { return };
-        let timeout = roll.pick(&TIMEOUTS_MS).filter(|_| may_fail).map_or(LONG_TIMEOUT, Duration::from_millis);
+        let Some(pid) = rng.pick(&pids) else { return };
+        let timeout = rng.pick(&TIMEOUTS_MS).filter(|_| may_fail).map_or(LONG_TIMEOUT, Duration::from_millis);
         let acknowledged = self.groups[group].history.floor;
-        match roll.random_range(0..10) {
+        match rng.random_range(0..10) {
             0 => _ = self.forward_read(group, pid, Some(acknowledged), timeout),
             1 if may_fail => {
                 _ = self.forward_read(group, pid, Some(acknowledged + 2), timeout.min(Duration::from_secs(1)));
@@ -121,13 +121,13 @@ impl World {
     }
 
     /// Sends each node up to four times the writes that its core admits, with some reads among them.
-    pub fn surge(&mut self, roll: &mut Roll, group: usize) {
+    pub fn surge(&mut self, rng: &mut SimRng, group: usize) {
         let joined = self.processes.values().filter(|process| process.replicas[group].joined);
         for pid in joined.map(|process| process.pid).collect::<Vec<_>>() {
-            for _ in 0..roll.random_range(16..=64) {
-                let timeout = Duration::from_millis(roll.pick(&SURGE_TIMEOUTS_MS).expect("there are timeouts"));
+            for _ in 0..rng.random_range(16..=64) {
+                let timeout = Duration::from_millis(rng.pick(&SURGE_TIMEOUTS_MS).expect("there are timeouts"));
                 self.forward_write(group, pid, timeout);
-                if roll.random_ratio(1, 8) {
+                if rng.random_ratio(1, 8) {
                     self.forward_read(group, pid, None, timeout);
                 }
             }
@@ -136,36 +136,40 @@ impl World {
 
     pub fn forward_write(&mut self, group: usize, pid: Pid, timeout: Duration) {
         let (token, data) = self.new_write(group, pid);
-        self.tell_group(pid, group, GroupInput::Submit { token, data, timeout });
+        self.send_group_input(pid, group, GroupInput::Submit { token, data, timeout });
     }
 
     /// Without `min_index`, the read is linearizable.
     pub fn forward_read(&mut self, group: usize, pid: Pid, min_index: Option<u64>, timeout: Duration) -> Token {
-        let key = self.roll(Part::Keys(group)).random_range(0..KEYS);
+        let key = self.rng(StreamId::Keys(group)).random_range(0..KEYS);
         let known = min_index.map_or(self.groups[group].history.known(), Known::up_to);
         let token = self.ask(group, pid, Purpose::Read { key, known });
-        self.tell_group(pid, group, GroupInput::Query { token, min_index, timeout });
+        self.send_group_input(pid, group, GroupInput::Query { token, min_index, timeout });
         token
     }
 
     /// Withdraws a node's candidacy for a while, or requests a transfer to any node.
     pub fn steer_election(&mut self) {
-        let mut roll = self.roll(Part::Driver);
-        let aim = self.aim(&mut roll);
-        let Some((place, pid)) = aim.victim.filter(|(_, pid)| self.processes[pid].replicas[aim.group].joined) else {
+        let mut rng = self.rng(StreamId::Driver);
+        let target = self.target(&mut rng);
+        let Some((place, pid)) = target.victim.filter(|(_, pid)| self.processes[pid].replicas[target.group].joined)
+        else {
             return;
         };
-        if roll.random_bool(0.5) && self.comes_true(&roll, "withdraw", || place.to_string()) {
+        if rng.random_bool(0.5) && self.try_inject(&rng, "withdraw", || place.to_string()) {
             self.counts.one("candidacy withdrawn");
-            self.tell_group(pid, aim.group, GroupInput::SetCandidate(false));
-            self.after(aim.spell, Happening::TellGroup(pid, aim.group, GroupInput::SetCandidate(true)));
-        } else if self.comes_true(&roll, "transfer", || format!("{place} to n{}", aim.to)) {
+            self.send_group_input(pid, target.group, GroupInput::SetCandidate(false));
+            self.after(
+                target.fault_duration,
+                SimEvent::DeliverToGroup(pid, target.group, GroupInput::SetCandidate(true)),
+            );
+        } else if self.try_inject(&rng, "transfer", || format!("{place} to n{}", target.to)) {
             self.counts.one("leadership transfer requested");
-            self.tell_group(pid, aim.group, GroupInput::TransferTo(NodeId(aim.to)));
+            self.send_group_input(pid, target.group, GroupInput::TransferTo(NodeId(target.to)));
         }
     }
 
-    pub fn tell_group(&mut self, pid: Pid, group: usize, input: GroupInput) {
+    pub fn send_group_input(&mut self, pid: Pid, group: usize, input: GroupInput) {
         self.enqueue(pid, Input::Group(number(group), input));
     }
 }

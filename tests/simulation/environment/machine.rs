@@ -47,7 +47,7 @@ pub struct State {
 
 /// What an applied command did: which value went to which list, at which index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Took {
+pub struct AppliedWrite {
     pub index: u64,
     pub key: u64,
     pub value: u64,
@@ -55,9 +55,9 @@ pub struct Took {
 
 /// What the machine's owner sees of it from outside.
 #[derive(Debug, Default)]
-pub struct Window {
+pub struct MachineProbe {
     /// Effects since they were taken last.
-    pub took: Vec<Took>,
+    pub took: Vec<AppliedWrite>,
     pub advances: Vec<Advance>,
     /// Versions reached, with their indexes.
     pub upgrades: Vec<(u32, u64)>,
@@ -66,7 +66,7 @@ pub struct Window {
     /// Makes the next command move the state to this side.
     pub next_side: Option<u64>,
     /// Makes the next command leave a faulty state.
-    pub rots: bool,
+    pub corrupts_silently: bool,
     /// The durable state to be written, if a batch ended since it was taken last.
     pub committed: Option<State>,
     /// Whether the machine says that it is ready to lead.
@@ -84,7 +84,7 @@ pub struct Lists {
     index: std::cell::Cell<u64>,
     /// Not stored, because the library repeats it before each command.
     now: Duration,
-    window: Arc<Mutex<Window>>,
+    probe: Arc<Mutex<MachineProbe>>,
 }
 
 /// A command: append `value` to the list of `key`, or move it if the key is a transfer's; padded to some size.
@@ -134,18 +134,15 @@ pub fn listed(answer: &[u8]) -> Vec<u64> {
 
 impl Lists {
     /// A machine on what the disk holds; a volatile one begins with nothing.
-    pub fn new(durable: bool, uses_time: bool, version_max: u32, disk: &State) -> (Self, Arc<Mutex<Window>>) {
-        let window = Arc::new(Mutex::new(Window { ready: true, ..Window::default() }));
+    pub fn new(durable: bool, uses_time: bool, version_max: u32, disk: &State) -> (Self, Arc<Mutex<MachineProbe>>) {
+        let probe = Arc::new(Mutex::new(MachineProbe { ready: true, ..MachineProbe::default() }));
         let state = if durable { disk.clone() } else { State::default() };
         let index = state.applied.into();
-        (
-            Self { state, durable, uses_time, version_max, index, now: Duration::ZERO, window: Arc::clone(&window) },
-            window,
-        )
+        (Self { state, durable, uses_time, version_max, index, now: Duration::ZERO, probe: Arc::clone(&probe) }, probe)
     }
 
-    fn window(&self) -> std::sync::MutexGuard<'_, Window> {
-        self.window.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn probe(&self) -> std::sync::MutexGuard<'_, MachineProbe> {
+        self.probe.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
@@ -167,12 +164,12 @@ impl StateMachine for Lists {
             }
             None => self.state.lists.entry(key).or_default().push(value),
         }
-        self.window().took.push(Took { index, key, value });
-        let next_side = self.window().next_side.take();
+        self.probe().took.push(AppliedWrite { index, key, value });
+        let next_side = self.probe().next_side.take();
         self.state.side = next_side.unwrap_or(self.state.side);
-        let rots = std::mem::take(&mut self.window().rots);
-        self.state.is_faulty |= rots;
-        let is_spoiled = std::mem::take(&mut self.window().spoils_answer);
+        let corrupts_silently = std::mem::take(&mut self.probe().corrupts_silently);
+        self.state.is_faulty |= corrupts_silently;
+        let is_spoiled = std::mem::take(&mut self.probe().spoils_answer);
         bytes_of(&[index, 0][..1 + usize::from(is_spoiled)])
     }
 
@@ -183,7 +180,7 @@ impl StateMachine for Lists {
     fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {
         self.state.upgrades += 1;
         assert_eq!(u64::from(version), self.state.upgrades + 1, "I4: an upgrade is repeated or skipped");
-        self.window().upgrades.push((version, self.index.get() + 1));
+        self.probe().upgrades.push((version, self.index.get() + 1));
         Ok(())
     }
 
@@ -207,7 +204,7 @@ impl StateMachine for Lists {
         let leases = &mut self.state.leases;
         let expired = leases.iter().filter(|(_, expiry)| **expiry <= now).map(|(value, _)| *value).collect();
         leases.retain(|_, expiry| *expiry > now);
-        self.window().advances.push(Advance { index, now, expired });
+        self.probe().advances.push(Advance { index, now, expired });
         Ok(())
     }
 
@@ -225,7 +222,7 @@ impl StateMachine for Lists {
         }
         if self.durable {
             let state = self.state.clone();
-            self.window().committed = Some(state);
+            self.probe().committed = Some(state);
         }
         Ok(())
     }
@@ -274,7 +271,7 @@ impl StateMachine for Lists {
     }
 
     fn ready_to_lead(&self) -> bool {
-        self.window().ready
+        self.probe().ready
     }
 }
 
@@ -377,7 +374,7 @@ impl Restore for Incoming<'_> {
         machine.index.set(applied);
         if machine.durable {
             let state = machine.state.clone();
-            machine.window().committed = Some(state);
+            machine.probe().committed = Some(state);
         }
         Ok(())
     }

@@ -6,9 +6,9 @@ use bequest::replica::event::{Event, Incarnation, LinkEvent, NodeId};
 use bytes::Bytes;
 use rand::Rng;
 
-use crate::checkers::fault_coverage::Blow;
-use crate::environment::rng::{Organ, Part};
-use crate::environment::world::{Happening, Pid, Place, World};
+use crate::checkers::fault_coverage::FaultHit;
+use crate::environment::rng::{Component, StreamId};
+use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::faults::crash::Death;
 use crate::faults::mix::{Micros, MILLI, SECOND};
 use crate::suites::golden::peers::without_features;
@@ -24,7 +24,7 @@ pub enum Block {
 
 /// What is wrong with the way from one node to another, although connections succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flaw {
+pub enum LinkFault {
     /// Large messages vanish, and the others arrive.
     DropsLarge,
     /// Nothing behind a large message arrives until the receiver gives up the connection, as with TCP and a wrong MTU.
@@ -44,9 +44,9 @@ const SILENCE_MAX: Micros = 3 * SECOND;
 pub struct Network {
     /// From one node to another.
     pub blocked: BTreeMap<(u64, u64), Block>,
-    pub flaws: BTreeMap<(u64, u64), Flaw>,
+    pub link_faults: BTreeMap<(u64, u64), LinkFault>,
     /// Hosts that lost power and answer nothing, not even with a refusal.
-    pub dark: BTreeMap<Place, Micros>,
+    pub powered_off: BTreeMap<Place, Micros>,
     /// Nodes that advertise no optional feature, like release 0.1.0.
     pub without_features: BTreeSet<u64>,
     /// Every message is lost, while the links stay up.
@@ -55,20 +55,20 @@ pub struct Network {
 
 /// One process' side of its links.
 #[derive(Debug, Default)]
-pub struct Ends {
-    orders: BTreeMap<NodeId, Order>,
-    up: BTreeMap<NodeId, End>,
+pub struct Links {
+    orders: BTreeMap<NodeId, DialOrder>,
+    up: BTreeMap<NodeId, LinkEnd>,
 }
 
 #[derive(Clone, Debug)]
-struct Order {
+struct DialOrder {
     incarnation: Incarnation,
     address: String,
     serial: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct End {
+struct LinkEnd {
     link: u64,
     peer: Pid,
     arrive_at: Micros,
@@ -88,16 +88,16 @@ impl World {
         self.processes.values().find(|process| process.place.address() == address).map(|process| process.pid)
     }
 
-    fn is_dark(&self, address: &str) -> bool {
-        self.network.dark.iter().any(|(place, until)| place.address() == address && *until > self.now)
+    fn is_powered_off(&self, address: &str) -> bool {
+        self.network.powered_off.iter().any(|(place, until)| place.address() == address && *until > self.now)
     }
 
     /// A core orders a link, until it forgets the peer.
     pub fn order_link(&mut self, pid: Pid, peer: NodeId, incarnation: Incarnation, address: String) {
-        let serial = self.fresh();
+        let serial = self.next_serial();
         let Some(process) = self.processes.get_mut(&pid) else { return };
-        process.ends.orders.insert(peer, Order { incarnation, address, serial });
-        self.after(1, Happening::Dial(pid, peer, serial));
+        process.ends.orders.insert(peer, DialOrder { incarnation, address, serial });
+        self.after(1, SimEvent::Dial(pid, peer, serial));
     }
 
     pub fn cancel_link_order(&mut self, pid: Pid, peer: NodeId) {
@@ -108,15 +108,15 @@ impl World {
     }
 
     fn dial_later(&mut self, pid: Pid, peer: NodeId, serial: u64) {
-        let Some(mut roll) = self.roll_of(pid, Organ::Dial(peer.0)) else { return };
-        let delay = roll.random_range(10 * MILLI..100 * MILLI);
-        self.after(delay, Happening::Dial(pid, peer, serial));
+        let Some(mut rng) = self.rng_of(pid, Component::Dial(peer.0)) else { return };
+        let delay = rng.random_range(10 * MILLI..100 * MILLI);
+        self.after(delay, SimEvent::Dial(pid, peer, serial));
     }
 
     pub fn dial(&mut self, pid: Pid, peer: NodeId, serial: u64) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
-            process.frozen.push(Happening::Dial(pid, peer, serial));
+            process.frozen.push(SimEvent::Dial(pid, peer, serial));
             return;
         }
         let node = process.place.node;
@@ -136,11 +136,11 @@ impl World {
         let to = self.blocked(node, peer.0);
         let back = self.blocked(peer.0, node);
         let refused = to == Some(Block::Reject)
-            || (to.is_none() && back.is_none() && there.is_none() && !self.is_dark(&order.address));
+            || (to.is_none() && back.is_none() && there.is_none() && !self.is_powered_off(&order.address));
         if refused {
             if linked.is_none() {
                 self.counts.one("connection refused");
-                self.tell(pid, Event::Link(peer, LinkEvent::Refused));
+                self.send_event(pid, Event::Link(peer, LinkEvent::Refused));
             }
             self.dial_later(pid, peer, serial);
             return;
@@ -151,42 +151,42 @@ impl World {
             })
         });
         if let Some(there) = handshake {
-            let link = self.fresh();
-            let first = self.travels(pid, peer);
-            let second = self.travels(there, NodeId(node));
+            let link = self.next_serial();
+            let first = self.draw_link_latency(pid, peer);
+            let second = self.draw_link_latency(there, NodeId(node));
             self.note(("link", pid.0, there.0), || format!("{pid:?} ({own:?}) links to {there:?}"));
-            let end = End { link, peer: there, arrive_at: 0 };
+            let end = LinkEnd { link, peer: there, arrive_at: 0 };
             self.replace_end(pid, peer, end);
-            self.replace_end(there, NodeId(node), End { link, peer: pid, arrive_at: 0 });
-            self.after(first, Happening::LinkUp(pid, peer, link));
-            self.after(second, Happening::LinkUp(there, NodeId(node), link));
+            self.replace_end(there, NodeId(node), LinkEnd { link, peer: pid, arrive_at: 0 });
+            self.after(first, SimEvent::LinkUp(pid, peer, link));
+            self.after(second, SimEvent::LinkUp(there, NodeId(node), link));
         }
         self.dial_later(pid, peer, serial);
     }
 
     /// How long something takes from a process to a node.
-    fn travels(&mut self, pid: Pid, to: NodeId) -> Micros {
-        let Some(mut roll) = self.roll_of(pid, Organ::Link(to.0)) else { return self.mix.network.max };
-        self.takes(&mut roll, self.mix.network)
+    fn draw_link_latency(&mut self, pid: Pid, to: NodeId) -> Micros {
+        let Some(mut rng) = self.rng_of(pid, Component::Link(to.0)) else { return self.mix.network.max };
+        self.draw_latency(&mut rng, self.mix.network)
     }
 
-    fn replace_end(&mut self, pid: Pid, peer: NodeId, end: End) {
+    fn replace_end(&mut self, pid: Pid, peer: NodeId, end: LinkEnd) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.ends.up.insert(peer, end).is_some() {
-            self.tell(pid, Event::Link(peer, LinkEvent::Down));
+            self.send_event(pid, Event::Link(peer, LinkEvent::Down));
         }
     }
 
     pub fn link_up(&mut self, pid: Pid, peer: NodeId, link: u64) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
-            process.frozen.push(Happening::LinkUp(pid, peer, link));
+            process.frozen.push(SimEvent::LinkUp(pid, peer, link));
             return;
         }
         let Some(end) = process.ends.up.get(&peer).filter(|end| end.link == link).copied() else { return };
         let incarnation = self.processes.get(&end.peer).and_then(|process| process.incarnation);
         match incarnation {
-            Some(incarnation) => self.tell(pid, Event::Link(peer, LinkEvent::Up { incarnation })),
+            Some(incarnation) => self.send_event(pid, Event::Link(peer, LinkEvent::Up { incarnation })),
             // It died in the middle of the handshake.
             None => {
                 if let Some(process) = self.processes.get_mut(&pid) {
@@ -199,24 +199,24 @@ impl World {
     pub fn link_down(&mut self, pid: Pid, peer: NodeId, link: u64) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
-            process.frozen.push(Happening::LinkDown(pid, peer, link));
+            process.frozen.push(SimEvent::LinkDown(pid, peer, link));
             return;
         }
         let node = process.place.node;
         let Some(end) = process.ends.up.get(&peer).filter(|end| end.link == link).copied() else { return };
         process.ends.up.remove(&peer);
         self.note(("link down", pid.0, peer.0), || format!("{pid:?} finds its link to {peer:?} ended"));
-        self.tell(pid, Event::Link(peer, LinkEvent::Down));
+        self.send_event(pid, Event::Link(peer, LinkEvent::Down));
         if let Some(order) = self.processes.get(&pid).and_then(|process| process.ends.orders.get(&peer)) {
             let serial = order.serial;
-            let Some(mut roll) = self.roll_of(pid, Organ::Dial(peer.0)) else { return };
-            let delay = roll.random_range(1..5 * MILLI);
-            self.after(delay, Happening::Dial(pid, peer, serial));
+            let Some(mut rng) = self.rng_of(pid, Component::Dial(peer.0)) else { return };
+            let delay = rng.random_range(1..5 * MILLI);
+            self.after(delay, SimEvent::Dial(pid, peer, serial));
         }
         // The other side is told, unless its packets vanish.
         if self.blocked(node, peer.0).is_none() {
-            let delay = self.travels(pid, peer);
-            self.after(delay, Happening::LinkDown(end.peer, NodeId(node), link));
+            let delay = self.draw_link_latency(pid, peer);
+            self.after(delay, SimEvent::LinkDown(end.peer, NodeId(node), link));
         }
     }
 
@@ -225,40 +225,42 @@ impl World {
         if !self.processes.get(&pid).is_some_and(|process| process.ends.up.contains_key(&peer)) {
             return;
         }
-        let Some(mut roll) = self.roll_of(pid, Organ::Link(peer.0)) else { return };
+        let Some(mut rng) = self.rng_of(pid, Component::Link(peer.0)) else { return };
         self.counts.one("message");
-        let delay = self.takes(&mut roll, self.mix.network);
-        let dropped = self.befalls(pid, &mut roll, Blow::MessageDropped, self.mix.dropped);
-        let reordered = self.befalls(pid, &mut roll, Blow::MessageLate, self.mix.reordered);
-        let duplicated = self.befalls(pid, &mut roll, Blow::MessageTwice, self.mix.duplicated);
-        let stale = self.befalls(pid, &mut roll, Blow::MessageFromThePast, self.mix.stale);
-        let extra = roll.random_range(0..50 * MILLI);
+        let delay = self.draw_latency(&mut rng, self.mix.network);
+        let dropped = self.draw_hit(pid, &mut rng, FaultHit::MessageDropped, self.mix.dropped);
+        let reordered = self.draw_hit(pid, &mut rng, FaultHit::MessageLate, self.mix.reordered);
+        let duplicated = self.draw_hit(pid, &mut rng, FaultHit::MessageTwice, self.mix.duplicated);
+        let stale = self.draw_hit(pid, &mut rng, FaultHit::MessageFromThePast, self.mix.stale);
+        let extra = rng.random_range(0..50 * MILLI);
         let now = self.now;
         let Some(process) = self.processes.get(&pid) else { return };
         let from = NodeId(process.place.node);
         let bytes = if self.network.without_features.contains(&from.0) { without_features(&bytes) } else { bytes };
-        let befalls = [
-            (dropped, Blow::MessageDropped),
-            (reordered, Blow::MessageLate),
-            (duplicated, Blow::MessageTwice),
-            (stale, Blow::MessageFromThePast),
+        let hits = [
+            (dropped, FaultHit::MessageDropped),
+            (reordered, FaultHit::MessageLate),
+            (duplicated, FaultHit::MessageTwice),
+            (stale, FaultHit::MessageFromThePast),
         ];
         // A message that is dropped is not also doubled.
-        for (_, blow) in befalls.into_iter().filter(|(befalls, _)| *befalls).take(if dropped { 1 } else { 4 }) {
-            self.struck(blow, pid);
+        for (_, fault_hit) in hits.into_iter().filter(|(hits, _)| *hits).take(if dropped { 1 } else { 4 }) {
+            self.record_hit(fault_hit, pid);
         }
         let Some(end) = self.processes.get_mut(&pid).and_then(|process| process.ends.up.get_mut(&peer)) else { return };
         if dropped || self.network.loses_everything {
             self.counts.one("message dropped");
             return;
         }
-        match self.network.flaws.get(&(from.0, peer.0)) {
-            Some(Flaw::Slow(per_byte)) => end.arrive_at = end.arrive_at.max(now) + per_byte * bytes.len() as Micros,
-            Some(Flaw::DropsLarge) if bytes.len() > LARGE_BYTES => return,
-            Some(flaw) if bytes.len() > LARGE_BYTES => {
-                let ends_in = if *flaw == Flaw::StallsAtLarge { SILENCE_MAX } else { 100 * MILLI };
+        match self.network.link_faults.get(&(from.0, peer.0)) {
+            Some(LinkFault::Slow(per_byte)) => {
+                end.arrive_at = end.arrive_at.max(now) + per_byte * bytes.len() as Micros
+            }
+            Some(LinkFault::DropsLarge) if bytes.len() > LARGE_BYTES => return,
+            Some(fault) if bytes.len() > LARGE_BYTES => {
+                let ends_in = if *fault == LinkFault::StallsAtLarge { SILENCE_MAX } else { 100 * MILLI };
                 end.arrive_at = end.arrive_at.max(now + ends_in + MILLI);
-                let down = Happening::LinkDown(end.peer, from, end.link);
+                let down = SimEvent::LinkDown(end.peer, from, end.link);
                 return self.after(ends_in, down);
             }
             _ => {}
@@ -270,22 +272,22 @@ impl World {
             end.arrive_at
         };
         let (to, link) = (end.peer, end.link);
-        self.after(at - now, Happening::Message { to, from, link, bytes: bytes.clone() });
+        self.after(at - now, SimEvent::Message { to, from, link, bytes: bytes.clone() });
         if stale {
             // A copy that a router kept, for whoever has that address then.
-            let delay = roll.random_range(MILLI..SECOND);
-            self.after(delay, Happening::Stale { to: peer, from, bytes: bytes.clone() });
+            let delay = rng.random_range(MILLI..SECOND);
+            self.after(delay, SimEvent::Stale { to: peer, from, bytes: bytes.clone() });
         }
         if duplicated {
             self.counts.one("message duplicated");
-            self.after(at - now + extra, Happening::Message { to, from, link, bytes });
+            self.after(at - now + extra, SimEvent::Message { to, from, link, bytes });
         }
     }
 
     pub fn message(&mut self, to: Pid, from: NodeId, link: u64, bytes: Bytes) {
         let Some(process) = self.processes.get_mut(&to) else { return };
         if process.paused {
-            process.frozen.push(Happening::Message { to, from, link, bytes });
+            process.frozen.push(SimEvent::Message { to, from, link, bytes });
             return;
         }
         let current = process.ends.up.get(&from).is_some_and(|end| end.link == link);
@@ -295,7 +297,7 @@ impl World {
             return;
         }
         if current {
-            self.tell(to, Event::Link(from, LinkEvent::Message(bytes)));
+            self.send_event(to, Event::Link(from, LinkEvent::Message(bytes)));
         }
     }
 
@@ -304,7 +306,7 @@ impl World {
         let there = self.at(Place { node: to.0, host: 0 });
         if let Some(pid) = there.filter(|_| !self.healing && self.blocked(from.0, to.0).is_none()) {
             self.counts.one("message delivered long after");
-            self.tell(pid, Event::Link(from, LinkEvent::Message(bytes)));
+            self.send_event(pid, Event::Link(from, LinkEvent::Message(bytes)));
         }
     }
 
@@ -317,31 +319,31 @@ impl World {
             .filter(|there| !there.paused)
             .filter(|there| self.blocked(node, there.place.node).is_none())
             .map(|there| there.nonce);
-        let Some(mut roll) = self.roll_of(pid, Organ::Dial(node)) else { return };
+        let Some(mut rng) = self.rng_of(pid, Component::Dial(node)) else { return };
         let delay = match answer {
-            Some(_) => self.takes(&mut roll, self.mix.network) * 2,
-            None => roll.random_range(MILLI..SECOND),
+            Some(_) => self.draw_latency(&mut rng, self.mix.network) * 2,
+            None => rng.random_range(MILLI..SECOND),
         };
-        self.after(delay, Happening::Tell(pid, Event::Probed { nonce: answer }));
+        self.after(delay, SimEvent::Deliver(pid, Event::Probed { nonce: answer }));
     }
 
     /// What a death does to a process' links.
     pub fn hang_up(&mut self, pid: Pid, death: Death) {
         let Some(process) = self.processes.get(&pid) else { return };
-        let (place, node, life) = (process.place, process.place.node, process.life);
-        let ends: Vec<(NodeId, End)> = process.ends.up.iter().map(|(peer, end)| (*peer, *end)).collect();
+        let (place, node, instance) = (process.place, process.place.node, process.instance);
+        let ends: Vec<(NodeId, LinkEnd)> = process.ends.up.iter().map(|(peer, end)| (*peer, *end)).collect();
         if death == Death::Power {
-            let until = self.now + self.roll(Part::Process(life, Organ::Death)).random_range(0..SECOND);
-            self.network.dark.insert(place, until);
+            let until = self.now + self.rng(StreamId::Process(instance, Component::Death)).random_range(0..SECOND);
+            self.network.powered_off.insert(place, until);
         }
         for (peer, end) in ends {
             let told = death != Death::Power && self.blocked(node, peer.0).is_none();
-            let mut roll = self.roll(Part::Process(life, Organ::Link(peer.0)));
+            let mut rng = self.rng(StreamId::Process(instance, Component::Link(peer.0)));
             let delay = match told {
-                true => self.takes(&mut roll, self.mix.network),
-                false => roll.random_range(200 * MILLI..3 * SECOND),
+                true => self.draw_latency(&mut rng, self.mix.network),
+                false => rng.random_range(200 * MILLI..3 * SECOND),
             };
-            self.after(delay, Happening::LinkDown(end.peer, NodeId(node), end.link));
+            self.after(delay, SimEvent::LinkDown(end.peer, NodeId(node), end.link));
         }
     }
 
@@ -349,11 +351,11 @@ impl World {
     pub fn block(&mut self, from: u64, to: u64, block: Block) {
         self.network.blocked.insert((from, to), block);
         for (pid, peer, end) in self.ends_between(from, to) {
-            let mut roll = self.roll(Part::Path(from, to));
-            if block == Block::Reject || roll.random_bool(0.5) {
+            let mut rng = self.rng(StreamId::Path(from, to));
+            if block == Block::Reject || rng.random_bool(0.5) {
                 let most = if block == Block::Reject { 50 * MILLI } else { 2 * SECOND };
-                let delay = roll.random_range(1..most);
-                self.after(delay, Happening::LinkDown(pid, peer, end.link));
+                let delay = rng.random_range(1..most);
+                self.after(delay, SimEvent::LinkDown(pid, peer, end.link));
             }
         }
     }
@@ -361,8 +363,8 @@ impl World {
     /// Breaks the links between two nodes.
     pub fn unlink(&mut self, one: u64, other: u64) {
         for (pid, peer, end) in self.ends_between(one, other) {
-            let delay = self.roll(Part::Path(one, other)).random_range(1..5 * MILLI);
-            self.after(delay, Happening::LinkDown(pid, peer, end.link));
+            let delay = self.rng(StreamId::Path(one, other)).random_range(1..5 * MILLI);
+            self.after(delay, SimEvent::LinkDown(pid, peer, end.link));
         }
     }
 
@@ -371,7 +373,7 @@ impl World {
         self.processes.get(&pid).is_some_and(|process| !process.ends.up.is_empty())
     }
 
-    fn ends_between(&self, one: u64, other: u64) -> Vec<(Pid, NodeId, End)> {
+    fn ends_between(&self, one: u64, other: u64) -> Vec<(Pid, NodeId, LinkEnd)> {
         let both = [(one, other), (other, one)];
         self.processes
             .values()

@@ -13,16 +13,16 @@ use bequest_recovery::record::Addresses;
 use rand::Rng;
 
 use crate::checkers::balancer::Backend;
-use crate::checkers::fault_coverage::Blow;
+use crate::checkers::fault_coverage::FaultHit;
 use crate::checkers::meter::Meter;
-use crate::checkers::protocol_steps::Asked;
-use crate::environment::apply_thread::{Host, Job};
+use crate::checkers::protocol_steps::PendingRequests;
+use crate::environment::apply_thread::{ApplyThread, Job};
 use crate::environment::bootstrap;
 use crate::environment::clock::Clock;
 use crate::environment::forwarding::CallChecker;
-use crate::environment::network::Ends;
-use crate::environment::rng::{Life, Organ, Part, Roll};
-use crate::environment::world::{Group, Happening, Pid, Place, World};
+use crate::environment::network::Links;
+use crate::environment::rng::{Component, ProcessInstance, SimRng, StreamId};
+use crate::environment::world::{Group, Pid, Place, SimEvent, World};
 use crate::environment::zookeeper::Client;
 use crate::faults::crash::Death;
 use crate::faults::effects::Verdict;
@@ -47,9 +47,9 @@ pub fn group_of(number: GroupNumber) -> usize {
 pub struct Process {
     pub pid: Pid,
     pub place: Place,
-    pub life: Life,
+    pub instance: ProcessInstance,
     pub nonce: u64,
-    pub born: Micros,
+    pub started_at: Micros,
     pub clock: Clock,
     pub core: Core,
     pub inbox: Vec<Input>,
@@ -62,11 +62,11 @@ pub struct Process {
     pub wake_serial: u64,
     /// Stopped by a signal; what would happen to it is kept for later.
     pub paused: bool,
-    pub frozen: Vec<Happening>,
+    pub frozen: Vec<SimEvent>,
     pub incarnation: Option<Incarnation>,
-    pub keeper: Client,
-    pub asked: Asked,
-    pub ends: Ends,
+    pub zk_client: Client,
+    pub asked: PendingRequests,
+    pub ends: Links,
     pub replicas: Vec<Replica>,
     pub shutting_down: bool,
 }
@@ -77,7 +77,7 @@ pub struct Replica {
     pub number: GroupNumber,
     pub joined: bool,
     pub lifecycle: Lifecycle,
-    pub host: Host,
+    pub machine: ApplyThread,
     pub machine_busy: bool,
     /// Work for the group's disk thread.
     pub writes: VecDeque<DiskJob>,
@@ -88,12 +88,12 @@ pub struct Replica {
 }
 
 impl Replica {
-    pub fn new(number: GroupNumber, host: Host) -> Self {
+    pub fn new(number: GroupNumber, machine: ApplyThread) -> Self {
         Self {
             number,
             lifecycle: Lifecycle::default(),
             joined: false,
-            host,
+            machine,
             machine_busy: false,
             writes: VecDeque::new(),
             tokens: BTreeSet::new(),
@@ -116,36 +116,41 @@ pub enum DiskJob {
 }
 
 impl World {
-    pub fn give_birth(&mut self, place: Place) {
+    pub fn start_process(&mut self, place: Place) {
         if self.at(place).is_some() || (self.healing && (place.host != 0 || !self.is_member(place.node))) {
             return;
         }
         if !self.open_disk(place) {
             return;
         }
-        let pid = Pid(self.fresh());
+        let pid = Pid(self.next_serial());
         let disk = self.disks.entry(place).or_default().clone();
-        let life = self.next_life(place);
-        let mut roll = self.roll(Part::Births(place));
-        let mut config = self.config(&mut roll, place, disk.written.identity);
+        let instance = self.next_instance(place);
+        let mut rng = self.rng(StreamId::Starts(place));
+        let mut config = self.config(&mut rng, place, disk.written.identity);
         let mut options = self.options(place.node);
         (self.mix.adjust)(&mut config, &mut options);
         let nonce = config.nonce;
-        let host = |group| {
-            Host::new(self.durable, self.mix.uses_time, self.installed_release(place.node), &disk.group(group).machine)
+        let machine = |group| {
+            ApplyThread::new(
+                self.durable,
+                self.mix.uses_time,
+                self.installed_release(place.node),
+                &disk.group(group).machine,
+            )
         };
         let replicas: Vec<Replica> =
-            (0..self.groups.len()).map(|group| Replica::new(number(group), host(group))).collect();
-        let window = [4, 16, 128][roll.random_range(0..3)];
+            (0..self.groups.len()).map(|group| Replica::new(number(group), machine(group))).collect();
+        let window = [4, 16, 128][rng.random_range(0..3)];
         let create = if self.mix.uses_released_calls { compat::create } else { Core::with_options };
         let core = create(config, &options);
         let process = Process {
             pid,
             place,
-            life,
+            instance,
             nonce,
-            born: self.now,
-            clock: Clock::showing(roll.random_range(0..100 * SECOND), self.now),
+            started_at: self.now,
+            clock: Clock::showing(rng.random_range(0..100 * SECOND), self.now),
             core,
             inbox: Vec::new(),
             calls: CallChecker::default(),
@@ -157,15 +162,15 @@ impl World {
             paused: false,
             frozen: Vec::new(),
             incarnation: None,
-            keeper: Client::new(window, self.mix.shared),
-            asked: Asked::default(),
-            ends: Ends::default(),
+            zk_client: Client::new(window, self.mix.shared),
+            asked: PendingRequests::default(),
+            ends: Links::default(),
             replicas,
             shutting_down: false,
         };
         self.processes.insert(pid, process);
-        if let Some(tale) = &mut self.tale {
-            tale.born(pid, place, nonce);
+        if let Some(transcript) = &mut self.transcript {
+            transcript.process_started(pid, place, nonce);
         }
         self.counts.one("born");
         self.note(("birth", pid.0), || {
@@ -176,12 +181,12 @@ impl World {
         });
         self.after_connection_lost(pid);
         for group in 0..self.groups.len() {
-            let join = self.roll(Part::Process(life, Organ::Join(group))).random_range(0..30 * MILLI);
-            self.after(join, Happening::Join(pid, group));
+            let join = self.rng(StreamId::Process(instance, Component::Join(group))).random_range(0..30 * MILLI);
+            self.after(join, SimEvent::Join(pid, group));
         }
-        self.tell(pid, Event::Tick);
-        let sync = self.roll(Part::Syncs(place)).random_range(MILLI..200 * MILLI);
-        self.after(sync, Happening::DiskSync(place));
+        self.send_event(pid, Event::Tick);
+        let sync = self.rng(StreamId::Syncs(place)).random_range(MILLI..200 * MILLI);
+        self.after(sync, SimEvent::DiskSync(place));
     }
 
     fn options(&self, node: u64) -> Options {
@@ -202,12 +207,12 @@ impl World {
         options
     }
 
-    fn config(&self, roll: &mut Roll, place: Place, cluster: Option<bequest_recovery::record::Uuid>) -> Config {
+    fn config(&self, rng: &mut SimRng, place: Place, cluster: Option<bequest_recovery::record::Uuid>) -> Config {
         Config {
             node: NodeId(place.node),
             addresses: Addresses { peer: place.address(), client: format!("http://node{}", place.node) },
-            nonce: roll.random(),
-            seed: roll.random(),
+            nonce: rng.random(),
+            seed: rng.random(),
             cluster,
             beat: Duration::from_millis(30),
             election_timeout: Duration::from_millis(150),
@@ -228,17 +233,17 @@ impl World {
             return;
         }
         if process.paused {
-            process.frozen.push(Happening::Join(pid, group));
+            process.frozen.push(SimEvent::Join(pid, group));
             return;
         }
-        let mut roll = self.dice.roll(Part::Process(process.life, Organ::Join(group)));
+        let mut rng = self.rng_streams.rng(StreamId::Process(process.instance, Component::Join(group)));
         let replica = &mut process.replicas[group];
-        let applied = replica.host.applied();
+        let applied = replica.machine.applied();
         let mut local = self.disks.entry(process.place).or_default().group(group).log;
         replica.joined = true;
         // Payloads of what is applied may have been left on disk.
         if let Some(local) = &mut local {
-            if roll.random_bool(0.5) {
+            if rng.random_bool(0.5) {
                 local.entries.shrink(applied.min(local.commit), 0);
             }
         }
@@ -248,18 +253,18 @@ impl World {
                 .map(|local| (local.entries.base().index, local.entries.last().index, local.term, local.commit));
             format!("{pid:?} joins with applied={applied} log (base, last, term, commit)={log:?}")
         });
-        self.tell(
+        self.send_event(
             pid,
             Event::Join { group: number(group), name: bootstrap::name(group), local: local.map(Box::new), applied },
         );
         self.report_versions(pid, group);
         if self.mix.uses_time {
-            self.tell_group(pid, group, GroupInput::UseTime);
+            self.send_group_input(pid, group, GroupInput::UseTime);
         }
     }
 
     /// Puts something into a process' inbox; its core is stepped soon.
-    pub fn tell(&mut self, pid: Pid, event: Event) {
+    pub fn send_event(&mut self, pid: Pid, event: Event) {
         self.enqueue(pid, event.into());
     }
 
@@ -272,24 +277,25 @@ impl World {
         process.inbox.push(input);
         if !process.step_due {
             process.step_due = true;
-            let delay = self.dice.roll(Part::Process(process.life, Organ::Inbox)).random_range(1..200);
-            self.after(delay, Happening::Step(pid));
+            let delay =
+                self.rng_streams.rng(StreamId::Process(process.instance, Component::Inbox)).random_range(1..200);
+            self.after(delay, SimEvent::Step(pid));
         }
     }
 
     pub fn wake(&mut self, pid: Pid, serial: u64) {
         if self.processes.get(&pid).is_some_and(|process| process.wake_serial == serial) {
-            self.tell(pid, Event::Tick);
+            self.send_event(pid, Event::Tick);
         }
     }
 
     pub fn step(&mut self, pid: Pid) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
-            process.frozen.push(Happening::Step(pid));
+            process.frozen.push(SimEvent::Step(pid));
             return;
         }
-        let mut roll = self.dice.roll(Part::Process(process.life, Organ::Core));
+        let mut rng = self.rng_streams.rng(StreamId::Process(process.instance, Component::Core));
         process.step_due = false;
         process.wake_serial += 1;
         let serial = process.wake_serial;
@@ -301,8 +307,8 @@ impl World {
                 self.trace.say(self.now, || format!("{pid:?} <- {text}"));
             }
         }
-        if let Some(tale) = &mut self.tale {
-            tale.told(self.now, pid, &inputs);
+        if let Some(transcript) = &mut self.transcript {
+            transcript.record_inputs(self.now, pid, &inputs);
         }
         let process = self.processes.get_mut(&pid).expect("still there");
         process.calls.before_step(now, &inputs);
@@ -322,29 +328,29 @@ impl World {
             process.replicas[group_of(group)].details = details;
         }
         process.calls.after_step(now, &effects, self.mix.forwarding, &mut self.counts);
-        if let Some(tale) = &mut self.tale {
-            tale.wants(&effects);
+        if let Some(transcript) = &mut self.transcript {
+            transcript.record_effects(&effects);
         }
         let wake_in = wake_at.map(|at| process.clock.until(at.since(now).as_micros() as Micros));
         assert!(wake_at.is_none_or(|at| at > now), "liveness: {pid:?} wants to be woken at once, and spins");
         self.steps += 1;
         self.note(("step", pid.0, effects.len(), wake_in), String::new);
         if let Some(wake_in) = wake_in {
-            self.after(wake_in.max(1), Happening::Wake(pid, serial));
+            self.after(wake_in.max(1), SimEvent::Wake(pid, serial));
         }
-        let killed = self.befalls(pid, &mut roll, Blow::BetweenEffects, self.mix.killed_in_step);
-        let killed_at = killed.then(|| roll.random_range(0..=effects.len()));
+        let killed = self.draw_hit(pid, &mut rng, FaultHit::BetweenEffects, self.mix.killed_in_step);
+        let killed_at = killed.then(|| rng.random_range(0..=effects.len()));
         for (place, effect) in effects.into_iter().enumerate() {
             if killed_at == Some(place) {
                 self.counts.one("killed between two effects");
-                self.struck(Blow::BetweenEffects, pid);
+                self.record_hit(FaultHit::BetweenEffects, pid);
                 break;
             }
             if !self.processes.contains_key(&pid) {
                 return;
             }
             match self.number_effect(pid, &effect) {
-                Verdict::Goes => {}
+                Verdict::Proceed => {}
                 Verdict::Withheld => continue,
                 Verdict::Dead => return,
             }
@@ -356,17 +362,17 @@ impl World {
         }
         forgotten_peers.into_iter().for_each(|peer| self.cancel_link_order(pid, peer));
         rebuilds.into_iter().for_each(|(token, result)| self.rebuild_ended(pid, token, result));
-        self.send_store_calls(pid, store_calls, killed.then_some(&mut roll));
+        self.send_store_calls(pid, store_calls, killed.then_some(&mut rng));
         if killed_at.is_some() {
-            self.die(pid, Death::Process);
-            self.come_back(pid);
+            self.terminate(pid, Death::Process);
+            self.schedule_restart(pid);
         }
-        self.strike_aimed(pid);
+        self.inject_targeted(pid);
     }
 
     fn carry_out(&mut self, pid: Pid, effect: Effect) {
         if matches!(&effect, Effect::StopGroup(_, bequest::GroupError::Denied { .. })) && self.was_denied(pid) {
-            self.started_again(pid);
+            self.restart_after_denial(pid);
             return;
         }
         if matches!(&effect, Effect::StopGroup(_, error) if self.exit_if_excluded(pid, error) || self.exit_if_damaged(pid, error))
@@ -392,10 +398,10 @@ impl World {
             }
             Effect::SnapshotCredit { group, upload, credit } => {
                 let group = group_of(group);
-                let output = process.replicas[group].host.grant(upload, credit);
+                let output = process.replicas[group].machine.grant(upload, credit);
                 self.machine_output(pid, group, output);
             }
-            Effect::SnapshotAbandon { group, upload } => process.replicas[group_of(group)].host.drop_upload(upload),
+            Effect::SnapshotAbandon { group, upload } => process.replicas[group_of(group)].machine.drop_upload(upload),
             Effect::RestoreBegin { group, restore } => {
                 let safeguard = bequest::unstable::safeguard(&process.replicas[group_of(group)].details);
                 self.push_machine(pid, group, Job::Begin(restore, safeguard));
@@ -411,7 +417,7 @@ impl World {
             Effect::Status(group, status) => self.status(pid, group_of(group), status),
             Effect::StopGroup(group, bequest::GroupError::Left) => self.left(pid, group_of(group)),
             Effect::StopGroup(_, error) => {
-                assert!(self.hostile, "{pid:?} stops the group for no fault that justifies it: {error}");
+                assert!(self.expects_stops, "{pid:?} stops the group for no fault that justifies it: {error}");
                 self.stops.push((pid, error));
             }
             Effect::StopNode(error) => self.node_stops(pid, &error),
@@ -422,21 +428,21 @@ impl World {
             Effect::ShutDown => {
                 assert!(process.shutting_down, "{pid:?} shuts down unasked");
                 self.counts.one("shut down cleanly");
-                self.die(pid, Death::Exit);
-                self.come_back(pid);
+                self.terminate(pid, Death::Exit);
+                self.schedule_restart(pid);
             }
         }
     }
 
     fn push_disk(&mut self, pid: Pid, group: GroupNumber, job: DiskJob) {
         let group = group_of(group);
-        let Some(mut roll) = self.roll_of(pid, Organ::Disk(group)) else { return };
-        let delay = self.takes(&mut roll, self.mix.disk);
+        let Some(mut rng) = self.rng_of(pid, Component::Disk(group)) else { return };
+        let delay = self.draw_latency(&mut rng, self.mix.disk);
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let writes = &mut process.replicas[group].writes;
         writes.push_back(job);
         if writes.len() == 1 {
-            self.after(delay, Happening::DiskWrite(pid, group));
+            self.after(delay, SimEvent::DiskWrite(pid, group));
         }
     }
 
@@ -446,12 +452,12 @@ impl World {
         }
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
-            process.frozen.push(Happening::DiskWrite(pid, group));
+            process.frozen.push(SimEvent::DiskWrite(pid, group));
             return;
         }
         // Writes that wait may be carried out and reported together.
-        let mut roll = self.dice.roll(Part::Process(process.life, Organ::Disk(group)));
-        let count = roll.random_range(1..=process.replicas[group].writes.len().max(1));
+        let mut rng = self.rng_streams.rng(StreamId::Process(process.instance, Component::Disk(group)));
+        let count = rng.random_range(1..=process.replicas[group].writes.len().max(1));
         for _ in 0..count {
             let Some(process) = self.processes.get_mut(&pid) else { return };
             let Some(job) = process.replicas[group].writes.pop_front() else { break };
@@ -467,11 +473,11 @@ impl World {
                         return;
                     }
                     let number = persist.number;
-                    if let Some(tale) = &mut self.tale {
-                        tale.wrote(self.now, pid, number);
+                    if let Some(transcript) = &mut self.transcript {
+                        transcript.wrote(self.now, pid, number);
                     }
                     disk.write_log(group, *persist);
-                    if self.write_struck(pid, number) {
+                    if self.inject_into_write(pid, number) {
                         return;
                     }
                     Event::Persisted { group: self::number(group), number }
@@ -487,16 +493,16 @@ impl World {
                         entries.first().is_some_and(|entry| entry.index == low),
                         "fetches entry {low}, which it dropped"
                     );
-                    let most = roll.random_range(1..=entries.len());
+                    let most = rng.random_range(1..=entries.len());
                     entries.truncate(most);
                     Event::LogFetched { group: number(group), entries }
                 }
             };
-            self.tell(pid, event);
+            self.send_event(pid, event);
         }
-        let delay = self.takes(&mut roll, self.mix.disk);
+        let delay = self.draw_latency(&mut rng, self.mix.disk);
         if self.processes.get(&pid).is_some_and(|process| !process.replicas[group].writes.is_empty()) {
-            self.after(delay, Happening::DiskWrite(pid, group));
+            self.after(delay, SimEvent::DiskWrite(pid, group));
         }
     }
 
@@ -506,23 +512,23 @@ impl World {
         }
         if self.at(place).is_some() {
             self.disks.entry(place).or_default().sync();
-            let mut roll = self.roll(Part::Syncs(place));
-            let delay = roll.random_range(MILLI..200 * MILLI);
-            self.disk_copies(&mut roll, place);
-            self.after(delay, Happening::DiskSync(place));
+            let mut rng = self.rng(StreamId::Syncs(place));
+            let delay = rng.random_range(MILLI..200 * MILLI);
+            self.disk_copies(&mut rng, place);
+            self.after(delay, SimEvent::DiskSync(place));
         }
     }
 
     fn push_machine(&mut self, pid: Pid, group: GroupNumber, job: Job) {
         let group = group_of(group);
-        let Some(mut roll) = self.roll_of(pid, Organ::Machine(group)) else { return };
-        let delay = self.takes(&mut roll, self.mix.machine);
+        let Some(mut rng) = self.rng_of(pid, Component::Machine(group)) else { return };
+        let delay = self.draw_latency(&mut rng, self.mix.machine);
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let replica = &mut process.replicas[group];
-        replica.host.push(job);
+        replica.machine.push(job);
         if !replica.machine_busy {
             replica.machine_busy = true;
-            self.after(delay, Happening::MachineJob(pid, group));
+            self.after(delay, SimEvent::MachineJob(pid, group));
         }
     }
 
@@ -532,7 +538,7 @@ impl World {
         let replica = &mut process.replicas[group];
         // Such a replica waits for a repair instead of stopping, which would hide a false finding.
         let finds_damage = status.reason.contains("damaged in zookeeper");
-        assert!(self.hostile || !finds_damage, "I6: {pid:?} finds damage that no fault made: {}", status.reason);
+        assert!(self.expects_stops || !finds_damage, "I6: {pid:?} finds damage that no fault made: {}", status.reason);
         let before = replica.status.as_ref().map(|before| before.role);
         if before != Some(status.role) {
             self.counts.one(&format!("role: {:?}", status.role));
@@ -544,7 +550,7 @@ impl World {
                 Role::Resigning => {
                     // The mark is the last line of defence. Where nobody meddles, nothing may ever get that far.
                     let short = status.reason.starts_with("the previous WAL is longer than it was read");
-                    assert!(self.hostile || !short, "I1: {pid:?} read short: {}", status.reason);
+                    assert!(self.expects_stops || !short, "I1: {pid:?} read short: {}", status.reason);
                     // Which place it was about tells nothing.
                     let reason = status.reason.split(": path=").next().unwrap_or_default();
                     let reason = reason.split(": object=").next().unwrap_or_default();
@@ -553,7 +559,7 @@ impl World {
                 _ => {}
             }
         }
-        if status.role == Role::Leader && self.fork.is_none() {
+        if status.role == Role::Leader && self.rollback.is_none() {
             let Group { history, mirror, .. } = &mut self.groups[group];
             history.leads(process.place.node, pid, &status, mirror.ballot.0.term);
         }

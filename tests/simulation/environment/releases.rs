@@ -28,15 +28,15 @@ impl World {
     /// The highest version that a process of this node supports if it starts now.
     pub fn installed_release(&self, node: u64) -> Option<u32> {
         let by_time = (1 + self.now / RELEASE_INTERVAL).saturating_sub(node - 1).clamp(1, VERSION_MAX.into()) as u32;
-        let version = if self.by_hand { self.service.installed.get(&node).copied().unwrap_or(1) } else { by_time };
+        let version = if self.is_manual { self.service.installed.get(&node).copied().unwrap_or(1) } else { by_time };
         (!self.mix.is_legacy).then_some(if self.mix.has_releases { version } else { 1 })
     }
 
     pub fn report_versions(&mut self, pid: Pid, group: usize) {
         let Some(process) = self.processes.get(&pid).filter(|_| !self.mix.is_legacy) else { return };
         let reported = self.service.reported.entry(process.place.node).or_default();
-        *reported = process.replicas[group].host.version_max().max(*reported);
-        for report in process.replicas[group].host.versions() {
+        *reported = process.replicas[group].machine.version_max().max(*reported);
+        for report in process.replicas[group].machine.versions() {
             self.report_machine(pid, group, report);
         }
     }
@@ -46,7 +46,7 @@ impl World {
     /// A real one stops at the unsupported version. In any other process, that version fails the run.
     pub fn exit_if_outdated(&mut self, pid: Pid, group: usize) -> bool {
         let process = &self.processes[&pid];
-        let own = process.replicas[group].host.version_max();
+        let own = process.replicas[group].machine.version_max();
         let reported = self.service.reported.get(&process.place.node).copied().unwrap_or(own);
         let is_outdated = (own + 1..=reported).any(|version| self.service.rises.contains_key(&(group, version)));
         if is_outdated {
@@ -70,7 +70,7 @@ impl World {
     pub fn check_no_divergence(&self, pid: Pid, group: usize) {
         let divergence = self.processes[&pid].replicas[group].details.divergence;
         assert!(
-            self.by_hand || self.fork.is_some() || divergence.is_none(),
+            self.is_manual || self.rollback.is_some() || divergence.is_none(),
             "{pid:?} reports a false divergence: {divergence:?}"
         );
     }
@@ -78,12 +78,13 @@ impl World {
     /// After the last fault, each group reaches the highest version that all its members support.
     pub fn must_upgrade(&mut self) {
         let is_upgraded = |world: &Self| {
-            let hosts = || world.processes.values().flat_map(|process| &process.replicas).map(|replica| &replica.host);
-            let common = hosts().map(|host| host.version_max()).min();
-            hosts().all(|host| Some(host.version()) == common)
+            let hosts =
+                || world.processes.values().flat_map(|process| &process.replicas).map(|replica| &replica.machine);
+            let common = hosts().map(|machine| machine.version_max()).min();
+            hosts().all(|machine| Some(machine.version()) == common)
         };
         let until = self.now + 20_000 * MILLI;
         let is_upgraded = is_upgraded(self) || self.run(u64::MAX, until, |world| is_upgraded(world));
-        assert!(is_upgraded, "I8: the version does not rise: {}", self.situation());
+        assert!(is_upgraded, "I8: the version does not rise: {}", self.describe());
     }
 }

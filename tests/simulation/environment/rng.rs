@@ -15,14 +15,14 @@ use crate::environment::world::Place;
 
 /// One life of a process: the how manieth at its place, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Life {
+pub struct ProcessInstance {
     pub place: Place,
     pub count: u64,
 }
 
 /// What of a process draws for itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Organ {
+pub enum Component {
     /// When it is stepped.
     Inbox,
     /// What becomes of a step.
@@ -53,17 +53,17 @@ pub enum Organ {
 
 /// A part of the world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum StreamId {
     World,
     /// The mix of faults.
     Faults,
     /// Whoever drives a run from outside.
     Driver,
     /// The starts of a place's processes.
-    Births(Place),
+    Starts(Place),
     /// The syncs of its disk.
     Syncs(Place),
-    Process(Life, Organ),
+    Process(ProcessInstance, Component),
     /// Who finds out that packets from one node to another stop.
     Path(u64, u64),
     /// A ZooKeeper server.
@@ -77,22 +77,22 @@ pub enum Part {
     /// What the clients of a group write and read.
     Keys(usize),
     /// A fault that waits for its moment.
-    Aim(usize),
+    FaultTarget(usize),
     /// What goes wrong with a place's disk.
-    Trouble(Place),
+    DiskFault(Place),
     /// An administrator.
     Admin(usize),
     /// The faults of the snapshot store.
     Store,
 }
 
-impl fmt::Display for Life {
+impl fmt::Display for ProcessInstance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.place, self.count)
     }
 }
 
-impl fmt::Display for Organ {
+impl fmt::Display for Component {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Inbox => f.write_str("inbox"),
@@ -112,15 +112,15 @@ impl fmt::Display for Organ {
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for StreamId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::World => f.write_str("world"),
             Self::Faults => f.write_str("faults"),
             Self::Driver => f.write_str("driver"),
-            Self::Births(place) => write!(f, "{place}/births"),
+            Self::Starts(place) => write!(f, "{place}/births"),
             Self::Syncs(place) => write!(f, "{place}/syncs"),
-            Self::Process(life, organ) => write!(f, "{life}/{organ}"),
+            Self::Process(instance, component) => write!(f, "{instance}/{component}"),
             Self::Path(from, to) => write!(f, "n{from}-n{to}"),
             Self::Server(server) => write!(f, "server{server}"),
             Self::Session(session) => write!(f, "session{session}"),
@@ -129,17 +129,17 @@ impl fmt::Display for Part {
             Self::Keys(group) => write!(f, "g{group}/keys"),
             Self::Admin(admin) => write!(f, "admin{admin}"),
             Self::Store => f.write_str("store"),
-            Self::Aim(aim) => write!(f, "aim{aim}"),
-            Self::Trouble(place) => write!(f, "{place}/trouble"),
+            Self::FaultTarget(target) => write!(f, "aim{target}"),
+            Self::DiskFault(place) => write!(f, "{place}/trouble"),
         }
     }
 }
 
 /// Where every draw comes from.
 #[derive(Debug)]
-pub struct Dice {
+pub struct RngStreams {
     source: Source,
-    streams: BTreeMap<Part, Stream>,
+    streams: BTreeMap<StreamId, Stream>,
 }
 
 #[derive(Debug)]
@@ -159,8 +159,8 @@ struct Stream {
 
 /// One occasion of a part to draw, numbered from 1.
 #[derive(Debug)]
-pub struct Roll {
-    pub part: Part,
+pub struct SimRng {
+    pub stream_id: StreamId,
     pub ordinal: u64,
     draws: Draws,
 }
@@ -180,7 +180,7 @@ fn mixed(mut number: u64) -> u64 {
     number ^ (number >> 31)
 }
 
-impl Dice {
+impl RngStreams {
     pub fn seeded(seed: u64) -> Self {
         Self { source: Source::Seeded(mixed(seed.wrapping_add(GOLDEN))), streams: BTreeMap::new() }
     }
@@ -191,38 +191,38 @@ impl Dice {
     }
 
     /// A part's next occasion.
-    pub fn roll(&mut self, part: Part) -> Roll {
+    pub fn rng(&mut self, stream_id: StreamId) -> SimRng {
         let seed = match &self.source {
             Source::Seeded(seed) => *seed,
             Source::Even(_) => 0,
         };
         let named =
-            || part.to_string().bytes().fold(seed, |key, byte| mixed(key.wrapping_add(GOLDEN) ^ u64::from(byte)));
-        let stream = self.streams.entry(part).or_insert_with(|| Stream { key: named(), occasions: 0 });
+            || stream_id.to_string().bytes().fold(seed, |key, byte| mixed(key.wrapping_add(GOLDEN) ^ u64::from(byte)));
+        let stream = self.streams.entry(stream_id).or_insert_with(|| Stream { key: named(), occasions: 0 });
         stream.occasions += 1;
         let draws = match &self.source {
             Source::Seeded(_) => Draws::Seeded(mixed(stream.key ^ mixed(stream.occasions))),
             Source::Even(drawn) => Draws::Even(Rc::clone(drawn)),
         };
-        Roll { part, ordinal: stream.occasions, draws }
+        SimRng { stream_id, ordinal: stream.occasions, draws }
     }
 }
 
-impl Roll {
+impl SimRng {
     /// One of some.
     pub fn pick<T: Copy>(&mut self, from: &[T]) -> Option<T> {
         (!from.is_empty()).then(|| from[self.random_range(0..from.len())])
     }
 
     /// One of some: the others' coming and going changes little about which.
-    pub fn favourite<T: Copy>(&mut self, from: impl IntoIterator<Item = (Place, T)>) -> Option<T> {
+    pub fn pick_stable<T: Copy>(&mut self, from: impl IntoIterator<Item = (Place, T)>) -> Option<T> {
         let salt: u64 = self.random();
-        let liking = |place: &Place| mixed(salt ^ mixed(place.node << 8 | u64::from(place.host)));
-        from.into_iter().max_by_key(|(place, _)| liking(place)).map(|(_, one)| one)
+        let rank = |place: &Place| mixed(salt ^ mixed(place.node << 8 | u64::from(place.host)));
+        from.into_iter().max_by_key(|(place, _)| rank(place)).map(|(_, one)| one)
     }
 }
 
-impl RngCore for Roll {
+impl RngCore for SimRng {
     fn next_u32(&mut self) -> u32 {
         match self.draws {
             Draws::Seeded(_) => (self.next_u64() >> 32) as u32,
@@ -252,27 +252,34 @@ impl RngCore for Roll {
 }
 
 #[test]
-fn what_a_part_draws_depends_on_no_other_part() {
+fn random_streams_are_independent() {
     let place = Place { node: 1, host: 0 };
-    let parts = [Part::Faults, Part::Driver, Part::Births(place), Part::Server(1), Part::Path(1, 2), Part::Path(2, 1)];
-    let alone = parts.map(|part| {
-        let mut dice = Dice::seeded(7);
-        [(); 3].map(|()| dice.roll(part).next_u64())
+    let stream_ids = [
+        StreamId::Faults,
+        StreamId::Driver,
+        StreamId::Starts(place),
+        StreamId::Server(1),
+        StreamId::Path(1, 2),
+        StreamId::Path(2, 1),
+    ];
+    let alone = stream_ids.map(|stream_id| {
+        let mut rng_streams = RngStreams::seeded(7);
+        [(); 3].map(|()| rng_streams.rng(stream_id).next_u64())
     });
-    let mut dice = Dice::seeded(7);
-    let mut together = parts.map(|_| Vec::new());
+    let mut rng_streams = RngStreams::seeded(7);
+    let mut together = stream_ids.map(|_| Vec::new());
     for _ in 0..3 {
-        for (place, part) in parts.into_iter().enumerate() {
-            let mut roll = dice.roll(part);
-            together[place].push(roll.next_u64());
+        for (place, stream_id) in stream_ids.into_iter().enumerate() {
+            let mut rng = rng_streams.rng(stream_id);
+            together[place].push(rng.next_u64());
             // However much an occasion draws, the next one is not moved by it.
-            let more: Vec<u64> = (0..place).map(|_| roll.next_u64()).collect();
-            assert!(together[place].iter().all(|drawn| !more.contains(drawn)), "{part}: {more:?}");
+            let more: Vec<u64> = (0..place).map(|_| rng.next_u64()).collect();
+            assert!(together[place].iter().all(|drawn| !more.contains(drawn)), "{stream_id}: {more:?}");
         }
     }
     assert_eq!(together, alone.map(Vec::from));
     let mut all: Vec<u64> = alone.into_iter().flatten().collect();
-    all.extend(parts.map(|part| Dice::seeded(8).roll(part).next_u64()));
+    all.extend(stream_ids.map(|stream_id| RngStreams::seeded(8).rng(stream_id).next_u64()));
     let count = all.len();
     all.sort_unstable();
     all.dedup();

@@ -12,8 +12,8 @@ use bequest_recovery::pack::{ObjectName, Pack};
 use bequest_recovery::store::{Location, Reply, Request};
 use rand::Rng;
 
-use crate::environment::rng::{Organ, Roll};
-use crate::environment::world::{Happening, Pid, World};
+use crate::environment::rng::{Component, SimRng};
+use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::mix::{Micros, MILLI, SECOND};
 use crate::faults::store::Outage;
 use bucket::Bucket;
@@ -53,7 +53,7 @@ pub struct Sent {
     request: Request,
     /// The call to answer, unless it has failed already.
     id: Option<u64>,
-    roll: Roll,
+    rng: SimRng,
 }
 
 impl Store {
@@ -74,9 +74,9 @@ impl Store {
 
 impl World {
     /// Sends the calls of a step, or some of them if the process is being killed.
-    pub fn send_store_calls(&mut self, pid: Pid, mut calls: Vec<StoreCall>, killed: Option<&mut Roll>) {
-        if let Some(roll) = killed.filter(|_| !calls.is_empty()) {
-            calls.truncate(roll.random_range(0..=calls.len()));
+    pub fn send_store_calls(&mut self, pid: Pid, mut calls: Vec<StoreCall>, killed: Option<&mut SimRng>) {
+        if let Some(rng) = killed.filter(|_| !calls.is_empty()) {
+            calls.truncate(rng.random_range(0..=calls.len()));
         }
         self.count_route(pid, &calls);
         calls.into_iter().for_each(|call| self.call_store(pid, call));
@@ -95,7 +95,7 @@ impl World {
         }
         let newest = self.groups[group].mirror.published().next().map(Catalog::snapshot);
         match self.store.bucket.contents(*name) {
-            Some(Pack::Log(_)) if !process.replicas[group].host.restoring() => self.counts.one("store: state kept"),
+            Some(Pack::Log(_)) if !process.replicas[group].machine.restoring() => self.counts.one("store: state kept"),
             Some(Pack::Chunks(_)) if newest.is_some_and(|it| it.upload != name.upload) => {
                 self.counts.one("store: older snapshot read");
             }
@@ -104,7 +104,7 @@ impl World {
     }
 
     fn call_store(&mut self, pid: Pid, StoreCall { id, url, request, .. }: StoreCall) {
-        let (Some(mut roll), Some(mix)) = (self.roll_of(pid, Organ::Store), self.mix.store) else { return };
+        let (Some(mut rng), Some(mix)) = (self.rng_of(pid, Component::Store), self.mix.store) else { return };
         assert_eq!(url, URL, "a call goes to another store");
         let group = self.check_store_request(&request);
         self.trace.say(self.now, || {
@@ -115,25 +115,25 @@ impl World {
             process.asked.calls_store(id, group, &request);
         }
         if self.store.outages.get(&process.place.node) == Some(&Outage::Hang) {
-            return self.after(TIMEOUT, Happening::StoreReply(pid, id, Reply::Failed("timed out".to_owned())));
+            return self.after(TIMEOUT, SimEvent::StoreReply(pid, id, Reply::Failed("timed out".to_owned())));
         }
-        let mut delay = self.takes(&mut roll, mix.delay);
+        let mut delay = self.draw_latency(&mut rng, mix.delay);
         if matches!(request, Request::Put(_, Pack::Chunks(_))) {
             delay *= mix.snapshot_slowdown;
         }
         // Listings and deletions are rare, and the most dangerous when they are late.
         let is_collection = matches!(request, Request::List(_) | Request::Delete(_));
-        let is_late = self.hurts(&mut roll, "late", if is_collection { 8 * mix.late } else { mix.late });
-        let times_out = is_late && roll.random_bool(0.7);
+        let is_late = self.draw_fault(&mut rng, "late", if is_collection { 8 * mix.late } else { mix.late });
+        let times_out = is_late && rng.random_bool(0.7);
         if times_out {
-            self.after(delay, Happening::StoreReply(pid, id, Reply::Failed("timed out".to_owned())));
+            self.after(delay, SimEvent::StoreReply(pid, id, Reply::Failed("timed out".to_owned())));
         }
         if is_late {
-            delay += late_by(&mut roll);
+            delay += late_by(&mut rng);
         }
-        let (serial, term) = (self.fresh(), self.groups[group].mirror.ballot.0.term);
-        self.store.in_flight.insert(serial, Sent { pid, group, term, request, id: (!times_out).then_some(id), roll });
-        self.after(delay, Happening::StoreRequest(serial));
+        let (serial, term) = (self.next_serial(), self.groups[group].mirror.ballot.0.term);
+        self.store.in_flight.insert(serial, Sent { pid, group, term, request, id: (!times_out).then_some(id), rng });
+        self.after(delay, SimEvent::StoreRequest(serial));
     }
 
     /// A request arrives at the store.
@@ -163,14 +163,14 @@ impl World {
             format!("the store serves {}", crate::environment::trace_format::store_request(&sent.request))
         });
         let Some(id) = sent.id else { return };
-        let mut delay = self.takes(&mut sent.roll, mix.delay);
-        if self.hurts(&mut sent.roll, "reply-late", mix.late) {
-            delay += late_by(&mut sent.roll);
+        let mut delay = self.draw_latency(&mut sent.rng, mix.delay);
+        if self.draw_fault(&mut sent.rng, "reply-late", mix.late) {
+            delay += late_by(&mut sent.rng);
         }
-        self.after(delay, Happening::StoreReply(sent.pid, id, reply));
+        self.after(delay, SimEvent::StoreReply(sent.pid, id, reply));
     }
 
-    fn execute_in_store(&mut self, Sent { pid, group, term, request, roll, .. }: &mut Sent) -> Reply {
+    fn execute_in_store(&mut self, Sent { pid, group, term, request, rng, .. }: &mut Sent) -> Reply {
         let place = self.processes.get(pid).map_or_else(|| self.last_places[pid], |process| process.place);
         let lost = self.mix.store.map_or(0, |mix| mix.lost);
         if let Some(cause) = self.store.outages.get(&place.node).and_then(|outage| outage.refusal(request)) {
@@ -178,17 +178,17 @@ impl World {
                 .add("store: pack refused", u64::from(matches!(request, Request::Put(..)) && !is_probe(request)));
             return Reply::Failed(cause.to_owned());
         }
-        if self.hurts(roll, "request-lost", lost) {
+        if self.draw_fault(rng, "request-lost", lost) {
             return Reply::Failed("connection refused".to_owned());
         }
         if is_probe(request) {
             self.counts.add("store: probe", u64::from(matches!(request, Request::Put(..))));
             return Reply::Done;
         }
-        let is_reply_lost = self.hurts(roll, "reply-lost", lost);
+        let is_reply_lost = self.draw_fault(rng, "reply-lost", lost);
         if let (true, Request::Delete(names)) = (is_reply_lost, &mut *request) {
             // A deletion of several objects is not atomic.
-            names.truncate(roll.random_range(1..=names.len()));
+            names.truncate(rng.random_range(1..=names.len()));
         }
         let is_stale = *term < self.groups[*group].mirror.ballot.0.term;
         let reply = self.store.bucket.execute(request);
@@ -233,7 +233,7 @@ pub fn location() -> Location {
     Location::parse(URL).expect("the URL is valid")
 }
 
-fn late_by(roll: &mut Roll) -> Micros {
-    let longest = if roll.random_bool(0.6) { 300 * MILLI } else { LATE_MAX };
-    roll.random_range(1..longest)
+fn late_by(rng: &mut SimRng) -> Micros {
+    let longest = if rng.random_bool(0.6) { 300 * MILLI } else { LATE_MAX };
+    rng.random_range(1..longest)
 }

@@ -20,18 +20,18 @@ use crate::environment::clients::Clients;
 use crate::environment::disk::Disk;
 use crate::environment::network::Network;
 use crate::environment::process::Process;
-use crate::environment::rng::{Dice, Part};
+use crate::environment::rng::{RngStreams, StreamId};
 use crate::environment::store::Store;
 use crate::environment::trace::Trace;
 use crate::faults::decisions::Decisions;
-use crate::faults::effects::{Aftermath, Strikes};
+use crate::faults::effects::{DelayedFault, EffectFaults};
 use crate::faults::hold::Held;
-use crate::faults::infrastructure::Troubles;
-use crate::faults::inject::Fault;
+use crate::faults::infrastructure::InfrastructureFaults;
+use crate::faults::inject::LastingFault;
 use crate::faults::mix::{Administration, Machines, Micros, Mix, MILLI};
-use crate::faults::rollback::Fork;
-use crate::faults::targeted::Waiting;
-use crate::suites::golden::transcript::Tale;
+use crate::faults::rollback::Rollback;
+use crate::faults::targeted::TargetedFaults;
+use crate::suites::golden::transcript::Transcript;
 
 // Where nothing happens for longer, time is skipped and not counted.
 const IDLE: Micros = MILLI;
@@ -62,17 +62,17 @@ impl Place {
 
 /// Something to happen at a moment.
 #[derive(Debug)]
-pub enum Happening {
+pub enum SimEvent {
     /// A process is started.
-    Birth(Place),
+    Start(Place),
     /// A core is given what is in its inbox.
     Step(Pid),
     /// A core's timer.
     Wake(Pid, u64),
     /// Something comes to a process' inbox.
-    Tell(Pid, Event),
+    Deliver(Pid, Event),
     /// An application calls one of a process's groups.
-    TellGroup(Pid, usize, GroupInput),
+    DeliverToGroup(Pid, usize, GroupInput),
     /// An administrator sends a request.
     Admin(usize),
     /// A request is served after its administrator has given up on it.
@@ -124,13 +124,13 @@ pub enum Happening {
     /// The next leave or rebuild.
     Disturb,
     /// A fault ends.
-    End(Fault),
+    End(LastingFault),
     /// A process that was asked to shut down should be gone by now.
     Overdue(Pid),
     /// A process whose disk failed ends; of what was not synced, so much is there.
     DiskFailed(Pid, Option<usize>),
     /// What an effect that was struck leads to.
-    Aftermath(Pid, Aftermath),
+    DelayedFault(Pid, DelayedFault),
     /// A moment somebody waits for.
     Moment,
 }
@@ -157,10 +157,10 @@ impl Group {
 /// One run.
 pub struct World {
     pub mix: &'static Mix,
-    pub dice: Dice,
+    pub rng_streams: RngStreams,
     pub decisions: Decisions,
     /// Processes born so far, by place.
-    pub lives: BTreeMap<Place, u64>,
+    pub start_counts: BTreeMap<Place, u64>,
     pub now: Micros,
     /// How long something was going on, at least once a millisecond.
     pub busy: Micros,
@@ -172,7 +172,7 @@ pub struct World {
     pub disks: BTreeMap<Place, Disk>,
     pub processes: BTreeMap<Pid, Process>,
     pub network: Network,
-    pub keepers: crate::environment::zookeeper::Keepers,
+    pub ensemble: crate::environment::zookeeper::Ensemble,
     pub groups: Vec<Group>,
     pub service: crate::environment::releases::Service,
     pub balancer: crate::checkers::balancer::Balancer,
@@ -184,67 +184,67 @@ pub struct World {
     /// Since when.
     pub healed_at: Option<Micros>,
     /// Stops are wanted: a scenario looks at them itself.
-    pub hostile: bool,
+    pub expects_stops: bool,
     /// Groups stopped, by the process that did.
     pub stops: Vec<(Pid, bequest::GroupError)>,
     /// Nodes stopped.
     pub node_stops: Vec<(Pid, bequest::NodeError)>,
     /// What becomes of effects, by their numbers.
-    pub strikes: Strikes,
+    pub effect_faults: EffectFaults,
     /// Where processes lived that are dead.
     pub last_places: BTreeMap<Pid, Place>,
     /// Since when a second process of a node may have been about, by node.
     pub twins: BTreeMap<u64, Pid>,
     /// What is wrong with disks, and with single servers.
-    pub troubles: Troubles,
+    pub infrastructure: InfrastructureFaults,
     /// Set once ZooKeeper went back.
-    pub fork: Option<Fork>,
+    pub rollback: Option<Rollback>,
     /// Faults that wait for their moment.
-    pub waiting: Waiting,
+    pub waiting: TargetedFaults,
     /// Processes are started by hand alone.
-    pub by_hand: bool,
+    pub is_manual: bool,
     /// What waits at places that are held back.
     pub held: Held,
     /// What happens, told in the protocol's words, where somebody listens.
-    pub tale: Option<Tale>,
+    pub transcript: Option<Transcript>,
     /// Which states and snapshots are really faulty, in runs that corrupt them.
-    pub truth: Option<crate::checkers::corruption::Truth>,
+    pub corruption: Option<crate::checkers::corruption::CorruptionChecker>,
     // Boxed, since a tree moves its entries about.
-    queue: BTreeMap<(Micros, u64), Box<Happening>>,
+    queue: BTreeMap<(Micros, u64), Box<SimEvent>>,
     serial: u64,
 }
 
 impl World {
     pub fn new(seed: u64, mix: &'static Mix, keep_trace: bool) -> Self {
-        let mut world = Self::empty(Dice::seeded(seed), mix, keep_trace);
+        let mut world = Self::empty(RngStreams::seeded(seed), mix, keep_trace);
         world.place_zookeeper_leader(seed as usize / 7 % mix.servers);
         for place in world.places() {
-            let delay = world.roll(Part::Births(place)).random_range(0..20 * MILLI);
-            world.after(delay, Happening::Birth(place));
+            let delay = world.rng(StreamId::Starts(place)).random_range(0..20 * MILLI);
+            world.after(delay, SimEvent::Start(place));
         }
         for group in 0..mix.groups {
             for client in 0..mix.clients {
-                world.after(100 * MILLI, Happening::Client(group, client));
+                world.after(100 * MILLI, SimEvent::Client(group, client));
             }
         }
         if mix.administration != Administration::Off {
-            (0..ADMINS).for_each(|admin| world.after(150 * MILLI, Happening::Admin(admin)));
+            (0..ADMINS).for_each(|admin| world.after(150 * MILLI, SimEvent::Admin(admin)));
         }
         if mix.disturbs_replicas {
-            world.after(200 * MILLI, Happening::Disturb);
+            world.after(200 * MILLI, SimEvent::Disturb);
         }
-        let mut roll = world.roll(Part::Faults);
-        let calm = world.lasts(&mut roll, mix.calm);
-        world.after(200 * MILLI + calm, Happening::Fault);
+        let mut rng = world.rng(StreamId::Faults);
+        let fault_interval = world.draw_duration(&mut rng, mix.fault_interval);
+        world.after(200 * MILLI + fault_interval, SimEvent::Fault);
         world
     }
 
     /// Cluster and groups are founded; nothing will happen by itself.
-    pub fn empty(mut dice: Dice, mix: &'static Mix, keep_trace: bool) -> Self {
+    pub fn empty(mut rng_streams: RngStreams, mix: &'static Mix, keep_trace: bool) -> Self {
         let durable = match mix.machines {
             Machines::Volatile => false,
             Machines::Durable => true,
-            Machines::Any => dice.roll(Part::World).random_bool(0.5),
+            Machines::Any => rng_streams.rng(StreamId::World).random_bool(0.5),
         };
         let mut zoo = ZooModel::new(mix.servers);
         bootstrap::create(&mut zoo, mix);
@@ -260,50 +260,50 @@ impl World {
             disks: BTreeMap::new(),
             processes: BTreeMap::new(),
             network: Network::default(),
-            keepers: crate::environment::zookeeper::Keepers::default(),
+            ensemble: crate::environment::zookeeper::Ensemble::default(),
             operations: Operations::new(),
             counts: Counts::default(),
             trace: Trace::new(keep_trace),
             healing: false,
             healed_at: None,
-            hostile: false,
+            expects_stops: false,
             stops: Vec::new(),
             node_stops: Vec::new(),
-            strikes: Strikes::default(),
+            effect_faults: EffectFaults::default(),
             last_places: BTreeMap::new(),
             twins: BTreeMap::new(),
-            troubles: Troubles::default(),
-            fork: None,
-            waiting: Waiting::default(),
-            by_hand: false,
+            infrastructure: InfrastructureFaults::default(),
+            rollback: None,
+            waiting: TargetedFaults::default(),
+            is_manual: false,
             service: Default::default(),
             balancer: Default::default(),
             held: Held::default(),
-            tale: None,
-            truth: None,
+            transcript: None,
+            corruption: None,
             queue: BTreeMap::new(),
             serial: 0,
-            dice,
+            rng_streams,
             decisions: Decisions::default(),
-            lives: BTreeMap::new(),
+            start_counts: BTreeMap::new(),
         }
     }
 
     /// A number that was never given before in this run.
-    pub fn fresh(&mut self) -> u64 {
+    pub fn next_serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
     }
 
     /// A token that was never given before in this run.
-    pub fn fresh_token(&mut self) -> Token {
-        Token(self.fresh())
+    pub fn next_token(&mut self) -> Token {
+        Token(self.next_serial())
     }
 
     /// Lets something happen later.
-    pub fn after(&mut self, delay: Micros, happening: Happening) {
-        let serial = self.fresh();
-        self.queue.insert((self.now + delay, serial), Box::new(happening));
+    pub fn after(&mut self, delay: Micros, event: SimEvent) {
+        let serial = self.next_serial();
+        self.queue.insert((self.now + delay, serial), Box::new(event));
     }
 
     /// Runs until the cores have done this many steps more, or `done` says so; `false` if nothing is left to happen
@@ -312,17 +312,17 @@ impl World {
         let end = self.steps.saturating_add(steps);
         while self.steps < end {
             let Some(first) = self.queue.first_entry().filter(|first| first.key().0 <= until) else { return false };
-            let ((now, _), happening) = first.remove_entry();
+            let ((now, _), event) = first.remove_entry();
             self.busy += (now - self.now).min(IDLE);
             self.now = now;
-            self.happen(*happening);
+            self.dispatch(*event);
             for group in &mut self.groups {
                 group.mirror.follow(&self.zoo, &mut self.counts);
             }
             self.check_publications();
             self.check_balancer();
-            self.tell_transactions();
-            self.check_truth();
+            self.transcribe_transactions();
+            self.check_corruption();
             if done(self) {
                 return true;
             }
@@ -330,44 +330,44 @@ impl World {
         true
     }
 
-    pub fn happen(&mut self, happening: Happening) {
-        let Some(happening) = self.hold_back(happening) else { return };
-        match happening {
-            Happening::Birth(place) => self.give_birth(place),
-            Happening::Step(pid) => self.step(pid),
-            Happening::Wake(pid, serial) => self.wake(pid, serial),
-            Happening::Tell(pid, event) => self.tell(pid, event),
-            Happening::TellGroup(pid, group, input) => self.tell_group(pid, group, input),
-            Happening::Admin(admin) => self.admin_acts(admin),
-            Happening::LateAdminRequest(session, request) => self.late_admin_request(session, &request),
-            Happening::DiskWrite(pid, group) => self.disk_write(pid, group),
-            Happening::DiskSync(place) => self.disk_sync(place),
-            Happening::MachineJob(pid, group) => self.machine_job(pid, group),
-            Happening::Join(pid, group) => self.join(pid, group),
-            Happening::Rejoin(pid, group) => self.rejoin(pid, group),
-            Happening::Reconnect(pid, serial) => self.reconnect(pid, serial),
-            Happening::Serve(pid, connection) => self.serve(pid, connection),
-            Happening::Arrive(pid, connection, delivery) => self.arrive(pid, connection, delivery),
-            Happening::Deadline(pid, id) => self.give_up(pid, id),
-            Happening::Notice(pid, connection) => self.notice(pid, connection),
-            Happening::SessionClock(session) => self.session_clock(session),
-            Happening::Advance(server) => self.advance(server),
-            Happening::Late => self.serve_late(),
-            Happening::Dial(pid, peer, serial) => self.dial(pid, peer, serial),
-            Happening::LinkUp(pid, peer, link) => self.link_up(pid, peer, link),
-            Happening::LinkDown(pid, peer, link) => self.link_down(pid, peer, link),
-            Happening::Message { to, from, link, bytes } => self.message(to, from, link, bytes),
-            Happening::Stale { to, from, bytes } => self.stale_message(to, from, bytes),
-            Happening::StoreRequest(serial) => self.serve_store(serial),
-            Happening::StoreReply(pid, id, reply) => self.store_replied(pid, id, reply),
-            Happening::Client(group, client) => self.client_acts(group, client),
-            Happening::Fault => self.strike(),
-            Happening::Disturb => self.disturb_replica(),
-            Happening::End(fault) => self.end(fault),
-            Happening::Overdue(pid) => self.overdue(pid),
-            Happening::DiskFailed(pid, kept) => self.disk_failed(pid, kept),
-            Happening::Aftermath(pid, aftermath) => self.aftermath(pid, aftermath),
-            Happening::Moment => {}
+    pub fn dispatch(&mut self, event: SimEvent) {
+        let Some(event) = self.hold_back(event) else { return };
+        match event {
+            SimEvent::Start(place) => self.start_process(place),
+            SimEvent::Step(pid) => self.step(pid),
+            SimEvent::Wake(pid, serial) => self.wake(pid, serial),
+            SimEvent::Deliver(pid, event) => self.send_event(pid, event),
+            SimEvent::DeliverToGroup(pid, group, input) => self.send_group_input(pid, group, input),
+            SimEvent::Admin(admin) => self.admin_acts(admin),
+            SimEvent::LateAdminRequest(session, request) => self.late_admin_request(session, &request),
+            SimEvent::DiskWrite(pid, group) => self.disk_write(pid, group),
+            SimEvent::DiskSync(place) => self.disk_sync(place),
+            SimEvent::MachineJob(pid, group) => self.machine_job(pid, group),
+            SimEvent::Join(pid, group) => self.join(pid, group),
+            SimEvent::Rejoin(pid, group) => self.rejoin(pid, group),
+            SimEvent::Reconnect(pid, serial) => self.reconnect(pid, serial),
+            SimEvent::Serve(pid, connection) => self.serve(pid, connection),
+            SimEvent::Arrive(pid, connection, delivery) => self.arrive(pid, connection, delivery),
+            SimEvent::Deadline(pid, id) => self.give_up(pid, id),
+            SimEvent::Notice(pid, connection) => self.notice(pid, connection),
+            SimEvent::SessionClock(session) => self.session_clock(session),
+            SimEvent::Advance(server) => self.advance(server),
+            SimEvent::Late => self.serve_late(),
+            SimEvent::Dial(pid, peer, serial) => self.dial(pid, peer, serial),
+            SimEvent::LinkUp(pid, peer, link) => self.link_up(pid, peer, link),
+            SimEvent::LinkDown(pid, peer, link) => self.link_down(pid, peer, link),
+            SimEvent::Message { to, from, link, bytes } => self.message(to, from, link, bytes),
+            SimEvent::Stale { to, from, bytes } => self.stale_message(to, from, bytes),
+            SimEvent::StoreRequest(serial) => self.serve_store(serial),
+            SimEvent::StoreReply(pid, id, reply) => self.store_replied(pid, id, reply),
+            SimEvent::Client(group, client) => self.client_acts(group, client),
+            SimEvent::Fault => self.inject_next_fault(),
+            SimEvent::Disturb => self.disturb_replica(),
+            SimEvent::End(fault) => self.end(fault),
+            SimEvent::Overdue(pid) => self.overdue(pid),
+            SimEvent::DiskFailed(pid, kept) => self.disk_failed(pid, kept),
+            SimEvent::DelayedFault(pid, delayed_fault) => self.delayed_fault(pid, delayed_fault),
+            SimEvent::Moment => {}
         }
     }
 

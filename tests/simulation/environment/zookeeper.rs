@@ -12,10 +12,10 @@ use bequest_recovery::model::{Delivery, Late, Served, SessionId};
 use bequest_recovery::queue::{Parcel, Queue};
 use rand::Rng;
 
-use crate::checkers::fault_coverage::Blow;
+use crate::checkers::fault_coverage::FaultHit;
 use crate::checkers::wal::checks_a_ballot;
-use crate::environment::rng::{Organ, Part};
-use crate::environment::world::{Happening, Pid, World};
+use crate::environment::rng::{Component, StreamId};
+use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::mix::{Micros, MILLI, SECOND};
 use bundles::Bundles;
 
@@ -24,7 +24,7 @@ pub const SESSION_TIMEOUT: Micros = SECOND;
 // A client without a server for this long gives its session up, though the servers may still know it.
 const SELF_EXPIRY: Micros = 50 * MILLI;
 // A request is given up after this long.
-const PATIENCE: Micros = 2 * SECOND;
+const TIMEOUT: Micros = 2 * SECOND;
 // So many times slower is a slow way.
 const DRAG: Micros = 40;
 
@@ -74,7 +74,7 @@ pub struct Client {
 
 /// What concerns the ensemble as a whole.
 #[derive(Debug, Default)]
-pub struct Keepers {
+pub struct Ensemble {
     /// All servers are down.
     pub down: bool,
     /// Nodes that reach no server.
@@ -94,7 +94,7 @@ pub struct Keepers {
     /// Servers that take no new connection.
     pub closed: BTreeSet<usize>,
     /// No watch is heard of any more.
-    pub deaf: bool,
+    pub drops_watches: bool,
     /// What is left in the sockets of broken connections stays there until it is asked for.
     pub sockets_kept: bool,
     /// Which process opened a session.
@@ -134,7 +134,7 @@ impl Client {
     }
 
     /// Its clock stood still: what passed meanwhile it does not count.
-    pub fn clock_stood(&mut self, duration: Micros) {
+    pub fn clock_stopped_for(&mut self, duration: Micros) {
         self.lost_at += duration;
     }
 
@@ -159,22 +159,22 @@ fn is_seal(request: &Request) -> bool {
 }
 
 impl World {
-    pub fn keeper(&mut self, pid: Pid) -> Option<&mut Client> {
-        self.processes.get_mut(&pid).map(|process| &mut process.keeper)
+    pub fn zk_client(&mut self, pid: Pid) -> Option<&mut Client> {
+        self.processes.get_mut(&pid).map(|process| &mut process.zk_client)
     }
 
     /// A core submits a request.
     pub fn submit(&mut self, pid: Pid, id: RequestId, urgency: Urgency, request: Request) {
-        let Some(mut roll) = self.roll_of(pid, Organ::Requests) else { return };
-        let given_up = self.befalls(pid, &mut roll, Blow::GivenUp, self.mix.given_up);
+        let Some(mut rng) = self.rng_of(pid, Component::Requests) else { return };
+        let given_up = self.draw_hit(pid, &mut rng, FaultHit::GivenUp, self.mix.given_up);
         if given_up {
-            self.struck(Blow::GivenUp, pid);
+            self.record_hit(FaultHit::GivenUp, pid);
         }
-        let patience = if given_up { roll.random_range(1..20 * MILLI) } else { PATIENCE };
+        let timeout = if given_up { rng.random_range(1..20 * MILLI) } else { TIMEOUT };
         if matches!(&request, Request::Multi(ops) if ops.len() == 2 && ops[0].path().ends_with("/live")) {
             self.counts.one("live znode replaced");
         }
-        let Some(client) = self.keeper(pid) else { return };
+        let Some(client) = self.zk_client(pid) else { return };
         if is_seal(&request) {
             client.seals.insert(id);
         }
@@ -183,13 +183,13 @@ impl World {
             assert!(fences == 1 && ops.first().is_some_and(checks_a_ballot), "I2: not fenced: {ops:?}");
         }
         client.queue.push(id, urgency, request);
-        self.after(patience, Happening::Deadline(pid, id));
+        self.after(timeout, SimEvent::Deadline(pid, id));
         self.flush(pid);
     }
 
     fn flush(&mut self, pid: Pid) {
         loop {
-            let Some(client) = self.processes.get_mut(&pid).map(|process| &mut process.keeper) else { return };
+            let Some(client) = self.processes.get_mut(&pid).map(|process| &mut process.zk_client) else { return };
             let (Some(connection), Some(session)) = (client.connection, client.session) else { return };
             if client.outstanding.len() >= client.window {
                 return;
@@ -207,28 +207,28 @@ impl World {
                 self.zoo.submit(session, id, request);
             }
             if connection.mute != Silence::Both {
-                let delay = self.way(pid, Organ::Requests);
+                let delay = self.draw_zookeeper_latency(pid, Component::Requests);
                 let now = self.now;
-                let Some(client) = self.keeper(pid) else { return };
+                let Some(client) = self.zk_client(pid) else { return };
                 client.serve_at = client.serve_at.max(now + delay);
                 let delay = client.serve_at - now;
-                self.after(delay, Happening::Serve(pid, connection.id));
+                self.after(delay, SimEvent::Serve(pid, connection.id));
             }
         }
     }
 
     /// How long a process' request or answer takes, one way.
-    fn way(&mut self, pid: Pid, organ: Organ) -> Micros {
-        let Some(mut roll) = self.roll_of(pid, organ) else { return self.mix.keeper.max };
+    fn draw_zookeeper_latency(&mut self, pid: Pid, component: Component) -> Micros {
+        let Some(mut rng) = self.rng_of(pid, component) else { return self.mix.zookeeper.max };
         let node = self.processes[&pid].place.node;
-        let dragged = self.keepers.dragged.contains(&node);
-        let distance = self.keepers.distances.get(&node).copied().unwrap_or(0);
-        let paused = self.keepers.paused_until.saturating_sub(self.now);
-        paused + distance + self.takes(&mut roll, self.mix.keeper) * if dragged { DRAG } else { 1 }
+        let dragged = self.ensemble.dragged.contains(&node);
+        let distance = self.ensemble.distances.get(&node).copied().unwrap_or(0);
+        let paused = self.ensemble.paused_until.saturating_sub(self.now);
+        paused + distance + self.draw_latency(&mut rng, self.mix.zookeeper) * if dragged { DRAG } else { 1 }
     }
 
     pub fn serve(&mut self, pid: Pid, connection: u64) {
-        let Some(client) = self.keeper(pid) else { return };
+        let Some(client) = self.zk_client(pid) else { return };
         let Some(current) =
             client.connection.filter(|current| current.id == connection && current.mute != Silence::Both)
         else {
@@ -238,11 +238,11 @@ impl World {
         if self.zoo.attached(session).is_none() {
             return;
         }
-        if self.request_struck(pid, session) {
+        if self.inject_into_request(pid, session) {
             return;
         }
         let process = &self.processes[&pid];
-        if self.keepers.appends_dropped.contains(&process.place.node)
+        if self.ensemble.appends_dropped.contains(&process.place.node)
             && self.zoo.oldest(session).is_some_and(|id| process.asked.is_append(id))
         {
             return self.break_connection(pid, 0);
@@ -261,64 +261,64 @@ impl World {
                 return;
             }
         }
-        self.pump();
+        self.deliver_responses();
     }
 
     /// Sends on what the servers have for their clients, and lets the servers that are behind go on.
-    pub fn pump(&mut self) {
+    pub fn deliver_responses(&mut self) {
         for pid in self.pids() {
-            let Some(client) = self.keeper(pid) else { continue };
+            let Some(client) = self.zk_client(pid) else { continue };
             let (Some(connection), Some(session)) = (client.connection, client.session) else { continue };
             for delivery in self.zoo.sent(session) {
-                let delay = self.way(pid, Organ::Replies);
+                let delay = self.draw_zookeeper_latency(pid, Component::Replies);
                 let now = self.now;
-                let Some(client) = self.keeper(pid) else { continue };
+                let Some(client) = self.zk_client(pid) else { continue };
                 if let Delivery::Outcome { id, outcome: Outcome::Ok(Reply::Done) } = &delivery {
                     client.done.insert(*id);
                 }
                 if connection.mute == Silence::Nothing {
                     client.arrive_at = client.arrive_at.max(now + delay);
                     let delay = client.arrive_at - now;
-                    self.after(delay, Happening::Arrive(pid, connection.id, delivery));
+                    self.after(delay, SimEvent::Arrive(pid, connection.id, delivery));
                 }
             }
         }
         for server in 0..self.zoo.servers() {
-            if self.zoo.lag(server) > 0 && self.keepers.advancing.insert(server) {
-                let mut roll = self.roll(Part::Server(server));
-                let delay = self.takes(&mut roll, self.mix.behind);
-                self.after(delay, Happening::Advance(server));
+            if self.zoo.lag(server) > 0 && self.ensemble.advancing.insert(server) {
+                let mut rng = self.rng(StreamId::Server(server));
+                let delay = self.draw_latency(&mut rng, self.mix.behind);
+                self.after(delay, SimEvent::Advance(server));
             }
         }
     }
 
     pub fn advance(&mut self, server: usize) {
-        self.keepers.advancing.remove(&server);
-        if !self.keepers.lagging.contains(&server) {
+        self.ensemble.advancing.remove(&server);
+        if !self.ensemble.lagging.contains(&server) {
             let lag = self.zoo.lag(server);
-            let count = self.roll(Part::Server(server)).random_range(1..=lag.max(1));
+            let count = self.rng(StreamId::Server(server)).random_range(1..=lag.max(1));
             self.zoo.advance(server, count);
         }
-        self.pump();
+        self.deliver_responses();
     }
 
     pub fn arrive(&mut self, pid: Pid, connection: u64, delivery: Delivery) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
-            process.frozen.push(Happening::Arrive(pid, connection, delivery));
+            process.frozen.push(SimEvent::Arrive(pid, connection, delivery));
             return;
         }
-        let client = &mut process.keeper;
+        let client = &mut process.zk_client;
         if client.connection.is_none_or(|current| current.id != connection || current.mute != Silence::Nothing) {
             return;
         }
         match delivery {
             Delivery::Changed { path } => {
                 client.watching.remove(&path);
-                if self.keepers.deaf {
+                if self.ensemble.drops_watches {
                     return;
                 }
-                self.tell(pid, Event::Keeper(KeeperEvent::Changed { path }));
+                self.send_event(pid, Event::Keeper(KeeperEvent::Changed { path }));
             }
             Delivery::Outcome { id, outcome } => {
                 let sent = client.outstanding.pop_front();
@@ -327,24 +327,24 @@ impl World {
                 if matches!(&outcome, Outcome::Refused(refusal) if refusal.reason == Reason::NoNode) {
                     self.counts.one("refused: no node");
                 }
-                let Some(client) = self.keeper(pid) else { return };
+                let Some(client) = self.zk_client(pid) else { return };
                 if client.seals.remove(&id) {
                     let won = matches!(outcome, Outcome::Ok(_));
                     self.counts.one(if won { "seal answered" } else { "seal refused" });
                 }
-                let Some(client) = self.keeper(pid) else { return };
+                let Some(client) = self.zk_client(pid) else { return };
                 let session = client.session;
                 if let Some(session) = session {
                     self.zoo.received(session, id);
                 }
-                self.keeper_answered(pid, id, outcome);
+                self.zookeeper_answered(pid, id, outcome);
             }
         }
         self.flush(pid);
     }
 
-    fn keeper_answered(&mut self, pid: Pid, id: RequestId, outcome: Outcome) {
-        let Some(client) = self.keeper(pid) else { return };
+    fn zookeeper_answered(&mut self, pid: Pid, id: RequestId, outcome: Outcome) {
+        let Some(client) = self.zk_client(pid) else { return };
         let session = SessionNumber(client.number);
         let (known, again) = client.bundles.answered(id, outcome);
         let count = again.len();
@@ -358,9 +358,9 @@ impl World {
             self.counts.one("sent again because another request was refused");
         }
         for (id, outcome) in known {
-            let Some(client) = self.keeper(pid) else { return };
+            let Some(client) = self.zk_client(pid) else { return };
             if !client.reported.remove(&id) {
-                self.tell(pid, Event::Keeper(KeeperEvent::Outcome { id, session, outcome }));
+                self.send_event(pid, Event::Keeper(KeeperEvent::Outcome { id, session, outcome }));
             }
         }
     }
@@ -369,10 +369,10 @@ impl World {
     pub fn give_up(&mut self, pid: Pid, id: RequestId) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
-            process.frozen.push(Happening::Deadline(pid, id));
+            process.frozen.push(SimEvent::Deadline(pid, id));
             return;
         }
-        let client = &mut process.keeper;
+        let client = &mut process.zk_client;
         let was_queued = client.queue.retain(|queued| *queued != id) > 0;
         let sent = (client.outstanding.contains(&id) || client.bundles.carries(id)) && client.reported.insert(id);
         if was_queued || sent {
@@ -382,35 +382,35 @@ impl World {
     }
 
     pub fn report_unknown(&mut self, pid: Pid, id: RequestId, why: &str) {
-        let Some(client) = self.keeper(pid) else { return };
+        let Some(client) = self.zk_client(pid) else { return };
         let (session, outcome) = (SessionNumber(client.number), Outcome::Unknown(why.to_owned()));
         let event = Event::Keeper(KeeperEvent::Outcome { id, session, outcome });
         // "Has been, or is about to be": also after the session's end, or the next one's beginning.
-        let Some(mut roll) = self.roll_of(pid, Organ::Unknown) else { return };
-        if self.hurts(&mut roll, "late", 1_000) {
-            let delay = roll.random_range(1..200 * MILLI);
-            self.after(delay, Happening::Tell(pid, event));
+        let Some(mut rng) = self.rng_of(pid, Component::Unknown) else { return };
+        if self.draw_fault(&mut rng, "late", 1_000) {
+            let delay = rng.random_range(1..200 * MILLI);
+            self.after(delay, SimEvent::Deliver(pid, event));
         } else {
-            self.tell(pid, event);
+            self.send_event(pid, event);
         }
     }
 
     pub fn drift(&mut self) {
-        if self.zoo.adrift() > 0 && !self.keepers.late_due && !self.keepers.sockets_kept {
-            self.keepers.late_due = true;
+        if self.zoo.adrift() > 0 && !self.ensemble.late_due && !self.ensemble.sockets_kept {
+            self.ensemble.late_due = true;
             // Mostly soon, while what was sent before them is still being looked at; sometimes much later.
-            let mut roll = self.roll(Part::Sockets);
-            let most = if roll.random_bool(0.7) { 20 * MILLI } else { 2 * SECOND };
-            let delay = roll.random_range(1..most);
-            self.after(self.drifts_for().unwrap_or(delay), Happening::Late);
+            let mut rng = self.rng(StreamId::Sockets);
+            let most = if rng.random_bool(0.7) { 20 * MILLI } else { 2 * SECOND };
+            let delay = rng.random_range(1..most);
+            self.after(self.scripted_socket_delay().unwrap_or(delay), SimEvent::Late);
         }
     }
 
     pub fn serve_late(&mut self) {
-        self.keepers.late_due = false;
+        self.ensemble.late_due = false;
         let sockets = self.zoo.adrift();
-        if sockets > 0 && !self.keepers.down {
-            let socket = self.roll(Part::Sockets).random_range(0..sockets);
+        if sockets > 0 && !self.ensemble.down {
+            let socket = self.rng(StreamId::Sockets).random_range(0..sockets);
             let late = self.zoo.serve_adrift(socket);
             self.counts.one(match late {
                 Late::Applied => "late application",
@@ -418,14 +418,14 @@ impl World {
                 Late::SessionGone => "late request of a session that is gone",
             });
             self.note(("late", late == Late::Applied), || format!("a late request: {late:?}"));
-            self.pump();
+            self.deliver_responses();
         }
         self.drift();
     }
 
     /// Number of requests in the sockets of a process' connection.
     pub fn in_socket(&self, pid: Pid) -> usize {
-        let session = self.processes.get(&pid).and_then(|process| process.keeper.session);
+        let session = self.processes.get(&pid).and_then(|process| process.zk_client.session);
         session.map_or(0, |session| self.zoo.waiting(session))
     }
 }

@@ -4,8 +4,8 @@ use bequest::replica::status::Role;
 use rand::Rng;
 
 use crate::environment::process::{DiskJob, Replica};
-use crate::environment::rng::{Organ, Part};
-use crate::environment::world::{Happening, Pid, Place, World};
+use crate::environment::rng::{Component, StreamId};
+use crate::environment::world::{Pid, Place, SimEvent, World};
 
 /// How a process dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -20,13 +20,13 @@ pub enum Death {
 
 impl World {
     pub fn node_stops(&mut self, pid: Pid, error: &bequest::NodeError) {
-        if self.hostile {
+        if self.expects_stops {
             self.node_stops.push((pid, error.clone()));
-            self.die(pid, Death::Exit);
+            self.terminate(pid, Death::Exit);
             return;
         }
         if matches!(error, bequest::NodeError::Denied { .. }) && self.was_denied(pid) {
-            self.started_again(pid);
+            self.restart_after_denial(pid);
             return;
         }
         let node = self.processes.get(&pid).map_or(0, |process| process.place.node);
@@ -42,15 +42,15 @@ impl World {
             bequest::NodeError::Superseded { .. } => "twin superseded",
             _ => "twin refused to start",
         });
-        self.die(pid, Death::Exit);
+        self.terminate(pid, Death::Exit);
         // The operator finds the mistake: the node's own host is the one that goes on.
-        self.come_back(pid);
+        self.schedule_restart(pid);
     }
 
     /// Ends a process.
-    pub fn die(&mut self, pid: Pid, death: Death) {
+    pub fn terminate(&mut self, pid: Pid, death: Death) {
         let Some(process) = self.processes.get(&pid) else { return };
-        let (place, life) = (process.place, process.life);
+        let (place, instance) = (process.place, process.instance);
         let roles: Vec<Role> = process.replicas.iter().map(Replica::role).collect();
         for role in roles.iter().filter(|_| death != Death::Exit) {
             self.counts.one(match death {
@@ -77,11 +77,11 @@ impl World {
         match death {
             Death::Process => self.disks.entry(place).or_default().lose_process(),
             Death::Power => {
-                let mut roll = self.roll(Part::Process(life, Organ::Death));
+                let mut rng = self.rng(StreamId::Process(instance, Component::Death));
                 let unsynced = self.disks.entry(place).or_default().unsynced();
-                let kept = roll.random_range(0..=unsynced);
+                let kept = rng.random_range(0..=unsynced);
                 let lost =
-                    kept < unsynced && self.comes_true(&roll, "unsynced", || format!("loses {}", unsynced - kept));
+                    kept < unsynced && self.try_inject(&rng, "unsynced", || format!("loses {}", unsynced - kept));
                 self.disks.entry(place).or_default().lose_power(if lost { kept } else { unsynced });
             }
             // It closes its store.
@@ -94,19 +94,19 @@ impl World {
 
     /// A death within the next write of each group: a part of it may be on the disk. Those behind it are not.
     pub fn write_in_part(&mut self, pid: Pid, death: Death) {
-        if self.by_hand || self.disk_broken(pid) {
+        if self.is_manual || self.disk_broken(pid) {
             return;
         }
         let Some(process) = self.processes.get_mut(&pid) else { return };
-        let (place, life) = (process.place, process.life);
+        let (place, instance) = (process.place, process.instance);
         let next = process.replicas.iter_mut().map(|replica| std::mem::take(&mut replica.writes).pop_front());
         let next: Vec<_> = next.collect();
         for (group, job) in next.into_iter().enumerate() {
             let Some(DiskJob::Persist(persist)) = job else { continue };
             let mut parts = persist.parts(1);
-            let mut roll = self.roll(Part::Process(life, Organ::Disk(group)));
-            let (all, done) = (parts.len(), roll.random_range(0..=parts.len()));
-            if done > 0 && self.comes_true(&roll, "in part", || format!("wrote {done} of {all} parts")) {
+            let mut rng = self.rng(StreamId::Process(instance, Component::Disk(group)));
+            let (all, done) = (parts.len(), rng.random_range(0..=parts.len()));
+            if done > 0 && self.try_inject(&rng, "in part", || format!("wrote {done} of {all} parts")) {
                 parts.truncate(done);
                 let disk = self.disks.entry(place).or_default();
                 parts.into_iter().for_each(|part| disk.write_log(group, part));
@@ -119,11 +119,11 @@ impl World {
     }
 
     /// Has a dead process' node started again, on its own host.
-    pub fn come_back(&mut self, pid: Pid) {
-        let Some(place) = self.last_places.get(&pid).copied().filter(|_| !self.by_hand) else { return };
-        let mut roll = self.roll(Part::Births(place));
-        let delay = self.lasts(&mut roll, self.mix.downtime);
-        self.after(delay, Happening::Birth(Place { node: place.node, host: 0 }));
+    pub fn schedule_restart(&mut self, pid: Pid) {
+        let Some(place) = self.last_places.get(&pid).copied().filter(|_| !self.is_manual) else { return };
+        let mut rng = self.rng(StreamId::Starts(place));
+        let delay = self.draw_duration(&mut rng, self.mix.downtime);
+        self.after(delay, SimEvent::Start(Place { node: place.node, host: 0 }));
     }
 
     /// Stops a process for a while.
@@ -131,8 +131,8 @@ impl World {
         let now = self.now;
         if let Some(process) = self.processes.get_mut(&pid) {
             process.paused = true;
-            process.keeper.falls_silent(now);
-            if let Some(session) = process.keeper.session {
+            process.zk_client.falls_silent(now);
+            if let Some(session) = process.zk_client.session {
                 self.watch_session(session);
             }
         }
@@ -142,13 +142,13 @@ impl World {
     pub fn resume(&mut self, pid: Pid) {
         let Some(process) = self.processes.get_mut(&pid).filter(|process| process.paused) else { return };
         process.paused = false;
-        let stood = process.clock.go_on(self.now);
-        process.keeper.clock_stood(stood);
+        let stood = process.clock.resume(self.now);
+        process.zk_client.clock_stopped_for(stood);
         let frozen = std::mem::take(&mut process.frozen);
         // At once, or what comes next would overtake it.
-        for happening in frozen {
-            self.happen(happening);
+        for event in frozen {
+            self.dispatch(event);
         }
-        self.speak_again(pid);
+        self.end_silence(pid);
     }
 }

@@ -8,14 +8,14 @@ use std::fmt;
 
 use rand::Rng;
 
-use crate::environment::rng::{Life, Organ, Part, Roll};
+use crate::environment::rng::{Component, ProcessInstance, SimRng, StreamId};
 use crate::environment::world::{Pid, World};
 use crate::faults::mix::{Delay, Micros};
 
 /// A decision's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Name {
-    part: Part,
+    stream_id: StreamId,
     ordinal: u64,
     /// What happens.
     pub what: &'static str,
@@ -23,7 +23,7 @@ pub struct Name {
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}/{}", self.part, self.ordinal, self.what)
+        write!(f, "{}/{}/{}", self.stream_id, self.ordinal, self.what)
     }
 }
 
@@ -50,11 +50,11 @@ impl Allowed {
 
 /// A decision that came true.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Came {
+pub struct InjectedFault {
     pub at: Micros,
     pub name: Name,
     /// Whom it hurt, where the name does not tell.
-    pub whom: String,
+    pub victim: String,
 }
 
 /// What was decided in a run.
@@ -62,7 +62,7 @@ pub struct Came {
 pub struct Decisions {
     pub allowed: Allowed,
     /// In order.
-    pub came: Vec<Came>,
+    pub injected: Vec<InjectedFault>,
 }
 
 // Of so many delays, one is ten times as long.
@@ -70,44 +70,44 @@ const SLOW: (u32, u32) = (1, 50);
 
 impl World {
     /// A part's next occasion to draw.
-    pub fn roll(&mut self, part: Part) -> Roll {
-        self.dice.roll(part)
+    pub fn rng(&mut self, stream_id: StreamId) -> SimRng {
+        self.rng_streams.rng(stream_id)
     }
 
     /// The same for a part of a process, if it lives.
-    pub fn roll_of(&mut self, pid: Pid, organ: Organ) -> Option<Roll> {
-        let life = self.processes.get(&pid)?.life;
-        Some(self.dice.roll(Part::Process(life, organ)))
+    pub fn rng_of(&mut self, pid: Pid, component: Component) -> Option<SimRng> {
+        let instance = self.processes.get(&pid)?.instance;
+        Some(self.rng_streams.rng(StreamId::Process(instance, component)))
     }
 
     /// The next life at a place.
-    pub fn next_life(&mut self, place: crate::environment::world::Place) -> Life {
-        let count = self.lives.entry(place).or_default();
+    pub fn next_instance(&mut self, place: crate::environment::world::Place) -> ProcessInstance {
+        let count = self.start_counts.entry(place).or_default();
         *count += 1;
-        Life { place, count: *count }
+        ProcessInstance { place, count: *count }
     }
 
     /// Whether what was drawn comes true: it may have been ruled out.
-    pub fn comes_true(&mut self, roll: &Roll, what: &'static str, whom: impl FnOnce() -> String) -> bool {
-        let name = Name { part: roll.part, ordinal: roll.ordinal, what };
+    pub fn try_inject(&mut self, rng: &SimRng, what: &'static str, victim: impl FnOnce() -> String) -> bool {
+        let name = Name { stream_id: rng.stream_id, ordinal: rng.ordinal, what };
         let allowed = self.decisions.allowed.allows(name);
         if allowed {
-            self.decisions.came.push(Came { at: self.now, name, whom: whom() });
+            self.decisions.injected.push(InjectedFault { at: self.now, name, victim: victim() });
         }
         allowed
     }
 
     /// Decides whether something happens that happens so many times in 10,000. Nothing bad does once the faults are over.
-    pub fn hurts(&mut self, roll: &mut Roll, what: &'static str, in_10_000: u32) -> bool {
-        let drawn = !self.healing && roll.random_ratio(in_10_000, 10_000);
-        drawn && self.comes_true(roll, what, String::new)
+    pub fn draw_fault(&mut self, rng: &mut SimRng, what: &'static str, in_10_000: u32) -> bool {
+        let drawn = !self.healing && rng.random_ratio(in_10_000, 10_000);
+        drawn && self.try_inject(rng, what, String::new)
     }
 
     /// How long something of the world takes.
-    pub fn takes(&mut self, roll: &mut Roll, delay: Delay) -> Micros {
-        let drawn = roll.random_range(delay.min..=delay.max);
-        let slow = !self.healing && roll.random_ratio(SLOW.0, SLOW.1);
-        if slow && self.comes_true(roll, "slow", String::new) {
+    pub fn draw_latency(&mut self, rng: &mut SimRng, delay: Delay) -> Micros {
+        let drawn = rng.random_range(delay.min..=delay.max);
+        let slow = !self.healing && rng.random_ratio(SLOW.0, SLOW.1);
+        if slow && self.try_inject(rng, "slow", String::new) {
             drawn * 10
         } else {
             drawn
@@ -115,9 +115,9 @@ impl World {
     }
 
     /// How long something takes that nobody is hurt by: a pause between two operations, or between two faults.
-    pub fn lasts(&self, roll: &mut Roll, delay: Delay) -> Micros {
-        let drawn = roll.random_range(delay.min..=delay.max);
-        if !self.healing && roll.random_ratio(SLOW.0, SLOW.1) {
+    pub fn draw_duration(&self, rng: &mut SimRng, delay: Delay) -> Micros {
+        let drawn = rng.random_range(delay.min..=delay.max);
+        if !self.healing && rng.random_ratio(SLOW.0, SLOW.1) {
             drawn * 10
         } else {
             drawn

@@ -9,9 +9,9 @@ use bequest_recovery::keeper::{Op, Request, RequestId};
 use bequest_recovery::model::SessionId;
 use bytes::Bytes;
 
-use crate::environment::world::{Happening, Pid, World};
+use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::crash::Death;
-use crate::faults::hold::Part;
+use crate::faults::hold::HoldPoint;
 use crate::faults::mix::{Micros, MILLI};
 
 // A message, a disk or a machine that is late: long enough for two beats to overtake it, too short to be suspected.
@@ -60,7 +60,7 @@ pub enum Outcome {
 
 /// One thing that goes wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Strike {
+pub struct EffectFault {
     /// Number of the effect, counted from 1.
     pub effect: u64,
     pub outcome: Outcome,
@@ -68,9 +68,9 @@ pub struct Strike {
 
 /// What goes wrong in a run, and what there was that could have.
 #[derive(Debug, Default)]
-pub struct Strikes {
+pub struct EffectFaults {
     /// Ascending.
-    pub planned: VecDeque<Strike>,
+    pub planned: VecDeque<EffectFault>,
     /// Kinds of the effects so far: effect 1 comes first.
     pub kinds: Vec<Kind>,
     /// Effects are numbered no more.
@@ -91,7 +91,7 @@ pub struct Strikes {
 /// What is to be done with an effect after all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    Goes,
+    Proceed,
     /// It does not happen, or not now.
     Withheld,
     /// Its process is dead.
@@ -100,13 +100,13 @@ pub enum Verdict {
 
 /// What a strike brings about a while after its effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Aftermath {
+pub enum DelayedFault {
     /// A part that was slow goes on.
-    Goes(Part),
+    Release(HoldPoint),
     /// A message that was late is sent.
-    Sends(NodeId, Bytes),
+    Send(NodeId, Bytes),
     /// The power fails, and takes along all that was not synced.
-    Darkness,
+    PowerLoss,
 }
 
 impl Kind {
@@ -213,13 +213,13 @@ impl fmt::Display for Outcome {
     }
 }
 
-impl fmt::Display for Strike {
+impl fmt::Display for EffectFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.effect, self.outcome)
     }
 }
 
-impl FromStr for Strike {
+impl FromStr for EffectFault {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -231,11 +231,11 @@ impl FromStr for Strike {
     }
 }
 
-impl Strikes {
+impl EffectFaults {
     /// Looks whether the request struck first is issued again.
-    fn watch(&mut self, pid: Pid, request: &Request, struck: Option<Outcome>) {
+    fn watch(&mut self, pid: Pid, request: &Request, hit: Option<Outcome>) {
         match &self.first {
-            None if struck.is_some() => self.first = Some((pid, request.clone())),
+            None if hit.is_some() => self.first = Some((pid, request.clone())),
             Some(first) if self.again.is_none() && (first.0, &first.1) == (pid, request) && !self.over => {
                 self.again = Some(self.kinds.len() as u64);
             }
@@ -247,79 +247,79 @@ impl Strikes {
 impl World {
     /// Numbers an effect, before it is carried out, and says what becomes of it if that is decided at once.
     pub fn number_effect(&mut self, pid: Pid, effect: &Effect) -> Verdict {
-        let Some(kind) = Kind::of(effect) else { return Verdict::Goes };
-        let outcome = self.next_strike(kind);
+        let Some(kind) = Kind::of(effect) else { return Verdict::Proceed };
+        let outcome = self.next_effect_fault(kind);
         if let Effect::Keeper { request, .. } = effect {
-            self.strikes.watch(pid, request, outcome);
+            self.effect_faults.watch(pid, request, outcome);
         }
         if let Some(outcome @ (Outcome::CrashBefore | Outcome::WipeBefore)) = outcome {
-            self.lands(outcome, kind);
+            self.record_effect_fault(outcome, kind);
             self.kill_now(pid, outcome.wipes());
             return Verdict::Dead;
         }
         match effect {
             Effect::Keeper { id, .. } => {
-                outcome.and_then(|outcome| self.strikes.requests.insert((pid, *id), (outcome, kind)));
+                outcome.and_then(|outcome| self.effect_faults.requests.insert((pid, *id), (outcome, kind)));
             }
             Effect::Persist(_, persist) => match outcome {
-                Some(Outcome::Late) => self.slow_down(pid, Part::Disk, kind),
+                Some(Outcome::Late) => self.slow_down(pid, HoldPoint::Disk, kind),
                 Some(outcome) => {
-                    self.strikes.writes.insert((pid, persist.number), outcome);
+                    self.effect_faults.writes.insert((pid, persist.number), outcome);
                 }
                 None => {}
             },
             Effect::Send { peer, message } => {
-                let Some(outcome) = outcome else { return Verdict::Goes };
-                self.lands(outcome, kind);
+                let Some(outcome) = outcome else { return Verdict::Proceed };
+                self.record_effect_fault(outcome, kind);
                 if outcome == Outcome::Late {
-                    self.after(LATE, Happening::Aftermath(pid, Aftermath::Sends(*peer, message.clone())));
+                    self.after(LATE, SimEvent::DelayedFault(pid, DelayedFault::Send(*peer, message.clone())));
                 } else if let (Outcome::Refused, Some(process)) = (outcome, self.processes.get(&pid)) {
                     self.unlink(process.place.node, peer.0);
                 }
                 return Verdict::Withheld;
             }
             _ if outcome == Some(Outcome::Late) => {
-                self.slow_down(pid, Part::Machine, kind);
-                self.strikes.jobs.entry(pid).or_default().push_back(None);
+                self.slow_down(pid, HoldPoint::Machine, kind);
+                self.effect_faults.jobs.entry(pid).or_default().push_back(None);
             }
             _ => {
-                let struck = outcome.map(|outcome| (outcome, kind));
-                self.strikes.jobs.entry(pid).or_default().push_back(struck);
+                let hit = outcome.map(|outcome| (outcome, kind));
+                self.effect_faults.jobs.entry(pid).or_default().push_back(hit);
             }
         }
-        Verdict::Goes
+        Verdict::Proceed
     }
 
     /// A strike comes about.
-    fn lands(&mut self, outcome: Outcome, kind: Kind) {
+    fn record_effect_fault(&mut self, outcome: Outcome, kind: Kind) {
         assert!(outcome.suits(kind), "{outcome} does not suit a {kind}");
-        self.strikes.landed.push((kind, outcome));
+        self.effect_faults.landed.push((kind, outcome));
         self.note(("strike", outcome), || format!("strike: {kind}: {outcome}"));
     }
 
-    fn next_strike(&mut self, kind: Kind) -> Option<Outcome> {
-        let strikes = &mut self.strikes;
-        if strikes.over {
+    fn next_effect_fault(&mut self, kind: Kind) -> Option<Outcome> {
+        let effect_faults = &mut self.effect_faults;
+        if effect_faults.over {
             return None;
         }
-        strikes.kinds.push(kind);
-        let number = strikes.kinds.len() as u64;
-        let strike = strikes.planned.front().copied().filter(|strike| strike.effect == number)?;
-        strikes.planned.pop_front();
-        Some(strike.outcome)
+        effect_faults.kinds.push(kind);
+        let number = effect_faults.kinds.len() as u64;
+        let fault = effect_faults.planned.front().copied().filter(|fault| fault.effect == number)?;
+        effect_faults.planned.pop_front();
+        Some(fault.outcome)
     }
 
-    fn slow_down(&mut self, pid: Pid, part: Part, kind: Kind) {
-        self.lands(Outcome::Late, kind);
+    fn slow_down(&mut self, pid: Pid, part: HoldPoint, kind: Kind) {
+        self.record_effect_fault(Outcome::Late, kind);
         self.hold(pid, part);
-        self.after(LATE, Happening::Aftermath(pid, Aftermath::Goes(part)));
+        self.after(LATE, SimEvent::DelayedFault(pid, DelayedFault::Release(part)));
     }
 
     /// The server gets to the oldest request of a connection; `true` if something else becomes of it than usual.
-    pub fn request_struck(&mut self, pid: Pid, session: SessionId) -> bool {
+    pub fn inject_into_request(&mut self, pid: Pid, session: SessionId) -> bool {
         let Some(id) = self.zoo.oldest(session) else { return false };
-        let Some((outcome, kind)) = self.strikes.requests.remove(&(pid, id)) else { return false };
-        self.lands(outcome, kind);
+        let Some((outcome, kind)) = self.effect_faults.requests.remove(&(pid, id)) else { return false };
+        self.record_effect_fault(outcome, kind);
         match outcome {
             Outcome::Lost => self.break_connection(pid, 0),
             Outcome::Silent => {
@@ -337,22 +337,22 @@ impl World {
             }
             Outcome::CrashBefore | Outcome::WipeBefore => unreachable!("decided when the request was made"),
         }
-        self.pump();
+        self.deliver_responses();
         true
     }
 
     /// How long what is left in a broken connection's socket lies there, where a script says so.
-    pub fn drifts_for(&self) -> Option<Micros> {
-        self.strikes.scripted.then_some(REQUEST_LATE)
+    pub fn scripted_socket_delay(&self) -> Option<Micros> {
+        self.effect_faults.scripted.then_some(REQUEST_LATE)
     }
 
     /// A write reached the disk; `true` if its process did not live to hear of it.
-    pub fn write_struck(&mut self, pid: Pid, number: u64) -> bool {
-        let Some(outcome) = self.strikes.writes.remove(&(pid, number)) else { return false };
-        self.lands(outcome, Kind::Disk);
+    pub fn inject_into_write(&mut self, pid: Pid, number: u64) -> bool {
+        let Some(outcome) = self.effect_faults.writes.remove(&(pid, number)) else { return false };
+        self.record_effect_fault(outcome, Kind::Disk);
         if outcome == Outcome::Lost {
             // Once the core has heard that it is there.
-            self.after(MILLI, Happening::Aftermath(pid, Aftermath::Darkness));
+            self.after(MILLI, SimEvent::DelayedFault(pid, DelayedFault::PowerLoss));
             return false;
         }
         self.kill_now(pid, outcome.wipes());
@@ -360,19 +360,19 @@ impl World {
     }
 
     /// A machine is about to do its oldest job; what becomes of it.
-    pub fn job_struck(&mut self, pid: Pid) -> Option<Outcome> {
-        let (outcome, kind) = self.strikes.jobs.get_mut(&pid)?.pop_front().flatten()?;
-        self.lands(outcome, kind);
+    pub fn inject_into_job(&mut self, pid: Pid) -> Option<Outcome> {
+        let (outcome, kind) = self.effect_faults.jobs.get_mut(&pid)?.pop_front().flatten()?;
+        self.record_effect_fault(outcome, kind);
         Some(outcome)
     }
 
-    pub fn aftermath(&mut self, pid: Pid, aftermath: Aftermath) {
-        match aftermath {
-            Aftermath::Goes(part) => {
+    pub fn delayed_fault(&mut self, pid: Pid, delayed_fault: DelayedFault) {
+        match delayed_fault {
+            DelayedFault::Release(part) => {
                 self.release(pid, part, None);
             }
-            Aftermath::Sends(peer, bytes) => self.send(pid, peer, bytes),
-            Aftermath::Darkness => {
+            DelayedFault::Send(peer, bytes) => self.send(pid, peer, bytes),
+            DelayedFault::PowerLoss => {
                 let Some(place) = self.processes.get(&pid).map(|process| process.place) else { return };
                 self.write_in_part(pid, Death::Power);
                 self.disks.entry(place).or_default().lose_power(0);

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::environment::world::{Happening, Pid, World};
+use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::mix::Micros;
 
 /// A part of a process that can be held back; what it would do waits, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum HoldPoint {
     /// Writes to its disk.
     Disk,
     /// Jobs of its state machine.
@@ -24,25 +24,25 @@ pub enum Part {
 }
 
 /// What waits, by process and part.
-pub type Held = BTreeMap<(Pid, Part), Vec<Happening>>;
+pub type Held = BTreeMap<(Pid, HoldPoint), Vec<SimEvent>>;
 
-impl Part {
+impl HoldPoint {
     pub const ALL: [Self; 6] = [Self::Disk, Self::Machine, Self::Core, Self::Requests, Self::Replies, Self::Messages];
 
-    fn of(happening: &Happening) -> Option<(Pid, Self)> {
-        match happening {
-            Happening::DiskWrite(pid, _) => Some((*pid, Self::Disk)),
-            Happening::MachineJob(pid, _) => Some((*pid, Self::Machine)),
-            Happening::Step(pid) => Some((*pid, Self::Core)),
-            Happening::Serve(pid, _) => Some((*pid, Self::Requests)),
-            Happening::Arrive(pid, ..) => Some((*pid, Self::Replies)),
-            Happening::Message { to, .. } => Some((*to, Self::Messages)),
+    fn of(event: &SimEvent) -> Option<(Pid, Self)> {
+        match event {
+            SimEvent::DiskWrite(pid, _) => Some((*pid, Self::Disk)),
+            SimEvent::MachineJob(pid, _) => Some((*pid, Self::Machine)),
+            SimEvent::Step(pid) => Some((*pid, Self::Core)),
+            SimEvent::Serve(pid, _) => Some((*pid, Self::Requests)),
+            SimEvent::Arrive(pid, ..) => Some((*pid, Self::Replies)),
+            SimEvent::Message { to, .. } => Some((*to, Self::Messages)),
             _ => None,
         }
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for HoldPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Disk => "disk",
@@ -57,34 +57,34 @@ impl fmt::Display for Part {
 
 impl World {
     /// Keeps what concerns a part that is held back; returns everything else.
-    pub fn hold_back(&mut self, happening: Happening) -> Option<Happening> {
-        match Part::of(&happening).and_then(|place| self.held.get_mut(&place)) {
+    pub fn hold_back(&mut self, event: SimEvent) -> Option<SimEvent> {
+        match HoldPoint::of(&event).and_then(|place| self.held.get_mut(&place)) {
             Some(waiting) => {
-                waiting.push(happening);
+                waiting.push(event);
                 None
             }
-            None => Some(happening),
+            None => Some(event),
         }
     }
 
     /// From now on this part of a process waits.
-    pub fn hold(&mut self, pid: Pid, part: Part) {
+    pub fn hold(&mut self, pid: Pid, part: HoldPoint) {
         self.held.entry((pid, part)).or_default();
     }
 
     /// What waited happens now, in order, and the part is free; or the first few do, and the rest goes on waiting.
     /// `false` if the part was not held back, or fewer wait.
-    pub fn release(&mut self, pid: Pid, part: Part, count: Option<usize>) -> bool {
+    pub fn release(&mut self, pid: Pid, part: HoldPoint, count: Option<usize>) -> bool {
         let Some(mut waiting) = self.held.remove(&(pid, part)) else { return false };
         let enough = count.is_none_or(|count| count <= waiting.len());
         if let Some(count) = count.filter(|_| enough) {
             let rest = waiting.split_off(count);
             // They happen right away: the part is still held back for what comes.
-            waiting.into_iter().for_each(|happening| self.happen(happening));
+            waiting.into_iter().for_each(|event| self.dispatch(event));
             self.held.insert((pid, part), rest);
         } else {
-            for (place, happening) in waiting.into_iter().enumerate() {
-                self.after(1 + place as Micros, happening);
+            for (place, event) in waiting.into_iter().enumerate() {
+                self.after(1 + place as Micros, event);
             }
         }
         enough

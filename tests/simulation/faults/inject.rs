@@ -4,19 +4,19 @@ use bequest::replica::event::{Event, MachineEvent};
 use bequest_recovery::path::GroupPaths;
 use rand::Rng;
 
-use crate::checkers::fault_coverage::Blow;
+use crate::checkers::fault_coverage::FaultHit;
 use crate::environment::bootstrap;
 use crate::environment::network::Block;
 use crate::environment::process::number;
-use crate::environment::rng::{Part, Roll};
-use crate::environment::world::{Happening, Pid, Place, World};
+use crate::environment::rng::{SimRng, StreamId};
+use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::environment::zookeeper::Silence;
 use crate::faults::crash::Death;
 use crate::faults::mix::{self, Micros, MILLI, SECOND};
 
 /// A fault that ends by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum LastingFault {
     /// A process is stopped.
     Pause(Pid),
     /// A node reaches no ZooKeeper server.
@@ -46,16 +46,16 @@ pub enum Fault {
 }
 
 /// Where a fault hits, and for how long. All of it is drawn, however little of it a fault needs.
-pub struct Aim {
+pub struct FaultTarget {
     pub victim: Option<(Place, Pid)>,
     pub from: u64,
     pub to: u64,
     pub server: usize,
     pub group: usize,
-    pub spell: Micros,
+    pub fault_duration: Micros,
 }
 
-impl Aim {
+impl FaultTarget {
     /// The same in words, for a fault.
     pub fn at(&self, fault: mix::Fault) -> String {
         use mix::Fault::*;
@@ -74,100 +74,106 @@ impl Aim {
 
 impl World {
     /// Draws the next fault and lets it happen.
-    pub fn strike(&mut self) {
+    pub fn inject_next_fault(&mut self) {
         if self.healing {
             return;
         }
-        let mut roll = self.roll(Part::Faults);
-        let calm = self.lasts(&mut roll, self.mix.calm);
-        self.after(calm, Happening::Fault);
+        let mut rng = self.rng(StreamId::Faults);
+        let fault_interval = self.draw_duration(&mut rng, self.mix.fault_interval);
+        self.after(fault_interval, SimEvent::Fault);
         if self.mix.steers_elections {
             self.steer_election();
         }
-        self.strike_store();
+        self.inject_store_faults();
         let weights = self.mix.weights.list();
         let total: u32 = weights.iter().map(|(_, weight)| weight).sum();
         if total == 0 {
             return;
         }
-        let mut drawn = roll.random_range(0..total);
+        let mut drawn = rng.random_range(0..total);
         for (fault, weight) in weights {
             if drawn < weight {
-                let aim = self.aim(&mut roll);
-                if self.comes_true(&roll, fault.word(), || aim.at(fault)) {
+                let target = self.target(&mut rng);
+                if self.try_inject(&rng, fault.word(), || target.at(fault)) {
                     self.note(("fault", fault), || format!("fault: {fault:?}"));
-                    self.inflict(&mut roll, fault, aim);
+                    self.inject(&mut rng, fault, target);
                 }
                 break;
             }
             drawn -= weight;
         }
-        self.wait_for_moments();
+        self.draw_targeted_faults();
     }
 
-    pub fn aim(&self, roll: &mut Roll) -> Aim {
+    pub fn target(&self, rng: &mut SimRng) -> FaultTarget {
         let nodes = self.mix.nodes;
-        let from = roll.random_range(1..=nodes);
-        Aim {
+        let from = rng.random_range(1..=nodes);
+        FaultTarget {
             from,
-            to: 1 + (from - 1 + roll.random_range(1..nodes.max(2))) % nodes,
-            victim: roll
-                .favourite(self.processes.values().map(|process| (process.place, (process.place, process.pid)))),
-            server: roll.random_range(0..self.zoo.servers()),
-            group: roll.random_range(0..self.groups.len()),
-            spell: self.lasts(roll, self.mix.spell),
+            to: 1 + (from - 1 + rng.random_range(1..nodes.max(2))) % nodes,
+            victim: rng
+                .pick_stable(self.processes.values().map(|process| (process.place, (process.place, process.pid)))),
+            server: rng.random_range(0..self.zoo.servers()),
+            group: rng.random_range(0..self.groups.len()),
+            fault_duration: self.draw_duration(rng, self.mix.fault_duration),
         }
     }
 
-    pub fn inflict(&mut self, roll: &mut Roll, fault: mix::Fault, aim: Aim) {
+    pub fn inject(&mut self, rng: &mut SimRng, fault: mix::Fault, target: FaultTarget) {
         use mix::Fault::*;
-        let blow = Blow::Drawn(fault);
-        let Aim { victim, server, group, spell, .. } = aim;
+        let fault_hit = FaultHit::Drawn(fault);
+        let FaultTarget { victim, server, group, fault_duration, .. } = target;
         match (fault, victim) {
-            (KillAll | WipeAll, _) => self.kill_all(roll, fault == WipeAll),
-            (Outage, _) => self.outage(spell),
+            (KillAll | WipeAll, _) => self.kill_all(rng, fault == WipeAll),
+            (Outage, _) => self.outage(fault_duration),
             (Lag, _) => {
-                self.keepers.lagging.insert(server);
-                self.struck_all(blow);
-                self.after(spell, Happening::End(Fault::Lag(server)));
+                self.ensemble.lagging.insert(server);
+                self.record_hit_on_all(fault_hit);
+                self.after(fault_duration, SimEvent::End(LastingFault::Lag(server)));
             }
             (Quota, _) => {
                 self.zoo.exhaust_quota(Some(&format!("{}/", GroupPaths::new(&bootstrap::name(group)).genesis())));
                 self.counts.one("quota exhausted");
-                self.struck_all(blow);
-                self.after(spell, Happening::End(Fault::Quota));
+                self.record_hit_on_all(fault_hit);
+                self.after(fault_duration, SimEvent::End(LastingFault::Quota));
             }
-            (Partition | OneWay | Reject | Unlink, _) => self.between_nodes(fault, &aim),
+            (Partition | OneWay | Reject | Unlink, _) => self.between_nodes(fault, &target),
             (Twin, _) => {
-                if let (Some((_, pid)), None) = (victim, self.at(Place { node: aim.from, host: 1 })) {
-                    self.struck(blow, pid);
+                if let (Some((_, pid)), None) = (victim, self.at(Place { node: target.from, host: 1 })) {
+                    self.record_hit(fault_hit, pid);
                 }
-                self.start_twin_of(aim.from);
+                self.start_twin_of(target.from);
             }
-            (Member, _) => self.server_dies(roll, &aim),
-            (Election, _) => self.servers_elect(roll),
-            (SilentServer | SilentLeader | SiteLoss, _) => self.trouble_site(roll, fault, &aim),
-            (Deny, _) => self.deny(roll, &aim),
+            (Member, _) => self.server_dies(rng, &target),
+            (Election, _) => self.servers_elect(rng),
+            (SilentServer | SilentLeader | SiteLoss, _) => self.inject_site_fault(rng, fault, &target),
+            (Deny, _) => self.deny(rng, &target),
             (Surge, _) => {
-                self.struck_all(blow);
-                self.surge(roll, group);
+                self.record_hit_on_all(fault_hit);
+                self.surge(rng, group);
             }
             (_, None) => {}
             (DiskWrite | DiskSync | DiskFull | Flip, Some((place, pid))) => {
-                self.trouble_disk(roll, fault, (place, pid), spell);
+                self.inject_disk_fault(rng, fault, (place, pid), fault_duration);
             }
-            (Leap | Drift | Suspend, Some((_, pid))) => self.trouble_clock(roll, fault, pid, spell),
-            (Older, Some((_, pid))) => self.kill_and_put_back(roll, pid),
+            (Leap | Drift | Suspend, Some((_, pid))) => self.inject_clock_fault(rng, fault, pid, fault_duration),
+            (Older, Some((_, pid))) => self.kill_and_put_back(rng, pid),
             (HandOver, Some((_, pid))) => self.hand_over(pid, group),
             (_, Some((place, pid))) => {
-                self.struck(blow, pid);
-                self.inflict_one(roll, fault, (place, pid), spell);
+                self.record_hit(fault_hit, pid);
+                self.inject_into_process(rng, fault, (place, pid), fault_duration);
             }
         }
     }
 
     /// What concerns one process alone.
-    fn inflict_one(&mut self, roll: &mut Roll, fault: mix::Fault, victim: (Place, Pid), spell: Micros) {
+    fn inject_into_process(
+        &mut self,
+        rng: &mut SimRng,
+        fault: mix::Fault,
+        victim: (Place, Pid),
+        fault_duration: Micros,
+    ) {
         use mix::Fault::*;
         match (fault, Some(victim)) {
             (Kill, Some((_, pid))) => self.kill(pid, Death::Process),
@@ -176,40 +182,43 @@ impl World {
             (Pause, Some((_, pid))) => {
                 self.pause(pid);
                 // Half of the pauses outlive the session.
-                let spell =
-                    if roll.random_bool(0.5) { spell } else { spell + crate::environment::zookeeper::SESSION_TIMEOUT };
-                self.after(spell, Happening::End(Fault::Pause(pid)));
+                let fault_duration = if rng.random_bool(0.5) {
+                    fault_duration
+                } else {
+                    fault_duration + crate::environment::zookeeper::SESSION_TIMEOUT
+                };
+                self.after(fault_duration, SimEvent::End(LastingFault::Pause(pid)));
             }
             (Cut, Some((_, pid))) => {
-                let adrift = roll.random_range(0..=self.in_socket(pid));
+                let adrift = rng.random_range(0..=self.in_socket(pid));
                 self.break_connection(pid, adrift);
             }
             (Mute, Some((_, pid))) => {
-                let mute = if roll.random_bool(0.5) { Silence::Answers } else { Silence::Both };
-                let notice = roll.random_range(1..SECOND * 2 / 5);
+                let mute = if rng.random_bool(0.5) { Silence::Answers } else { Silence::Both };
+                let notice = rng.random_range(1..SECOND * 2 / 5);
                 self.mute(pid, mute, notice);
             }
-            (Abandon, Some((_, pid))) => self.silence_session(roll, pid),
+            (Abandon, Some((_, pid))) => self.silence_session(rng, pid),
             (Expire, Some((_, pid))) => {
-                if let Some(session) = self.processes.get(&pid).and_then(|process| process.keeper.session) {
+                if let Some(session) = self.processes.get(&pid).and_then(|process| process.zk_client.session) {
                     self.expire_session(session);
                 }
             }
             (Isolate, Some((Place { node, .. }, pid))) => {
-                self.keepers.isolated.insert(node);
-                let notice = roll.random_range(1..SECOND * 2 / 5);
+                self.ensemble.isolated.insert(node);
+                let notice = rng.random_range(1..SECOND * 2 / 5);
                 self.mute(pid, Silence::Both, notice);
-                self.after(spell * 2, Happening::End(Fault::Isolate(node)));
+                self.after(fault_duration * 2, SimEvent::End(LastingFault::Isolate(node)));
             }
             (Drag, Some((Place { node, .. }, _))) => {
-                self.keepers.dragged.insert(node);
+                self.ensemble.dragged.insert(node);
                 self.counts.one("zookeeper slow for a node");
-                self.after(spell, Happening::End(Fault::Drag(node)));
+                self.after(fault_duration, SimEvent::End(LastingFault::Drag(node)));
             }
             (ShutDown, Some((_, pid))) => self.shut_down(pid),
             (Veto, Some((_, pid))) => {
                 self.set_ready(pid, false);
-                self.after(spell, Happening::End(Fault::Veto(pid)));
+                self.after(fault_duration, SimEvent::End(LastingFault::Veto(pid)));
             }
             _ => unreachable!("inflicted elsewhere: {fault:?}"),
         }
@@ -219,10 +228,10 @@ impl World {
     fn hand_over(&mut self, pid: Pid, group: usize) {
         if self.leaders(group).contains_key(&pid) {
             if let Some(step) = self.processes[&pid].step_of(group, self.now) {
-                self.struck_at(Blow::Drawn(mix::Fault::HandOver), step);
+                self.record_hit_in_step(FaultHit::Drawn(mix::Fault::HandOver), step);
             }
         }
-        self.tell(pid, Event::HandOver { group: number(group) });
+        self.send_event(pid, Event::HandOver { group: number(group) });
     }
 
     /// Kills a process, with or without its disk; it comes back.
@@ -235,8 +244,8 @@ impl World {
     }
 
     pub fn kill(&mut self, pid: Pid, death: Death) {
-        self.die(pid, death);
-        self.come_back(pid);
+        self.terminate(pid, death);
+        self.schedule_restart(pid);
     }
 
     fn kill_and_wipe(&mut self, pid: Pid) {
@@ -246,62 +255,62 @@ impl World {
         self.disks.remove(&place);
     }
 
-    fn kill_and_put_back(&mut self, roll: &mut Roll, pid: Pid) {
+    fn kill_and_put_back(&mut self, rng: &mut SimRng, pid: Pid) {
         let Some(place) = self.processes.get(&pid).map(|process| process.place) else { return };
         let copies = self.disks.entry(place).or_default().copies();
         if copies == 0 {
             return;
         }
-        self.struck(Blow::Drawn(mix::Fault::Older), pid);
+        self.record_hit(FaultHit::Drawn(mix::Fault::Older), pid);
         self.kill(pid, Death::Process);
-        let copy = roll.random_range(0..copies);
+        let copy = rng.random_range(0..copies);
         self.disks.entry(place).or_default().put_back(copy);
         self.counts.one("disk: older");
     }
 
-    fn kill_all(&mut self, roll: &mut Roll, wipe: bool) {
-        self.struck_all(Blow::Drawn(if wipe { mix::Fault::WipeAll } else { mix::Fault::KillAll }));
+    fn kill_all(&mut self, rng: &mut SimRng, wipe: bool) {
+        self.record_hit_on_all(FaultHit::Drawn(if wipe { mix::Fault::WipeAll } else { mix::Fault::KillAll }));
         for pid in self.pids() {
             if wipe {
                 self.kill_and_wipe(pid);
             } else {
-                let death = if roll.random_bool(0.5) { Death::Process } else { Death::Power };
+                let death = if rng.random_bool(0.5) { Death::Process } else { Death::Power };
                 self.kill(pid, death);
             }
         }
     }
 
-    fn outage(&mut self, spell: Micros) {
-        if self.keepers.down {
+    fn outage(&mut self, fault_duration: Micros) {
+        if self.ensemble.down {
             return;
         }
-        self.keepers.down = true;
+        self.ensemble.down = true;
         self.counts.one("zookeeper down");
-        self.struck_all(Blow::Drawn(mix::Fault::Outage));
+        self.record_hit_on_all(FaultHit::Drawn(mix::Fault::Outage));
         for pid in self.pids() {
             self.break_connection(pid, 0);
         }
-        self.after(spell, Happening::End(Fault::Outage));
+        self.after(fault_duration, SimEvent::End(LastingFault::Outage));
     }
 
-    fn between_nodes(&mut self, fault: mix::Fault, aim: &Aim) {
+    fn between_nodes(&mut self, fault: mix::Fault, target: &FaultTarget) {
         if self.mix.nodes < 2 {
             return;
         }
-        let Aim { from: one, to: other, spell, .. } = *aim;
+        let FaultTarget { from: one, to: other, fault_duration, .. } = *target;
         let hit = [one, other].map(|node| self.at(Place { node, host: 0 }));
-        self.struck_some(Blow::Drawn(fault), &hit.into_iter().flatten().collect::<Vec<Pid>>());
+        self.record_hits(FaultHit::Drawn(fault), &hit.into_iter().flatten().collect::<Vec<Pid>>());
         let block = if fault == mix::Fault::Reject { Block::Reject } else { Block::Silent };
         match fault {
             mix::Fault::Unlink => self.unlink(one, other),
             mix::Fault::OneWay => {
                 self.block(one, other, block);
-                self.after(spell, Happening::End(Fault::Block(one, other)));
+                self.after(fault_duration, SimEvent::End(LastingFault::Block(one, other)));
             }
             _ => {
                 for (from, to) in [(one, other), (other, one)] {
                     self.block(from, to, block);
-                    self.after(spell, Happening::End(Fault::Block(from, to)));
+                    self.after(fault_duration, SimEvent::End(LastingFault::Block(from, to)));
                 }
             }
         }
@@ -314,11 +323,11 @@ impl World {
             return;
         }
         // Half of them find what an earlier one left there.
-        if self.roll(Part::Births(place)).random_bool(0.5) {
+        if self.rng(StreamId::Starts(place)).random_bool(0.5) {
             self.disks.remove(&place);
         }
         self.counts.one("twin started");
-        self.give_birth(place);
+        self.start_process(place);
         if let Some(pid) = self.at(place) {
             self.twins.insert(node, pid);
         }
@@ -327,8 +336,8 @@ impl World {
     pub fn shut_down(&mut self, pid: Pid) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if !std::mem::replace(&mut process.shutting_down, true) {
-            self.tell(pid, Event::ShutDown);
-            self.after(10 * SECOND, Happening::Overdue(pid));
+            self.send_event(pid, Event::ShutDown);
+            self.after(10 * SECOND, SimEvent::Overdue(pid));
         }
     }
 
@@ -337,53 +346,53 @@ impl World {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let mut events = Vec::new();
         for (group, replica) in process.replicas.iter_mut().enumerate() {
-            replica.host.set_ready(ready);
-            let event = MachineEvent::Applied { index: replica.host.applied(), ready_to_lead: ready };
+            replica.machine.set_ready(ready);
+            let event = MachineEvent::Applied { index: replica.machine.applied(), ready_to_lead: ready };
             events.extend(replica.joined.then_some(Event::Machine(number(group), event)));
         }
         for event in events {
-            self.tell(pid, event);
+            self.send_event(pid, event);
         }
     }
 
     pub fn overdue(&mut self, pid: Pid) {
         let Some(process) = self.processes.get(&pid) else { return };
         assert!(
-            process.paused || process.keeper.connection.is_none(),
+            process.paused || process.zk_client.connection.is_none(),
             "liveness: {pid:?} was asked to shut down ten seconds ago and has not"
         );
         self.kill(pid, Death::Exit);
     }
 
-    pub fn end(&mut self, fault: Fault) {
+    pub fn end(&mut self, fault: LastingFault) {
         match fault {
-            Fault::Pause(pid) => self.resume(pid),
-            Fault::Isolate(node) => {
-                self.keepers.isolated.remove(&node);
+            LastingFault::Pause(pid) => self.resume(pid),
+            LastingFault::Isolate(node) => {
+                self.ensemble.isolated.remove(&node);
             }
-            Fault::Drag(node) => {
-                self.keepers.dragged.remove(&node);
+            LastingFault::Drag(node) => {
+                self.ensemble.dragged.remove(&node);
             }
-            Fault::Outage | Fault::Election => self.keepers.down = false,
-            Fault::DiskFull(place) => {
-                self.troubles.full.remove(&place);
+            LastingFault::Outage | LastingFault::Election => self.ensemble.down = false,
+            LastingFault::DiskFull(place) => {
+                self.infrastructure.full.remove(&place);
             }
-            Fault::Denied => self.allow(),
-            Fault::StoreOutage(node) => {
+            LastingFault::Denied => self.allow(),
+            LastingFault::StoreOutage(node) => {
                 self.store.outages.remove(&node);
             }
-            Fault::Server(server) => {
-                self.troubles.servers.remove(&server);
-                self.keepers.lagging.remove(&server);
-                self.pump();
+            LastingFault::Server(server) => {
+                self.infrastructure.servers.remove(&server);
+                self.ensemble.lagging.remove(&server);
+                self.deliver_responses();
             }
-            Fault::Veto(pid) => self.set_ready(pid, true),
-            Fault::Quota => self.zoo.exhaust_quota(None),
-            Fault::Lag(server) => {
-                self.keepers.lagging.remove(&server);
-                self.pump();
+            LastingFault::Veto(pid) => self.set_ready(pid, true),
+            LastingFault::Quota => self.zoo.exhaust_quota(None),
+            LastingFault::Lag(server) => {
+                self.ensemble.lagging.remove(&server);
+                self.deliver_responses();
             }
-            Fault::Block(from, to) => {
+            LastingFault::Block(from, to) => {
                 self.network.blocked.remove(&(from, to));
             }
         }
@@ -395,27 +404,27 @@ impl World {
         self.healed_at = Some(self.now);
         self.note("heal", || "all faults end".to_owned());
         self.network.blocked.clear();
-        self.network.flaws.clear();
-        self.network.dark.clear();
-        self.keepers.isolated.clear();
-        self.keepers.dragged.clear();
+        self.network.link_faults.clear();
+        self.network.powered_off.clear();
+        self.ensemble.isolated.clear();
+        self.ensemble.dragged.clear();
         self.store.outages.clear();
-        self.keepers.lagging.clear();
-        self.keepers.down = false;
+        self.ensemble.lagging.clear();
+        self.ensemble.down = false;
         self.zoo.exhaust_quota(None);
-        self.untroubled();
+        self.heal_infrastructure();
         for pid in self.pids() {
             let Some(process) = self.processes.get(&pid) else { continue };
             if process.place.host != 0 || process.shutting_down {
-                self.die(pid, Death::Process);
+                self.terminate(pid, Death::Process);
                 continue;
             }
             self.resume(pid);
             self.set_ready(pid, true);
         }
         for place in self.places() {
-            self.after(MILLI, Happening::Birth(place));
+            self.after(MILLI, SimEvent::Start(place));
         }
-        self.pump();
+        self.deliver_responses();
     }
 }

@@ -5,10 +5,10 @@ use bequest::replica::input::{GroupInput, Input};
 use bequest::replica::output::RebuildError;
 use rand::Rng;
 
-use crate::environment::apply_thread::Host;
+use crate::environment::apply_thread::ApplyThread;
 use crate::environment::process::{group_of, Replica, GROUPS_MAX};
-use crate::environment::rng::{Organ, Part};
-use crate::environment::world::{Happening, Pid, World};
+use crate::environment::rng::{Component, StreamId};
+use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::mix::{Micros, MILLI, SECOND};
 
 /// After the last fault, every leave and rebuild ends within this time.
@@ -49,23 +49,28 @@ impl World {
         if self.healing {
             return;
         }
-        let mut roll = self.roll(Part::Driver);
-        self.after(roll.random_range(MILLI..200 * MILLI), Happening::Disturb);
-        let (aim, choice) = (self.aim(&mut roll), roll.random_range(0..24));
-        let Some((place, pid)) = aim.victim.filter(|(_, pid)| self.processes[pid].replicas[aim.group].joined) else {
+        let mut rng = self.rng(StreamId::Driver);
+        self.after(rng.random_range(MILLI..200 * MILLI), SimEvent::Disturb);
+        let (target, choice) = (self.target(&mut rng), rng.random_range(0..24));
+        let Some((place, pid)) = target.victim.filter(|(_, pid)| self.processes[pid].replicas[target.group].joined)
+        else {
             return;
         };
         match choice {
-            0 if self.comes_true(&roll, "leave", || place.to_string()) => self.leave(pid, aim.group, GroupInput::Leave),
-            1 if self.comes_true(&roll, "abort", || place.to_string()) => self.leave(pid, aim.group, GroupInput::Abort),
-            2..14 if self.comes_true(&roll, "rebuild", || place.to_string()) => self.rebuild(pid, aim.group),
+            0 if self.try_inject(&rng, "leave", || place.to_string()) => {
+                self.leave(pid, target.group, GroupInput::Leave)
+            }
+            1 if self.try_inject(&rng, "abort", || place.to_string()) => {
+                self.leave(pid, target.group, GroupInput::Abort)
+            }
+            2..14 if self.try_inject(&rng, "rebuild", || place.to_string()) => self.rebuild(pid, target.group),
             _ => {}
         }
     }
 
     pub fn leave(&mut self, pid: Pid, group: usize, how: GroupInput) {
         self.replica_mut(pid, group).lifecycle.is_leaving = true;
-        self.tell_group(pid, group, how);
+        self.send_group_input(pid, group, how);
     }
 
     pub fn left(&mut self, pid: Pid, group: usize) {
@@ -75,9 +80,9 @@ impl World {
         let number = replica.number;
         self.enqueue(pid, Input::Release(number));
         self.counts.one("replica left");
-        if let Some(mut roll) = self.roll_of(pid, Organ::Join(group)).filter(|_| !self.by_hand) {
-            let delay = self.lasts(&mut roll, self.mix.downtime);
-            self.after(delay, Happening::Rejoin(pid, group));
+        if let Some(mut rng) = self.rng_of(pid, Component::Join(group)).filter(|_| !self.is_manual) {
+            let delay = self.draw_duration(&mut rng, self.mix.downtime);
+            self.after(delay, SimEvent::Rejoin(pid, group));
         }
     }
 
@@ -86,12 +91,12 @@ impl World {
         let Some(process) = self.processes.get(&pid) else { return };
         let old = &process.replicas[group];
         if process.paused || old.machine_busy || !old.writes.is_empty() || self.disk_broken(pid) {
-            return self.after(5 * MILLI, Happening::Rejoin(pid, group));
+            return self.after(5 * MILLI, SimEvent::Rejoin(pid, group));
         }
         let state = self.disks.entry(process.place).or_default().group(group).machine;
-        let release = (!self.mix.is_legacy).then(|| old.host.version_max());
-        let host = Host::new(self.durable, self.mix.uses_time, release, &state);
-        let mut new = Replica::new(GroupNumber(old.number.0 + GROUPS_MAX), host);
+        let release = (!self.mix.is_legacy).then(|| old.machine.version_max());
+        let machine = ApplyThread::new(self.durable, self.mix.uses_time, release, &state);
+        let mut new = Replica::new(GroupNumber(old.number.0 + GROUPS_MAX), machine);
         // Calls that are still in the inbox are answered in the old replica's name.
         let old = self.replica_mut(pid, group);
         new.tokens = std::mem::take(&mut old.tokens);
@@ -102,9 +107,9 @@ impl World {
     }
 
     pub fn rebuild(&mut self, pid: Pid, group: usize) {
-        let (token, end) = (self.fresh_token(), self.groups[group].mirror.end().index);
+        let (token, end) = (self.next_token(), self.groups[group].mirror.end().index);
         self.replica_mut(pid, group).lifecycle.rebuilds.push((token, end));
-        self.tell_group(pid, group, GroupInput::Rebuild(token));
+        self.send_group_input(pid, group, GroupInput::Rebuild(token));
     }
 
     /// A rebuild restores a snapshot that another node has taken after the call.
@@ -134,7 +139,7 @@ impl World {
             replicas.all(|Replica { lifecycle, .. }| !lifecycle.is_leaving && lifecycle.rebuilds.is_empty())
         };
         let have_ended = have_ended(self) || self.run(u64::MAX, self.now + ENDS_WITHIN, |world| have_ended(world));
-        assert!(have_ended, "I8: a leave or a rebuild never ends: {}", self.situation());
+        assert!(have_ended, "I8: a leave or a rebuild never ends: {}", self.describe());
     }
 
     pub fn replica_mut(&mut self, pid: Pid, group: usize) -> &mut Replica {

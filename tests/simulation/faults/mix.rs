@@ -193,9 +193,9 @@ pub struct Mix {
     /// Groups are created with this store, unless there are administrators, who move group 0 to it.
     pub store: Option<StoreMix>,
     /// Pause of a client between two operations.
-    pub think: Delay,
+    pub think_time: Delay,
     /// From node to ZooKeeper, one way, the server's work included.
-    pub keeper: Delay,
+    pub zookeeper: Delay,
     /// Between two sites, one way. Only requests to ZooKeeper pay it, and twice outside the site of its leader.
     pub site_distance: Micros,
     /// After how long a ZooKeeper server applies what another committed.
@@ -209,9 +209,9 @@ pub struct Mix {
     /// From a death to the restart.
     pub downtime: Delay,
     /// How long a pause, partition, isolation or outage lasts.
-    pub spell: Delay,
+    pub fault_duration: Delay,
     /// From one fault to the next.
-    pub calm: Delay,
+    pub fault_interval: Delay,
     pub weights: Weights,
     /// ZooKeeper goes back to an older state in the end.
     pub backwards: bool,

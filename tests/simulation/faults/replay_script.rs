@@ -91,8 +91,8 @@ pub struct Written<'a> {
 impl fmt::Display for Written<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { shrunk, bug, path } = self;
-        let Shrunk { trial, ended, from, runs, minimal } = shrunk;
-        let failure = ended.failure.as_deref().unwrap_or_default();
+        let Shrunk { trial, run_result, from, runs, minimal } = shrunk;
+        let failure = run_result.failure.as_deref().unwrap_or_default();
         let line: String = failure.lines().next().unwrap_or_default().chars().take(200).collect();
         let package =
             if bug.is_some() { "-p bequest-planted --test planted" } else { "--no-default-features --test simulation" };
@@ -100,7 +100,7 @@ impl fmt::Display for Written<'_> {
         writeln!(f, "#")?;
         let enough =
             if *minimal { "with none less it fails so" } else { "runs were over before it was sure that it takes all" };
-        let left = ended.came.len();
+        let left = run_result.injected.len();
         writeln!(f, "# Decisions to hurt: {from}, shrunk to {left} in {runs} runs; {enough}. To replay it:")?;
         let path = path.display();
         writeln!(f, "#   BEQUEST_KEEP={path} cargo test --release {package} one_script -- --ignored --nocapture")?;
@@ -109,33 +109,38 @@ impl fmt::Display for Written<'_> {
             writeln!(f, "bug {bug}")?;
         }
         writeln!(f, "fails {}", class(failure))?;
-        for came in &ended.came {
-            let at = came.at as f64 / 1_000.0;
-            let whom = if came.whom.is_empty() { String::new() } else { format!(": {}", came.whom) };
-            writeln!(f, "keep {:<32} at {at:.3} ms{whom}", came.name.to_string())?;
+        for injected in &run_result.injected {
+            let at = injected.at as f64 / 1_000.0;
+            let victim = if injected.victim.is_empty() { String::new() } else { format!(": {}", injected.victim) };
+            writeln!(f, "keep {:<32} at {at:.3} ms{victim}", injected.name.to_string())?;
         }
         writeln!(f, "---")?;
         // A step by itself is noted without words.
-        let told: Vec<&str> =
-            ended.lines.iter().map(|line| line.trim_end()).filter(|line| !line.ends_with(" ms")).collect();
-        let skipped = told.len().saturating_sub(TAIL);
-        told[skipped..].iter().try_for_each(|line| writeln!(f, "{line}"))
+        let lines: Vec<&str> =
+            run_result.lines.iter().map(|line| line.trim_end()).filter(|line| !line.ends_with(" ms")).collect();
+        let skipped = lines.len().saturating_sub(TAIL);
+        lines[skipped..].iter().try_for_each(|line| writeln!(f, "{line}"))
     }
 }
 
 /// Makes a failing run small and fills in its trace; `None` if it does not fail, or is not to be shrunk.
 pub fn shrink_quietly(trial: &Trial) -> Option<Shrunk> {
     let mut shrunk = shrink(trial, setting("BEQUEST_SHRINK").unwrap_or(RUNS), |trial| trial.run(false))?;
-    shrunk.ended = shrunk.trial.run(true);
+    shrunk.run_result = shrunk.trial.run(true);
     Some(shrunk)
 }
 
 /// Makes a failing run small, tells of it, and writes it down: where.
-pub fn tell(trial: &Trial) -> Option<PathBuf> {
+pub fn shrink_and_save(trial: &Trial) -> Option<PathBuf> {
     let shrunk = crate::quietly(|| shrink_quietly(trial))?;
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("seed-{}.txt", trial.seed));
     let text = Written { shrunk: &shrunk, bug: None, path: &path }.to_string();
-    println!("seed {} shrunk to {} ({} decisions):\n{text}", trial.seed, path.display(), shrunk.ended.came.len());
+    println!(
+        "seed {} shrunk to {} ({} decisions):\n{text}",
+        trial.seed,
+        path.display(),
+        shrunk.run_result.injected.len()
+    );
     std::fs::write(&path, text).map_err(|error| println!("{} cannot be written: {error}", path.display())).ok()?;
     Some(path)
 }
@@ -162,13 +167,13 @@ pub fn asked_for() -> Option<Script> {
 
 /// Replays a script, tells its trace, and panics with what went wrong in it.
 pub fn replay(script: &Script) {
-    let ended = script.trial.run(true);
-    ended.lines.iter().for_each(|line| eprintln!("{line}"));
-    println!("{}trace hash {:016x}; decisions that came true:", ended.counts, ended.hash);
-    for came in &ended.came {
-        println!("{:>11.3} ms  {}  {}", came.at as f64 / 1_000.0, came.name, came.whom);
+    let run_result = script.trial.run(true);
+    run_result.lines.iter().for_each(|line| eprintln!("{line}"));
+    println!("{}trace hash {:016x}; decisions that came true:", run_result.counts, run_result.hash);
+    for injected in &run_result.injected {
+        println!("{:>11.3} ms  {}  {}", injected.at as f64 / 1_000.0, injected.name, injected.victim);
     }
-    if let Some(what) = ended.failure {
+    if let Some(what) = run_result.failure {
         let alike = if class(&what) == script.fails { "as written" } else { "in another way than written" };
         panic!("fails {alike}: {what}");
     }

@@ -13,16 +13,16 @@ use bequest_recovery::entry::Position;
 use rand::Rng;
 
 use crate::checkers::coverage::Counts;
-use crate::checkers::fault_coverage::Blow;
+use crate::checkers::fault_coverage::FaultHit;
 use crate::checkers::protocol_steps::Step;
-use crate::environment::machine::Took;
-use crate::environment::rng::Part;
+use crate::environment::machine::AppliedWrite;
+use crate::environment::rng::StreamId;
 use crate::environment::world::{Pid, Place, World};
 use crate::faults::mix::{Micros, SECOND};
-use crate::{said, setting};
+use crate::{panic_message, setting};
 
 // Everybody has looked by then, and stopped.
-const FOUND_WITHIN: Micros = 90 * SECOND;
+const DETECTED_WITHIN: Micros = 90 * SECOND;
 
 // Lives in which it happens in each step, and how long they are.
 const ROUNDS: u64 = 24;
@@ -30,18 +30,18 @@ const STEPS: u64 = 2_000;
 
 /// What is left of the past once ZooKeeper went back.
 #[derive(Debug)]
-pub struct Fork {
+pub struct Rollback {
     /// Tokens from here on were given out after it.
     token: u64,
     /// Whose disk says that there was more, by group.
-    knowing: BTreeMap<(Place, usize), Knowing>,
+    evidence: BTreeMap<(Place, usize), DiskEvidence>,
     /// Groups of whose log nothing is missing, or all of it was brought back; it may have been trimmed since.
     whole: BTreeSet<usize>,
 }
 
 /// What a disk says of the past.
 #[derive(Debug)]
-struct Knowing {
+struct DiskEvidence {
     /// Up to where it is known to have been in ZooKeeper. What the node holds beyond that it may yet replace.
     reach: u64,
     /// What of the log it had, up to there.
@@ -50,25 +50,25 @@ struct Knowing {
 
 impl World {
     /// Whether ZooKeeper went back, and this process' disk does not show it: what it says is another history's.
-    pub fn knows_no_better(&self, pid: Pid, group: usize) -> bool {
-        self.fork.is_some() && self.reach(pid, group).is_none()
+    pub fn is_unaware_of_rollback(&self, pid: Pid, group: usize) -> bool {
+        self.rollback.is_some() && self.reach(pid, group).is_none()
     }
 
     /// Up to where this process' disk knows the past that ZooKeeper lost, if it knows any of it.
     fn reach(&self, pid: Pid, group: usize) -> Option<u64> {
         let place = self.processes.get(&pid)?.place;
-        self.fork.as_ref()?.knowing.get(&(place, group)).map(|knowing| knowing.reach)
+        self.rollback.as_ref()?.evidence.get(&(place, group)).map(|evidence| evidence.reach)
     }
 
     /// A machine applied something; `false` if that belongs to another history than ours.
-    pub fn took_in_ours(&mut self, pid: Pid, group: usize, took: &Took) -> bool {
-        if self.knows_no_better(pid, group) {
+    pub fn applied_in_original_history(&mut self, pid: Pid, group: usize, took: &AppliedWrite) -> bool {
+        if self.is_unaware_of_rollback(pid, group) {
             return false;
         }
         match self.groups[group].mirror.does(took.index) {
             Some(does) if does == Some((took.key, took.value)) => true,
-            None if self.fork.is_none() || self.is_whole_again(group) => true,
-            _ => !self.follows_another(pid, group, took.index),
+            None if self.rollback.is_none() || self.is_whole_again(group) => true,
+            _ => !self.follows_new_history(pid, group, took.index),
         }
     }
 
@@ -76,39 +76,39 @@ impl World {
     ///
     /// A disk may know of some of what was lost, and not of the rest. Whoever finds all that it knew of, as the leader
     /// it was lost under wrote it again, follows the new history from there on, and no node can tell.
-    pub fn follows_another(&mut self, pid: Pid, group: usize, index: u64) -> bool {
+    pub fn follows_new_history(&mut self, pid: Pid, group: usize, index: u64) -> bool {
         let follows = self.reach(pid, group).is_some_and(|reach| reach < index);
-        if let (true, Some(fork)) = (follows, &mut self.fork) {
-            fork.knowing.remove(&(self.processes[&pid].place, group));
+        if let (true, Some(rollback)) = (follows, &mut self.rollback) {
+            rollback.evidence.remove(&(self.processes[&pid].place, group));
             self.counts.one("went on in another history, beyond all that its disk knew");
         }
         follows
     }
 
     /// A machine was restored to a state at `applied`; whether that is not ours, though it has all that its disk knew of.
-    pub fn restored_another(&mut self, pid: Pid, group: usize, applied: u64) -> bool {
+    pub fn restored_new_history(&mut self, pid: Pid, group: usize, applied: u64) -> bool {
         let Some(reach) = self.reach(pid, group) else { return false };
-        let (_, lists) = self.processes[&pid].replicas[group].host.scan();
+        let (_, lists) = self.processes[&pid].replicas[group].machine.scan();
         let history = &self.groups[group].history;
         let holds = |up_to| (0..).zip(&lists).all(|(key, list)| list.starts_with(&history.list(key, up_to)));
-        holds(reach) && !holds(applied) && self.follows_another(pid, group, applied)
+        holds(reach) && !holds(applied) && self.follows_new_history(pid, group, applied)
     }
 
     /// Whether ZooKeeper went back and lacks nothing of a group's log, or lacks nothing any more: a leader issues again what it
     /// has no answer of.
     pub fn is_whole_again(&mut self, group: usize) -> bool {
-        let Some(fork) = &mut self.fork else { return false };
+        let Some(rollback) = &mut self.rollback else { return false };
         if self.groups[group].mirror.is_whole(&self.zoo) {
-            fork.whole.insert(group);
+            rollback.whole.insert(group);
         }
-        fork.whole.contains(&group)
+        rollback.whole.contains(&group)
     }
 
     /// A process answers a client; `true` if it does so in another history than ours.
-    pub fn answers_elsewhere(&mut self, pid: Pid, group: usize, token: u64, read: bool) -> bool {
-        let Some(fork) = &self.fork else { return false };
-        let knows = !self.knows_no_better(pid, group);
-        let after = token >= fork.token;
+    pub fn answers_in_new_history(&mut self, pid: Pid, group: usize, token: u64, read: bool) -> bool {
+        let Some(rollback) = &self.rollback else { return false };
+        let knows = !self.is_unaware_of_rollback(pid, group);
+        let after = token >= rollback.token;
         let amiss = !read && knows && after;
         if amiss && self.is_whole_again(group) {
             return true;
@@ -122,41 +122,41 @@ impl World {
     }
 
     /// A life until it goes wrong, and what comes of it.
-    pub fn live_backwards(&mut self, steps: u64, until: Micros, step: Option<Step>) {
+    pub fn run_with_rollback(&mut self, steps: u64, until: Micros, step: Option<Step>) {
         self.run(steps / 4 * 3, until / 4 * 3, |_| false);
         let backup = self.zoo.backup();
         let reached: Vec<u64> = self.groups.iter().map(|group| group.mirror.end().index).collect();
-        let mut roll = self.roll(Part::Driver);
+        let mut rng = self.rng(StreamId::Driver);
         // Sometimes nothing happens in between, and nothing is lost.
-        let between = roll.random_range(0..SECOND);
+        let between = rng.random_range(0..SECOND);
         self.run(u64::MAX, self.now + between, |_| false);
         let until = self.now + 5 * SECOND;
         self.run(u64::MAX, until, |world| {
             let steps = || world.pids().into_iter().flat_map(|pid| world.steps_of(pid));
             step.is_none_or(|wanted| steps().any(|step| step == wanted))
         });
-        self.struck_all(Blow::RolledBack);
-        let wiped = roll.random_ratio(1, 5);
-        let killed: Vec<Pid> = self.pids().into_iter().filter(|_| roll.random_bool(0.4)).collect();
+        self.record_hit_on_all(FaultHit::RolledBack);
+        let wiped = rng.random_ratio(1, 5);
+        let killed: Vec<Pid> = self.pids().into_iter().filter(|_| rng.random_bool(0.4)).collect();
         for pid in killed {
             self.kill_now(pid, false);
         }
-        self.goes_back(|zoo| if wiped { zoo.wipe() } else { zoo.roll_back(&backup) }, wiped, &reached);
+        self.roll_back_zookeeper(|zoo| if wiped { zoo.wipe() } else { zoo.roll_back(&backup) }, wiped, &reached);
         self.heal();
-        let until = self.now + FOUND_WITHIN;
-        self.run(u64::MAX, until, |world| world.all_found());
-        self.check_found(wiped);
+        let until = self.now + DETECTED_WITHIN;
+        self.run(u64::MAX, until, |world| world.all_detected_rollback());
+        self.check_rollback_detected(wiped);
         self.counts.one("lives in which zookeeper went back");
     }
 
     /// ZooKeeper goes back in this way, to where the groups' logs ended at these indexes; everybody loses the connection.
-    pub fn goes_back(
+    pub fn roll_back_zookeeper(
         &mut self,
         how: impl FnOnce(&mut bequest_recovery::model::ZooModel),
         wiped: bool,
         reached: &[u64],
     ) {
-        let mut knowing = BTreeMap::new();
+        let mut evidence = BTreeMap::new();
         for place in self.places() {
             for (group, index) in reached.iter().enumerate() {
                 let Some(log) = self.disks.get(&place).and_then(|disk| disk.group(group).log) else { continue };
@@ -171,12 +171,12 @@ impl World {
                     position.index <= known && entry.is_some_and(|(_, hash)| *hash == position.hash)
                 };
                 let log = log.entries.slots().map(|slot| slot.position).filter(there).collect();
-                knowing.insert((place, group), Knowing { reach: known, log });
+                evidence.insert((place, group), DiskEvidence { reach: known, log });
             }
         }
-        self.counts.add("disks that knew more than zookeeper", knowing.len() as u64);
-        self.fork = Some(Fork { token: self.fresh(), knowing, whole: BTreeSet::new() });
-        self.hostile = true;
+        self.counts.add("disks that knew more than zookeeper", evidence.len() as u64);
+        self.rollback = Some(Rollback { token: self.next_serial(), evidence, whole: BTreeSet::new() });
+        self.expects_stops = true;
         self.note(("backwards", wiped), || format!("zookeeper goes back, wiped: {wiped}"));
         how(&mut self.zoo);
         for group in 0..self.groups.len() {
@@ -188,7 +188,7 @@ impl World {
     }
 
     /// Where a group was stopped, or the whole node.
-    pub fn found(&self) -> BTreeSet<Place> {
+    pub fn stopped_places(&self) -> BTreeSet<Place> {
         let place = |pid: &Pid| {
             let living = self.processes.get(pid).map(|process| process.place);
             living.or_else(|| self.last_places.get(pid).copied())
@@ -197,18 +197,18 @@ impl World {
         groups.chain(self.node_stops.iter().filter_map(|(pid, _)| place(pid))).collect()
     }
 
-    fn all_found(&self) -> bool {
-        let Some(fork) = &self.fork else { return true };
-        let found = self.found();
-        fork.knowing.keys().all(|(place, _)| found.contains(place))
+    fn all_detected_rollback(&self) -> bool {
+        let Some(rollback) = &self.rollback else { return true };
+        let found = self.stopped_places();
+        rollback.evidence.keys().all(|(place, _)| found.contains(place))
     }
 
     /// Whoever knew more has stopped, says why, and kept its log.
-    pub fn check_found(&mut self, wiped: bool) {
-        let Some(fork) = &self.fork else { return };
-        let found = self.found();
+    pub fn check_rollback_detected(&mut self, wiped: bool) {
+        let Some(rollback) = &self.rollback else { return };
+        let found = self.stopped_places();
         let mut whole = 0;
-        for ((place, group), Knowing { log, .. }) in &fork.knowing {
+        for ((place, group), DiskEvidence { log, .. }) in &rollback.evidence {
             // A leader issues again what it has no answer of. If that is all there was, nothing is missing.
             whole += u64::from(!found.contains(place));
             assert!(!wiped || found.contains(place), "{place:?} says nothing of a zookeeper that was wiped");
@@ -238,30 +238,30 @@ impl World {
     }
 }
 
-fn life(seed: u64, keep_trace: bool) -> World {
+fn run_seed(seed: u64, keep_trace: bool) -> World {
     let mix = crate::faults::mix::MIXES.iter().find(|mix| mix.backwards).expect("there is such a mix");
     let step = Step::ALL[(seed % Step::ALL.len() as u64) as usize];
     let mut world = World::new(seed, mix, keep_trace);
-    let lived = catch_unwind(AssertUnwindSafe(|| world.live_backwards(STEPS, Micros::MAX, Some(step))));
+    let result = catch_unwind(AssertUnwindSafe(|| world.run_with_rollback(STEPS, Micros::MAX, Some(step))));
     world.trace.lines().for_each(|line| eprintln!("{line}"));
-    let Err(what) = lived else { return world };
+    let Err(what) = result else { return world };
     panic!(
         "seed {seed}, when somebody is in {step}: {}\n  replay: BEQUEST_SEED_BACKWARDS={seed} cargo test \
-         --no-default-features --test simulation goes_back_at_any_step -- --nocapture",
-        said(&*what)
+         --no-default-features --test simulation a_rollback_at_any_step -- --nocapture",
+        panic_message(&*what)
     );
 }
 
 /// Every step is met by it, again and again.
 #[test]
-fn a_zookeeper_that_goes_back_at_any_step_is_refused_by_whoever_knew_more() {
+fn a_rollback_at_any_step_is_refused_by_nodes_that_knew_more() {
     if let Some(seed) = setting("BEQUEST_SEED_BACKWARDS") {
-        println!("{}", life(seed, true).counts);
+        println!("{}", run_seed(seed, true).counts);
         return;
     }
     let mut counts = Counts::default();
-    (0..ROUNDS * Step::ALL.len() as u64).for_each(|seed| counts.merge(&life(seed, false).counts));
-    println!("{counts}{}", counts.blows);
-    assert_eq!(counts.blows.never_struck(Blow::RolledBack), [], "steps in which zookeeper never went back");
+    (0..ROUNDS * Step::ALL.len() as u64).for_each(|seed| counts.merge(&run_seed(seed, false).counts));
+    println!("{counts}{}", counts.fault_hits);
+    assert_eq!(counts.fault_hits.missed_steps(FaultHit::RolledBack), [], "steps in which zookeeper never went back");
     assert!(counts.get("disks that knew more than zookeeper") > 100, "{counts}");
 }

@@ -8,9 +8,9 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 
 use crate::checkers::coverage::Counts;
 use crate::environment::world::World;
-use crate::faults::decisions::{Allowed, Came};
+use crate::faults::decisions::{Allowed, InjectedFault};
 use crate::faults::mix::{Micros, Mix};
-use crate::said;
+use crate::panic_message;
 
 /// A run to be made.
 #[derive(Clone, Debug)]
@@ -26,12 +26,12 @@ pub struct Trial {
 
 /// What came of it.
 #[derive(Debug)]
-pub struct Ended {
+pub struct RunResult {
     /// What went wrong, if anything did.
     pub failure: Option<String>,
     /// When every fault ended, or the run did.
     pub faults_end: Micros,
-    pub came: Vec<Came>,
+    pub injected: Vec<InjectedFault>,
     pub counts: Counts,
     pub hash: u64,
     /// The last lines of its trace, if they were wanted.
@@ -43,7 +43,7 @@ pub struct Ended {
 pub struct Shrunk {
     /// Nothing but what came true in it is allowed.
     pub trial: Trial,
-    pub ended: Ended,
+    pub run_result: RunResult,
     /// Decisions that came true before.
     pub from: usize,
     /// Runs it took.
@@ -53,14 +53,14 @@ pub struct Shrunk {
 }
 
 impl Trial {
-    pub fn run(&self, keep_trace: bool) -> Ended {
+    pub fn run(&self, keep_trace: bool) -> RunResult {
         let mut world = World::new(self.seed, self.mix, keep_trace);
         world.decisions.allowed = self.allowed.clone();
-        let result = catch_unwind(AssertUnwindSafe(|| world.live(self.steps, self.until)));
-        Ended {
-            failure: result.err().map(|payload| said(&*payload)),
+        let result = catch_unwind(AssertUnwindSafe(|| world.run_to_end(self.steps, self.until)));
+        RunResult {
+            failure: result.err().map(|payload| panic_message(&*payload)),
             faults_end: world.healed_at.unwrap_or(world.now),
-            came: world.decisions.came,
+            injected: world.decisions.injected,
             counts: world.counts,
             hash: world.trace.hash(),
             lines: world.trace.lines().map(str::to_owned).collect(),
@@ -91,12 +91,12 @@ pub fn class(failure: &str) -> String {
 /// Makes a failing run small, in so many runs at most; `None` if it does not fail.
 ///
 /// Its length becomes a time: without some of its faults, the cores do more steps until the others are due.
-pub fn shrink(trial: &Trial, runs_max: u64, play: impl FnMut(&Trial) -> Ended) -> Option<Shrunk> {
+pub fn shrink(trial: &Trial, runs_max: u64, play: impl FnMut(&Trial) -> RunResult) -> Option<Shrunk> {
     let mut search = Search { play, runs: 0, runs_max };
-    let ended = search.run(trial)?;
-    let from = ended.came.len();
-    let class = class(ended.failure.as_ref()?);
-    let mut best = Best { trial: Trial { steps: u64::MAX, ..trial.clone() }, ended, class };
+    let run_result = search.run(trial)?;
+    let from = run_result.injected.len();
+    let class = class(run_result.failure.as_ref()?);
+    let mut best = Best { trial: Trial { steps: u64::MAX, ..trial.clone() }, run_result, class };
     best.settle();
     let until = best.trial.until;
     let all = best.trial.allowed.clone();
@@ -108,26 +108,26 @@ pub fn shrink(trial: &Trial, runs_max: u64, play: impl FnMut(&Trial) -> Ended) -
     search.shorten(&mut best);
     let until = best.trial.until;
     let minimal = search.drop_parts(&mut best, until);
-    Some(Shrunk { trial: best.trial, ended: best.ended, from, runs: search.runs, minimal })
+    Some(Shrunk { trial: best.trial, run_result: best.run_result, from, runs: search.runs, minimal })
 }
 
 /// The smallest run so far.
 struct Best {
     trial: Trial,
-    ended: Ended,
+    run_result: RunResult,
     class: String,
 }
 
 impl Best {
     /// Allows what came true, for as long as it took.
     fn settle(&mut self) {
-        self.trial.allowed = only(&self.ended.came);
-        self.trial.until = self.ended.faults_end;
+        self.trial.allowed = only(&self.run_result.injected);
+        self.trial.until = self.run_result.faults_end;
     }
 }
 
-fn only<'a>(came: impl IntoIterator<Item = &'a Came>) -> Allowed {
-    Allowed::Only(came.into_iter().map(|came| came.name.to_string()).collect())
+fn only<'a>(injected: impl IntoIterator<Item = &'a InjectedFault>) -> Allowed {
+    Allowed::Only(injected.into_iter().map(|injected| injected.name.to_string()).collect())
 }
 
 struct Search<P> {
@@ -136,9 +136,9 @@ struct Search<P> {
     runs_max: u64,
 }
 
-impl<P: FnMut(&Trial) -> Ended> Search<P> {
+impl<P: FnMut(&Trial) -> RunResult> Search<P> {
     /// `None` if there are no more runs to be had.
-    fn run(&mut self, trial: &Trial) -> Option<Ended> {
+    fn run(&mut self, trial: &Trial) -> Option<RunResult> {
         (self.runs < self.runs_max).then(|| {
             self.runs += 1;
             (self.play)(trial)
@@ -148,10 +148,12 @@ impl<P: FnMut(&Trial) -> Ended> Search<P> {
     /// Whether it fails in the same way with this allowed alone; if so it is the best so far.
     fn fails(&mut self, best: &mut Best, allowed: Allowed, until: Micros) -> bool {
         let trial = Trial { allowed, until, ..best.trial.clone() };
-        let ended = self.run(&trial).filter(|ended| ended.failure.as_deref().map(class).as_ref() == Some(&best.class));
-        let Some(ended) = ended else { return false };
+        let run_result = self
+            .run(&trial)
+            .filter(|run_result| run_result.failure.as_deref().map(class).as_ref() == Some(&best.class));
+        let Some(run_result) = run_result else { return false };
         best.trial = trial;
-        best.ended = ended;
+        best.run_result = run_result;
         best.settle();
         true
     }
@@ -162,11 +164,11 @@ impl<P: FnMut(&Trial) -> Ended> Search<P> {
             return;
         }
         let mut kinds: BTreeMap<&'static str, usize> = BTreeMap::new();
-        best.ended.came.iter().for_each(|came| *kinds.entry(came.name.what).or_default() += 1);
+        best.run_result.injected.iter().for_each(|injected| *kinds.entry(injected.name.what).or_default() += 1);
         let mut kinds: Vec<(usize, &'static str)> = kinds.into_iter().map(|(what, count)| (count, what)).collect();
         kinds.sort_unstable_by(|one, other| other.cmp(one));
         for (_, what) in kinds {
-            let rest = only(best.ended.came.iter().filter(|came| came.name.what != what));
+            let rest = only(best.run_result.injected.iter().filter(|injected| injected.name.what != what));
             self.fails(best, rest, until);
         }
     }
@@ -175,12 +177,13 @@ impl<P: FnMut(&Trial) -> Ended> Search<P> {
     /// left out alone.
     fn drop_parts(&mut self, best: &mut Best, until: Micros) -> bool {
         let mut parts = 2;
-        while !best.ended.came.is_empty() {
-            let count = best.ended.came.len();
+        while !best.run_result.injected.is_empty() {
+            let count = best.run_result.injected.len();
             let size = count.div_ceil(parts);
             let mut smaller = false;
             for from in (0..count).step_by(size) {
-                let (before, after) = (&best.ended.came[..from], &best.ended.came[(from + size).min(count)..]);
+                let (before, after) =
+                    (&best.run_result.injected[..from], &best.run_result.injected[(from + size).min(count)..]);
                 let rest = only(before.iter().chain(after));
                 smaller = self.fails(best, rest, until);
                 if smaller {

@@ -6,11 +6,11 @@ use bequest_recovery::store::Request;
 use rand::Rng;
 
 use crate::checkers::store::has_route;
-use crate::environment::rng::{Part, Roll};
+use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::store::{is_probe, Damage, URL};
-use crate::environment::world::{Happening, Pid, World};
+use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::crash::Death;
-use crate::faults::inject::Fault;
+use crate::faults::inject::LastingFault;
 use crate::faults::mix::SECOND;
 
 /// How the store fails for a node.
@@ -43,33 +43,33 @@ impl Outage {
 
 impl World {
     /// Draws the faults of the store, which come in addition to each other fault.
-    pub fn strike_store(&mut self) {
+    pub fn inject_store_faults(&mut self) {
         let Some(mix) = self.mix.store else { return };
-        let mut roll = self.roll(Part::Store);
-        let aim = self.aim(&mut roll);
-        if self.hurts(&mut roll, "outage", mix.outages) {
+        let mut rng = self.rng(StreamId::Store);
+        let target = self.target(&mut rng);
+        if self.draw_fault(&mut rng, "outage", mix.outages) {
             self.counts.one("store: outage");
             // The other kinds stall the uploads just the same, so they stay rare.
-            let outage = roll.pick(&Outage::ALL).filter(|_| roll.random_bool(0.3)).unwrap_or(Outage::Unreachable);
-            let is_general = roll.random_bool(0.5);
+            let outage = rng.pick(&Outage::ALL).filter(|_| rng.random_bool(0.3)).unwrap_or(Outage::Unreachable);
+            let is_general = rng.random_bool(0.5);
             // Only a long outage of one node moves the leadership.
-            let spell = if !is_general && roll.random_bool(0.2) { 10 * SECOND } else { aim.spell };
-            for node in if is_general { 1..=self.mix.nodes } else { aim.from..=aim.from } {
+            let fault_duration = if !is_general && rng.random_bool(0.2) { 10 * SECOND } else { target.fault_duration };
+            for node in if is_general { 1..=self.mix.nodes } else { target.from..=target.from } {
                 self.store.outages.insert(node, outage);
-                self.after(spell, Happening::End(Fault::StoreOutage(node)));
+                self.after(fault_duration, SimEvent::End(LastingFault::StoreOutage(node)));
             }
         }
-        if self.hurts(&mut roll, "damage", mix.damage) {
-            self.damage_an_object(&mut roll, aim.group);
+        if self.draw_fault(&mut rng, "damage", mix.damage) {
+            self.damage_an_object(&mut rng, target.group);
         }
     }
 
     /// Picks an extent first, or the damage would hardly ever hit a short log extent.
-    fn damage_an_object(&mut self, roll: &mut Roll, group: usize) {
+    fn damage_an_object(&mut self, rng: &mut SimRng, group: usize) {
         let mirror = &self.groups[group].mirror;
         let extents: Vec<&Extent> = mirror.published().flat_map(Catalog::extents).collect();
-        let names: Vec<_> = roll.pick(&extents).iter().flat_map(|extent| extent.objects(mirror.uuid)).collect();
-        let Some((name, damage)) = roll.pick(&names).zip(roll.pick(&Damage::ALL)) else { return };
+        let names: Vec<_> = rng.pick(&extents).iter().flat_map(|extent| extent.objects(mirror.uuid)).collect();
+        let Some((name, damage)) = rng.pick(&names).zip(rng.pick(&Damage::ALL)) else { return };
         self.note(("damage", name), || format!("fault: {name} is damaged: {damage:?}"));
         self.store.bucket.damage(name, damage);
         self.note_recoverability();
@@ -100,8 +100,8 @@ impl World {
     pub fn exit_if_damaged(&mut self, pid: Pid, error: &GroupError) -> bool {
         let GroupError::ObjectUnreadable { object, .. } = error else { return false };
         let name = self.store.bucket.damaged().find(|name| *object == format!("{URL}/{name}"));
-        let Some(name) = name.filter(|_| !self.hostile) else { return false };
-        let had_no_fallback = self.store.unrecoverable_at.is_some_and(|at| at >= self.processes[&pid].born);
+        let Some(name) = name.filter(|_| !self.expects_stops) else { return false };
+        let had_no_fallback = self.store.unrecoverable_at.is_some_and(|at| at >= self.processes[&pid].started_at);
         assert!(had_no_fallback, "I6: {pid:?} stops though it has a fallback: {error}");
         self.counts.one("stopped: damaged object");
         self.store.bucket.repair(name);

@@ -1,39 +1,39 @@
 //! Faults that wait for their moment: steps that pass quickly are struck as often as others, rare faults as often as
 //! frequent ones.
 
-use crate::checkers::fault_coverage::Blow;
+use crate::checkers::fault_coverage::FaultHit;
 use crate::checkers::protocol_steps::Step;
-use crate::environment::rng::{Part, Roll};
+use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::world::{Pid, Place, World};
 use crate::faults::mix::{Fault, Micros, Mix, SECOND};
 
 /// A fault that strikes as soon as some replica is in a step.
 #[derive(Debug)]
-struct Wait {
-    blow: Blow,
+struct TargetedFault {
+    fault_hit: FaultHit,
     step: Step,
     // It is given up then.
     until: Micros,
-    roll: Roll,
+    rng: SimRng,
 }
 
 // How long a fault waits for its moment.
-const PATIENCE: Micros = 2 * SECOND;
+const TIMEOUT: Micros = 2 * SECOND;
 
 // What the steps are drawn from: everything, what passes quickly, and what is rare.
 const STEPS: [&[Step]; 4] = [
     &Step::ALL,
     &[
         Step::Restoring,
-        Step::Challenging,
+        Step::Probing,
         Step::Sealing,
         Step::Reading,
-        Step::Standing,
+        Step::Campaigning,
         Step::Snapshotting,
         Step::Trimming,
     ],
-    &[Step::SteppingDown, Step::Restoring, Step::Challenging],
-    &[Step::SteppingDown, Step::Restoring, Step::Challenging, Step::Sealing, Step::Reading],
+    &[Step::SteppingDown, Step::Restoring, Step::Probing],
+    &[Step::SteppingDown, Step::Restoring, Step::Probing, Step::Sealing, Step::Reading],
 ];
 
 // The last of them is for faults that seldom find what they need in steps that seldom come.
@@ -52,100 +52,107 @@ const RARE_FAULTS: [Fault; 9] = [
 
 /// Those that wait.
 #[derive(Debug, Default)]
-pub struct Waiting([Option<Wait>; STEPS.len()]);
+pub struct TargetedFaults([Option<TargetedFault>; STEPS.len()]);
 
 impl World {
     /// Draws new ones for those that struck or were given up.
-    pub fn wait_for_moments(&mut self) {
-        let blows = self.mix.blows();
+    pub fn draw_targeted_faults(&mut self) {
+        let fault_hits = self.mix.fault_hits();
         for (place, steps) in STEPS.into_iter().enumerate() {
             if self.waiting.0[place].as_ref().is_some_and(|wait| self.now < wait.until) {
                 continue;
             }
-            let (mut roll, until) = (self.roll(Part::Aim(place)), self.now + PATIENCE);
-            let mut blows = blows.clone();
-            blows.retain(|blow| place != RARE || matches!(blow, Blow::Drawn(fault) if RARE_FAULTS.contains(fault)));
-            let drawn = roll.pick(&blows).zip(roll.pick(steps));
-            self.waiting.0[place] = drawn.map(|(blow, step)| Wait { blow, step, until, roll });
+            let (mut rng, until) = (self.rng(StreamId::FaultTarget(place)), self.now + TIMEOUT);
+            let mut fault_hits = fault_hits.clone();
+            fault_hits.retain(|fault_hit| {
+                place != RARE || matches!(fault_hit, FaultHit::Drawn(fault) if RARE_FAULTS.contains(fault))
+            });
+            let drawn = rng.pick(&fault_hits).zip(rng.pick(steps));
+            self.waiting.0[place] = drawn.map(|(fault_hit, step)| TargetedFault { fault_hit, step, until, rng });
         }
     }
 
     /// What of these kinds waits for what a process is doing; it waits no more.
-    fn moment(&mut self, pid: Pid, kind: impl Fn(Blow) -> bool) -> Option<(Blow, Roll)> {
+    fn take_targeted_fault(&mut self, pid: Pid, kind: impl Fn(FaultHit) -> bool) -> Option<(FaultHit, SimRng)> {
         let now = self.now;
-        let waits = |wait: &Wait| now < wait.until && kind(wait.blow);
+        let waits = |wait: &TargetedFault| now < wait.until && kind(wait.fault_hit);
         if self.healing || !self.waiting.0.iter().flatten().any(waits) {
             return None;
         }
         let steps = self.steps_of(pid);
-        let hit = |wait: &mut Wait| waits(wait) && steps.contains(&wait.step);
-        let Wait { blow, step, until: _, roll } = self.waiting.0.iter_mut().find_map(|wait| wait.take_if(hit))?;
-        let allowed = self.comes_true(&roll, blow.word(), || format!("{pid:?} in {step}"));
+        let hit = |wait: &mut TargetedFault| waits(wait) && steps.contains(&wait.step);
+        let TargetedFault { fault_hit, step, until: _, rng } =
+            self.waiting.0.iter_mut().find_map(|wait| wait.take_if(hit))?;
+        let allowed = self.try_inject(&rng, fault_hit.word(), || format!("{pid:?} in {step}"));
         if allowed {
-            self.note(("aimed", blow, step), || format!("fault: {blow} for {pid:?} in {step}"));
+            self.note(("aimed", fault_hit, step), || format!("fault: {fault_hit} for {pid:?} in {step}"));
         }
-        allowed.then_some((blow, roll))
+        allowed.then_some((fault_hit, rng))
     }
 
     /// A process has done a step of its core: a fault that waits for this strikes.
-    pub fn strike_aimed(&mut self, pid: Pid) {
+    pub fn inject_targeted(&mut self, pid: Pid) {
         let place = self.processes.get(&pid).map(|process| process.place);
         let synced = place.and_then(|place| self.disks.get(&place)).is_none_or(|disk| disk.unsynced() == 0);
-        let connection = self.processes.get(&pid).and_then(|process| process.keeper.connection);
-        let connected = connection.is_some() && self.troubles.servers.is_empty();
-        let is_ensemble_whole = !self.keepers.down && self.troubles.servers.is_empty();
-        let kind = |blow| match blow {
-            Blow::Drawn(Fault::DiskWrite | Fault::DiskFull) => false,
-            Blow::Drawn(Fault::DiskSync) => !synced,
-            Blow::Drawn(Fault::Member) => connected,
-            Blow::Drawn(Fault::SilentServer | Fault::SilentLeader | Fault::SiteLoss) => is_ensemble_whole,
-            Blow::Drawn(_) => true,
+        let connection = self.processes.get(&pid).and_then(|process| process.zk_client.connection);
+        let connected = connection.is_some() && self.infrastructure.servers.is_empty();
+        let is_ensemble_whole = !self.ensemble.down && self.infrastructure.servers.is_empty();
+        let kind = |fault_hit| match fault_hit {
+            FaultHit::Drawn(Fault::DiskWrite | Fault::DiskFull) => false,
+            FaultHit::Drawn(Fault::DiskSync) => !synced,
+            FaultHit::Drawn(Fault::Member) => connected,
+            FaultHit::Drawn(Fault::SilentServer | Fault::SilentLeader | Fault::SiteLoss) => is_ensemble_whole,
+            FaultHit::Drawn(_) => true,
             _ => false,
         };
-        let (Some((Blow::Drawn(fault), mut roll)), Some(place)) = (self.moment(pid, kind), place) else { return };
-        let mut aim = self.aim(&mut roll);
+        let (Some((FaultHit::Drawn(fault), mut rng)), Some(place)) = (self.take_targeted_fault(pid, kind), place)
+        else {
+            return;
+        };
+        let mut target = self.target(&mut rng);
         if let Some(connection) = connection {
-            aim.server = connection.server;
+            target.server = connection.server;
         }
-        if aim.from != place.node {
-            (aim.from, aim.to) = (place.node, aim.from);
+        if target.from != place.node {
+            (target.from, target.to) = (place.node, target.from);
         }
-        aim.victim = Some((place, pid));
-        self.inflict(&mut roll, fault, aim);
+        target.victim = Some((place, pid));
+        self.inject(&mut rng, fault, target);
     }
 
     /// A process writes to its disk: a fault that waits for this strikes.
-    pub fn strike_aimed_write(&mut self, pid: Pid, place: Place) {
-        let kind = |blow| matches!(blow, Blow::Drawn(Fault::DiskWrite | Fault::DiskFull));
-        match self.moment(pid, kind) {
-            Some((Blow::Drawn(Fault::DiskFull), mut roll)) => {
-                let spell = self.lasts(&mut roll, self.mix.spell);
-                self.fill_disk(place, 0, spell);
+    pub fn inject_targeted_write(&mut self, pid: Pid, place: Place) {
+        let kind = |fault_hit| matches!(fault_hit, FaultHit::Drawn(Fault::DiskWrite | Fault::DiskFull));
+        match self.take_targeted_fault(pid, kind) {
+            Some((FaultHit::Drawn(Fault::DiskFull), mut rng)) => {
+                let fault_duration = self.draw_duration(&mut rng, self.mix.fault_duration);
+                self.fill_disk(place, 0, fault_duration);
             }
-            Some((_, mut roll)) => self.break_disk(&mut roll, place),
+            Some((_, mut rng)) => self.break_disk(&mut rng, place),
             None => {}
         }
     }
 
     /// Whether this befalls a process now, by chance or because it waited for this.
-    pub fn befalls(&mut self, pid: Pid, roll: &mut Roll, blow: Blow, in_10_000: u32) -> bool {
-        self.hurts(roll, blow.word(), in_10_000) || self.moment(pid, |waits| waits == blow).is_some()
+    pub fn draw_hit(&mut self, pid: Pid, rng: &mut SimRng, fault_hit: FaultHit, in_10_000: u32) -> bool {
+        self.draw_fault(rng, fault_hit.word(), in_10_000)
+            || self.take_targeted_fault(pid, |waits| waits == fault_hit).is_some()
     }
 }
 
 impl Mix {
     /// Everything that may be aimed at a step.
-    fn blows(&self) -> Vec<Blow> {
+    fn fault_hits(&self) -> Vec<FaultHit> {
         let drawn = self.weights.list().into_iter().filter(|(_, weight)| *weight > 0);
         let others = [
-            (Blow::MessageDropped, self.dropped),
-            (Blow::MessageTwice, self.duplicated),
-            (Blow::MessageLate, self.reordered),
-            (Blow::MessageFromThePast, self.stale),
-            (Blow::GivenUp, self.given_up),
-            (Blow::BetweenEffects, self.killed_in_step),
+            (FaultHit::MessageDropped, self.dropped),
+            (FaultHit::MessageTwice, self.duplicated),
+            (FaultHit::MessageLate, self.reordered),
+            (FaultHit::MessageFromThePast, self.stale),
+            (FaultHit::GivenUp, self.given_up),
+            (FaultHit::BetweenEffects, self.killed_in_step),
         ];
         let others = others.into_iter().filter(|(_, rate)| *rate > 0);
-        drawn.map(|(fault, _)| Blow::Drawn(fault)).chain(others.map(|(blow, _)| blow)).collect()
+        drawn.map(|(fault, _)| FaultHit::Drawn(fault)).chain(others.map(|(fault_hit, _)| fault_hit)).collect()
     }
 }

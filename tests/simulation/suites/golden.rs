@@ -88,7 +88,7 @@ fn every_golden_script_happens_as_written() {
     let update = std::env::var("BEQUEST_UPDATE_GOLDEN").is_ok_and(|value| value == "1");
     let scripts = scripts();
     assert!(!scripts.is_empty(), "no golden scripts");
-    let mut complaints = Vec::new();
+    let mut failure_messages = Vec::new();
     for path in scripts {
         let text = read(&path);
         let name = name(&path);
@@ -101,12 +101,13 @@ fn every_golden_script_happens_as_written() {
                 check(&name, &text)
             }
         });
-        let panicked = |payload: Box<dyn std::any::Any + Send>| Err(format!("{name}: {}", crate::said(&*payload)));
-        if let Err(complaint) = played.unwrap_or_else(panicked) {
-            complaints.push(complaint);
+        let panicked =
+            |payload: Box<dyn std::any::Any + Send>| Err(format!("{name}: {}", crate::panic_message(&*payload)));
+        if let Err(failure_message) = played.unwrap_or_else(panicked) {
+            failure_messages.push(failure_message);
         }
     }
-    assert!(complaints.is_empty(), "{} scripts fail\n{}", complaints.len(), complaints.join("\n"));
+    assert!(failure_messages.is_empty(), "{} scripts fail\n{}", failure_messages.len(), failure_messages.join("\n"));
 }
 
 const SMALL: &str = "# One node is enough to found nothing and to lead.\nstart n1\nuntil n1 leads\n---\n";
@@ -128,19 +129,19 @@ fn a_wrong_expectation_fails_and_shows_the_difference() {
     let played = small();
     let line = played.lines().find(|line| line.contains("seal b1.n1")).expect("somebody seals").to_owned();
     let wrong = played.replace(&line, "n1  does something else");
-    let complaint = check("small.txt", &wrong).expect_err("it must fail");
-    assert!(complaint.starts_with("small.txt: "), "{complaint}");
-    assert!(complaint.contains(&format!("+ {line}\n")), "{complaint}");
-    assert!(complaint.contains("- n1  does something else\n"), "{complaint}");
+    let failure_message = check("small.txt", &wrong).expect_err("it must fail");
+    assert!(failure_message.starts_with("small.txt: "), "{failure_message}");
+    assert!(failure_message.contains(&format!("+ {line}\n")), "{failure_message}");
+    assert!(failure_message.contains("- n1  does something else\n"), "{failure_message}");
     let short = played.replace(&format!("{line}\n"), "");
-    assert!(check("small.txt", &short).is_err_and(|complaint| complaint.contains(&format!("+ {line}\n"))));
+    assert!(check("small.txt", &short).is_err_and(|failure_message| failure_message.contains(&format!("+ {line}\n"))));
     let long = format!("{played}n1  does more\n");
-    assert!(check("small.txt", &long).is_err_and(|complaint| complaint.contains("- n1  does more\n")));
+    assert!(check("small.txt", &long).is_err_and(|failure_message| failure_message.contains("- n1  does more\n")));
 }
 
 #[test]
-fn what_is_no_script_is_refused_with_file_and_line() {
-    for (text, complaint) in [
+fn an_invalid_script_is_refused_with_file_and_line() {
+    for (text, failure_message) in [
         ("# A rule.\nstart n1\nfly n1\n---\n", "no.txt:3: unknown command: \"fly n1\""),
         ("# A rule.\nstart node1\n---\n", "no.txt:2: unknown command: \"start node1\""),
         ("# A rule.\nuntil n1 flies\n---\n", "no.txt:2: unknown command: \"until n1 flies\""),
@@ -154,7 +155,7 @@ fn what_is_no_script_is_refused_with_file_and_line() {
         ("# A rule.\nstart n1\nset nodes 3\n---\n", "no.txt:3: set comes before everything else"),
         ("# A rule.\nset courage 3\n---\n", "no.txt:2: nothing to set: \"courage\""),
     ] {
-        assert_eq!(check("no.txt", text), Err(complaint.to_owned()));
+        assert_eq!(check("no.txt", text), Err(failure_message.to_owned()));
     }
     let never = check("no.txt", "# A rule.\nstart n1\nuntil zookeeper holds 9\n---\n").expect_err("it never does");
     assert!(never.starts_with("no.txt:3: still not: zookeeper holds 9; "), "{never}");

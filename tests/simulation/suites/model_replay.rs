@@ -12,12 +12,12 @@ use stateright::Model;
 
 use crate::environment::machine::{key_and_value, KEYS};
 use crate::environment::world::{Place, World};
-use crate::succession::state::Phase;
-use crate::succession::{Action, Answer, Bounds, Occurrence, State, Succession};
+use crate::failover::state::Phase;
+use crate::failover::{Action, Answer, Bounds, FailoverModel, Occurrence, State};
 use crate::suites::golden::stage;
 
 const RUNS: u64 = 300;
-const CHAPTERS: usize = 12;
+const EPISODES: usize = 12;
 
 const BOUNDS: Bounds = Bounds {
     terms: 3,
@@ -35,7 +35,7 @@ const BOUNDS: Bounds = Bounds {
 /// How an append of a leader that dies comes to nothing known. The other node has not heard of it: it is told of entries when
 /// the leader knows that ZooKeeper has them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum AppendOutcome {
     /// ZooKeeper never sees it.
     Lost,
     /// It is in ZooKeeper; the answer is lost.
@@ -45,11 +45,11 @@ enum Fate {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Chapter {
+enum Episode {
     /// A write is acknowledged.
     Write,
     /// Everybody is dead, and one starts.
-    Rise(usize),
+    Restart(usize),
     /// The dead node starts beside the leader.
     Join,
     /// The one that follows dies; its disk too?
@@ -57,7 +57,7 @@ enum Chapter {
     /// The leader dies; its disk too?
     LeaderDies { wiped: bool },
     /// Its append was under way.
-    LeaderDiesAsking(Fate),
+    LeaderDiesAppending(AppendOutcome),
     /// An append is served from a broken connection's socket, before or after it is issued again.
     Late { first: bool },
     /// The leader is stopped, replaced, asked for a write, and goes on.
@@ -65,10 +65,10 @@ enum Chapter {
 }
 
 struct Replay {
-    model: Succession,
+    model: FailoverModel,
     state: State,
     world: World,
-    told: Vec<String>,
+    steps: Vec<String>,
     rng: StdRng,
 }
 
@@ -81,15 +81,15 @@ fn value(bytes: &bytes::Bytes) -> Option<u64> {
 
 impl Replay {
     fn new(seed: u64) -> Self {
-        let model = Succession::new(BOUNDS, &[]);
+        let model = FailoverModel::new(BOUNDS, &[]);
         let state = model.init_states()[0];
         let rng = StdRng::seed_from_u64(seed);
-        let mut replay = Self { model, state, world: stage::empty(), told: Vec::new(), rng };
-        replay.obey("start n1");
-        replay.obey("until n1 leads");
+        let mut replay = Self { model, state, world: stage::empty(), steps: Vec::new(), rng };
+        replay.execute("start n1");
+        replay.execute("until n1 leads");
         replay.succeed(0);
-        replay.obey("start n2");
-        replay.obey("until n2 follows");
+        replay.execute("start n2");
+        replay.execute("until n2 follows");
         replay.sync();
         replay
     }
@@ -98,21 +98,21 @@ impl Replay {
     fn act(&mut self, action: Action) {
         let mut allowed = Vec::new();
         self.model.actions(&self.state, &mut allowed);
-        assert!(allowed.contains(&action), "the model allows {allowed:?}, not {action:?}\n{}", self.told.join("\n"));
-        self.told.push(format!("  {action:?}"));
+        assert!(allowed.contains(&action), "the model allows {allowed:?}, not {action:?}\n{}", self.steps.join("\n"));
+        self.steps.push(format!("  {action:?}"));
         let next = self.model.next_state(&self.state, action);
-        self.state = next.unwrap_or_else(|| panic!("{action:?} leads nowhere\n{}", self.told.join("\n")));
+        self.state = next.unwrap_or_else(|| panic!("{action:?} leads nowhere\n{}", self.steps.join("\n")));
         for property in self.model.properties() {
-            assert!((property.condition)(&self.model, &self.state), "{}\n{}", property.name, self.told.join("\n"));
+            assert!((property.condition)(&self.model, &self.state), "{}\n{}", property.name, self.steps.join("\n"));
         }
     }
 
     /// A command to the world.
-    fn obey(&mut self, command: &str) {
-        self.told.push(command.to_owned());
+    fn execute(&mut self, command: &str) {
+        self.steps.push(command.to_owned());
         let command = command.parse().expect("a command");
-        if let Err(what) = self.world.obey(&command) {
-            panic!("{what}\n{}", self.told.join("\n"));
+        if let Err(what) = self.world.execute(&command) {
+            panic!("{what}\n{}", self.steps.join("\n"));
         }
     }
 
@@ -121,7 +121,7 @@ impl Replay {
     }
 
     fn leader(&self) -> Option<usize> {
-        let term = self.state.keeper.ballot.term;
+        let term = self.state.zookeeper.ballot.term;
         (0..2).find(|node| self.phase(*node) == Phase::Leader && self.state.processes[*node].term == term)
     }
 
@@ -131,20 +131,20 @@ impl Replay {
 
     /// A node seals, reads, stands, and has its first append acknowledged.
     fn succeed(&mut self, node: usize) {
-        for action in [Action::Seal(node), Action::Serve(node), Action::Hear(node)] {
+        for action in [Action::Seal(node), Action::Serve(node), Action::Receive(node)] {
             self.act(action);
         }
-        for _ in 0..self.state.keeper.ballot.term {
+        for _ in 0..self.state.zookeeper.ballot.term {
             self.act(Action::Read(node));
         }
-        self.act(Action::Stand(node));
+        self.act(Action::Campaign(node));
         self.append(node);
     }
 
     fn append(&mut self, node: usize) {
         self.act(Action::Append(node));
         self.act(Action::Serve(node));
-        self.act(Action::Hear(node));
+        self.act(Action::Receive(node));
     }
 
     fn replicate(&mut self) {
@@ -160,50 +160,50 @@ impl Replay {
     /// Whoever follows learns everything; then both must be alike.
     fn sync(&mut self) {
         self.replicate();
-        self.obey("until answered");
-        self.obey("until quiet");
+        self.execute("until answered");
+        self.execute("until quiet");
         self.compare();
     }
 
-    fn chapters(&self) -> Vec<Chapter> {
-        let another_term = self.state.keeper.ballot.term < BOUNDS.terms;
+    fn episodes(&self) -> Vec<Episode> {
+        let another_term = self.state.zookeeper.ballot.term < BOUNDS.terms;
         let another_write = self.asked() < usize::from(BOUNDS.proposals);
         let Some(leader) = self.leader() else {
-            return if another_term { vec![Chapter::Rise(0), Chapter::Rise(1)] } else { Vec::new() };
+            return if another_term { vec![Episode::Restart(0), Episode::Restart(1)] } else { Vec::new() };
         };
         let other = self.phase(1 - leader) != Phase::Dead;
-        let mut chapters = Vec::new();
+        let mut episodes = Vec::new();
         if another_write {
-            chapters.extend([
-                Chapter::Write,
-                Chapter::Write,
-                Chapter::Late { first: true },
-                Chapter::Late { first: false },
+            episodes.extend([
+                Episode::Write,
+                Episode::Write,
+                Episode::Late { first: true },
+                Episode::Late { first: false },
             ]);
         }
         if other {
-            chapters.extend([Chapter::FollowerDies { wiped: false }, Chapter::FollowerDies { wiped: true }]);
+            episodes.extend([Episode::FollowerDies { wiped: false }, Episode::FollowerDies { wiped: true }]);
         } else {
-            chapters.push(Chapter::Join);
+            episodes.push(Episode::Join);
         }
         if another_term {
-            chapters.extend([Chapter::LeaderDies { wiped: false }, Chapter::LeaderDies { wiped: true }]);
+            episodes.extend([Episode::LeaderDies { wiped: false }, Episode::LeaderDies { wiped: true }]);
             if other {
-                chapters.push(Chapter::Paused { asked: false });
+                episodes.push(Episode::Paused { asked: false });
             }
             if another_write {
-                let fates = [Fate::Lost, Fate::Unanswered, Fate::Adrift];
-                chapters.extend(fates.map(Chapter::LeaderDiesAsking));
-                chapters.extend(other.then_some(Chapter::Paused { asked: true }));
+                let fates = [AppendOutcome::Lost, AppendOutcome::Unanswered, AppendOutcome::Adrift];
+                episodes.extend(fates.map(Episode::LeaderDiesAppending));
+                episodes.extend(other.then_some(Episode::Paused { asked: true }));
             }
         }
-        chapters
+        episodes
     }
 
     fn kill(&mut self, node: usize, wiped: bool) {
-        self.obey(&format!("kill n{}", node + 1));
+        self.execute(&format!("kill n{}", node + 1));
         if wiped {
-            self.obey(&format!("wipe n{}", node + 1));
+            self.execute(&format!("wipe n{}", node + 1));
             self.act(Action::Wipe { process: node, late: false });
         } else {
             self.act(Action::Kill { process: node, torn: false, late: false });
@@ -211,86 +211,86 @@ impl Replay {
     }
 
     /// The leader is gone: the other node, if it runs, takes over.
-    fn orphan(&mut self, heir: usize) {
-        if self.phase(heir) != Phase::Dead {
-            self.obey(&format!("until n{} leads", heir + 1));
-            self.succeed(heir);
+    fn fail_over(&mut self, survivor: usize) {
+        if self.phase(survivor) != Phase::Dead {
+            self.execute(&format!("until n{} leads", survivor + 1));
+            self.succeed(survivor);
             self.sync();
         }
     }
 
-    fn play(&mut self, chapter: Chapter) {
-        self.told.push(format!("{chapter:?}"));
-        match (chapter, self.leader()) {
-            (Chapter::Rise(node), None) => {
-                self.obey(&format!("start n{}", node + 1));
+    fn play(&mut self, episode: Episode) {
+        self.steps.push(format!("{episode:?}"));
+        match (episode, self.leader()) {
+            (Episode::Restart(node), None) => {
+                self.execute(&format!("start n{}", node + 1));
                 self.act(Action::Start(node));
-                self.obey(&format!("until n{} leads", node + 1));
+                self.execute(&format!("until n{} leads", node + 1));
                 self.succeed(node);
                 self.sync();
             }
-            (Chapter::Write, Some(leader)) => {
-                self.obey(&format!("propose n{}", leader + 1));
+            (Episode::Write, Some(leader)) => {
+                self.execute(&format!("propose n{}", leader + 1));
                 self.act(Action::Propose(leader));
                 self.append(leader);
                 self.sync();
             }
-            (Chapter::Join, Some(leader)) => {
-                self.obey(&format!("start n{}", 2 - leader));
-                self.obey(&format!("until n{} follows", 2 - leader));
+            (Episode::Join, Some(leader)) => {
+                self.execute(&format!("start n{}", 2 - leader));
+                self.execute(&format!("until n{} follows", 2 - leader));
                 self.act(Action::Start(1 - leader));
                 self.sync();
             }
-            (Chapter::FollowerDies { wiped }, Some(leader)) => {
+            (Episode::FollowerDies { wiped }, Some(leader)) => {
                 self.kill(1 - leader, wiped);
                 self.sync();
             }
-            (Chapter::LeaderDies { wiped }, Some(leader)) => {
+            (Episode::LeaderDies { wiped }, Some(leader)) => {
                 self.kill(leader, wiped);
-                self.orphan(1 - leader);
+                self.fail_over(1 - leader);
             }
-            (Chapter::LeaderDiesAsking(fate), Some(leader)) => self.leader_dies_asking(leader, fate),
-            (Chapter::Late { first }, Some(leader)) => self.late(leader, first),
-            (Chapter::Paused { asked }, Some(leader)) => self.paused(leader, asked),
-            (chapter, leader) => panic!("{chapter:?} with {leader:?}"),
+            (Episode::LeaderDiesAppending(outcome), Some(leader)) => self.leader_dies_appending(leader, outcome),
+            (Episode::Late { first }, Some(leader)) => self.late(leader, first),
+            (Episode::Paused { asked }, Some(leader)) => self.paused(leader, asked),
+            (episode, leader) => panic!("{episode:?} with {leader:?}"),
         }
     }
 
-    fn leader_dies_asking(&mut self, leader: usize, fate: Fate) {
+    fn leader_dies_appending(&mut self, leader: usize, outcome: AppendOutcome) {
         let (one, other) = (leader + 1, 2 - leader);
-        if fate == Fate::Adrift {
+        if outcome == AppendOutcome::Adrift {
             // The other node is not to seal before it is served.
-            self.obey(&format!("cut n{one} n{other}"));
+            self.execute(&format!("cut n{one} n{other}"));
         }
-        self.obey(&format!("mute n{one}{}", if fate == Fate::Unanswered { " replies" } else { "" }));
-        self.obey(&format!("propose n{one}"));
+        self.execute(&format!("mute n{one}{}", if outcome == AppendOutcome::Unanswered { " replies" } else { "" }));
+        self.execute(&format!("propose n{one}"));
         // Long enough for everything that is not held up, and too short for a doubt.
-        self.obey("pass 20ms");
+        self.execute("pass 20ms");
         self.act(Action::Propose(leader));
         self.act(Action::Append(leader));
-        if fate == Fate::Unanswered {
+        if outcome == AppendOutcome::Unanswered {
             self.act(Action::Serve(leader));
         }
-        if fate == Fate::Adrift {
-            self.obey(&format!("kill n{one}"));
+        if outcome == AppendOutcome::Adrift {
+            self.execute(&format!("kill n{one}"));
             self.act(Action::Kill { process: leader, torn: false, late: true });
             self.act(Action::Late(0));
-            self.obey("pass 20ms");
-            self.obey(&format!("heal n{one} n{other}"));
+            self.execute("pass 20ms");
+            self.execute(&format!("heal n{one} n{other}"));
         } else {
             // What lies in the socket is gone with the connection.
-            self.obey(&format!("break n{one}"));
+            self.execute(&format!("break n{one}"));
             self.kill(leader, false);
         }
-        self.orphan(1 - leader);
+        self.fail_over(1 - leader);
     }
 
     fn late(&mut self, leader: usize, first: bool) {
         let one = leader + 1;
-        self.obey(&format!("mute n{one}"));
-        self.obey(&format!("propose n{one}"));
-        self.obey("pass 20ms");
-        self.obey(&format!("break n{one} leaving 1"));
+        self.execute(&format!("mute n{one}"));
+        self.execute(&format!("propose n{one}"));
+        self.execute("pass 20ms");
+        self.execute(&format!("break n{one} leaving 1"));
         self.act(Action::Propose(leader));
         self.act(Action::Append(leader));
         self.act(Action::Break { process: leader, late: true, lagging: false });
@@ -298,7 +298,7 @@ impl Replay {
             self.act(Action::Late(0));
         }
         self.act(Action::Serve(leader));
-        self.act(Action::Hear(leader));
+        self.act(Action::Receive(leader));
         if !first {
             self.act(Action::Late(0));
         }
@@ -307,36 +307,36 @@ impl Replay {
 
     fn paused(&mut self, leader: usize, asked: bool) {
         let (one, other) = (leader + 1, 2 - leader);
-        self.obey(&format!("pause n{one}"));
-        self.obey(&format!("until n{other} leads"));
+        self.execute(&format!("pause n{one}"));
+        self.execute(&format!("until n{other} leads"));
         self.succeed(1 - leader);
-        self.obey("until quiet");
+        self.execute("until quiet");
         if asked {
-            self.obey(&format!("propose n{one}"));
+            self.execute(&format!("propose n{one}"));
             self.act(Action::Propose(leader));
             self.append(leader);
         } else {
             self.act(Action::StepDown(leader));
         }
-        self.obey(&format!("continue n{one}"));
-        self.obey(&format!("until n{one} follows"));
+        self.execute(&format!("continue n{one}"));
+        self.execute(&format!("until n{one} follows"));
         self.sync();
     }
 
     /// Model and world show the same.
     fn compare(&self) {
         let same = |what: &str, model: String, world: String| {
-            assert_eq!(model, world, "{what}: the model (left), the world (right)\n{}", self.told.join("\n"));
+            assert_eq!(model, world, "{what}: the model (left), the world (right)\n{}", self.steps.join("\n"));
         };
-        let (group, keeper) = (&self.world.groups[0], &self.state.keeper);
+        let (group, zookeeper) = (&self.world.groups[0], &self.state.zookeeper);
         let (ballot, version) = (&group.mirror.ballot.0, group.mirror.ballot.1);
-        let holder = keeper.ballot;
+        let holder = zookeeper.ballot;
         same(
             "ballot (term, node, version)",
             format!("{:?}", (holder.term, holder.node + 1, holder.term)),
             format!("{:?}", (ballot.term, ballot.node, version)),
         );
-        let log = keeper.tree.recoverable().expect("whole");
+        let log = zookeeper.tree.recoverable().expect("whole");
         let model: Vec<_> = log.entries().map(|(index, entry)| (index, entry.term, entry.proposal)).collect();
         let entries = group.mirror.log.iter();
         let world: Vec<_> =
@@ -355,14 +355,14 @@ impl Replay {
             let applied = process.log.prefix(process.commit).entries();
             let mut model: Vec<u64> =
                 applied.map(|(_, entry)| u64::from(entry.proposal)).filter(|proposal| *proposal > 0).collect();
-            let host = &self.world.processes[&pid].replicas[0].host;
-            let mut world: Vec<u64> = (0..KEYS).flat_map(|key| host.list(key)).collect();
+            let machine = &self.world.processes[&pid].replicas[0].machine;
+            let mut world: Vec<u64> = (0..KEYS).flat_map(|key| machine.list(key)).collect();
             model.sort_unstable();
             world.sort_unstable();
             same(
                 &format!("applied by n{}", node + 1),
                 format!("{} {model:?}", process.commit),
-                format!("{} {world:?}", host.applied()),
+                format!("{} {world:?}", machine.applied()),
             );
         }
     }
@@ -371,23 +371,23 @@ impl Replay {
 #[test]
 fn runs_of_the_model_end_alike_in_the_real_core() {
     let mut reached = vec![0; Occurrence::ALL.len()];
-    let mut chapters = 0;
+    let mut episodes = 0;
     for seed in 0..RUNS {
         let mut replay = Replay::new(seed);
-        for _ in 0..CHAPTERS {
-            let next = replay.chapters();
+        for _ in 0..EPISODES {
+            let next = replay.episodes();
             if next.is_empty() {
                 break;
             }
-            let chapter = next[replay.rng.random_range(0..next.len())];
-            replay.play(chapter);
-            chapters += 1;
+            let episode = next[replay.rng.random_range(0..next.len())];
+            replay.play(episode);
+            episodes += 1;
         }
         for (sum, occurrence) in reached.iter_mut().zip(Occurrence::ALL) {
             *sum += replay.model.occurrences.count(*occurrence);
         }
     }
-    println!("{RUNS} runs, {chapters} chapters");
+    println!("{RUNS} runs, {episodes} chapters");
     for (count, occurrence) in reached.iter().zip(Occurrence::ALL) {
         println!("{count:>8}  {}", occurrence.text());
     }

@@ -4,16 +4,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::checkers::coverage::Counts;
-use crate::faults::shrink::Ended;
-use crate::{complaint, of_seed, setting};
+use crate::faults::shrink::RunResult;
+use crate::{failure_message, of_seed, setting};
 
 // Enough for ten million faults and a million successions.
 const SEEDS: u64 = 110_000;
 // A line each so many lives.
-const TOLD: u64 = 5_000;
+const REPORT_INTERVAL: u64 = 5_000;
 
 /// Lives so many seeds from the first on, on so many threads; what they met, and the seeds that failed, with why.
-pub fn survey(first: u64, seeds: u64, threads: usize) -> (Counts, Vec<(u64, String)>) {
+pub fn run_seeds(first: u64, seeds: u64, threads: usize) -> (Counts, Vec<(u64, String)>) {
     let next = AtomicU64::new(first);
     let found = Mutex::new((Counts::default(), Vec::new()));
     std::thread::scope(|scope| {
@@ -23,15 +23,15 @@ pub fn survey(first: u64, seeds: u64, threads: usize) -> (Counts, Vec<(u64, Stri
                 if seed >= first + seeds {
                     return;
                 }
-                let Ended { counts, failure, .. } = of_seed(seed).run(false);
+                let RunResult { counts, failure, .. } = of_seed(seed).run(false);
                 let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
                 found.0.merge(&counts);
                 if let Some(what) = failure {
-                    eprintln!("{}", complaint(seed, &what));
+                    eprintln!("{}", failure_message(seed, &what));
                     found.1.push((seed, what));
                 }
-                if (seed + 1 - first).is_multiple_of(TOLD) {
-                    eprintln!("{} lives: {}", seed + 1 - first, totals(&found.0));
+                if (seed + 1 - first).is_multiple_of(REPORT_INTERVAL) {
+                    eprintln!("{} runs: {}", seed + 1 - first, totals(&found.0));
                 }
             });
         }
@@ -45,7 +45,7 @@ pub fn survey(first: u64, seeds: u64, threads: usize) -> (Counts, Vec<(u64, Stri
 pub fn totals(counts: &Counts) -> String {
     format!(
         "{} faults, {} successions, {} acknowledged, {} s simulated without idle time",
-        counts.blows.sum(),
+        counts.fault_hits.sum(),
         counts.get("leaderships"),
         counts.get("acknowledged"),
         counts.get("milliseconds simulated") / 1_000,
@@ -57,19 +57,19 @@ pub fn totals(counts: &Counts) -> String {
 fn ten_million_faults_break_nothing() {
     let (first, seeds) = (setting("BEQUEST_FIRST_SEED").unwrap_or(0), setting("BEQUEST_SEEDS").unwrap_or(SEEDS));
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let (counts, failed) = survey(first, seeds, threads);
-    println!("{counts}\n{}", counts.blows);
+    let (counts, failed) = run_seeds(first, seeds, threads);
+    println!("{counts}\n{}", counts.fault_hits);
     println!("seeds {first} to {}, {} failed: {}", first + seeds - 1, failed.len(), totals(&counts));
     println!(
         "BEQUEST_FIRST_SEED={first} BEQUEST_SEEDS={seeds} cargo test --release --no-default-features --test simulation \
          ten_million_faults -- --ignored --nocapture"
     );
-    assert!(failed.is_empty(), "the first: {}", complaint(failed[0].0, &failed[0].1));
-    let missing = counts.blows.missing();
+    assert!(failed.is_empty(), "the first: {}", failure_message(failed[0].0, &failed[0].1));
+    let missing = counts.fault_hits.missing();
     assert!(missing.is_empty(), "faults that never struck in a step: {missing:?}");
     if seeds >= SEEDS {
         assert!(
-            counts.blows.sum() >= 10_000_000 && counts.get("leaderships") >= 1_000_000,
+            counts.fault_hits.sum() >= 10_000_000 && counts.get("leaderships") >= 1_000_000,
             "too few: {}",
             totals(&counts)
         );

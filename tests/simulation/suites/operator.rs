@@ -21,18 +21,18 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::checkers::corruption::{Truth, CAUSE};
+use crate::checkers::corruption::{CorruptionChecker, CAUSE};
 use crate::checkers::coverage::Counts;
 use crate::environment::admin::call::Call;
-use crate::environment::apply_thread::Host;
+use crate::environment::apply_thread::ApplyThread;
 use crate::environment::bootstrap;
 use crate::environment::process::Replica;
-use crate::environment::rng::Dice;
+use crate::environment::rng::RngStreams;
 use crate::environment::store;
-use crate::environment::world::{Happening, Pid, Place, World};
+use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::faults::crash::Death;
 use crate::faults::mix::{Micros, MILLI, OPERATED, SECOND};
-use crate::{quietly, said, setting};
+use crate::{panic_message, quietly, setting};
 
 const SEEDS: u64 = 90;
 /// The last round begins with corrupt states, and most others with a divergence.
@@ -103,8 +103,8 @@ fn place(node: u64) -> Place {
 impl Operator {
     fn new(seed: u64) -> Self {
         let mix = &OPERATED[seed as usize % OPERATED.len()];
-        let mut world = World::empty(Dice::seeded(seed), mix, setting("BEQUEST_TRACE") == Some(1));
-        (world.by_hand, world.truth) = (true, Some(Truth::default()));
+        let mut world = World::empty(RngStreams::seeded(seed), mix, setting("BEQUEST_TRACE") == Some(1));
+        (world.is_manual, world.corruption) = (true, Some(CorruptionChecker::default()));
         let (random, actions) = (StdRng::seed_from_u64(seed), vec![format!("{} durable={}", mix.name, world.durable)]);
         Self {
             world,
@@ -155,7 +155,7 @@ impl Operator {
         let (is_member, pid) = (self.world.is_member(node), self.pid(node));
         let has_joined = self.replica(node).is_some_and(|replica| replica.joined);
         let applies = match action {
-            Action::Accept => self.has_chosen_side(node) && !self.is_rotten(node) && self.has_caught_up(),
+            Action::Accept => self.has_chosen_side(node) && !self.is_corrupt(node) && self.has_caught_up(),
             Action::Add => !is_member && pid.is_none(),
             Action::Remove => is_member && self.members().len() > 1,
             Action::Rebuild => has_joined && (self.is_resolved || !self.has_chosen_side(node)),
@@ -171,7 +171,7 @@ impl Operator {
             Action::Accept => self.accept(node),
             Action::Add => self.change(Change::Add(node)),
             Action::Remove => self.change(Change::Remove(node)),
-            Action::Withdraw => self.tell(node, GroupInput::SetCandidate(false)),
+            Action::Withdraw => self.send_event(node, GroupInput::SetCandidate(false)),
             Action::Transfer => self.transfer(node),
             Action::Rebuild => self.world.rebuild(pid.expect("it runs"), 0),
             Action::Start => {}
@@ -196,7 +196,7 @@ impl Operator {
         }
         if matches!(action, Action::Add | Action::Start | Action::Restart | Action::Wipe) && self.world.is_member(node)
         {
-            self.world.give_birth(place(node));
+            self.world.start_process(place(node));
         }
         let longest = self.pick(&[20 * MILLI, 200 * MILLI, 600 * MILLI]);
         let pause = self.random.random_range(1..longest);
@@ -206,12 +206,12 @@ impl Operator {
     fn accept(&mut self, node: u64) {
         let call = Call::new(async move |zk| accept_state(zk, &bootstrap::name(0), node).await);
         call.complete(&mut self.world.zoo).expect("it is a member");
-        self.truth().accepted();
-        self.world.pump();
+        self.corruption().accepted();
+        self.world.deliver_responses();
     }
 
-    fn truth(&mut self) -> &mut Truth {
-        self.world.truth.as_mut().expect("these runs have the checker")
+    fn corruption(&mut self) -> &mut CorruptionChecker {
+        self.world.corruption.as_mut().expect("these runs have the checker")
     }
 
     /// Moves one member's state to a new side. A third member may be down meanwhile.
@@ -225,7 +225,7 @@ impl Operator {
         self.log("Diverge", wrong);
         (self.diverged_at, self.is_resolved, self.wrong) = (None, false, wrong);
         let side = 2 * round + self.pick(&[0, 1]);
-        self.world.replica_mut(self.pid(wrong).expect("it runs"), 0).host.diverge(side);
+        self.world.replica_mut(self.pid(wrong).expect("it runs"), 0).machine.diverge(side);
         self.write(wrong);
         self.until("the divergence is detected", Self::reports_divergence);
         let found = self.replicas().find_map(|replica| replica.details.divergence);
@@ -244,19 +244,19 @@ impl Operator {
         let victims = Vec::from_iter(members.choose_multiple(&mut self.random, count).copied());
         for node in &victims {
             self.log("Corrupt", *node);
-            self.world.replica_mut(self.pid(*node).expect("it runs"), 0).host.rot();
+            self.world.replica_mut(self.pid(*node).expect("it runs"), 0).machine.corrupt_silently();
         }
         self.unreported.clone_from(&victims);
         while !self.unreported.is_empty() {
             self.write(members[0]);
         }
         // Until then, it is the driver that carries a report across a crash.
-        let is_noted = |this: &Self, node: u64| this.is_reported(node) || !this.is_rotten(node);
+        let is_noted = |this: &Self, node: u64| this.is_reported(node) || !this.is_corrupt(node);
         self.until("the reports are stored", |this| victims.iter().all(|node| is_noted(this, *node)));
     }
 
-    fn is_rotten(&self, node: u64) -> bool {
-        self.replica(node).is_some_and(|it| it.host.state().is_faulty)
+    fn is_corrupt(&self, node: u64) -> bool {
+        self.replica(node).is_some_and(|it| it.machine.state().is_faulty)
     }
 
     fn is_reported(&self, node: u64) -> bool {
@@ -265,7 +265,7 @@ impl Operator {
 
     /// I15: no snapshot holds a state that was reported as soon as it became corrupt.
     fn check_reports(&mut self) {
-        while let Some(found) = self.unreported.iter().position(|node| self.is_rotten(*node)) {
+        while let Some(found) = self.unreported.iter().position(|node| self.is_corrupt(*node)) {
             let node = self.unreported.remove(found);
             self.report(node);
         }
@@ -274,7 +274,7 @@ impl Operator {
     }
 
     fn report(&mut self, node: u64) {
-        self.truth().reporting(node);
+        self.corruption().reporting(node);
         let report = MachineReport::ReportedCorrupt(CAUSE.to_owned());
         self.world.report_machine(self.pid(node).expect("it runs"), 0, report);
     }
@@ -287,7 +287,7 @@ impl Operator {
         }
         for node in self.members() {
             self.act(Action::Start, node);
-            self.tell(node, GroupInput::SetCandidate(true));
+            self.send_event(node, GroupInput::SetCandidate(true));
         }
         self.until("the members catch up", Self::has_caught_up);
         self.pass(SETTLES_WITHIN);
@@ -302,7 +302,7 @@ impl Operator {
             let members = self.members();
             let source = members.iter().copied().find(|node| self.has_chosen_side(*node)).unwrap_or(members[0]);
             self.log("Choose", source);
-            self.chosen = self.replica(source).expect("it runs").host.side();
+            self.chosen = self.replica(source).expect("it runs").machine.side();
             self.accept(source);
             self.repeat("the transfer", |this| this.transfer(source), |this| this.world.leader() == this.pid(source));
             for node in members.into_iter().filter(|node| *node != source) {
@@ -316,10 +316,10 @@ impl Operator {
         latent::accept_what_no_member_can_repair(self);
         self.until("all members report ok", |this| this.replicas().all(is_ok));
         assert!(
-            self.has_latent_fault || !(1..=3).any(|node| self.is_rotten(node)),
+            self.has_latent_fault || !(1..=3).any(|node| self.is_corrupt(node)),
             "I15: ok is reported with a corrupt state"
         );
-        let side = self.replicas().next().expect("members run").host.side();
+        let side = self.replicas().next().expect("members run").machine.side();
         (self.chosen, self.accepts_any, self.is_resolved) = (side, false, true);
     }
 
@@ -327,15 +327,15 @@ impl Operator {
     fn check(&mut self) {
         let Some(index) = self.diverged_at else { return };
         let mut others = (1..=3).filter(|node| *node != self.wrong).filter_map(|node| self.replica(node));
-        let leads_wrongly = |it: &Replica| it.role() == Role::Leader && it.host.side() != self.chosen;
+        let leads_wrongly = |it: &Replica| it.role() == Role::Leader && it.machine.side() != self.chosen;
         self.accepts_any |= others.any(|it| !it.lifecycle.rebuilds.is_empty()) && self.replicas().any(leads_wrongly);
-        let Some(side) = self.replicas().find(|replica| is_ok(replica)).map(|replica| replica.host.side()) else {
+        let Some(side) = self.replicas().find(|replica| is_ok(replica)).map(|replica| replica.machine.side()) else {
             return;
         };
         let chosen = if self.accepts_any { side } else { self.chosen };
         let is_in_use =
-            |it: &&Replica| matches!(it.role(), Role::Leader | Role::Follower) && it.host.applied() >= index;
-        let are_chosen = self.replicas().filter(is_in_use).all(|replica| replica.host.side() == chosen);
+            |it: &&Replica| matches!(it.role(), Role::Leader | Role::Follower) && it.machine.applied() >= index;
+        let are_chosen = self.replicas().filter(is_in_use).all(|replica| replica.machine.side() == chosen);
         assert!(are_chosen, "I11: ok is reported with a state of a side that was not chosen");
         let are_chosen = self.stored().iter().all(|snapshot| snapshot.side == chosen);
         assert!(are_chosen, "I11: ok is reported with a snapshot of a side that was not chosen");
@@ -345,11 +345,14 @@ impl Operator {
         let (world, mirror) = (&self.world, &self.world.groups[0].mirror);
         if self.stored.0 != mirror.pointer {
             let names = [mirror.pointer.previous, mirror.pointer.newest].into_iter().flatten();
-            let hosts: Vec<Host> = match mirror.published().next() {
+            let hosts: Vec<ApplyThread> = match mirror.published().next() {
                 Some(catalog) => catalog.snapshots.iter().map(|snapshot| world.restore(0, snapshot)).collect(),
-                None => names.map(|name| Host::restored(false, mirror.chunks(name, &world.zoo), name.index)).collect(),
+                None => names
+                    .map(|name| ApplyThread::restored(false, mirror.chunks(name, &world.zoo), name.index))
+                    .collect(),
             };
-            let stored = hosts.iter().map(|host| Stored { side: host.side(), is_faulty: host.state().is_faulty });
+            let stored =
+                hosts.iter().map(|machine| Stored { side: machine.side(), is_faulty: machine.state().is_faulty });
             self.stored = (mirror.pointer.clone(), stored.collect());
         }
         &self.stored.1
@@ -358,7 +361,7 @@ impl Operator {
     /// Whether the member runs, and has passed the divergence on the chosen side.
     fn has_chosen_side(&self, node: u64) -> bool {
         self.replica(node)
-            .is_some_and(|it| it.host.side() == self.chosen && Some(it.host.applied()) >= self.diverged_at)
+            .is_some_and(|it| it.machine.side() == self.chosen && Some(it.machine.applied()) >= self.diverged_at)
     }
 
     fn reports_divergence(&self) -> bool {
@@ -372,7 +375,7 @@ impl Operator {
     fn has_caught_up(&self) -> bool {
         let group = &self.world.groups[0];
         let is_current = |it: &Replica| {
-            matches!(it.role(), Role::Leader | Role::Follower) && it.host.applied() == group.mirror.end().index
+            matches!(it.role(), Role::Leader | Role::Follower) && it.machine.applied() == group.mirror.end().index
         };
         let is_idle = group.clients.waiting() == 0 && !self.is_rebuilding();
         is_idle && !group.mirror.ballot.0.vacant && self.world.leader().is_some() && self.replicas().all(is_current)
@@ -403,20 +406,20 @@ impl Operator {
         assert_eq!(self.world.reconfigure(change), Ok(true));
     }
 
-    fn tell(&mut self, node: u64, input: GroupInput) {
-        self.world.tell_group(self.pid(node).expect("it runs"), 0, input);
+    fn send_event(&mut self, node: u64, input: GroupInput) {
+        self.world.send_group_input(self.pid(node).expect("it runs"), 0, input);
     }
 
     fn transfer(&mut self, node: u64) {
         if let Some(leader) = self.world.leader() {
-            self.world.tell_group(leader, 0, GroupInput::TransferTo(NodeId(node)));
+            self.world.send_group_input(leader, 0, GroupInput::TransferTo(NodeId(node)));
         }
     }
 
     fn kill(&mut self, node: u64) {
         let Some(pid) = self.pid(node) else { return };
         let death = self.pick(&[Death::Process, Death::Power, Death::Exit]);
-        self.world.die(pid, death);
+        self.world.terminate(pid, death);
     }
 
     fn write(&mut self, node: u64) {
@@ -426,7 +429,7 @@ impl Operator {
 
     fn pass(&mut self, time: Micros) {
         let end = self.world.now + time;
-        self.world.after(time, Happening::Moment);
+        self.world.after(time, SimEvent::Moment);
         while self.world.run(1, end, |_| false) {
             self.check();
             self.check_reports();
@@ -436,7 +439,7 @@ impl Operator {
     fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         let end = self.world.now + TIMEOUT;
         while !holds(self) {
-            assert!(self.world.now < end, "I8: timed out before {what}: {}", self.world.situation());
+            assert!(self.world.now < end, "I8: timed out before {what}: {}", self.world.describe());
             self.pass(10 * MILLI);
         }
     }
@@ -445,7 +448,7 @@ impl Operator {
     fn repeat(&mut self, what: &str, request: impl Fn(&mut Self), is_done: impl Fn(&Self) -> bool) {
         let end = self.world.now + TIMEOUT;
         while !is_done(self) {
-            assert!(self.world.now < end, "I8: {what} never succeeds: {}", self.world.situation());
+            assert!(self.world.now < end, "I8: {what} never succeeds: {}", self.world.describe());
             request(self);
             self.pass(100 * MILLI);
             self.until("the members catch up", Self::has_caught_up);
@@ -457,8 +460,8 @@ impl Operator {
         let millis = self.world.now / MILLI;
         let mut line = format!("{millis} ms: {action} n{node}; snapshots={:?}", self.stored());
         for (node, replica) in (1..=3).filter_map(|node| Some((node, self.replica(node)?))) {
-            let (code, host) = (replica.details.reason_code, &replica.host);
-            line += &format!(" n{node}={:?}", (replica.role(), code, host.side(), host.state()));
+            let (code, machine) = (replica.details.reason_code, &replica.machine);
+            line += &format!(" n{node}={:?}", (replica.role(), code, machine.side(), machine.state()));
         }
         self.world.counts.one(action);
         self.world.note(&line, || line.clone());
@@ -484,7 +487,7 @@ fn play(run: fn(&mut Operator), default_seeds: u64, outcomes: &[&str]) {
         if let Err(payload) = result {
             operator.log("End", 0);
             operator.actions.push(format!("{:?}", operator.world.notes()));
-            println!("seed {seed}: {}\n  {}", said(&*payload), operator.actions.join("\n  "));
+            println!("seed {seed}: {}\n  {}", panic_message(&*payload), operator.actions.join("\n  "));
             failed.push(seed);
         }
     }

@@ -12,7 +12,7 @@ use bequest_recovery::planted::{choose, Bug};
 use crate::faults::mix::{self, Mix};
 use crate::faults::shrink::Trial;
 use crate::suites::{golden, schedules};
-use crate::{of_seed, quietly, said, setting, THREADS};
+use crate::{of_seed, panic_message, quietly, setting, THREADS};
 
 mod saved_scripts;
 
@@ -23,9 +23,9 @@ const RUNS_MAX: u64 = mix::BASE_SEEDS;
 #[derive(Clone, Copy, Debug)]
 enum By {
     /// By one of the first lives of the suite.
-    Lives,
+    Runs,
     /// By one of the first lives of this kind.
-    LivesOf(&'static str),
+    RunsOf(&'static str),
     /// By one of the first runs in which faults spread before their report.
     LatentFaults,
     /// By this schedule: an invariant breaks in it.
@@ -34,9 +34,9 @@ enum By {
     Script(&'static str),
     /// Not at all, for this reason: what these other bugs leave out covers the rule. Without any of them an invariant breaks
     /// in this schedule.
-    Covered(&'static str, &'static [Bug], &'static str),
+    Masked(&'static str, &'static [Bug], &'static str),
     /// It is there to be planted beside another, which it covers.
-    Cover,
+    Mask,
 }
 
 /// How each bug is found at the latest.
@@ -46,36 +46,36 @@ fn by(bug: Bug) -> By {
         LateSealForgotten => By::Schedule("a_seal_that_lands_late_is_given_back"),
         TransactionWithoutAnchor => By::Schedule("a_delayed_vacate_does_not_change_a_recreated_group"),
         PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
-        ClosingCheckIgnored => By::Schedule("what_a_pass_misses_is_not_believed_once_the_ballot_moved"),
-        AnyIncarnationIsHeard => By::Covered(
+        ClosingCheckIgnored => By::Schedule("a_gap_is_not_corruption_once_the_ballot_has_moved"),
+        AnyIncarnationIsHeard => By::Masked(
             "A follower is told nothing that ZooKeeper lacks (`Outbox`), and reads it before it hears anybody: its next life \
                   holds whatever an earlier one acknowledged.",
             &[ToldBeforeZooKeeper],
-            "a_heartbeat_to_an_earlier_life_commits_nothing",
+            "a_heartbeat_to_an_earlier_incarnation_commits_nothing",
         ),
-        TermsFromPeers => By::Schedule("a_term_that_no_ballot_showed_deafens_nobody"),
-        OldMessagesToANewLife => By::Covered(
+        TermsFromPeers => By::Schedule("a_term_without_a_ballot_is_ignored"),
+        OldMessagesToANewLife => By::Masked(
             "Only a heartbeat tells what to commit without telling what of, and heartbeats leave in the step that made \
                   them, behind every link that came up in it (`Core::handle`). Besides, what it commits is in ZooKeeper, as above.",
             &[TimeBeforeEvents, ToldBeforeZooKeeper],
-            "a_heartbeat_due_as_a_new_life_is_met_commits_nothing",
+            "a_heartbeat_due_as_a_new_incarnation_links_commits_nothing",
         ),
-        ReadBeforeOwnTerm => By::Covered(
+        ReadBeforeOwnTerm => By::Masked(
             "A leader stands once everything in the sealed WALs is in its machine's queue (`Replica::stand`), and \
                   what it acknowledged itself it has applied: a query behind that in the queue sees both.",
             &[SuccessorKnowsNoCommit],
             "a_read_sees_what_was_replayed",
         ),
         TokensOutliveLeadership => By::Schedule("a_rejoined_replica_vacates_its_predecessors_ballot"),
-        SuccessorKnowsNoCommit | TimeBeforeEvents | ToldBeforeZooKeeper => By::Cover,
+        SuccessorKnowsNoCommit | TimeBeforeEvents | ToldBeforeZooKeeper => By::Mask,
         PassBehindWhatIsCommitted => By::Script("entries_and_the_order_to_fetch_in_one_step.txt"),
         ApplyInTheMiddleOfARestore => By::Script("a_restore_is_not_disturbed_by_a_write_that_ends.txt"),
         PassWithoutOpening => By::Schedule("a_pass_is_opened_on_its_own_session"),
-        ReadByAnEarlierFence => By::Schedule("a_read_is_not_confirmed_by_what_was_asked_before_it"),
+        ReadByAnEarlierFence => By::Schedule("a_read_is_not_confirmed_by_an_earlier_request"),
         DeposedAnswersDone => By::Schedule("a_deposed_leader_answers_nothing_as_done"),
-        SealBySupersededProcess => By::LivesOf("twins"),
-        UnrefusedIsDone => By::LivesOf("shared"),
-        PointerBeforeChunks => By::LivesOf("connections"),
+        SealBySupersededProcess => By::RunsOf("twins"),
+        UnrefusedIsDone => By::RunsOf("shared"),
+        PointerBeforeChunks => By::RunsOf("connections"),
         AttemptOfAnyTerm => By::Schedule("an_attempt_of_an_earlier_term_is_dropped"),
         RefusalNotCounted => By::Schedule("a_duplicate_of_a_refused_attempt_is_dropped"),
         RetryOnANewBallot => By::Schedule("forwarded_calls_succeed_whenever_the_leader_dies"),
@@ -85,12 +85,12 @@ fn by(bug: Bug) -> By {
         ReadIndexNotAwaited => By::Schedule("a_follower_read_waits_for_its_index"),
         MembersInUncheckedZnode => By::Schedule("a_removed_node_does_not_win_with_a_delayed_seal"),
         BallotDeleted => By::Schedule("a_delayed_vacate_does_not_change_a_group_that_reuses_the_name"),
-        ParentsDeleted | TermsRestart => By::LivesOf("deletion"),
+        ParentsDeleted | TermsRestart => By::RunsOf("deletion"),
         RegistrationDeleted => By::Schedule("all_members_are_replaced_without_failing_a_call"),
         LostWalIgnored => By::Schedule("a_rebirth_refuses_a_server_that_has_lost_the_last_wal"),
         LevelInFormatOne => By::Schedule("an_older_release_cannot_erase_the_configuration"),
-        TickSampledEarly | ClockRunsBeforeTheTerm | SnapshotWithoutTime => By::LivesOf("time"),
-        SnapshotWithoutVersion => By::LivesOf("releases"),
+        TickSampledEarly | ClockRunsBeforeTheTerm | SnapshotWithoutTime => By::RunsOf("time"),
+        SnapshotWithoutVersion => By::RunsOf("releases"),
         VersionIgnoresSilentPeers => By::Schedule("the_version_waits_for_every_member"),
         VersionOfAnAbsentPeer => By::Schedule("the_report_of_a_dead_process_raises_no_version"),
         ReportsSentOnce => By::Schedule("a_stop_is_reported_although_messages_are_lost"),
@@ -112,12 +112,12 @@ fn by(bug: Bug) -> By {
         RiseNeedsNoSnapshot => By::Schedule("both_snapshots_follow_a_rise_whenever_the_leader_dies"),
         FirstTickWaits => By::Schedule("a_lease_expires_though_no_term_lasts_long"),
         OutageCounts => By::Schedule("an_outage_does_not_expire_a_lease"),
-        UnfinishedRunKept | SnapshotInMidRun | AnyFragmentIsTheNext => By::LivesOf("large"),
+        UnfinishedRunKept | SnapshotInMidRun | AnyFragmentIsTheNext => By::RunsOf("large"),
         CommitInMidRun => By::Schedule("a_restart_replays_an_unfinished_run"),
         RunSurvivesRestore => By::Schedule("a_restore_replaces_an_unfinished_run"),
-        ManifestBeforePacks | FailedPutIsStored | ObjectNamesReused | CollectsThePrevious => By::LivesOf("store"),
-        CollectsOpenUploads | CollectsLaterUploads | AnyExtentIsContinued => By::LivesOf("store-late"),
-        CollectsHigherTerms => By::Covered(
+        ManifestBeforePacks | FailedPutIsStored | ObjectNamesReused | CollectsThePrevious => By::RunsOf("store"),
+        CollectsOpenUploads | CollectsLaterUploads | AnyExtentIsContinued => By::RunsOf("store-late"),
+        CollectsHigherTerms => By::Masked(
             "A leader checks the ballot between its listing and its deletions, so the listing has no later term.",
             &[CollectionUnconfirmed],
             "a_deposed_leaders_late_request_is_harmless",
@@ -152,26 +152,26 @@ fn by(bug: Bug) -> By {
         ReplayKeepsItsSide => By::Schedule("a_replayed_state_is_not_taken_for_a_copy"),
         RebuildKeepsTheState => By::Schedule("a_rebuild_ends_a_divergence"),
         RebuildSurvivesItsSeal => By::Schedule("a_rebuild_makes_way_whenever_the_leader_dies"),
-        BacklogOutOfOrder => By::LivesOf("caps"),
+        BacklogOutOfOrder => By::RunsOf("caps"),
         RefusalSpansAGap => By::Schedule("at_a_cap_each_write_waits_for_its_own_timeout"),
-        _ => By::Lives,
+        _ => By::Runs,
     }
 }
 
-type Life = (Trial, String);
+type FailingRun = (Trial, String);
 
 fn mix_named(name: &str) -> &'static Mix {
     mix::named(name).unwrap_or_else(|| panic!("no such mix: {name}"))
 }
 
 /// The first life that shows the bug, and what it showed.
-fn lives(bugs: &[Bug], kind: Option<&'static str>, most: u64) -> Option<Life> {
+fn find_failing_run(bugs: &[Bug], kind: Option<&'static str>, most: u64) -> Option<FailingRun> {
     (0..most).find_map(|seed| {
         let trial = of_seed(seed);
         let trial = Trial { mix: kind.map_or(trial.mix, mix_named), ..trial };
-        let ended = with(bugs, || trial.run(false)).ok()?;
+        let run_result = with(bugs, || trial.run(false)).ok()?;
         // A run that also fails without the bug proves nothing.
-        ended.failure.filter(|_| trial.run(false).failure.is_none()).map(|what| (trial, what))
+        run_result.failure.filter(|_| trial.run(false).failure.is_none()).map(|what| (trial, what))
     })
 }
 
@@ -198,22 +198,22 @@ fn with<T>(bugs: &[Bug], act: impl FnOnce() -> T) -> Result<T, String> {
     choose(bugs);
     let result = quietly(|| catch_unwind(AssertUnwindSafe(act)));
     choose(&[]);
-    result.map_err(|payload| said(&*payload))
+    result.map_err(|payload| panic_message(&*payload))
 }
 
 /// In which kind of lives a bug is looked for, and in how many.
 fn searched(bug: Bug) -> (Option<&'static str>, u64) {
     match by(bug) {
-        By::Lives => (None, RUNS_MAX),
-        By::LivesOf(kind) => (Some(kind), RUNS_MAX),
-        By::LatentFaults | By::Script(_) | By::Schedule(_) | By::Covered(..) | By::Cover => (None, 0),
+        By::Runs => (None, RUNS_MAX),
+        By::RunsOf(kind) => (Some(kind), RUNS_MAX),
+        By::LatentFaults | By::Script(_) | By::Schedule(_) | By::Masked(..) | By::Mask => (None, 0),
     }
 }
 
 /// The first random run that fails, and how.
 fn failing_run(bug: Bug) -> Option<String> {
     let (kind, most) = searched(bug);
-    let (trial, failure) = lives(&[bug], kind, setting("BEQUEST_SEEDS").unwrap_or(most))?;
+    let (trial, failure) = find_failing_run(&[bug], kind, setting("BEQUEST_SEEDS").unwrap_or(most))?;
     Some(format!("seed {} ({}): {failure}", trial.seed, trial.mix.name))
 }
 
@@ -239,7 +239,7 @@ fn check_each_bug(check: impl Fn(Bug) -> Option<String> + Sync) {
 fn every_planted_bug_is_found() {
     check_each_bug(|bug| {
         let found = match by(bug) {
-            By::Lives | By::LivesOf(..) => failing_run(bug),
+            By::Runs | By::RunsOf(..) => failing_run(bug),
             By::LatentFaults => (0..RUNS_MAX).find_map(|seed| {
                 let play = || crate::suites::operator::play_latent_faults(seed);
                 let failure = with(&[bug], play).err().filter(|_| with(&[], play).is_ok())?;
@@ -247,8 +247,8 @@ fn every_planted_bug_is_found() {
             }),
             By::Schedule(name) => failing_schedule(&[bug], Some(name)),
             By::Script(name) => differing_script(&[bug], Some(name)),
-            By::Covered(_, masks, name) => failing_schedule(&[&[bug], masks].concat(), Some(name)),
-            By::Cover => return None,
+            By::Masked(_, masks, name) => failing_schedule(&[&[bug], masks].concat(), Some(name)),
+            By::Mask => return None,
         };
         let Some(found) = found else { return Some(format!("not found by {:?}", by(bug))) };
         println!("{bug:?} ({}): {:.200}", bug.words(), found.lines().next().unwrap_or_default());
@@ -261,12 +261,12 @@ fn every_planted_bug_is_found() {
 fn masked_bugs_stay_masked() {
     let failure = |bug| failing_run(bug).or_else(|| failing_schedule(&[bug], None));
     check_each_bug(|bug| match by(bug) {
-        By::Covered(reason, ..) => {
+        By::Masked(reason, ..) => {
             let found = failure(bug).or_else(|| differing_script(&[bug], None))?;
             Some(format!("{found}; expected to be masked: {reason}"))
         }
         // It may change a script's effects without breaking a rule.
-        By::Cover => failure(bug),
+        By::Mask => failure(bug),
         _ => None,
     });
 }

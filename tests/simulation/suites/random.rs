@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use crate::faults::decisions::Allowed;
 use crate::faults::mix::{self, SEEDS};
 use crate::faults::replay_script;
-use crate::faults::shrink::{class, Ended, Trial};
+use crate::faults::shrink::{class, RunResult, Trial};
 use crate::suites::nightly;
-use crate::{complaint, of_seed, setting, THREADS};
+use crate::{failure_message, of_seed, setting, THREADS};
 
 const SPREAD_SEEDS: u64 = 16;
 const SPREAD_STEPS: u64 = 30_000;
@@ -18,21 +18,21 @@ const SHRUNK_MAX: usize = 3;
 fn every_seed_keeps_the_invariants() {
     let seeds = setting("BEQUEST_SEEDS").unwrap_or(SEEDS);
     let first = setting("BEQUEST_FIRST_SEED").unwrap_or(0);
-    let (counts, failed) = nightly::survey(first, seeds, THREADS);
-    println!("{counts}\n{}\n{}", counts.blows, nightly::totals(&counts));
+    let (counts, failed) = nightly::run_seeds(first, seeds, THREADS);
+    println!("{counts}\n{}\n{}", counts.fault_hits, nightly::totals(&counts));
     for (seed, what) in failed.iter().take(20) {
-        println!("{}", complaint(*seed, what));
+        println!("{}", failure_message(*seed, what));
     }
     let mut classes = BTreeSet::new();
     let each = failed.iter().filter(|(_, what)| classes.insert(class(what)));
-    each.take(SHRUNK_MAX).for_each(|(seed, _)| drop(replay_script::tell(&of_seed(*seed))));
-    let first = failed.first().map(|(seed, what)| complaint(*seed, what));
+    each.take(SHRUNK_MAX).for_each(|(seed, _)| drop(replay_script::shrink_and_save(&of_seed(*seed))));
+    let first = failed.first().map(|(seed, what)| failure_message(*seed, what));
     assert!(first.is_none(), "{} of {seeds} seeds failed; the first: {}", failed.len(), first.unwrap_or_default());
     let missing = counts.missing();
     assert!(seeds < SEEDS || missing.is_empty(), "never reached: {missing:?}");
-    let missing = counts.blows.missing();
+    let missing = counts.fault_hits.missing();
     assert!(seeds < SEEDS || missing.is_empty(), "faults that never struck in a step: {missing:?}");
-    let impossible = counts.blows.impossible();
+    let impossible = counts.fault_hits.impossible();
     assert!(impossible.is_empty(), "faults that cannot strike in a step, and did: {impossible:?}");
 }
 
@@ -40,7 +40,7 @@ fn every_seed_keeps_the_invariants() {
 fn leaders_spread_after_random_faults() {
     let seeds = 0..setting("BEQUEST_SEEDS").unwrap_or(SPREAD_SEEDS);
     for (seed, mix) in seeds.zip(mix::SPREADS.iter().cycle()) {
-        let Ended { failure, .. } = Trial { mix, steps: SPREAD_STEPS, ..of_seed(seed) }.run(false);
+        let RunResult { failure, .. } = Trial { mix, steps: SPREAD_STEPS, ..of_seed(seed) }.run(false);
         let name = mix.name;
         assert_eq!(
             failure, None,
@@ -50,20 +50,20 @@ fn leaders_spread_after_random_faults() {
 }
 
 #[test]
-#[ignore = "replays the life that BEQUEST_SEED names"]
+#[ignore = "replays the run that BEQUEST_SEED names"]
 fn one_seed() {
     let Some(seed) = setting("BEQUEST_SEED") else { return };
     let names = std::env::var("BEQUEST_WITHOUT").unwrap_or_default();
     let without = names.split_whitespace().map(str::to_owned).collect();
     let trial = Trial { allowed: Allowed::Without(without), ..of_seed(seed) };
-    let Ended { counts, hash, failure, lines, came, .. } = trial.run(setting("BEQUEST_TRACE") == Some(1));
+    let RunResult { counts, hash, failure, lines, injected, .. } = trial.run(setting("BEQUEST_TRACE") == Some(1));
     lines.iter().for_each(|line| eprintln!("{line}"));
-    println!("{counts}seed {seed}: {} decisions to hurt, trace hash {hash:016x}", came.len());
+    println!("{counts}seed {seed}: {} decisions to hurt, trace hash {hash:016x}", injected.len());
     if let Some(what) = failure {
         if setting("BEQUEST_SHRINK").is_some() {
-            replay_script::tell(&trial);
+            replay_script::shrink_and_save(&trial);
         }
-        panic!("{}", complaint(seed, &what));
+        panic!("{}", failure_message(seed, &what));
     }
 }
 
@@ -75,7 +75,7 @@ fn the_same_seed_gives_the_same_run() {
         // Whether its trace is kept makes no difference either.
         let (first, second) = (of_seed(seed).run(false), of_seed(seed).run(true));
         assert_eq!(first.hash, second.hash, "seed {seed}");
-        assert_eq!(first.came, second.came, "seed {seed}");
+        assert_eq!(first.injected, second.injected, "seed {seed}");
     }
 }
 

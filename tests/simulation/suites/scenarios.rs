@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::environment::bootstrap;
 use crate::environment::network::Block;
-use crate::environment::rng::Part;
+use crate::environment::rng::StreamId;
 use crate::environment::world::{Pid, Place, World};
 use crate::faults::crash::Death;
 use crate::faults::mix::{delay, Micros, Mix, MILLI, QUIET, SECOND};
@@ -19,11 +19,11 @@ const ROOMY: Mix = Mix { name: "roomy", wal_bytes: 4 << 20, wal_segments: 100_00
 
 /// A world in which somebody serves.
 fn serving(mix: &'static Mix) -> World {
-    serving_by(1, mix)
+    serving_with_seed(1, mix)
 }
 
 /// The same, drawn by another seed.
-fn serving_by(seed: u64, mix: &'static Mix) -> World {
+fn serving_with_seed(seed: u64, mix: &'static Mix) -> World {
     let mut world = World::new(seed, mix, false);
     world.heal();
     world.must_serve();
@@ -33,10 +33,10 @@ fn serving_by(seed: u64, mix: &'static Mix) -> World {
 
 impl World {
     /// Lets time pass until something is so; it must be within this long.
-    fn until(&mut self, what: &str, within: Micros, mut so: impl FnMut(&mut World) -> bool) -> Micros {
+    fn until(&mut self, what: &str, within: Micros, mut condition: impl FnMut(&mut World) -> bool) -> Micros {
         let (began, until) = (self.now, self.now + within);
-        let reached = self.run(u64::MAX, until, |world| so(world));
-        assert!(reached, "not within {within} us: {what}; {}", self.situation());
+        let reached = self.run(u64::MAX, until, |world| condition(world));
+        assert!(reached, "not within {within} us: {what}; {}", self.describe());
         self.now - began
     }
 
@@ -46,7 +46,7 @@ impl World {
     }
 
     /// The same until something is so, and no longer than this.
-    fn write_while_waiting(&mut self, within: Micros, mut so: impl FnMut(&mut World) -> bool) {
+    fn write_while_waiting(&mut self, within: Micros, mut condition: impl FnMut(&mut World) -> bool) {
         let until = self.now + within;
         let mut next = self.now;
         self.run(u64::MAX, until, |world| {
@@ -56,7 +56,7 @@ impl World {
                     world.write(0, pid);
                 }
             }
-            so(world)
+            condition(world)
         });
     }
 
@@ -82,7 +82,7 @@ impl World {
             if world.now >= next {
                 next = world.now + 5 * MILLI;
                 let leaders: Vec<Pid> = world.leaders(0).into_keys().collect();
-                if let Some(pid) = world.roll(Part::Driver).pick(&leaders) {
+                if let Some(pid) = world.rng(StreamId::Driver).pick(&leaders) {
                     world.write(0, pid);
                 }
             }
@@ -113,7 +113,7 @@ fn flipped(data: &Bytes) -> Bytes {
 }
 
 /// Kills everybody, disks and all.
-fn all_die_wiped(world: &mut World) {
+fn kill_and_wipe_all(world: &mut World) {
     for pid in world.pids() {
         world.kill_now(pid, true);
     }
@@ -130,7 +130,7 @@ fn everybody_stops(world: &mut World, within: Micros) -> Vec<GroupError> {
 #[test]
 fn a_killed_leader_is_replaced_without_waiting_for_its_session() {
     for seed in 0..50 {
-        let mut world = serving_by(seed, &ROOMY);
+        let mut world = serving_with_seed(seed, &ROOMY);
         // Both wanted the first ballot, and who lost that race leaves the next one to others for a while.
         world.write_for(SECOND);
         let (leader, _) = world.leader_and_follower();
@@ -145,8 +145,8 @@ fn a_leader_whose_host_is_gone_is_replaced_in_well_under_a_second() {
     let mut world = serving(&ROOMY);
     let (leader, _) = world.leader_and_follower();
     let place = world.processes[&leader].place;
-    world.die(leader, Death::Power);
-    world.network.dark.insert(place, Micros::MAX);
+    world.terminate(leader, Death::Power);
+    world.network.powered_off.insert(place, Micros::MAX);
     let downtime = world.served_again(2 * SECOND);
     assert!(downtime < 700 * MILLI, "{downtime} us");
 }
@@ -163,19 +163,19 @@ fn hosts_that_vanish_again_and_again_are_all_replaced_in_well_under_a_second() {
         for (from, to) in [(1, 2), (2, 1)] {
             world.block(from, to, Block::Silent);
         }
-        world.keepers.isolated.insert(node);
+        world.ensemble.isolated.insert(node);
         world.mute(leader, crate::environment::zookeeper::Silence::Both, 400 * MILLI);
         let downtime = world.until("the other leads", 3 * SECOND, |world| world.leaders(0).contains_key(&follower));
         assert!(downtime < 700 * MILLI, "round {round}: {downtime} us");
         world.network.blocked.clear();
-        world.keepers.isolated.clear();
+        world.ensemble.isolated.clear();
         world.until("it follows", 3 * SECOND, |world| world.processes[&leader].replicas[0].role() == Role::Follower);
     }
 }
 
 #[test]
 fn a_zookeeper_that_turns_slow_moves_leadership_a_few_times_at_most() {
-    const DRAGGED: Mix = Mix { name: "dragged and roomy", keeper: delay(5 * MILLI, 15 * MILLI), ..ROOMY };
+    const DRAGGED: Mix = Mix { name: "dragged and roomy", zookeeper: delay(5 * MILLI, 15 * MILLI), ..ROOMY };
     let mut world = serving(&DRAGGED);
     for block in [false, true] {
         if block {
@@ -185,14 +185,14 @@ fn a_zookeeper_that_turns_slow_moves_leadership_a_few_times_at_most() {
         }
         let term = world.term();
         // Forty times slower from one moment to the next.
-        world.keepers.dragged.extend([1, 2]);
+        world.ensemble.dragged.extend([1, 2]);
         world.write_for(40 * SECOND);
-        assert!(world.term() <= term + 6, "block={block}: {} terms; {}", world.term() - term, world.situation());
+        assert!(world.term() <= term + 6, "block={block}: {} terms; {}", world.term() - term, world.describe());
         let (term, acknowledged) = (world.term(), world.groups[0].clients.acknowledged);
         world.write_for(20 * SECOND);
-        assert_eq!(world.term(), term, "block={block}: {}", world.situation());
-        assert!(world.groups[0].clients.acknowledged > acknowledged, "block={block}: {}", world.situation());
-        world.keepers.dragged.clear();
+        assert_eq!(world.term(), term, "block={block}: {}", world.describe());
+        assert!(world.groups[0].clients.acknowledged > acknowledged, "block={block}: {}", world.describe());
+        world.ensemble.dragged.clear();
         world.write_for(5 * SECOND);
     }
 }
@@ -204,17 +204,17 @@ fn a_zookeeper_that_stands_still_again_and_again_moves_no_leadership() {
     for pause in [160, 180, 200, 220, 250, 300, 450] {
         for round in 0..60 {
             // As long as a collection of garbage may take, at every moment of a challenge.
-            world.keepers.paused_until = world.now + pause * MILLI;
+            world.ensemble.paused_until = world.now + pause * MILLI;
             world.write_for((pause + 10 + round * 7 % 250) * MILLI);
         }
-        assert_eq!(world.term(), term, "{pause} ms; {}", world.situation());
+        assert_eq!(world.term(), term, "{pause} ms; {}", world.describe());
     }
-    assert!(world.groups[0].clients.acknowledged > acknowledged + 200, "{}", world.situation());
+    assert!(world.groups[0].clients.acknowledged > acknowledged + 200, "{}", world.describe());
 }
 
 #[test]
 fn a_zookeeper_slower_than_the_election_timeout_makes_no_nodes_take_turns() {
-    const SLOW: Mix = Mix { name: "slow and roomy", keeper: delay(200 * MILLI, 300 * MILLI), ..ROOMY };
+    const SLOW: Mix = Mix { name: "slow and roomy", zookeeper: delay(200 * MILLI, 300 * MILLI), ..ROOMY };
     let mut world = serving(&SLOW);
     // Nothing but ZooKeeper tells whether the leader lives.
     for (from, to) in [(1, 2), (2, 1)] {
@@ -223,8 +223,8 @@ fn a_zookeeper_slower_than_the_election_timeout_makes_no_nodes_take_turns() {
     world.write_for(10 * SECOND);
     let (term, acknowledged) = (world.term(), world.groups[0].clients.acknowledged);
     world.write_for(30 * SECOND);
-    assert_eq!(world.term(), term, "{}", world.situation());
-    assert!(world.groups[0].clients.acknowledged > acknowledged + 40, "{}", world.situation());
+    assert_eq!(world.term(), term, "{}", world.describe());
+    assert!(world.groups[0].clients.acknowledged > acknowledged + 40, "{}", world.describe());
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn a_cut_between_the_nodes_alone_moves_no_leadership_and_stops_no_write() {
         world.block(from, to, Block::Silent);
     }
     world.write_for(10 * SECOND);
-    assert_eq!(world.term(), term, "{}", world.situation());
+    assert_eq!(world.term(), term, "{}", world.describe());
     assert!(
         world.groups[0].clients.acknowledged > acknowledged + 400,
         "{} writes",
@@ -244,11 +244,11 @@ fn a_cut_between_the_nodes_alone_moves_no_leadership_and_stops_no_write() {
     );
     let last = world.processes[&follower].replicas[0].status.as_ref().map_or(0, |status| status.last);
     let behind = world.groups[0].mirror.end().index - last;
-    assert!(behind < 50, "the follower keeps up through zookeeper, {behind} behind; {}", world.situation());
+    assert!(behind < 50, "the follower keeps up through zookeeper, {behind} behind; {}", world.describe());
 }
 
 #[test]
-fn a_leader_out_of_sight_that_dies_is_replaced() {
+fn a_partitioned_leader_that_dies_is_replaced() {
     for block in [Block::Silent, Block::Reject] {
         let mut world = serving(&ROOMY);
         for (from, to) in [(1, 2), (2, 1)] {
@@ -256,7 +256,7 @@ fn a_leader_out_of_sight_that_dies_is_replaced() {
         }
         world.write_for(5 * SECOND);
         let (leader, follower) = world.leader_and_follower();
-        world.die(leader, Death::Power);
+        world.terminate(leader, Death::Power);
         let downtime = world.until("the other leads", 5 * SECOND, |world| world.leaders(0).contains_key(&follower));
         assert!(downtime < 2 * SECOND, "{block:?}: {downtime} us");
     }
@@ -273,7 +273,7 @@ fn a_firewall_that_refuses_starts_no_duel() {
     assert!(world.term() <= term + 2, "{} terms", world.term() - term);
     let acknowledged = world.groups[0].clients.acknowledged;
     world.write_for(SECOND);
-    assert!(world.groups[0].clients.acknowledged > acknowledged + 20, "{}", world.situation());
+    assert!(world.groups[0].clients.acknowledged > acknowledged + 20, "{}", world.describe());
 }
 
 #[test]
@@ -281,15 +281,15 @@ fn a_leader_cut_from_zookeeper_is_replaced() {
     let mut world = serving(&ROOMY);
     let (leader, follower) = world.leader_and_follower();
     let node = world.node(leader);
-    world.keepers.isolated.insert(node);
+    world.ensemble.isolated.insert(node);
     world.mute(leader, crate::environment::zookeeper::Silence::Both, 400 * MILLI);
     let downtime = world.served_again(10 * SECOND);
     assert!(downtime < 3 * SECOND, "{downtime} us");
-    assert!(world.leaders(0).contains_key(&follower), "{}", world.situation());
+    assert!(world.leaders(0).contains_key(&follower), "{}", world.describe());
 }
 
 #[test]
-fn what_is_idle_writes_nothing() {
+fn an_idle_group_writes_nothing() {
     let mut world = serving(&ROOMY);
     world.until("two seconds pass", 3 * SECOND, {
         let until = world.now + 2 * SECOND;
@@ -304,7 +304,7 @@ fn what_is_idle_writes_nothing() {
 #[test]
 fn a_segment_deleted_by_hand_is_named_and_never_skipped() {
     let mut world = serving(&ROOMY);
-    world.hostile = true;
+    world.expects_stops = true;
     world.write_for(SECOND);
     world.must_converge();
     let all = segments(&world);
@@ -312,20 +312,20 @@ fn a_segment_deleted_by_hand_is_named_and_never_skipped() {
     let gone = record::open::<record::Segment>(data, None).expect("a segment").prev_index + 1;
     let path = path.clone();
     world.zoo.tamper(&path, None);
-    all_die_wiped(&mut world);
+    kill_and_wipe_all(&mut world);
     for error in everybody_stops(&mut world, 30 * SECOND) {
         assert!(matches!(error, GroupError::Damaged { index, .. } if index == gone), "{error}");
     }
 }
 
 #[test]
-fn what_somebody_wrote_again_by_hand_is_still_there() {
+fn znodes_that_were_rewritten_unchanged_still_work() {
     let mut world = serving(&ROOMY);
     for path in ["/nodes", GroupPaths::new(&bootstrap::name(0)).genesis()] {
         let data = world.zoo.head().get(path).expect("it is there").data.clone();
         world.zoo.tamper(path, Some(data));
     }
-    all_die_wiped(&mut world);
+    kill_and_wipe_all(&mut world);
     world.heal();
     world.must_serve();
     world.must_converge();
@@ -334,13 +334,13 @@ fn what_somebody_wrote_again_by_hand_is_still_there() {
 #[test]
 fn a_flipped_bit_in_a_segment_is_found_and_never_served() {
     let mut world = serving(&ROOMY);
-    world.hostile = true;
+    world.expects_stops = true;
     world.write_for(SECOND);
     world.must_converge();
     let all = segments(&world);
     let (path, data) = all[all.len() / 2].clone();
     world.zoo.tamper(&path, Some(flipped(&data)));
-    all_die_wiped(&mut world);
+    kill_and_wipe_all(&mut world);
     for error in everybody_stops(&mut world, 30 * SECOND) {
         assert!(matches!(&error, GroupError::Damaged { path: found, .. } if *found == path), "{error}");
     }
@@ -364,24 +364,24 @@ fn a_damaged_newest_snapshot_is_replaced_by_the_one_before() {
     let data = world.zoo.head().get(&manifests[0]).expect("a manifest").data.clone();
     world.zoo.tamper(&manifests[0], Some(flipped(&data)));
     world.groups[0].mirror.is_damaged = true;
-    all_die_wiped(&mut world);
+    kill_and_wipe_all(&mut world);
     world.must_serve();
     world.must_converge();
     // Of what the next snapshot leaves, both can be read.
     world.write_while_waiting(60 * SECOND, |world| snapshots(world).0.newest != pointer.newest);
-    assert!(!world.groups[0].mirror.is_damaged, "there is another snapshot: {}", world.situation());
+    assert!(!world.groups[0].mirror.is_damaged, "there is another snapshot: {}", world.describe());
 }
 
 #[test]
 fn two_damaged_snapshots_are_refused() {
     let mut world = serving(&QUIET);
-    world.hostile = true;
+    world.expects_stops = true;
     world.write_for(5 * SECOND);
     for manifest in snapshots(&world).1 {
         let data = world.zoo.head().get(&manifest).expect("a manifest").data.clone();
         world.zoo.tamper(&manifest, Some(flipped(&data)));
     }
-    all_die_wiped(&mut world);
+    kill_and_wipe_all(&mut world);
     for error in everybody_stops(&mut world, 30 * SECOND) {
         assert!(matches!(&error, GroupError::Damaged { path, .. } if path.contains("/snapshots/")), "{error}");
     }
@@ -390,7 +390,7 @@ fn two_damaged_snapshots_are_refused() {
 #[test]
 fn foreign_bytes_where_the_leader_appends_are_two_writers_and_stop_it() {
     let mut world = serving(&ROOMY);
-    world.hostile = true;
+    world.expects_stops = true;
     let (leader, _) = world.leader_and_follower();
     let (ballot, _) = world.groups[0].mirror.ballot.clone();
     let paths = GroupPaths::new(&bootstrap::name(0));
@@ -406,7 +406,7 @@ fn foreign_bytes_where_the_leader_appends_are_two_writers_and_stop_it() {
 #[test]
 fn a_deleted_ballot_is_never_made_anew() {
     let mut world = serving(&ROOMY);
-    world.hostile = true;
+    world.expects_stops = true;
     let (leader, _) = world.leader_and_follower();
     let ballot = GroupPaths::new(&bootstrap::name(0)).ballot();
     world.zoo.tamper(&ballot, None);
@@ -418,7 +418,7 @@ fn a_deleted_ballot_is_never_made_anew() {
 #[test]
 fn a_group_denied_by_an_acl_is_served_again_once_it_is_allowed() {
     let mut world = serving(&ROOMY);
-    world.hostile = true;
+    world.expects_stops = true;
     let wals = GroupPaths::new(&bootstrap::name(0)).ballot();
     world.zoo.deny(&wals, true);
     let before = world.groups[0].clients.acknowledged;
@@ -436,7 +436,7 @@ fn a_group_denied_by_an_acl_is_served_again_once_it_is_allowed() {
 #[test]
 fn a_second_process_of_a_node_refuses_to_start_while_the_first_answers() {
     let mut world = serving(&ROOMY);
-    world.hostile = true;
+    world.expects_stops = true;
     let term = world.term();
     world.healing = false;
     world.start_twin_of(1);
@@ -458,7 +458,7 @@ fn a_leader_that_shuts_down_hands_over_at_once() {
     world.until("the leader is gone", 5 * SECOND, |world| !world.processes.contains_key(&leader));
     let downtime = world.served_again(SECOND);
     assert!(downtime < 100 * MILLI, "{downtime} us");
-    assert!(world.leaders(0).contains_key(&follower), "{}", world.situation());
+    assert!(world.leaders(0).contains_key(&follower), "{}", world.describe());
 }
 
 #[test]
@@ -467,7 +467,7 @@ fn a_paused_leader_answers_nothing_as_leader_after_it_was_replaced() {
     let (leader, follower) = world.leader_and_follower();
     world.pause(leader);
     world.served_again(5 * SECOND);
-    assert!(world.leaders(0).contains_key(&follower), "{}", world.situation());
+    assert!(world.leaders(0).contains_key(&follower), "{}", world.describe());
     // It is asked before it goes on: the history checks whatever it answers.
     for _ in 0..5 {
         world.read(0, leader);

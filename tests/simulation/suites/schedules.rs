@@ -36,8 +36,8 @@ use bequest::replica::output::GroupDetails;
 use bequest::{GroupStatus, Role};
 
 use crate::environment::process::Process;
-use crate::environment::rng::Dice;
-use crate::environment::world::{Happening, Pid, Place, World};
+use crate::environment::rng::RngStreams;
+use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::faults::mix::{Micros, Mix, SECOND};
 use crate::setting;
 
@@ -62,13 +62,13 @@ schedules! {
     seals::a_seal_that_lands_late_is_given_back,
     passes::a_pass_is_opened_on_its_own_session,
     passes::a_pass_ends_with_its_session,
-    passes::what_a_pass_misses_is_not_believed_once_the_ballot_moved,
-    incarnations::a_heartbeat_to_an_earlier_life_commits_nothing,
-    incarnations::a_heartbeat_due_as_a_new_life_is_met_commits_nothing,
-    incarnations::a_term_that_no_ballot_showed_deafens_nobody,
+    passes::a_gap_is_not_corruption_once_the_ballot_has_moved,
+    incarnations::a_heartbeat_to_an_earlier_incarnation_commits_nothing,
+    incarnations::a_heartbeat_due_as_a_new_incarnation_links_commits_nothing,
+    incarnations::a_term_without_a_ballot_is_ignored,
     incarnations::a_leader_repeats_only_what_may_be_lost,
     reads::a_read_sees_what_was_replayed,
-    reads::a_read_is_not_confirmed_by_what_was_asked_before_it,
+    reads::a_read_is_not_confirmed_by_an_earlier_request,
     reads::a_deposed_leader_answers_nothing_as_done,
     backup::only_one_of_two_restores_to_different_indexes_succeeds,
     paths::no_path_is_reused_however_groups_come_and_go,
@@ -241,8 +241,8 @@ impl Drop for Stage {
 
 impl Stage {
     fn new(mix: &'static Mix) -> Self {
-        let mut world = World::empty(Dice::even(), mix, setting("BEQUEST_TRACE") == Some(1));
-        world.by_hand = true;
+        let mut world = World::empty(RngStreams::even(), mix, setting("BEQUEST_TRACE") == Some(1));
+        world.is_manual = true;
         Self(world)
     }
 
@@ -250,7 +250,7 @@ impl Stage {
     fn play(&mut self, commands: &str) {
         for command in commands.split(';').map(str::trim) {
             let parsed = command.parse().unwrap_or_else(|error| panic!("{error}"));
-            self.0.obey(&parsed).unwrap_or_else(|what| panic!("{command}: {what}"));
+            self.0.execute(&parsed).unwrap_or_else(|what| panic!("{command}: {what}"));
         }
     }
 
@@ -290,13 +290,13 @@ impl Stage {
     }
 
     /// Lets things happen, one after the other, until it is so.
-    fn until(&mut self, what: &str, so: impl Fn(&Self) -> bool) {
-        const PATIENCE: Micros = 60 * SECOND;
-        let end = self.0.now + PATIENCE;
-        self.0.after(PATIENCE, Happening::Moment);
-        while !so(self) {
+    fn until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
+        const TIMEOUT: Micros = 60 * SECOND;
+        let end = self.0.now + TIMEOUT;
+        self.0.after(TIMEOUT, SimEvent::Moment);
+        while !condition(self) {
             self.0.run(u64::MAX, end, |_| true);
-            assert!(self.0.now < end, "still not: {what}; {}", self.0.situation());
+            assert!(self.0.now < end, "still not: {what}; {}", self.0.describe());
         }
     }
 
@@ -307,8 +307,8 @@ impl Stage {
             self.0.release(pid, part, None);
         }
         self.0.release_store();
-        self.0.keepers.closed.clear();
-        self.0.by_hand = false;
+        self.0.ensemble.closed.clear();
+        self.0.is_manual = false;
         self.0.heal();
         self.0.must_serve();
         self.0.must_converge();

@@ -6,15 +6,15 @@ use bequest_recovery::model::AttachError;
 use rand::Rng;
 
 use super::{Connection, Silence, SELF_EXPIRY, SESSION_TIMEOUT};
-use crate::environment::rng::Organ;
-use crate::environment::world::{Happening, Pid, World};
+use crate::environment::rng::Component;
+use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::mix::{Micros, MILLI};
 
 impl World {
     /// A connection ends and its client finds out. Up to `adrift` requests stay in the server's socket.
     pub fn break_connection(&mut self, pid: Pid, adrift: usize) {
         let now = self.now;
-        let Some(client) = self.keeper(pid) else { return };
+        let Some(client) = self.zk_client(pid) else { return };
         let (Some(_), Some(session)) = (client.connection.take(), client.session) else { return };
         let number = SessionNumber(client.number);
         let outstanding = std::mem::take(&mut client.outstanding);
@@ -31,32 +31,32 @@ impl World {
             format!("{pid:?} loses its connection to zookeeper, {} requests unknown", outstanding.len())
         });
         self.counts.one("connection to zookeeper lost");
-        let Some(mut roll) = self.roll_of(pid, Organ::Connection) else { return };
-        let first = roll.random_bool(0.5);
+        let Some(mut rng) = self.rng_of(pid, Component::Connection) else { return };
+        let first = rng.random_bool(0.5);
         if first {
-            self.tell(pid, Event::Keeper(KeeperEvent::Disconnected { session: number }));
+            self.send_event(pid, Event::Keeper(KeeperEvent::Disconnected { session: number }));
         }
         for name in outstanding {
             if done.contains(&name) {
                 self.counts.one("lost reply of an applied write");
             }
-            let lost = self.keeper(pid).map_or_else(Vec::new, |client| client.bundles.lost(name));
+            let lost = self.zk_client(pid).map_or_else(Vec::new, |client| client.bundles.lost(name));
             for id in lost.into_iter().filter(|id| !reported.contains(id)) {
                 self.report_unknown(pid, id, "connection lost");
             }
         }
         for path in watching {
-            self.tell(pid, Event::Keeper(KeeperEvent::Changed { path }));
+            self.send_event(pid, Event::Keeper(KeeperEvent::Changed { path }));
         }
         if !first {
-            self.tell(pid, Event::Keeper(KeeperEvent::Disconnected { session: number }));
+            self.send_event(pid, Event::Keeper(KeeperEvent::Disconnected { session: number }));
         }
         self.watch_session(session);
         self.drift();
         if abandons_session {
             self.counts.one("session abandoned");
             // The client will not notice when the ensemble ends it.
-            self.keepers.owners.remove(&session);
+            self.ensemble.owners.remove(&session);
             return self.session_over(pid);
         }
         self.after_connection_lost(pid);
@@ -64,24 +64,24 @@ impl World {
 
     /// Has the client try for a connection soon.
     pub fn after_connection_lost(&mut self, pid: Pid) {
-        let Some(mut roll) = self.roll_of(pid, Organ::Connection) else { return };
-        let delay = roll.random_range(MILLI..50 * MILLI);
-        let Some(client) = self.keeper(pid) else { return };
+        let Some(mut rng) = self.rng_of(pid, Component::Connection) else { return };
+        let delay = rng.random_range(MILLI..50 * MILLI);
+        let Some(client) = self.zk_client(pid) else { return };
         client.reconnect_serial += 1;
         let serial = client.reconnect_serial;
-        self.after(delay, Happening::Reconnect(pid, serial));
+        self.after(delay, SimEvent::Reconnect(pid, serial));
     }
 
     pub fn reconnect(&mut self, pid: Pid, serial: u64) {
         let now = self.now;
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
-            process.frozen.push(Happening::Reconnect(pid, serial));
+            process.frozen.push(SimEvent::Reconnect(pid, serial));
             return;
         }
         let node = process.place.node;
         let self_expiry = process.clock.until(SELF_EXPIRY);
-        let client = &mut process.keeper;
+        let client = &mut process.zk_client;
         if client.reconnect_serial != serial || client.connection.is_some() {
             return;
         }
@@ -90,21 +90,21 @@ impl World {
             self.session_over(pid);
             return;
         }
-        if self.keepers.down || self.keepers.isolated.contains(&node) {
+        if self.ensemble.down || self.ensemble.isolated.contains(&node) {
             self.after_connection_lost(pid);
             return;
         }
-        let Some(mut roll) = self.roll_of(pid, Organ::Connection) else { return };
-        let Some(server) = self.some_server(&mut roll) else {
+        let Some(mut rng) = self.rng_of(pid, Component::Connection) else { return };
+        let Some(server) = self.some_server(&mut rng) else {
             self.after_connection_lost(pid);
             return;
         };
-        let Some(client) = self.keeper(pid) else { return };
+        let Some(client) = self.zk_client(pid) else { return };
         let session = match client.session {
             None => {
                 client.number += 1;
                 let session = self.zoo.connect(server);
-                self.keepers.owners.insert(session, pid);
+                self.ensemble.owners.insert(session, pid);
                 session
             }
             Some(session) => match self.zoo.attach(session, server) {
@@ -120,9 +120,9 @@ impl World {
                 }
             },
         };
-        self.keepers.silent.remove(&session);
-        let id = self.fresh();
-        let Some(client) = self.keeper(pid) else { return };
+        self.ensemble.silent.remove(&session);
+        let id = self.next_serial();
+        let Some(client) = self.zk_client(pid) else { return };
         client.session = Some(session);
         client.connection = Some(Connection { id, server, mute: Silence::Nothing });
         client.silent_since = None;
@@ -131,23 +131,23 @@ impl World {
             format!("{pid:?} is connected to server {server} by {session:?}")
         });
         let event = KeeperEvent::Connected { session: number, timeout_ms: SESSION_TIMEOUT / MILLI };
-        self.tell(pid, Event::Keeper(event));
+        self.send_event(pid, Event::Keeper(event));
         self.flush(pid);
-        self.pump();
+        self.deliver_responses();
     }
 
     /// A client finds its connection dead that has been so for a while.
     pub fn notice(&mut self, pid: Pid, connection: u64) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
-            process.frozen.push(Happening::Notice(pid, connection));
+            process.frozen.push(SimEvent::Notice(pid, connection));
             return;
         }
-        let Some(session) = process.keeper.session else { return };
-        if process.keeper.connection.is_some_and(|current| current.id == connection) {
+        let Some(session) = process.zk_client.session else { return };
+        if process.zk_client.connection.is_some_and(|current| current.id == connection) {
             let waiting = self.zoo.waiting(session);
-            let Some(mut roll) = self.roll_of(pid, Organ::Connection) else { return };
-            let adrift = self.adrift(&mut roll, waiting);
+            let Some(mut rng) = self.rng_of(pid, Component::Connection) else { return };
+            let adrift = self.adrift(&mut rng, waiting);
             self.break_connection(pid, adrift);
         }
     }
@@ -155,7 +155,7 @@ impl World {
     /// Takes a part of a connection's life away; the client notices after a while.
     pub fn mute(&mut self, pid: Pid, mute: Silence, notice: Micros) {
         let now = self.now;
-        let Some(client) = self.keeper(pid) else { return };
+        let Some(client) = self.zk_client(pid) else { return };
         let (Some(connection), Some(session)) = (&mut client.connection, client.session) else { return };
         connection.mute = mute;
         let id = connection.id;
@@ -163,6 +163,6 @@ impl World {
             client.falls_silent(now);
             self.watch_session(session);
         }
-        self.after(notice, Happening::Notice(pid, id));
+        self.after(notice, SimEvent::Notice(pid, id));
     }
 }

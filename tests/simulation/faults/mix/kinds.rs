@@ -106,16 +106,16 @@ const TWO: Mix = Mix {
     corrupt_states: 0,
     entry_bytes_max: None,
     store: None,
-    think: delay(0, 50 * MILLI),
-    keeper: delay(200, 2 * MILLI),
+    think_time: delay(0, 50 * MILLI),
+    zookeeper: delay(200, 2 * MILLI),
     site_distance: 0,
     behind: delay(100, 30 * MILLI),
     network: delay(50, 2 * MILLI),
     disk: delay(50, 3 * MILLI),
     machine: delay(10, MILLI),
     downtime: delay(MILLI, 400 * MILLI),
-    spell: delay(20 * MILLI, 900 * MILLI),
-    calm: delay(5 * MILLI, 600 * MILLI),
+    fault_duration: delay(20 * MILLI, 900 * MILLI),
+    fault_interval: delay(5 * MILLI, 600 * MILLI),
     weights: ROUGH,
     backwards: false,
     dropped: 50,
@@ -171,7 +171,7 @@ pub const MIXES: &[Mix] = &[
         name: "rebirth",
         share: 4,
         weights: Weights { kill: 10, power: 10, wipe: 10, older: 5, kill_all: 10, wipe_all: 10, flip: 4, ..NOTHING },
-        calm: delay(2 * MILLI, 150 * MILLI),
+        fault_interval: delay(2 * MILLI, 150 * MILLI),
         downtime: delay(MILLI, 150 * MILLI),
         killed_in_step: 60,
         ..TWO
@@ -192,7 +192,7 @@ pub const MIXES: &[Mix] = &[
             election: 3,
             ..NOTHING
         },
-        calm: delay(2 * MILLI, 150 * MILLI),
+        fault_interval: delay(2 * MILLI, 150 * MILLI),
         given_up: 300,
         killed_in_step: 0,
         ..TWO
@@ -201,7 +201,7 @@ pub const MIXES: &[Mix] = &[
     Mix {
         name: "dragged",
         share: 2,
-        think: delay(0, 10 * MILLI),
+        think_time: delay(0, 10 * MILLI),
         weights: Weights {
             drag: 20,
             partition: 12,
@@ -213,8 +213,8 @@ pub const MIXES: &[Mix] = &[
             hand_over: 6,
             ..NOTHING
         },
-        calm: delay(2 * MILLI, 150 * MILLI),
-        spell: delay(200 * MILLI, 2 * SECOND),
+        fault_interval: delay(2 * MILLI, 150 * MILLI),
+        fault_duration: delay(200 * MILLI, 2 * SECOND),
         killed_in_step: 0,
         wal_bytes: 3 * 1024,
         wal_segments: 12,
@@ -225,7 +225,7 @@ pub const MIXES: &[Mix] = &[
         name: "twins",
         share: 1,
         weights: Weights { twin: 20, pause: 20, isolate: 4, partition: 4, kill: 2, cut: 4, ..NOTHING },
-        calm: delay(2 * MILLI, 100 * MILLI),
+        fault_interval: delay(2 * MILLI, 100 * MILLI),
         killed_in_step: 0,
         ..TWO
     },
@@ -235,8 +235,8 @@ pub const MIXES: &[Mix] = &[
         share: 1,
         nodes: 1,
         weights: Weights { quota: 20, cut: 20, mute: 10, expire: 4, ..NOTHING },
-        calm: delay(2 * MILLI, 60 * MILLI),
-        spell: delay(10 * MILLI, 200 * MILLI),
+        fault_interval: delay(2 * MILLI, 60 * MILLI),
+        fault_duration: delay(10 * MILLI, 200 * MILLI),
         given_up: 1_000,
         killed_in_step: 0,
         ..TWO
@@ -247,7 +247,7 @@ pub const MIXES: &[Mix] = &[
         share: 2,
         servers: 1,
         weights: Weights { cut: 10, mute: 6, pause: 1, kill: 1, ..NOTHING },
-        calm: delay(2 * MILLI, 80 * MILLI),
+        fault_interval: delay(2 * MILLI, 80 * MILLI),
         given_up: 500,
         killed_in_step: 0,
         wal_bytes: 3 * 1024,
@@ -285,7 +285,7 @@ pub const MIXES: &[Mix] = &[
             veto: 4,
             ..NOTHING
         },
-        calm: delay(2 * MILLI, 200 * MILLI),
+        fault_interval: delay(2 * MILLI, 200 * MILLI),
         downtime: delay(MILLI, 150 * MILLI),
         ..TWO
     },
@@ -294,7 +294,7 @@ pub const MIXES: &[Mix] = &[
         name: "clocks",
         share: 2,
         weights: Weights { leap: 10, drift: 6, suspend: 10, pause: 4, isolate: 3, kill: 2, partition: 4, ..NOTHING },
-        calm: delay(2 * MILLI, 150 * MILLI),
+        fault_interval: delay(2 * MILLI, 150 * MILLI),
         killed_in_step: 0,
         ..TWO
     },
@@ -303,8 +303,8 @@ pub const MIXES: &[Mix] = &[
     Mix {
         name: "slow",
         share: 1,
-        keeper: delay(20 * MILLI, 120 * MILLI),
-        calm: delay(100 * MILLI, 1_500 * MILLI),
+        zookeeper: delay(20 * MILLI, 120 * MILLI),
+        fault_interval: delay(100 * MILLI, 1_500 * MILLI),
         ..TWO
     },
     // Hardly any fault: the paths without them, snapshots and trimming at full speed.
@@ -313,9 +313,9 @@ pub const MIXES: &[Mix] = &[
         share: 1,
         machines: Machines::Durable,
         clients: 6,
-        think: delay(0, 3 * MILLI),
+        think_time: delay(0, 3 * MILLI),
         weights: Weights { kill: 2, wipe: 2, hand_over: 2, ..NOTHING },
-        calm: delay(300 * MILLI, 2 * SECOND),
+        fault_interval: delay(300 * MILLI, 2 * SECOND),
         dropped: 0,
         duplicated: 0,
         reordered: 0,
@@ -352,7 +352,7 @@ pub const MIXES: &[Mix] = &[
         shared: 1,
         appends_in_flight: 2,
         clients: 6,
-        think: delay(0, 5 * MILLI),
+        think_time: delay(0, 5 * MILLI),
         weights: Weights { quota: 10, cut: 12, deny: 6, ..ROUGH },
         given_up: 300,
         wal_bytes: 64 << 10,
@@ -373,9 +373,9 @@ pub const EXTENSIONS: &[Mix] = &[
     Mix {
         name: "forwarding-links",
         nodes: 3,
-        think: delay(0, 8 * MILLI),
+        think_time: delay(0, 8 * MILLI),
         weights: Weights { partition: 4, one_way: 8, unlink: 8, hand_over: 10, pause: 3, ..NOTHING },
-        calm: delay(2 * MILLI, 150 * MILLI),
+        fault_interval: delay(2 * MILLI, 150 * MILLI),
         dropped: 500,
         duplicated: 1_000,
         reordered: 1_000,
@@ -399,8 +399,8 @@ pub const EXTENSIONS: &[Mix] = &[
         name: "fast",
         fast_timeout: Some(30 * MILLI),
         weights: Weights { pause: 40, power: 20, partition: 20, ..ROUGH },
-        spell: delay(20 * MILLI, 300 * MILLI),
-        calm: delay(100 * MILLI, SECOND),
+        fault_duration: delay(20 * MILLI, 300 * MILLI),
+        fault_interval: delay(100 * MILLI, SECOND),
         killed_in_step: 2,
         ..FORWARDING
     },
@@ -410,7 +410,7 @@ pub const EXTENSIONS: &[Mix] = &[
         groups: 2,
         clients: 2,
         steers_elections: true,
-        calm: delay(5 * MILLI, 300 * MILLI),
+        fault_interval: delay(5 * MILLI, 300 * MILLI),
         ..FORWARDING
     },
     Mix {
@@ -418,7 +418,7 @@ pub const EXTENSIONS: &[Mix] = &[
         groups: 2,
         clients: 2,
         disturbs_replicas: true,
-        calm: delay(5 * MILLI, SECOND),
+        fault_interval: delay(5 * MILLI, SECOND),
         has_releases: true,
         stale: 300,
         ..FORWARDING
@@ -466,7 +466,7 @@ const UNRELIABLE: StoreMix = StoreMix {
 const STORE: Mix = Mix {
     name: "store",
     store: Some(UNRELIABLE),
-    think: delay(0, 30 * MILLI),
+    think_time: delay(0, 30 * MILLI),
     wal_bytes: 4 * 1024,
     wal_segments: 24,
     ..FORWARDING
@@ -508,7 +508,7 @@ pub const STORES: &[Mix] = &[
         name: "store-rejoin",
         nodes: 3,
         disturbs_replicas: true,
-        calm: delay(5 * MILLI, SECOND),
+        fault_interval: delay(5 * MILLI, SECOND),
         has_releases: true,
         ..STORE
     },
@@ -553,8 +553,8 @@ const SITE: Mix = Mix {
     lead_near_zookeeper: true,
     site_distance: 5 * MILLI,
     weights: Weights { drag: 4, kill: 2, wipe: 2, shut_down: 2, veto: 4, quota: 2, partition: 2, ..SITE_FAULTS },
-    think: delay(0, 150 * MILLI),
-    calm: delay(5 * MILLI, 4 * SECOND),
+    think_time: delay(0, 150 * MILLI),
+    fault_interval: delay(5 * MILLI, 4 * SECOND),
     killed_in_step: 1,
     given_up: 5,
     ..FORWARDING
@@ -574,9 +574,9 @@ pub const SITES: &[Mix] = &[
         site_distance: 2 * MILLI,
         lead_near_zookeeper: false,
         weights: Weights { wipe: 8, veto: 8, quota: 16, hand_over: 4, partition: 12, ..SITE_FAULTS },
-        spell: delay(20 * MILLI, 500 * MILLI),
-        think: delay(0, 20 * MILLI),
-        calm: delay(2 * MILLI, 150 * MILLI),
+        fault_duration: delay(20 * MILLI, 500 * MILLI),
+        think_time: delay(0, 20 * MILLI),
+        fault_interval: delay(2 * MILLI, 150 * MILLI),
         wal_bytes: 3 * 1024,
         wal_segments: 16,
         ..SITE
@@ -585,7 +585,7 @@ pub const SITES: &[Mix] = &[
 
 /// The runs in which the clients ask for more than the nodes may send to ZooKeeper.
 pub const CAPS: &[Mix] = &[
-    Mix { name: "caps", rate_cap: Some((16 << 10, 1_000)), calm: delay(5 * MILLI, 2 * SECOND), ..FORWARDING },
+    Mix { name: "caps", rate_cap: Some((16 << 10, 1_000)), fault_interval: delay(5 * MILLI, 2 * SECOND), ..FORWARDING },
     Mix { name: "caps-groups", rate_cap: Some((1 << 20, 30)), share: 1, groups: 3, clients: 2, ..TWO },
     Mix { name: "caps-time", rate_cap: Some((24 << 10, 40)), nodes: 3, entry_bytes_max: Some(160), ..TIME },
     // Here the limit is the standby, whose state machine is slow and often corrupt.
@@ -595,7 +595,7 @@ pub const CAPS: &[Mix] = &[
         takeover_bound: Some(SECOND),
         corrupt_states: 100,
         machine: delay(10, 30 * MILLI),
-        calm: delay(5 * MILLI, 2 * SECOND),
+        fault_interval: delay(5 * MILLI, 2 * SECOND),
         ..FORWARDING
     },
     Mix { name: "standby-store", has_releases: true, corrupt_states: 50, nodes: 3, ..STORE },
@@ -618,8 +618,8 @@ const SPREAD: Mix = Mix {
     groups: 5,
     clients: 1,
     spreading_nodes: &[1, 2, 3],
-    think: delay(0, 500 * MILLI),
-    calm: delay(5 * MILLI, 3 * SECOND),
+    think_time: delay(0, 500 * MILLI),
+    fault_interval: delay(5 * MILLI, 3 * SECOND),
     killed_in_step: 1,
     ..FORWARDING
 };
@@ -641,7 +641,7 @@ pub const QUIET: Mix = Mix {
     fast_timeout: None,
     early_snapshots: None,
     weights: NOTHING,
-    calm: delay(SECOND, SECOND),
+    fault_interval: delay(SECOND, SECOND),
     dropped: 0,
     duplicated: 0,
     reordered: 0,

@@ -1,20 +1,20 @@
 //! Failures that are made up, by somebody who watches a real run, and what shrinking leaves of them.
 
 use super::*;
-use crate::faults::decisions::Came;
-use crate::faults::shrink::Ended;
+use crate::faults::decisions::InjectedFault;
+use crate::faults::shrink::RunResult;
 use crate::of_seed;
 
 /// Watches a run, and says that it failed if these came true in this order.
-fn fails_after(trial: &Trial, kinds: &[&str]) -> Ended {
-    let mut ended = trial.run(false);
+fn fails_after(trial: &Trial, kinds: &[&str]) -> RunResult {
+    let mut run_result = trial.run(false);
     let mut wanted = kinds.iter().peekable();
-    for came in &ended.came {
-        wanted.next_if(|kind| **kind == came.name.what);
+    for injected in &run_result.injected {
+        wanted.next_if(|kind| **kind == injected.name.what);
     }
-    let pid = ended.came.len();
-    ended.failure = wanted.next().is_none().then(|| format!("I0: Pid({pid}) saw it: it came to {kinds:?}"));
-    ended
+    let pid = run_result.injected.len();
+    run_result.failure = wanted.next().is_none().then(|| format!("I0: Pid({pid}) saw it: it came to {kinds:?}"));
+    run_result
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn a_failing_run_is_shrunk_to_what_it_takes_and_its_script_replays_it() {
     let trial = (0..200).map(of_seed).find(|trial| play(trial).failure.is_some()).expect("a seed comes to that");
     let shrunk = shrink(&trial, RUNS, play).expect("it fails");
     assert!(shrunk.minimal && shrunk.runs <= RUNS, "{} runs", shrunk.runs);
-    let left = &shrunk.ended.came;
+    let left = &shrunk.run_result.injected;
     // What is aimed at a step takes what brings that about.
     assert!(left.len() <= 2 * KINDS.len(), "of {} decisions: {left:?}", shrunk.from);
     assert!(shrunk.from > 20 * KINDS.len(), "many were drawn: {}", shrunk.from);
@@ -36,33 +36,37 @@ fn a_failing_run_is_shrunk_to_what_it_takes_and_its_script_replays_it() {
     assert_eq!((script.trial.seed, script.trial.until), (trial.seed, shrunk.trial.until));
     let again = play(&script.trial);
     assert_eq!(again.failure.as_deref().map(class), Some(script.fails));
-    assert_eq!((again.hash, &again.came), (shrunk.ended.hash, left));
+    assert_eq!((again.hash, &again.injected), (shrunk.run_result.hash, left));
 
     for out in left {
-        let rest = left.iter().filter(|came| *came != out).map(|came| came.name.to_string());
+        let rest = left.iter().filter(|injected| *injected != out).map(|injected| injected.name.to_string());
         let trial = Trial { allowed: Allowed::Only(rest.collect()), ..script.trial.clone() };
         assert_eq!(play(&trial).failure, None, "without {out:?}");
     }
 }
 
 #[test]
-fn what_fails_for_no_decision_is_shrunk_to_none() {
-    let play = |trial: &Trial| Ended { failure: Some("always".to_owned()), ..trial.run(false) };
+fn a_failure_without_a_cause_is_shrunk_to_no_faults() {
+    let play = |trial: &Trial| RunResult { failure: Some("always".to_owned()), ..trial.run(false) };
     let shrunk = shrink(&of_seed(3), RUNS, play).expect("it fails");
-    assert!(shrunk.from > 0 && shrunk.ended.came.is_empty() && shrunk.minimal, "{:?}", shrunk.ended.came);
+    assert!(
+        shrunk.from > 0 && shrunk.run_result.injected.is_empty() && shrunk.minimal,
+        "{:?}",
+        shrunk.run_result.injected
+    );
 }
 
 #[test]
 fn a_failure_of_another_kind_is_not_taken_for_the_same() {
     let trial = of_seed(3);
-    let all = trial.run(false).came.len();
+    let all = trial.run(false).injected.len();
     let play = |trial: &Trial| {
-        let ended = trial.run(false);
-        let what = if ended.came.len() < all { "I2: something else" } else { "I1: lost" };
-        Ended { failure: Some(what.to_owned()), ..ended }
+        let run_result = trial.run(false);
+        let what = if run_result.injected.len() < all { "I2: something else" } else { "I1: lost" };
+        RunResult { failure: Some(what.to_owned()), ..run_result }
     };
     let shrunk = shrink(&trial, 40, play).expect("it fails");
-    assert_eq!(shrunk.ended.came.len(), all);
+    assert_eq!(shrunk.run_result.injected.len(), all);
     assert_eq!(shrunk.runs, 40, "not a run more than allowed");
     assert!(!shrunk.minimal);
     assert!(shrink(&trial, 40, |trial| trial.run(false)).is_none(), "what does not fail cannot be shrunk");
@@ -71,8 +75,14 @@ fn a_failure_of_another_kind_is_not_taken_for_the_same() {
 #[test]
 fn a_fault_that_is_ruled_out_moves_no_other_fault() {
     let faults = |trial: &Trial| -> Vec<(u64, String)> {
-        let of_mix = |came: &Came| came.name.to_string().starts_with("faults/");
-        trial.run(false).came.iter().filter(|came| of_mix(came)).map(|came| (came.at, came.name.to_string())).collect()
+        let of_mix = |injected: &InjectedFault| injected.name.to_string().starts_with("faults/");
+        trial
+            .run(false)
+            .injected
+            .iter()
+            .filter(|injected| of_mix(injected))
+            .map(|injected| (injected.at, injected.name.to_string()))
+            .collect()
     };
     for seed in 0..10 {
         let trial = of_seed(seed);
@@ -94,12 +104,15 @@ fn no_script_that_is_kept_fails_any_more() {
     assert!(!scripts.is_empty(), "none is kept");
     for (path, script) in scripts {
         let name = golden::name(&path);
-        let ended = script.trial.run(false);
+        let run_result = script.trial.run(false);
         let Allowed::Only(names) = &script.trial.allowed else { panic!("{name}: a script says what is allowed") };
-        println!("{name}: {} of {} decisions came true", ended.came.len(), names.len());
-        assert_eq!(ended.failure, None, "{name}");
+        println!("{name}: {} of {} decisions came true", run_result.injected.len(), names.len());
+        assert_eq!(run_result.failure, None, "{name}");
         // As code and world change, decisions get other names. One that nothing comes of shows nothing.
-        assert!(names.is_empty() || !ended.came.is_empty(), "{name}: none of its decisions comes true any more");
+        assert!(
+            names.is_empty() || !run_result.injected.is_empty(),
+            "{name}: none of its decisions comes true any more"
+        );
     }
 }
 
@@ -127,12 +140,12 @@ fn failures_are_told_apart_by_their_words_alone() {
 }
 
 #[test]
-fn what_is_no_script_of_a_run_is_refused() {
+fn an_invalid_replay_script_is_refused() {
     let script = "# It broke.\nseed 3\nmix two\nuntil 70\nfails I1: lost\nkeep faults/3/kill at 7 ms\n---\n";
     let read: Script = script.parse().expect("a script");
     assert_eq!(read.trial.allowed, Allowed::Only(["faults/3/kill".to_owned()].into()));
     assert_eq!((read.trial.seed, read.trial.mix.name, read.trial.until, read.bug), (3, "two", 70, None));
-    for (wrong, complaint) in [
+    for (wrong, failure_message) in [
         (script.replace("---\n", ""), "no line --- behind the decisions"),
         (script.replace("seed 3\n", ""), "not one line \"seed\""),
         (script.replace("seed 3\n", "seed 3\nseed 4\n"), "not one line \"seed\""),
@@ -140,6 +153,6 @@ fn what_is_no_script_of_a_run_is_refused() {
         (script.replace("mix two", "mix up"), "no such mix: \"up\""),
         (script.replace("keep ", "keeps "), "line 6: \"keeps faults/3/kill at 7 ms\" says nothing"),
     ] {
-        assert_eq!(wrong.parse::<Script>().expect_err("it is none"), complaint);
+        assert_eq!(wrong.parse::<Script>().expect_err("it is none"), failure_message);
     }
 }

@@ -2,18 +2,18 @@
 
 /// How much a cause says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Weight {
+pub enum Importance {
     /// Told only where there is no other cause for an effect.
-    Dull,
+    Low,
     /// Told where it has an effect.
-    Plain,
+    Normal,
     /// Always told.
-    Loud,
+    High,
 }
 
 /// Something a core wants done.
 #[derive(Debug)]
-pub struct Wish {
+pub struct EffectText {
     pub words: String,
     pub read: bool,
     /// A look that showed nothing new.
@@ -24,20 +24,20 @@ pub struct Wish {
 #[derive(Debug, Default)]
 pub struct Line {
     pub who: String,
-    pub causes: Vec<(Weight, String)>,
-    pub wishes: Vec<Wish>,
+    pub causes: Vec<(Importance, String)>,
+    pub effect_texts: Vec<EffectText>,
     pub dropped: bool,
 }
 
 /// Adds a cause that is not there yet.
-pub fn push_once(list: &mut Vec<(Weight, String)>, cause: (Weight, String)) {
+pub fn push_once(list: &mut Vec<(Importance, String)>, cause: (Importance, String)) {
     if !list.contains(&cause) {
         list.push(cause);
     }
 }
 
 /// What a peer says, or is told, several times in a row is said once.
-fn gathered<'a>(all: impl Iterator<Item = &'a str>) -> Vec<String> {
+fn merged<'a>(all: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut list: Vec<String> = Vec::new();
     let mut before = "";
     for words in all {
@@ -76,15 +76,15 @@ fn folded(text: &[String]) -> Vec<String> {
 }
 
 impl Line {
-    fn shown(&self) -> impl Iterator<Item = &Wish> {
-        self.wishes.iter().filter(|wish| !wish.dropped)
+    fn shown(&self) -> impl Iterator<Item = &EffectText> {
+        self.effect_texts.iter().filter(|effect_text| !effect_text.dropped)
     }
 
-    fn least(&self) -> Weight {
-        let heaviest = self.causes.iter().map(|(weight, _)| *weight).max().unwrap_or(Weight::Dull);
+    fn least(&self) -> Importance {
+        let highest = self.causes.iter().map(|(importance, _)| *importance).max().unwrap_or(Importance::Low);
         match self.shown().next() {
-            None => Weight::Loud,
-            Some(_) => heaviest.min(Weight::Plain),
+            None => Importance::High,
+            Some(_) => highest.min(Importance::Normal),
         }
     }
 
@@ -92,33 +92,37 @@ impl Line {
     pub fn only_reads(&self) -> bool {
         !self.dropped
             && self.shown().count() > 0
-            && self.shown().all(|wish| wish.read)
-            && self.causes.iter().all(|(weight, _)| *weight != Weight::Loud)
+            && self.shown().all(|effect_text| effect_text.read)
+            && self.causes.iter().all(|(importance, _)| *importance != Importance::High)
     }
 
     /// As text, if there is something to tell.
     pub fn text(&self) -> Option<String> {
         let least = self.least();
-        let causes = self.causes.iter().filter(|(weight, _)| *weight >= least).map(|(_, words)| words.as_str());
-        let causes = gathered(causes);
-        let mut wishes: Vec<String> = Vec::new();
+        let causes = self.causes.iter().filter(|(importance, _)| *importance >= least).map(|(_, words)| words.as_str());
+        let causes = merged(causes);
+        let mut effect_texts: Vec<String> = Vec::new();
         let mut reading = false;
-        for wish in self.shown() {
-            wishes.push(if wish.read && !reading { format!("read {}", wish.words) } else { wish.words.clone() });
-            reading = wish.read;
+        for effect_text in self.shown() {
+            effect_texts.push(if effect_text.read && !reading {
+                format!("read {}", effect_text.words)
+            } else {
+                effect_text.words.clone()
+            });
+            reading = effect_text.read;
         }
-        let wishes = gathered(wishes.iter().map(String::as_str));
-        match (self.dropped, causes.is_empty(), wishes.is_empty()) {
+        let effect_texts = merged(effect_texts.iter().map(String::as_str));
+        match (self.dropped, causes.is_empty(), effect_texts.is_empty()) {
             (true, ..) | (_, true, true) => None,
             (_, _, true) => Some(format!("{}  {}", self.who, causes.join(", "))),
-            (_, true, _) => Some(format!("{}  -> {}", self.who, wishes.join(", "))),
-            _ => Some(format!("{}  {} -> {}", self.who, causes.join(", "), wishes.join(", "))),
+            (_, true, _) => Some(format!("{}  -> {}", self.who, effect_texts.join(", "))),
+            _ => Some(format!("{}  {} -> {}", self.who, causes.join(", "), effect_texts.join(", "))),
         }
     }
 }
 
 /// Lines as text.
-pub fn told(lines: &[Line]) -> Vec<String> {
+pub fn render(lines: &[Line]) -> Vec<String> {
     let mut text: Vec<String> = Vec::new();
     let mut lines = lines.iter().peekable();
     while let Some(line) = lines.next() {
@@ -127,11 +131,11 @@ pub fn told(lines: &[Line]) -> Vec<String> {
             continue;
         }
         // Reads that follow each other are one line, whatever answers come between.
-        let mut words: Vec<&str> = line.shown().map(|wish| wish.words.as_str()).collect();
+        let mut words: Vec<&str> = line.shown().map(|effect_text| effect_text.words.as_str()).collect();
         while let Some(next) =
             lines.next_if(|next| next.text().is_none() || (next.only_reads() && next.who == line.who))
         {
-            words.extend(next.shown().filter(|_| !next.dropped).map(|wish| wish.words.as_str()));
+            words.extend(next.shown().filter(|_| !next.dropped).map(|effect_text| effect_text.words.as_str()));
         }
         text.push(format!("{}  -> read {}", line.who, words.join(", ")));
     }

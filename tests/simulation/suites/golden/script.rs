@@ -6,7 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::faults::hold::Part;
+use crate::faults::hold::HoldPoint;
 use crate::faults::mix::{Micros, MILLI, SECOND};
 
 /// Where a script is wrong, or its world.
@@ -112,9 +112,9 @@ pub enum Command {
     KeepSockets,
     /// One request of those that are left in sockets is served.
     ServeSocket,
-    Hold(u64, Part),
+    Hold(u64, HoldPoint),
     /// Lets everything go on, or just so many of what waits.
-    Release(u64, Part, Option<u64>),
+    Release(u64, HoldPoint, Option<u64>),
     Delete(Target),
     Damage(Target),
     /// ZooKeeper loses everything, and the group is founded once more.
@@ -163,8 +163,8 @@ fn end(word: &str) -> Option<End> {
     }
 }
 
-fn part(word: &str) -> Option<Part> {
-    Part::ALL.into_iter().find(|part| part.to_string() == word)
+fn part(word: &str) -> Option<HoldPoint> {
+    HoldPoint::ALL.into_iter().find(|part| part.to_string() == word)
 }
 
 fn time(word: &str) -> Option<Micros> {

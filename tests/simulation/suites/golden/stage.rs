@@ -7,13 +7,13 @@ use bequest_recovery::record::{self, Segment, Uuid};
 use bytes::Bytes;
 
 use super::script::{Command, Condition, End, Failure, Script, Step, Target};
-use super::transcript::Tale;
+use super::transcript::Transcript;
 use crate::environment::bootstrap;
 use crate::environment::forwarding::LONG_TIMEOUT;
 use crate::environment::network::Block;
 use crate::environment::process::number;
-use crate::environment::rng::Dice;
-use crate::environment::world::{Happening, Pid, Place, World};
+use crate::environment::rng::RngStreams;
+use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::environment::zookeeper::Silence;
 use crate::faults::crash::Death;
 use crate::faults::mix::{Delay, Micros, Mix, MILLI, QUIET, SECOND};
@@ -23,7 +23,7 @@ pub const CALM: Mix = Mix {
     name: "golden",
     clients: 1,
     servers: 1,
-    keeper: fixed(MILLI),
+    zookeeper: fixed(MILLI),
     network: fixed(200),
     disk: fixed(500),
     machine: fixed(100),
@@ -37,7 +37,7 @@ pub const CALM: Mix = Mix {
 const RECORDED: Mix = CALM.legacy();
 
 // A condition that does not hold after this long never will.
-const PATIENCE: Micros = 60 * SECOND;
+const TIMEOUT: Micros = 60 * SECOND;
 // Longer than three beats.
 const QUIET_FOR: Micros = 100 * MILLI;
 
@@ -55,16 +55,16 @@ pub fn play(text: &str) -> Result<String, Failure> {
     let mut played = Vec::new();
     for block in &script.blocks {
         let mut lines = block.head.clone();
-        let mut told = Vec::new();
+        let mut spans = Vec::new();
         for step in &block.steps {
-            let mark = stage.tale().map_or(0, Tale::mark);
+            let mark = stage.transcript().map_or(0, Transcript::mark);
             stage.carry_out(step)?;
-            told.push((step.given, mark, stage.tale().map_or(0, Tale::mark)));
+            spans.push((step.given, mark, stage.transcript().map_or(0, Transcript::mark)));
         }
         // A look is found to have shown nothing only once it is answered: lines are written down at the end.
-        for (given, from, to) in told {
-            if let (false, Some(tale)) = (given, stage.tale()) {
-                lines.extend(tale.between(from, to));
+        for (given, from, to) in spans {
+            if let (false, Some(transcript)) = (given, stage.transcript()) {
+                lines.extend(transcript.between(from, to));
             }
         }
         played.push(lines.join("\n"));
@@ -78,8 +78,8 @@ struct Stage {
 }
 
 impl Stage {
-    fn tale(&self) -> Option<&Tale> {
-        self.world.as_ref().and_then(|world| world.tale.as_ref())
+    fn transcript(&self) -> Option<&Transcript> {
+        self.world.as_ref().and_then(|world| world.transcript.as_ref())
     }
 
     fn carry_out(&mut self, step: &Step) -> Result<(), Failure> {
@@ -89,7 +89,7 @@ impl Stage {
                 let mix = self.mix;
                 // A script's bounds live as long as the test program.
                 let world = self.world.get_or_insert_with(|| calm(Box::leak(Box::new(mix))));
-                world.obey(command)
+                world.execute(command)
             }
         };
         result.map_err(|what| Failure { line: step.line, what })
@@ -119,11 +119,11 @@ pub fn empty() -> World {
 }
 
 fn calm(mix: &'static Mix) -> World {
-    let mut world = World::empty(Dice::even(), mix, false);
-    world.by_hand = true;
+    let mut world = World::empty(RngStreams::even(), mix, false);
+    world.is_manual = true;
     // Stops are what some scripts are about; all others show that there are none.
-    world.hostile = true;
-    world.tale = Some(Tale::behind(&world.zoo));
+    world.expects_stops = true;
+    world.transcript = Some(Transcript::behind(&world.zoo));
     world
 }
 
@@ -140,7 +140,7 @@ impl World {
     ///
     /// # Errors
     /// If the world does not allow it.
-    pub fn obey(&mut self, command: &Command) -> Result<(), String> {
+    pub fn execute(&mut self, command: &Command) -> Result<(), String> {
         match command {
             Command::Set(..) => return Err("set comes before everything else".to_owned()),
             Command::Start(nodes) => {
@@ -148,13 +148,13 @@ impl World {
                     if self.at(own(*node)).is_some() {
                         return Err(format!("n{node} runs"));
                     }
-                    self.give_birth(own(*node));
+                    self.start_process(own(*node));
                 }
             }
             Command::StartElsewhere(node) => self.start_twin_of(*node),
             Command::Kill(nodes) => {
                 for node in nodes {
-                    self.die(self.of(*node)?, Death::Process);
+                    self.terminate(self.of(*node)?, Death::Process);
                 }
             }
             Command::Wipe(nodes) => {
@@ -168,20 +168,20 @@ impl World {
             Command::Pause(node) => self.pause(self.of(*node)?),
             Command::Continue(node) => self.resume(self.of(*node)?),
             Command::ShutDown(node) => self.shut_down(self.of(*node)?),
-            Command::HandOver(node) => self.tell(self.of(*node)?, Event::HandOver { group: number(0) }),
+            Command::HandOver(node) => self.send_event(self.of(*node)?, Event::HandOver { group: number(0) }),
             Command::Pass(time) => {
                 let until = self.now + time;
                 // Something must happen at the end, or time would stand still.
-                self.after(*time, Happening::Moment);
+                self.after(*time, SimEvent::Moment);
                 self.run(u64::MAX, until, |_| false);
             }
             Command::Until(condition) => self.wait_for(*condition)?,
-            command => return self.obey_client(command),
+            command => return self.execute_client_command(command),
         }
         Ok(())
     }
 
-    fn obey_client(&mut self, command: &Command) -> Result<(), String> {
+    fn execute_client_command(&mut self, command: &Command) -> Result<(), String> {
         match command {
             Command::Propose(node, count) => {
                 let pid = self.of(*node)?;
@@ -197,19 +197,19 @@ impl World {
             Command::Read(node) => self.read(0, self.of(*node)?),
             Command::Submit(node) => self.forward_write(0, self.of(*node)?, LONG_TIMEOUT),
             Command::Query(node) => _ = self.forward_read(0, self.of(*node)?, None, LONG_TIMEOUT),
-            command => return self.obey_fault(command),
+            command => return self.execute_fault(command),
         }
         Ok(())
     }
 
-    fn obey_fault(&mut self, command: &Command) -> Result<(), String> {
+    fn execute_fault(&mut self, command: &Command) -> Result<(), String> {
         match command {
             Command::Cut(node, End::ZooKeeper) => {
-                self.keepers.isolated.insert(*node);
+                self.ensemble.isolated.insert(*node);
                 self.break_connection(self.of(*node)?, 0);
             }
             Command::Heal(node, End::ZooKeeper) => {
-                self.keepers.isolated.remove(node);
+                self.ensemble.isolated.remove(node);
             }
             Command::Cut(node, End::Node(other)) => self.block_both(*node, *other, Block::Silent),
             Command::Refuse(node, other) => self.block_both(*node, *other, Block::Reject),
@@ -219,14 +219,14 @@ impl World {
             // Its client notices when the connection is broken by a command.
             Command::Mute { node, answers } => {
                 let silence = if *answers { Silence::Answers } else { Silence::Both };
-                self.mute(self.of(*node)?, silence, PATIENCE * 60);
+                self.mute(self.of(*node)?, silence, TIMEOUT * 60);
             }
             Command::Break { node, leaving } => self.break_connection(self.of(*node)?, *leaving as usize),
             Command::Expire(node) => {
                 let session = self.session_of(*node)?;
                 self.expire_session(session);
             }
-            Command::KeepSockets => self.keepers.sockets_kept = true,
+            Command::KeepSockets => self.ensemble.sockets_kept = true,
             Command::ServeSocket => {
                 if self.zoo.adrift() == 0 {
                     return Err("nothing is left in a socket".to_owned());
@@ -266,7 +266,7 @@ impl World {
 
     fn session_of(&self, node: u64) -> Result<bequest_recovery::model::SessionId, String> {
         let process = &self.processes[&self.of(node)?];
-        process.keeper.session.ok_or_else(|| format!("n{node} has no session"))
+        process.zk_client.session.ok_or_else(|| format!("n{node} has no session"))
     }
 
     fn znode(&self, target: Target) -> Result<(String, Bytes), String> {
@@ -297,7 +297,7 @@ impl World {
     }
 
     fn wait_for(&mut self, condition: Condition) -> Result<(), String> {
-        let (began, until) = (self.now, self.now + PATIENCE);
+        let (began, until) = (self.now, self.now + TIMEOUT);
         let session = match condition {
             Condition::Expired(node) => Some(self.session_of(node)?),
             _ => None,
@@ -305,7 +305,7 @@ impl World {
         let holds = |world: &mut World| match (condition, session) {
             (Condition::Expired(_), Some(session)) => !world.zoo.alive(session),
             (Condition::Quiet, _) => {
-                let last = world.tale.as_ref().map_or(0, |tale| tale.last_at);
+                let last = world.transcript.as_ref().map_or(0, |transcript| transcript.last_at);
                 world.now >= last.max(began) + QUIET_FOR
             }
             _ => world.holds(condition),
@@ -314,13 +314,13 @@ impl World {
             return Ok(());
         }
         // Where nothing happens at all, time passes all the same.
-        for tick in 1..=PATIENCE / QUIET_FOR {
-            self.after(tick * QUIET_FOR, Happening::Moment);
+        for tick in 1..=TIMEOUT / QUIET_FOR {
+            self.after(tick * QUIET_FOR, SimEvent::Moment);
         }
         if self.run(u64::MAX, until, holds) {
             Ok(())
         } else {
-            Err(format!("still not: {condition}; {}", self.situation()))
+            Err(format!("still not: {condition}; {}", self.describe()))
         }
     }
 
@@ -341,7 +341,7 @@ impl World {
             }
             Condition::Applied(node, index) => {
                 let pid = self.at(own(node));
-                pid.is_some_and(|pid| self.processes[&pid].replicas[0].host.applied() >= index)
+                pid.is_some_and(|pid| self.processes[&pid].replicas[0].machine.applied() >= index)
             }
             Condition::Holds(index) => group.mirror.end().index >= index,
             Condition::Snapshot(index) => group.mirror.pointer.newest.is_some_and(|newest| newest.index >= index),

@@ -14,7 +14,7 @@ use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, Request
 use bequest_recovery::model::{Change, ZooModel};
 
 use super::decode::{span, Decoder, Kind};
-use super::line::{push_once, told, Line, Weight, Wish};
+use super::line::{push_once, render, EffectText, Importance, Line};
 use super::peers;
 use crate::environment::apply_thread::Output;
 use crate::environment::clients::Purpose;
@@ -23,7 +23,7 @@ use crate::environment::world::{Pid, Place, World};
 use crate::faults::mix::Micros;
 
 #[derive(Debug)]
-struct Asked {
+struct PendingRequest {
     words: String,
     kind: Kind,
     request: Request,
@@ -32,7 +32,7 @@ struct Asked {
 
 /// The story so far.
 #[derive(Debug, Default)]
-pub struct Tale {
+pub struct Transcript {
     decoder: Decoder,
     lines: Vec<Line>,
     /// When something was told last that is more than a look.
@@ -43,7 +43,7 @@ pub struct Tale {
     names: BTreeMap<Pid, (String, u64)>,
     tokens: BTreeMap<Token, String>,
     reads: u64,
-    asked: BTreeMap<(Pid, RequestId), Asked>,
+    asked: BTreeMap<(Pid, RequestId), PendingRequest>,
     /// What each process saw when it looked last.
     seen: BTreeMap<(Pid, String), String>,
     roles: BTreeMap<Pid, (Role, Mode)>,
@@ -53,7 +53,7 @@ pub struct Tale {
     generation: u64,
 }
 
-impl Tale {
+impl Transcript {
     /// A tale of what is not there yet.
     pub fn behind(zoo: &ZooModel) -> Self {
         Self { followed: zoo.log().len(), generation: zoo.generation(), ..Self::default() }
@@ -66,11 +66,11 @@ impl Tale {
 
     /// What was told between two marks.
     pub fn between(&self, from: usize, to: usize) -> Vec<String> {
-        told(&self.lines[from..to])
+        render(&self.lines[from..to])
     }
 
     /// A process has begun to live.
-    pub fn born(&mut self, pid: Pid, place: Place, nonce: u64) {
+    pub fn process_started(&mut self, pid: Pid, place: Place, nonce: u64) {
         let name = format!("n{}{}", place.node, if place.host == 0 { "" } else { "'" });
         self.names.insert(pid, (name, nonce));
     }
@@ -101,11 +101,11 @@ impl Tale {
 
     fn line(&mut self, now: Micros, who: String, words: String) {
         self.last_at = now;
-        self.lines.push(Line { who, causes: vec![(Weight::Loud, words)], ..Line::default() });
+        self.lines.push(Line { who, causes: vec![(Importance::High, words)], ..Line::default() });
     }
 
     /// A core is told something.
-    pub fn told(&mut self, now: Micros, pid: Pid, inputs: &[Input]) {
+    pub fn record_inputs(&mut self, now: Micros, pid: Pid, inputs: &[Input]) {
         self.now = now;
         self.current = Some(pid);
         let mut causes = Vec::new();
@@ -118,26 +118,26 @@ impl Tale {
     }
 
     /// What the core wants done that was told something last.
-    pub fn wants(&mut self, effects: &[Effect]) {
+    pub fn record_effects(&mut self, effects: &[Effect]) {
         let Some(pid) = self.current.take() else { return };
         for effect in effects {
-            let at = (self.lines.len() - 1, self.lines[self.lines.len() - 1].wishes.len());
-            let wish = match effect {
+            let at = (self.lines.len() - 1, self.lines[self.lines.len() - 1].effect_texts.len());
+            let effect_text = match effect {
                 Effect::Keeper { id, request, .. } => {
                     let (words, kind) = self.decoder.request(request);
                     let read = matches!(kind, Kind::Read | Kind::Poll);
-                    let asked = Asked { words: words.clone(), kind, request: request.clone(), at };
+                    let asked = PendingRequest { words: words.clone(), kind, request: request.clone(), at };
                     self.asked.insert((pid, *id), asked);
-                    Some(Wish { words, read, dropped: false })
+                    Some(EffectText { words, read, dropped: false })
                 }
-                other => self.effect(pid, other).map(|words| Wish { words, read: false, dropped: false }),
+                other => self.effect(pid, other).map(|words| EffectText { words, read: false, dropped: false }),
             };
-            if let (Some(wish), Some(line)) = (wish, self.lines.last_mut()) {
+            if let (Some(effect_text), Some(line)) = (effect_text, self.lines.last_mut()) {
                 // Messages to a peer that follow each other and are all alike are one. Nothing else is: to do it twice
                 // is something else than to do it once.
-                let told = matches!(effect, Effect::Send { .. });
-                if !told || line.wishes.last().is_none_or(|last| last.words != wish.words) {
-                    line.wishes.push(wish);
+                let is_message = matches!(effect, Effect::Send { .. });
+                if !is_message || line.effect_texts.last().is_none_or(|last| last.words != effect_text.words) {
+                    line.effect_texts.push(effect_text);
                 }
             }
         }
@@ -147,29 +147,29 @@ impl Tale {
         }
     }
 
-    fn input_cause(&mut self, pid: Pid, input: &Input) -> Option<(Weight, String)> {
+    fn input_cause(&mut self, pid: Pid, input: &Input) -> Option<(Importance, String)> {
         let words = match input {
             Input::Event(event) => return self.cause(pid, event),
             Input::Group(_, GroupInput::Submit { token, .. }) => format!("submit {}", self.token(*token)),
             Input::Group(_, GroupInput::Query { token, .. }) => self.token(*token),
             other => format!("{other:?}"),
         };
-        Some((Weight::Loud, words))
+        Some((Importance::High, words))
     }
 
-    fn cause(&mut self, pid: Pid, event: &Event) -> Option<(Weight, String)> {
-        use Weight::{Dull, Loud, Plain};
+    fn cause(&mut self, pid: Pid, event: &Event) -> Option<(Importance, String)> {
+        use Importance::{High, Low, Normal};
         Some(match event {
-            Event::Tick => (Dull, "tick".to_owned()),
-            Event::Keeper(event) => return self.keeper_cause(pid, event),
+            Event::Tick => (Low, "tick".to_owned()),
+            Event::Keeper(event) => return self.zookeeper_cause(pid, event),
             Event::Link(peer, LinkEvent::Up { incarnation }) => {
-                (Loud, format!("link to {}.i{} up", peers::node(*peer), incarnation.0))
+                (High, format!("link to {}.i{} up", peers::node(*peer), incarnation.0))
             }
-            Event::Link(peer, LinkEvent::Down) => (Loud, format!("link to {} down", peers::node(*peer))),
-            Event::Link(peer, LinkEvent::Refused) => (Plain, format!("{} refuses a connection", peers::node(*peer))),
+            Event::Link(peer, LinkEvent::Down) => (High, format!("link to {} down", peers::node(*peer))),
+            Event::Link(peer, LinkEvent::Refused) => (Normal, format!("{} refuses a connection", peers::node(*peer))),
             Event::Link(peer, LinkEvent::Message(bytes)) => {
-                let (words, dull) = peers::message(bytes);
-                (if dull { Dull } else { Plain }, format!("{} says {words}", peers::node(*peer)))
+                let (words, is_heartbeat) = peers::message(bytes);
+                (if is_heartbeat { Low } else { Normal }, format!("{} says {words}", peers::node(*peer)))
             }
             Event::Probed { nonce } => {
                 let own = self.names.get(&pid).map(|(_, own)| *own);
@@ -178,12 +178,12 @@ impl Tale {
                     Some(_) if *nonce == own => "answered by itself",
                     Some(_) => "answered by another process",
                 };
-                (Loud, format!("probe {answer}"))
+                (High, format!("probe {answer}"))
             }
-            Event::Persisted { .. } => (Plain, "written".to_owned()),
+            Event::Persisted { .. } => (Normal, "written".to_owned()),
             Event::LogFetched { entries, .. } => {
                 let index = |entry: Option<&bequest_recovery::entry::Entry>| entry.map_or(0, |entry| entry.index);
-                (Plain, format!("log fetched {}", span(index(entries.first()), index(entries.last()))))
+                (Normal, format!("log fetched {}", span(index(entries.first()), index(entries.last()))))
             }
             Event::Machine(_, event) => return Some(machine_cause(event)),
             Event::Join { local, applied, .. } => {
@@ -196,29 +196,29 @@ impl Tale {
                         log.known.position.index
                     )
                 });
-                (Loud, format!("joins with {log}, machine at {applied}"))
+                (High, format!("joins with {log}, machine at {applied}"))
             }
-            Event::Propose { token, .. } => (Loud, format!("propose {}", self.token(*token))),
-            Event::Read { token, .. } => (Loud, self.token(*token)),
-            Event::HandOver { .. } => (Loud, "asked to hand over".to_owned()),
-            Event::ShutDown => (Loud, "asked to shut down".to_owned()),
+            Event::Propose { token, .. } => (High, format!("propose {}", self.token(*token))),
+            Event::Read { token, .. } => (High, self.token(*token)),
+            Event::HandOver { .. } => (High, "asked to hand over".to_owned()),
+            Event::ShutDown => (High, "asked to shut down".to_owned()),
         })
     }
 
-    fn keeper_cause(&mut self, pid: Pid, event: &KeeperEvent) -> Option<(Weight, String)> {
-        use Weight::{Dull, Loud, Plain};
+    fn zookeeper_cause(&mut self, pid: Pid, event: &KeeperEvent) -> Option<(Importance, String)> {
+        use Importance::{High, Low, Normal};
         Some(match event {
-            KeeperEvent::Connected { session, .. } => (Loud, format!("connected, session {}", session.0)),
-            KeeperEvent::Disconnected { .. } => (Loud, "disconnected from zookeeper".to_owned()),
-            KeeperEvent::Expired { .. } => (Loud, "session expired".to_owned()),
-            KeeperEvent::Trouble(what) => (Loud, format!("zookeeper trouble: {what}")),
-            KeeperEvent::Changed { path } => (Dull, format!("{} changed", self.decoder.path(path))),
+            KeeperEvent::Connected { session, .. } => (High, format!("connected, session {}", session.0)),
+            KeeperEvent::Disconnected { .. } => (High, "disconnected from zookeeper".to_owned()),
+            KeeperEvent::Expired { .. } => (High, "session expired".to_owned()),
+            KeeperEvent::Trouble(what) => (High, format!("zookeeper trouble: {what}")),
+            KeeperEvent::Changed { path } => (Low, format!("{} changed", self.decoder.path(path))),
             KeeperEvent::Outcome { id, outcome, .. } => {
                 let asked = self.asked.remove(&(pid, *id))?;
                 let words = format!("{}: {}", asked.words, self.decoder.outcome(&asked.request, outcome));
                 match (asked.kind, outcome) {
                     (Kind::Read | Kind::Poll, Outcome::Ok(reply)) => {
-                        let fresh = asked.kind == Kind::Poll && self.looked(pid, &asked, reply);
+                        let fresh = asked.kind == Kind::Poll && self.record_poll(pid, &asked, reply);
                         let missing = matches!(reply, Reply::Data(None) | Reply::Stat(None) | Reply::Children(None));
                         let words = match (&asked.request, reply) {
                             _ if missing => format!("{} missing", asked.words),
@@ -227,26 +227,26 @@ impl Tale {
                             }
                             _ => format!("{} read", asked.words),
                         };
-                        (if missing || fresh { Plain } else { Dull }, words)
+                        (if missing || fresh { Normal } else { Low }, words)
                     }
-                    (Kind::Check, Outcome::Ok(_)) => (Plain, words),
+                    (Kind::Check, Outcome::Ok(_)) => (Normal, words),
                     (Kind::Write, Outcome::Ok(_)) => {
                         self.answered(pid, &asked.request);
-                        (Loud, words)
+                        (High, words)
                     }
-                    (Kind::Read | Kind::Poll, _) => (Plain, format!("read of {words}")),
-                    (Kind::Write | Kind::Check, _) => (Loud, words),
+                    (Kind::Read | Kind::Poll, _) => (Normal, format!("read of {words}")),
+                    (Kind::Write | Kind::Check, _) => (High, words),
                 }
             }
         })
     }
 
     /// A look at something; it is not told if it showed what the last one did. Whether it showed something new.
-    fn looked(&mut self, pid: Pid, asked: &Asked, reply: &Reply) -> bool {
+    fn record_poll(&mut self, pid: Pid, asked: &PendingRequest, reply: &Reply) -> bool {
         let seen = format!("{reply:?}");
         let before = self.seen.insert((pid, format!("{:?}", asked.request)), seen.clone());
         let fresh = before != Some(seen);
-        self.lines[asked.at.0].wishes[asked.at.1].dropped = !fresh;
+        self.lines[asked.at.0].effect_texts[asked.at.1].dropped = !fresh;
         fresh
     }
 
@@ -327,7 +327,7 @@ impl Tale {
         }
         for output in output {
             match output {
-                Output::Took(took) => words.push(format!("v{} at {}", took.value, took.index)),
+                Output::AppliedWrite(took) => words.push(format!("v{} at {}", took.value, took.index)),
                 Output::Answer(token, bequest::apply::Answer::Machine(bytes)) => words.push(format!(
                     "answer {}: took effect at {}",
                     self.token(*token),
@@ -351,19 +351,19 @@ impl Tale {
     }
 }
 
-fn machine_cause(event: &MachineEvent) -> (Weight, String) {
-    use Weight::{Loud, Plain};
+fn machine_cause(event: &MachineEvent) -> (Importance, String) {
+    use Importance::{High, Normal};
     match event {
-        MachineEvent::Silent => (Loud, "machine silent".to_owned()),
-        MachineEvent::Applied { index, .. } => (Plain, format!("applied {index}")),
-        MachineEvent::SnapshotTaken { applied, .. } => (Plain, format!("snapshot taken at {applied}")),
-        MachineEvent::SnapshotChunk { .. } => (Plain, "chunk".to_owned()),
-        MachineEvent::SnapshotEnd { .. } => (Plain, "last chunk".to_owned()),
-        MachineEvent::SnapshotFailed { message, .. } => (Loud, format!("snapshot failed: {message}")),
-        MachineEvent::RestoreTook { .. } => (Plain, "chunk restored".to_owned()),
-        MachineEvent::Restored { restore } => (Plain, format!("restored #{restore}")),
-        MachineEvent::RestoreFailed { message, .. } => (Loud, format!("restore failed: {message}")),
-        MachineEvent::Failed { message } => (Loud, format!("machine failed: {message}")),
+        MachineEvent::Silent => (High, "machine silent".to_owned()),
+        MachineEvent::Applied { index, .. } => (Normal, format!("applied {index}")),
+        MachineEvent::SnapshotTaken { applied, .. } => (Normal, format!("snapshot taken at {applied}")),
+        MachineEvent::SnapshotChunk { .. } => (Normal, "chunk".to_owned()),
+        MachineEvent::SnapshotEnd { .. } => (Normal, "last chunk".to_owned()),
+        MachineEvent::SnapshotFailed { message, .. } => (High, format!("snapshot failed: {message}")),
+        MachineEvent::RestoreTook { .. } => (Normal, "chunk restored".to_owned()),
+        MachineEvent::Restored { restore } => (Normal, format!("restored #{restore}")),
+        MachineEvent::RestoreFailed { message, .. } => (High, format!("restore failed: {message}")),
+        MachineEvent::Failed { message } => (High, format!("machine failed: {message}")),
     }
 }
 
@@ -389,28 +389,28 @@ fn variant(error: &impl std::fmt::Debug) -> String {
 
 impl World {
     /// Takes in what ZooKeeper committed since the last time.
-    pub fn tell_transactions(&mut self) {
-        let Some(tale) = &mut self.tale else { return };
-        if tale.generation != self.zoo.generation() {
-            (tale.generation, tale.followed) = (self.zoo.generation(), 0);
+    pub fn transcribe_transactions(&mut self) {
+        let Some(transcript) = &mut self.transcript else { return };
+        if transcript.generation != self.zoo.generation() {
+            (transcript.generation, transcript.followed) = (self.zoo.generation(), 0);
         }
-        for transaction in &self.zoo.log()[tale.followed.min(self.zoo.log().len())..] {
-            let owner = self.keepers.owners.get(&transaction.session).copied();
-            let who = owner.map_or_else(|| "an operator".to_owned(), |pid| tale.name(pid));
+        for transaction in &self.zoo.log()[transcript.followed.min(self.zoo.log().len())..] {
+            let owner = self.ensemble.owners.get(&transaction.session).copied();
+            let who = owner.map_or_else(|| "an operator".to_owned(), |pid| transcript.name(pid));
             match &transaction.change {
                 Change::Multi(ops) => {
-                    let (words, kind) = tale.decoder.request(&Request::Multi(ops.clone()));
+                    let (words, kind) = transcript.decoder.request(&Request::Multi(ops.clone()));
                     if kind == Kind::Write {
-                        tale.line(self.now, "zk".to_owned(), format!("{who}'s {words} takes effect, unanswered"));
+                        transcript.line(self.now, "zk".to_owned(), format!("{who}'s {words} takes effect, unanswered"));
                         if let Some(pid) = owner {
-                            tale.unanswered.push((pid, ops.clone(), tale.lines.len() - 1));
+                            transcript.unanswered.push((pid, ops.clone(), transcript.lines.len() - 1));
                         }
                     }
                 }
-                Change::Closed => tale.line(self.now, "zk".to_owned(), format!("{who}'s session ends")),
+                Change::Closed => transcript.line(self.now, "zk".to_owned(), format!("{who}'s session ends")),
                 Change::Opened | Change::Refused(_) => {}
             }
         }
-        tale.followed = self.zoo.log().len();
+        transcript.followed = self.zoo.log().len();
     }
 }

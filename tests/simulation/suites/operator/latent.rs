@@ -73,7 +73,7 @@ fn spread_fault(operator: &mut Operator) {
     }
     let Some(pid) = operator.pid(victim) else { return };
     operator.log("Rot", victim);
-    operator.world.replica_mut(pid, 0).host.rot();
+    operator.world.replica_mut(pid, 0).machine.corrupt_silently();
     for _ in 0..operator.pick(&[1, 20, 60, 60]) {
         if operator.pid(victim).is_some() {
             operator.write(victim);
@@ -86,7 +86,7 @@ fn spread_fault(operator: &mut Operator) {
 
 /// The application checks its state, and reports it if it is faulty.
 fn scan(operator: &mut Operator, node: u64) {
-    if running(operator).contains(&node) && operator.is_rotten(node) && !operator.is_reported(node) {
+    if running(operator).contains(&node) && operator.is_corrupt(node) && !operator.is_reported(node) {
         operator.log("Report", node);
         operator.report(node);
         let pause = operator.pick(&[1, SECOND / 100, SECOND / 10, SECOND]);
@@ -99,13 +99,13 @@ fn write_through_sound_member(operator: &mut Operator) {
     let end = operator.world.groups[0].mirror.end().index;
     let Some(node) = running(operator).into_iter().find(|node| {
         let replica = operator.replica(*node).expect("it runs");
-        let is_current = matches!(replica.role(), Role::Follower | Role::Leader) && replica.host.applied() == end;
+        let is_current = matches!(replica.role(), Role::Follower | Role::Leader) && replica.machine.applied() == end;
         is_current && is_sound(operator, *node) && !operator.is_rebuilding()
     }) else {
         return;
     };
     operator.log("Fill", node);
-    operator.tell(node, GroupInput::SetCandidate(true));
+    operator.send_event(node, GroupInput::SetCandidate(true));
     fill(operator, node, "although a sound member runs");
 }
 
@@ -136,14 +136,14 @@ fn take_a_way_out(operator: &mut Operator) {
             operator.act(Action::Wipe, node);
         }
     }
-    operator.tell(node, GroupInput::SetCandidate(true));
+    operator.send_event(node, GroupInput::SetCandidate(true));
     fill(operator, node, "after the remedy");
 }
 
 /// A state that has taken a fault over stays reported until a sound member runs, or an operator accepts it.
 pub(super) fn accept_what_no_member_can_repair(operator: &mut Operator) {
     let members = operator.members();
-    let is_clean = |node: &u64| operator.world.truth.as_ref().is_some_and(|truth| truth.is_clean(*node));
+    let is_clean = |node: &u64| operator.world.corruption.as_ref().is_some_and(|corruption| corruption.is_clean(*node));
     if !members.iter().any(|node| is_clean(node) && !operator.is_reported(*node)) {
         if let Some(node) = members.into_iter().find(|node| operator.world.notes().has_taken_over(*node)) {
             operator.log("AcceptTakenOver", node);
@@ -156,7 +156,7 @@ fn fill(operator: &mut Operator, node: u64, when: &str) {
     let entries = |operator: &Operator| operator.world.groups[0].mirror.end().index;
     let (goal, deadline) = (entries(operator) + FILL_ENTRIES, operator.world.now + RESUMES_WITHIN);
     while entries(operator) < goal {
-        assert!(operator.world.now < deadline, "I18: writes stay stopped {when}: {}", operator.world.situation());
+        assert!(operator.world.now < deadline, "I18: writes stay stopped {when}: {}", operator.world.describe());
         let before = entries(operator);
         if running(operator).contains(&node) {
             operator.write(node);
@@ -174,17 +174,17 @@ fn back_up(operator: &mut Operator) {
     }
     let zk = Direct { session: operator.world.zoo.connect(0), zoo: RefCell::new(&mut operator.world.zoo) };
     let base = zk.export().base;
-    operator.world.pump();
+    operator.world.deliver_responses();
     operator.log("Backup", 0);
     let snapshot = SnapshotName { index: base.index, term: base.term };
     let is_marked = operator.world.notes().snapshot_doubt(snapshot) != Doubt::NONE;
     let is_faulty = operator.stored().last().is_some_and(|newest| newest.is_faulty);
-    let truth = operator.truth();
+    let corruption = operator.corruption();
     assert!(
-        is_marked || !(is_faulty && truth.snapshot_is_reported(base.index)),
+        is_marked || !(is_faulty && corruption.snapshot_is_reported(base.index)),
         "I16: a backup hides a reported fault"
     );
-    assert!(!is_marked || !truth.snapshot_is_clean(base.index), "I17: the backup of a sound snapshot is in doubt");
+    assert!(!is_marked || !corruption.snapshot_is_clean(base.index), "I17: the backup of a sound snapshot is in doubt");
 }
 
 /// A connection to ZooKeeper without faults or delays.
@@ -229,7 +229,7 @@ fn running(operator: &Operator) -> Vec<u64> {
 }
 
 fn is_sound(operator: &Operator, node: u64) -> bool {
-    !operator.is_rotten(node) && operator.world.truth.as_ref().is_some_and(|truth| truth.is_clean(node))
+    !operator.is_corrupt(node) && operator.world.corruption.as_ref().is_some_and(|corruption| corruption.is_clean(node))
 }
 
 #[test]

@@ -8,13 +8,13 @@ use std::sync::{Mutex, PoisonError};
 
 use super::scenario;
 use crate::environment::world::World;
-use crate::faults::effects::{Kind, Outcome, Strike, Strikes};
-use crate::{said, setting, THREADS};
+use crate::faults::effects::{EffectFault, EffectFaults, Kind, Outcome};
+use crate::{panic_message, setting, THREADS};
 
 // Of the pairs, one of this many is run with every change. A prime: no kind of effect falls between.
 const STRIDE: u64 = 719;
 // Complaints printed.
-const COMPLAINTS: usize = 20;
+const FAILURES_PRINTED: usize = 20;
 
 /// What runs came to.
 #[derive(Debug, Default)]
@@ -26,8 +26,8 @@ struct Tally {
     /// Runs in which all strikes came about: a first one may take away what the second would hit.
     landed: u64,
     /// By kind of effect and outcome: how often it was struck so.
-    struck: BTreeMap<(Kind, Outcome), u64>,
-    complaints: Vec<String>,
+    hit: BTreeMap<(Kind, Outcome), u64>,
+    failure_messages: Vec<String>,
 }
 
 impl Tally {
@@ -36,16 +36,16 @@ impl Tally {
         self.pairs += other.pairs;
         self.possible += other.possible;
         self.landed += other.landed;
-        for (what, count) in other.struck {
-            *self.struck.entry(what).or_default() += count;
+        for (what, count) in other.hit {
+            *self.hit.entry(what).or_default() += count;
         }
-        self.complaints.extend(other.complaints);
+        self.failure_messages.extend(other.failure_messages);
     }
 
     /// Kinds with outcomes that suit them and were never run.
     fn missing(&self) -> Vec<(Kind, Outcome)> {
         let all = Kind::ALL.into_iter().flat_map(|kind| Outcome::ALL.map(|outcome| (kind, outcome)));
-        all.filter(|(kind, outcome)| outcome.suits(*kind) && !self.struck.contains_key(&(*kind, *outcome))).collect()
+        all.filter(|(kind, outcome)| outcome.suits(*kind) && !self.hit.contains_key(&(*kind, *outcome))).collect()
     }
 }
 
@@ -66,7 +66,7 @@ impl fmt::Display for Tally {
         for kind in Kind::ALL {
             write!(f, "{:<26}", kind.to_string())?;
             for outcome in Outcome::ALL {
-                match self.struck.get(&(kind, outcome)) {
+                match self.hit.get(&(kind, outcome)) {
                     _ if !outcome.suits(kind) => write!(f, "{:>14}", "-")?,
                     count => write!(f, "{:>14}", count.copied().unwrap_or(0))?,
                 }
@@ -78,31 +78,31 @@ impl fmt::Display for Tally {
 }
 
 /// Plays the story with these strikes; the kinds of its effects, and what it came to.
-fn run(strikes: &[Strike], tally: &mut Tally) -> Vec<Kind> {
-    play(strikes, tally).kinds
+fn run(effect_faults: &[EffectFault], tally: &mut Tally) -> Vec<Kind> {
+    play(effect_faults, tally).kinds
 }
 
-fn play(strikes: &[Strike], tally: &mut Tally) -> Strikes {
+fn play(effect_faults: &[EffectFault], tally: &mut Tally) -> EffectFaults {
     let mut stage: Option<World> = None;
-    let played = catch_unwind(AssertUnwindSafe(|| scenario::play(strikes.iter().copied(), false, &mut stage)));
+    let played = catch_unwind(AssertUnwindSafe(|| scenario::play(effect_faults.iter().copied(), false, &mut stage)));
     let world = stage.expect("it began");
-    match strikes.len() {
+    match effect_faults.len() {
         0 => {}
         1 => tally.singles += 1,
         _ => tally.pairs += 1,
     }
-    tally.landed += u64::from(!strikes.is_empty() && world.strikes.landed.len() == strikes.len());
-    for what in &world.strikes.landed {
-        *tally.struck.entry(*what).or_default() += 1;
+    tally.landed += u64::from(!effect_faults.is_empty() && world.effect_faults.landed.len() == effect_faults.len());
+    for what in &world.effect_faults.landed {
+        *tally.hit.entry(*what).or_default() += 1;
     }
     if let Err(payload) = played {
-        tally.complaints.push(complaint(strikes, &said(&*payload)));
+        tally.failure_messages.push(failure_message(effect_faults, &panic_message(&*payload)));
     }
-    world.strikes
+    world.effect_faults
 }
 
-fn complaint(strikes: &[Strike], what: &str) -> String {
-    let words: Vec<String> = strikes.iter().map(ToString::to_string).collect();
+fn failure_message(effect_faults: &[EffectFault], what: &str) -> String {
+    let words: Vec<String> = effect_faults.iter().map(ToString::to_string).collect();
     let words = words.join(" ");
     format!(
         "strikes {words}: {what}\n  replay: BEQUEST_TRACE=1 BEQUEST_STRIKES=\"{words}\" \
@@ -111,18 +111,18 @@ fn complaint(strikes: &[Strike], what: &str) -> String {
 }
 
 /// All strikes on effects of these kinds from one number on.
-fn strikes(kinds: &[Kind], from: usize) -> impl Iterator<Item = Strike> + '_ {
+fn possible_faults(kinds: &[Kind], from: usize) -> impl Iterator<Item = EffectFault> + '_ {
     kinds.iter().enumerate().skip(from).flat_map(|(place, kind)| {
         let suiting = Outcome::ALL.into_iter().filter(|outcome| outcome.suits(*kind));
-        suiting.map(move |outcome| Strike { effect: place as u64 + 1, outcome })
+        suiting.map(move |outcome| EffectFault { effect: place as u64 + 1, outcome })
     })
 }
 
 /// Runs every single strike, and of the pairs that are `wanted` each `stride`th.
-fn enumerate(stride: u64, wanted: impl Fn(Strike, Strike) -> bool + Sync) -> Tally {
+fn enumerate(stride: u64, wanted: impl Fn(EffectFault, EffectFault) -> bool + Sync) -> Tally {
     let mut all = Tally::default();
     let kinds = run(&[], &mut all);
-    let firsts: Vec<Strike> = strikes(&kinds, 0).collect();
+    let firsts: Vec<EffectFault> = possible_faults(&kinds, 0).collect();
     let (next, all) = (AtomicUsize::new(0), Mutex::new(all));
     std::thread::scope(|scope| {
         for _ in 0..THREADS {
@@ -131,15 +131,15 @@ fn enumerate(stride: u64, wanted: impl Fn(Strike, Strike) -> bool + Sync) -> Tal
                 let Some(first) = firsts.get(place).copied() else { return };
                 let mut tally = Tally::default();
                 let kinds = run(&[first], &mut tally);
-                let seconds = strikes(&kinds, first.effect as usize).filter(|second| wanted(first, *second));
-                let seconds: Vec<Strike> = seconds.collect();
+                let seconds = possible_faults(&kinds, first.effect as usize).filter(|second| wanted(first, *second));
+                let seconds: Vec<EffectFault> = seconds.collect();
                 tally.possible += seconds.len() as u64;
                 // Each first strike begins elsewhere, so that all of them together meet every second one.
                 for second in seconds.into_iter().skip(place % stride as usize).step_by(stride as usize) {
                     run(&[first, second], &mut tally);
                 }
-                for complaint in &tally.complaints {
-                    eprintln!("{complaint}");
+                for failure_message in &tally.failure_messages {
+                    eprintln!("{failure_message}");
                 }
                 let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
                 all.merge(tally);
@@ -155,11 +155,11 @@ fn enumerate(stride: u64, wanted: impl Fn(Strike, Strike) -> bool + Sync) -> Tal
 }
 
 fn judge(tally: &Tally) {
-    let complaints = &tally.complaints;
-    for complaint in complaints.iter().take(COMPLAINTS) {
-        println!("{complaint}");
+    let failure_messages = &tally.failure_messages;
+    for failure_message in failure_messages.iter().take(FAILURES_PRINTED) {
+        println!("{failure_message}");
     }
-    assert!(complaints.is_empty(), "{} runs failed; the first: {}", complaints.len(), complaints[0]);
+    assert!(failure_messages.is_empty(), "{} runs failed; the first: {}", failure_messages.len(), failure_messages[0]);
 }
 
 #[test]
@@ -172,16 +172,16 @@ fn every_failure_and_some_pairs_are_survived() {
 /// Of a transaction whose answer is lost nobody knows whether it was applied. It is issued again, and may be refused then for
 /// a reason that has nothing to do with it.
 #[test]
-fn what_is_refused_when_it_is_issued_again_may_have_been_done_before() {
+fn a_refused_retry_may_have_been_applied_before() {
     let mut tally = Tally::default();
     let kinds = run(&[], &mut tally);
-    let firsts: Vec<Strike> = strikes(&kinds, 0)
-        .filter(|strike| kinds[strike.effect as usize - 1] == Kind::Write)
-        .filter(|strike| matches!(strike.outcome, Outcome::Lost | Outcome::Silent | Outcome::Late))
+    let firsts: Vec<EffectFault> = possible_faults(&kinds, 0)
+        .filter(|fault| kinds[fault.effect as usize - 1] == Kind::Write)
+        .filter(|fault| matches!(fault.outcome, Outcome::Lost | Outcome::Silent | Outcome::Late))
         .collect();
     for first in firsts {
         if let Some(effect) = play(&[first], &mut tally).again {
-            run(&[first, Strike { effect, outcome: Outcome::Refused }], &mut tally);
+            run(&[first, EffectFault { effect, outcome: Outcome::Refused }], &mut tally);
         }
     }
     println!("{tally}");
@@ -209,25 +209,30 @@ fn every_pair_of_failures_that_takes_a_disk_is_survived() {
 #[ignore = "replays the failures that BEQUEST_STRIKES names"]
 fn one_pair() {
     let Ok(text) = std::env::var("BEQUEST_STRIKES") else { return };
-    let strikes = text.split_whitespace().map(|strike| strike.parse().unwrap_or_else(|error| panic!("{error}")));
-    let strikes: Vec<Strike> = strikes.collect();
+    let effect_faults = text.split_whitespace().map(|fault| fault.parse().unwrap_or_else(|error| panic!("{error}")));
+    let effect_faults: Vec<EffectFault> = effect_faults.collect();
     let mut stage: Option<World> = None;
     let played = catch_unwind(AssertUnwindSafe(|| {
-        scenario::play(strikes.iter().copied(), setting("BEQUEST_TRACE") == Some(1), &mut stage);
+        scenario::play(effect_faults.iter().copied(), setting("BEQUEST_TRACE") == Some(1), &mut stage);
     }));
     let world = stage.expect("it began");
     world.trace.lines().for_each(|line| eprintln!("{line}"));
-    println!("{}{} effects, came about: {:?}", world.counts, world.strikes.kinds.len(), world.strikes.landed);
+    println!(
+        "{}{} effects, came about: {:?}",
+        world.counts,
+        world.effect_faults.kinds.len(),
+        world.effect_faults.landed
+    );
     if let Err(payload) = played {
-        panic!("{}", complaint(&strikes, &said(&*payload)));
+        panic!("{}", failure_message(&effect_faults, &panic_message(&*payload)));
     }
 }
 
 #[test]
-fn a_strike_is_read_as_it_is_written() {
+fn an_effect_fault_survives_printing_and_parsing() {
     for outcome in Outcome::ALL {
-        let strike = Strike { effect: 17, outcome };
-        assert_eq!(strike.to_string().parse(), Ok(strike));
+        let fault = EffectFault { effect: 17, outcome };
+        assert_eq!(fault.to_string().parse(), Ok(fault));
     }
-    assert_eq!("17:eaten".parse::<Strike>(), Err("no strike: \"17:eaten\"; one is like 17:late".to_owned()));
+    assert_eq!("17:eaten".parse::<EffectFault>(), Err("no strike: \"17:eaten\"; one is like 17:late".to_owned()));
 }

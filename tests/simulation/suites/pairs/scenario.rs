@@ -3,9 +3,9 @@
 use bequest::Role;
 
 use crate::environment::forwarding::LONG_TIMEOUT;
-use crate::environment::rng::Dice;
-use crate::environment::world::{Happening, Pid, World};
-use crate::faults::effects::Strike;
+use crate::environment::rng::RngStreams;
+use crate::environment::world::{Pid, SimEvent, World};
+use crate::faults::effects::EffectFault;
 use crate::faults::mix::{Delay, Machines, Micros, Mix, FAST_TIMEOUT, MILLI, QUIET, SECOND};
 
 /// Everything takes as long every time. The log is so short that three snapshots are taken, one of which is collected.
@@ -15,7 +15,7 @@ pub const MIX: Mix = Mix {
     servers: 1,
     fast_timeout: FAST_TIMEOUT,
     machines: Machines::Durable,
-    keeper: fixed(MILLI),
+    zookeeper: fixed(MILLI),
     network: fixed(200),
     disk: fixed(500),
     machine: fixed(100),
@@ -27,7 +27,7 @@ pub const MIX: Mix = Mix {
 };
 
 // What is not done after this long never will be. A ballot's back-off doubles up to 30 seconds.
-const PATIENCE: Micros = 120 * SECOND;
+const TIMEOUT: Micros = 120 * SECOND;
 // What so many writes do not bring about, no write ever will.
 const WRITES: u64 = 300;
 // A client that was refused tries again after this long.
@@ -38,12 +38,12 @@ const fn fixed(delay: Micros) -> Delay {
 }
 
 /// The run with these strikes, ascending. Panics where an invariant breaks or the group does not go on by itself.
-pub fn play(strikes: impl IntoIterator<Item = Strike>, keep_trace: bool, world: &mut Option<World>) {
-    let world = world.insert(World::empty(Dice::even(), &MIX, keep_trace));
-    world.strikes.planned = strikes.into_iter().collect();
-    world.strikes.scripted = true;
+pub fn play(effect_faults: impl IntoIterator<Item = EffectFault>, keep_trace: bool, world: &mut Option<World>) {
+    let world = world.insert(World::empty(RngStreams::even(), &MIX, keep_trace));
+    world.effect_faults.planned = effect_faults.into_iter().collect();
+    world.effect_faults.scripted = true;
     for place in world.places() {
-        world.after(MILLI, Happening::Birth(place));
+        world.after(MILLI, SimEvent::Start(place));
     }
     world.write_until("two writes", |_| true);
     world.write_until("two writes", |_| true);
@@ -60,7 +60,7 @@ pub fn play(strikes: impl IntoIterator<Item = Strike>, keep_trace: bool, world: 
     // Everybody dies, disks and all.
     world.leader_gone(|world, _| world.pids().into_iter().for_each(|pid| world.kill_now(pid, true)));
     world.write_until("a write", |_| true);
-    world.strikes.over = true;
+    world.effect_faults.over = true;
     world.heal();
     world.must_serve();
     world.must_converge();
@@ -68,10 +68,10 @@ pub fn play(strikes: impl IntoIterator<Item = Strike>, keep_trace: bool, world: 
 }
 
 impl World {
-    fn wait(&mut self, what: &str, so: impl FnMut(&mut Self) -> bool) {
-        let until = self.now + PATIENCE;
-        let reached = self.run(u64::MAX, until, so);
-        assert!(reached, "I8: never came: {what}; {}", self.situation());
+    fn wait(&mut self, what: &str, condition: impl FnMut(&mut Self) -> bool) {
+        let until = self.now + TIMEOUT;
+        let reached = self.run(u64::MAX, until, condition);
+        assert!(reached, "I8: never came: {what}; {}", self.describe());
     }
 
     /// Does something to the leader, and waits until there is another leadership.
@@ -85,19 +85,19 @@ impl World {
 
     /// Writes at the leader and the follower in turn, until something is so and one more write was acknowledged.
     /// A write whose outcome is not known, or that was refused, is followed by another.
-    fn write_until(&mut self, what: &str, mut so: impl FnMut(&mut Self) -> bool) {
+    fn write_until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
         let before = self.groups[0].clients.acknowledged;
         let mut next = self.now;
-        self.after(1, Happening::Moment);
+        self.after(1, SimEvent::Moment);
         self.wait(what, |world| {
             if world.groups[0].clients.waiting() > 0 {
                 return false;
             }
-            if world.groups[0].clients.acknowledged > before && so(world) {
+            if world.groups[0].clients.acknowledged > before && condition(world) {
                 return true;
             }
             let writes = world.groups[0].clients.acknowledged - before;
-            assert!(writes < WRITES, "I8: {writes} writes did not bring about: {what}; {}", world.situation());
+            assert!(writes < WRITES, "I8: {writes} writes did not bring about: {what}; {}", world.describe());
             if world.now >= next {
                 if let Some(leader) = world.leader() {
                     next = world.now + RETRY;

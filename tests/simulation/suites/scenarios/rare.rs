@@ -10,18 +10,18 @@ const MEMBERS: Mix = Mix { name: "members", servers: 3, ..ROOMY };
 const NARROW: Mix = Mix { name: "narrow", segment_bytes: 1, ..ROOMY };
 
 #[test]
-fn of_two_processes_of_a_node_born_at_once_one_stays() {
+fn one_of_two_duplicates_that_start_together_survives() {
     for seed in 0..20 {
         let mut world = World::new(seed, &ROOMY, false);
         world.heal();
         world.must_serve();
         world.must_converge();
-        world.hostile = true;
+        world.expects_stops = true;
         let first = world.at(Place { node: 1, host: 0 }).expect("it runs");
-        world.die(first, Death::Process);
+        world.terminate(first, Death::Process);
         // Neither finds anybody to answer its probe.
         world.healing = false;
-        world.give_birth(Place { node: 1, host: 0 });
+        world.start_process(Place { node: 1, host: 0 });
         world.start_twin_of(1);
         world.healing = true;
         let twins = [0, 1].map(|host| world.at(Place { node: 1, host }).expect("both run"));
@@ -56,7 +56,7 @@ fn an_exhausted_quota_ends_the_leadership_and_is_over_when_it_is_lifted() {
 #[test]
 fn without_any_watch_a_dead_leader_is_replaced_by_polling() {
     let mut world = serving(&ROOMY);
-    world.keepers.deaf = true;
+    world.ensemble.drops_watches = true;
     for round in 0..4 {
         let (leader, follower) = world.leader_and_follower();
         // Nothing but ZooKeeper tells of it: no link ends, no connection is refused.
@@ -64,13 +64,13 @@ fn without_any_watch_a_dead_leader_is_replaced_by_polling() {
             world.block(from, to, Block::Silent);
         }
         let place = world.processes[&leader].place;
-        world.die(leader, Death::Power);
+        world.terminate(leader, Death::Power);
         world.served_again(20 * SECOND);
-        assert!(world.leaders(0).contains_key(&follower), "round {round}: {}", world.situation());
+        assert!(world.leaders(0).contains_key(&follower), "round {round}: {}", world.describe());
         world.network.blocked.clear();
-        world.give_birth(place);
+        world.start_process(place);
         world.must_converge();
-        assert_eq!(world.leaders(0).len(), 1, "round {round}: {}", world.situation());
+        assert_eq!(world.leaders(0).len(), 1, "round {round}: {}", world.describe());
     }
 }
 
@@ -85,7 +85,7 @@ fn a_node_that_is_not_ready_leaves_the_ballot_to_the_other() {
     // The survivor does not want to lead; who comes back does.
     world.served_again(20 * SECOND);
     let leads: Vec<u64> = world.leaders(0).into_keys().map(|pid| world.node(pid)).collect();
-    assert_eq!(leads, [first], "{}", world.situation());
+    assert_eq!(leads, [first], "{}", world.describe());
     assert!(world.term() > term);
     // Ready again, it leads when it is needed.
     world.set_ready(follower, true);
@@ -94,13 +94,13 @@ fn a_node_that_is_not_ready_leaves_the_ballot_to_the_other() {
     world.kill(leader, Death::Process);
     world.served_again(5 * SECOND);
     let leads: Vec<u64> = world.leaders(0).into_keys().map(|pid| world.node(pid)).collect();
-    assert_eq!(leads, [second], "{}", world.situation());
+    assert_eq!(leads, [second], "{}", world.describe());
 }
 
 #[test]
 fn a_leader_killed_right_after_a_race_is_replaced_once_the_loser_has_waited() {
     for seed in 0..50 {
-        let mut world = serving_by(seed, &ROOMY);
+        let mut world = serving_with_seed(seed, &ROOMY);
         let (leader, _) = world.leader_and_follower();
         world.kill(leader, Death::Process);
         let downtime = world.served_again(SECOND);
@@ -112,32 +112,27 @@ fn a_leader_killed_right_after_a_race_is_replaced_once_the_loser_has_waited() {
 #[test]
 fn a_leadership_outlives_elections_within_zookeeper_and_their_new_numbers() {
     for seed in 0..20 {
-        let mut world = serving_by(seed, &MEMBERS);
+        let mut world = serving_with_seed(seed, &MEMBERS);
         let (leader, term) = (world.leader_and_follower().0, world.term());
         for round in 0..5 {
             let number = world.zoo.log().last().map_or(0, |transaction| transaction.zxid);
             // Nothing is on its way: what is silent is ZooKeeper, and both nodes know it.
-            let mut roll = world.roll(Part::Driver);
-            world.servers_elect(&mut roll);
-            assert!(world.keepers.down, "seed {seed}: nobody is served");
-            world.until("an end of the election", SECOND, |world| !world.keepers.down);
+            let mut rng = world.rng(StreamId::Driver);
+            world.servers_elect(&mut rng);
+            assert!(world.ensemble.down, "seed {seed}: nobody is served");
+            world.until("an end of the election", SECOND, |world| !world.ensemble.down);
             world.served_again(5 * SECOND);
             let now = world.zoo.log().last().map_or(0, |transaction| transaction.zxid);
             assert_eq!(now >> 32, (number >> 32) + 1, "seed {seed}: transactions are counted in a new epoch");
             let leads: Vec<Pid> = world.leaders(0).into_keys().collect();
-            assert_eq!(
-                (leads, world.term()),
-                (vec![leader], term),
-                "seed {seed}, round {round}: {}",
-                world.situation()
-            );
+            assert_eq!((leads, world.term()), (vec![leader], term), "seed {seed}, round {round}: {}", world.describe());
         }
         world.must_converge();
     }
 }
 
 #[test]
-fn where_all_have_to_read_one_takes_the_ballot_first_and_the_others_wait_until_it_leads() {
+fn in_a_rebirth_only_one_node_seals_before_reading() {
     let mut world = serving(&ROOMY);
     world.write_for(5 * SECOND);
     world.must_converge();
@@ -152,7 +147,7 @@ fn where_all_have_to_read_one_takes_the_ballot_first_and_the_others_wait_until_i
 }
 
 #[test]
-fn writes_in_quick_succession_are_told_to_the_follower_together() {
+fn frequent_writes_are_replicated_in_batches() {
     // Simulated state machines report digests after every batch, which would be counted too.
     const WITHOUT_DIGESTS: Mix = ROOMY.legacy();
     let mut world = serving(&WITHOUT_DIGESTS);
@@ -176,7 +171,7 @@ fn writes_in_quick_succession_are_told_to_the_follower_together() {
 #[test]
 fn what_follows_a_lost_append_is_not_sent_before_it() {
     for seed in 0..50 {
-        let mut world = serving_by(seed, &ROOMY);
+        let mut world = serving_with_seed(seed, &ROOMY);
         let (leader, _) = world.leader_and_follower();
         world.write(0, leader);
         world.until("an append is on its way", SECOND, |world| world.in_socket(leader) > 0);
@@ -191,7 +186,7 @@ fn what_follows_a_lost_append_is_not_sent_before_it() {
 #[test]
 fn one_break_of_a_connection_ends_no_leadership_however_much_was_on_its_way() {
     for seed in 0..50 {
-        let mut world = serving_by(seed, &NARROW);
+        let mut world = serving_with_seed(seed, &NARROW);
         let (leader, term) = (world.leader_and_follower().0, world.term());
         for _ in 0..2 * NARROW.segments_in_flight {
             world.write(0, leader);
@@ -201,12 +196,12 @@ fn one_break_of_a_connection_ends_no_leadership_however_much_was_on_its_way() {
         world.served_again(5 * SECOND);
         world.must_converge();
         let leads: Vec<Pid> = world.leaders(0).into_keys().collect();
-        assert_eq!((leads, world.term()), (vec![leader], term), "seed {seed}: {}", world.situation());
+        assert_eq!((leads, world.term()), (vec![leader], term), "seed {seed}: {}", world.describe());
     }
 }
 
 #[test]
-fn groups_take_turns_to_append_and_each_appends_at_once_what_came_while_it_waited() {
+fn groups_take_turns_to_append_and_batch_their_waiting_writes() {
     const GROUPS: usize = 3;
     const WRITES: u64 = 200;
     const MIX: Mix = Mix { groups: GROUPS, ..ROOMY };
@@ -237,11 +232,11 @@ fn groups_take_turns_to_append_and_each_appends_at_once_what_came_while_it_waite
 }
 
 #[test]
-fn who_keeps_up_through_zookeeper_reads_anew_what_was_trimmed_while_it_was_away() {
+fn a_follower_that_tails_the_wal_catches_up_after_a_trim() {
     /// Snapshots follow each other quickly.
     const SHORT: Mix = Mix { name: "short", wal_segments: 60, ..ROOMY };
     for seed in 0..10 {
-        let mut world = serving_by(seed, &SHORT);
+        let mut world = serving_with_seed(seed, &SHORT);
         let (_, follower) = world.leader_and_follower();
         let (node, term) = (world.node(follower), world.term());
         for (from, to) in [(1, 2), (2, 1)] {
@@ -251,14 +246,14 @@ fn who_keeps_up_through_zookeeper_reads_anew_what_was_trimmed_while_it_was_away(
             |world: &World| world.processes[&follower].replicas[0].status.as_ref().map_or(0, |status| status.last);
         let end = |world: &World| world.groups[0].mirror.end().index;
         world.write_for(2 * SECOND);
-        world.keepers.isolated.insert(node);
+        world.ensemble.isolated.insert(node);
         world.mute(follower, crate::environment::zookeeper::Silence::Both, 400 * MILLI);
         let reached = last(&world);
         world.write_for(10 * SECOND);
-        assert!(end(&world) > reached + 200, "seed {seed}: two snapshots lie between: {}", world.situation());
-        world.keepers.isolated.clear();
+        assert!(end(&world) > reached + 200, "seed {seed}: two snapshots lie between: {}", world.describe());
+        world.ensemble.isolated.clear();
         world.write_while_waiting(20 * SECOND, |world| last(world) + 50 > end(world));
-        assert!(last(&world) + 50 > end(&world), "seed {seed}: it stays behind: {}", world.situation());
+        assert!(last(&world) + 50 > end(&world), "seed {seed}: it stays behind: {}", world.describe());
         assert_eq!(world.term(), term, "seed {seed}: nobody was replaced");
     }
 }
@@ -270,13 +265,13 @@ fn a_follower_without_zookeeper_shortens_its_log_as_its_leader_says() {
     let mut world = serving(&SHORT);
     let (leader, follower) = world.leader_and_follower();
     let (node, term) = (world.node(follower), world.term());
-    world.keepers.isolated.insert(node);
+    world.ensemble.isolated.insert(node);
     world.break_connection(follower, 0);
     let log =
         |world: &World, pid| world.processes[&pid].replicas[0].status.as_ref().map_or(0, |status| status.wal_bytes);
     world.write_for(60 * SECOND);
     let (own, leaders) = (log(&world, follower), log(&world, leader));
-    assert!(own > 0 && own < leaders * 3, "{own} bytes, its leader has {leaders}: {}", world.situation());
+    assert!(own > 0 && own < leaders * 3, "{own} bytes, its leader has {leaders}: {}", world.describe());
     assert_eq!(world.term(), term, "nobody was replaced");
 }
 
@@ -287,7 +282,7 @@ fn a_leader_that_nobody_writes_to_gives_a_silent_machine_something_to_apply() {
     world.run(u64::MAX, world.now + SECOND, |_| false);
     let end = world.groups[0].mirror.end().index;
     for pid in [leader, follower] {
-        world.tell(pid, Event::Machine(number(0), MachineEvent::Silent));
+        world.send_event(pid, Event::Machine(number(0), MachineEvent::Silent));
     }
     world.until("an entry", SECOND, |world| world.groups[0].mirror.end().index > end);
     world.run(u64::MAX, world.now + SECOND, |_| false);
@@ -295,16 +290,16 @@ fn a_leader_that_nobody_writes_to_gives_a_silent_machine_something_to_apply() {
 }
 
 #[test]
-fn an_heir_that_does_not_want_to_lead_costs_a_hand_over_little_time() {
+fn an_unready_target_delays_a_transfer_only_briefly() {
     const THREE: Mix = Mix { name: "three", nodes: 3, ..ROOMY };
     for seed in 0..10 {
-        let mut world = serving_by(seed, &THREE);
+        let mut world = serving_with_seed(seed, &THREE);
         let leader = *world.leaders(0).keys().next().expect("somebody leads");
         // Of those that know as much, this one is asked.
         let others = world.pids().into_iter().filter(|pid| *pid != leader);
         let asked = others.max_by_key(|pid| world.node(*pid)).expect("there are two");
         world.set_ready(asked, false);
-        world.tell(leader, Event::HandOver { group: number(0) });
+        world.send_event(leader, Event::HandOver { group: number(0) });
         let downtime = world.until("the third one leads", 5 * SECOND, |world| {
             world.leaders(0).keys().any(|pid| *pid != leader && *pid != asked)
         });
@@ -317,7 +312,7 @@ fn leaderships_without_a_write_leave_no_trail() {
     let mut world = serving(&ROOMY);
     for _ in 0..150 {
         let (leader, follower) = world.leader_and_follower();
-        world.tell(leader, Event::HandOver { group: number(0) });
+        world.send_event(leader, Event::HandOver { group: number(0) });
         world.until("the other one leads", 10 * SECOND, |world| world.leaders(0).contains_key(&follower));
         world.must_converge();
         // Time to trim, where a snapshot was made.
@@ -332,15 +327,15 @@ fn leaderships_without_a_write_leave_no_trail() {
 #[test]
 fn a_follower_that_had_no_zookeeper_when_its_leader_died_takes_over_when_it_has_one() {
     for seed in 0..50 {
-        let mut world = serving_by(seed, &ROOMY);
+        let mut world = serving_with_seed(seed, &ROOMY);
         let (leader, follower) = world.leader_and_follower();
         let node = world.node(follower);
-        world.keepers.isolated.insert(node);
+        world.ensemble.isolated.insert(node);
         world.break_connection(follower, 0);
         world.run(u64::MAX, world.now + 100 * MILLI, |_| false);
-        world.die(leader, Death::Process);
+        world.terminate(leader, Death::Process);
         world.run(u64::MAX, world.now + 300 * MILLI, |_| false);
-        world.keepers.isolated.clear();
+        world.ensemble.isolated.clear();
         let downtime =
             world.until("the other one leads", 10 * SECOND, |world| world.leaders(0).contains_key(&follower));
         assert!(downtime < 200 * MILLI, "seed {seed}: {downtime} us");

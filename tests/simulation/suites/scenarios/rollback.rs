@@ -21,7 +21,7 @@ fn must_be_refused_when_they_return_to(world: &mut World, backup: &Backup) {
 #[test]
 fn a_zookeeper_that_went_backwards_is_refused_and_local_data_is_kept() {
     let mut world = serving(&ROOMY);
-    world.hostile = true;
+    world.expects_stops = true;
     let backup = world.zoo.backup();
     world.write_for(SECOND);
     world.must_converge();
@@ -47,7 +47,7 @@ fn a_zookeeper_that_went_backwards_is_refused_and_local_data_is_kept() {
 #[test]
 fn a_node_that_returns_to_an_older_zookeeper_refuses_it() {
     let mut world = serving(&ROOMY);
-    world.hostile = true;
+    world.expects_stops = true;
     let backup = world.zoo.backup();
     world.write_for(SECOND);
     world.must_converge();
@@ -60,7 +60,7 @@ fn a_node_that_returns_to_an_older_zookeeper_refuses_it() {
 fn a_ballot_that_went_backwards_is_refused_by_a_node_that_could_take_it_before_reading() {
     const ALONE: Mix = Mix { name: "alone", nodes: 1, ..ROOMY };
     let mut world = serving(&ALONE);
-    world.hostile = true;
+    world.expects_stops = true;
     let place = world.places()[0];
     let known = |world: &World| world.disks[&place].group(0).log.expect("a log is there").known;
     let (backup, end, term) = (world.zoo.backup(), world.groups[0].mirror.end(), known(&world).term);
@@ -78,7 +78,7 @@ fn a_ballot_that_went_backwards_is_refused_by_a_node_that_could_take_it_before_r
 fn what_was_committed_is_missed_also_by_a_node_that_needs_an_older_snapshot() {
     const TIGHT: Mix = Mix { name: "tight", machines: Machines::Volatile, wal_segments: 20, ..QUIET };
     let mut world = serving(&TIGHT);
-    world.hostile = true;
+    world.expects_stops = true;
     world.write_for(3 * SECOND);
     assert!(world.groups[0].mirror.pointer.previous.is_some(), "two snapshots are there to begin with");
     let backup = world.zoo.backup();
@@ -95,7 +95,7 @@ fn what_was_committed_is_missed_also_by_a_node_that_needs_an_older_snapshot() {
 #[test]
 fn what_was_read_in_zookeeper_is_not_replaced_by_a_leader_that_began_with_less() {
     let mut world = serving(&ROOMY);
-    world.hostile = true;
+    world.expects_stops = true;
     let (leader, follower) = world.leader_and_follower();
     let (place, node) = (world.processes[&follower].place, world.node(follower));
     let (backup, reached) = (world.zoo.backup(), world.groups[0].mirror.end().index);
@@ -108,26 +108,26 @@ fn what_was_read_in_zookeeper_is_not_replaced_by_a_leader_that_began_with_less()
     let (known, commit) = (log(&world).known.position, log(&world).commit);
     assert!(known.index > reached && known.index > commit, "read to {known:?}, committed {commit}, put back {reached}");
     // It sees nothing of ZooKeeper while that goes back, and the other node, which lost its disk, leads and writes.
-    world.keepers.isolated.insert(node);
+    world.ensemble.isolated.insert(node);
     world.kill_now(leader, true);
-    world.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
+    world.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
     world.until("the other leads", 30 * SECOND, |world| !world.leaders(0).is_empty());
     world.write_for(SECOND);
     world.network.blocked.clear();
     world.until("they are linked", 30 * SECOND, |world| world.is_linked(follower));
-    world.keepers.isolated.clear();
+    world.ensemble.isolated.clear();
     world.until("the follower stops", 30 * SECOND, |world| world.stops.iter().any(|(pid, _)| *pid == follower));
     let (_, error) = world.stops.iter().find(|(pid, _)| *pid == follower).expect("it stopped");
     let found = "a leader with another entry at index";
     assert!(matches!(error, GroupError::WentBackwards { found: what, .. } if what.starts_with(found)), "{error}");
-    world.check_found(false);
+    world.check_rollback_detected(false);
 }
 
 /// A follower sleeps while ZooKeeper goes back, and its leader, whose disk is lost, takes the same term once more, writes for so long, and
 /// goes on to another term. To whoever looks at index and term alone, both logs are the same up to there.
 fn sleeps_while_a_term_is_taken_once_more(mix: &'static Mix, written: Micros) -> World {
     let mut world = serving(mix);
-    world.hostile = true;
+    world.expects_stops = true;
     let (leader, follower) = world.leader_and_follower();
     let home = world.processes[&leader].place;
     world.set_ready(follower, false);
@@ -151,7 +151,7 @@ fn sleeps_while_a_term_is_taken_once_more(mix: &'static Mix, written: Micros) ->
     world.pause(follower);
     let leader = world.at(home).expect("it runs");
     world.kill_now(leader, true);
-    world.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
+    world.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
     world.until("it leads once more", 30 * SECOND, |world| !world.leaders(0).is_empty());
     assert_eq!(term_of(&world), term, "the term is taken twice");
     world.write_for(written);
@@ -161,7 +161,7 @@ fn sleeps_while_a_term_is_taken_once_more(mix: &'static Mix, written: Micros) ->
     world.until("the follower stops", 30 * SECOND, |world| world.stops.iter().any(|(pid, _)| *pid == follower));
     let (_, error) = world.stops.iter().find(|(pid, _)| *pid == follower).expect("it stopped");
     assert!(matches!(error, GroupError::WentBackwards { what: "wal", .. }), "{error}");
-    world.check_found(false);
+    world.check_rollback_detected(false);
     world
 }
 
@@ -185,8 +185,8 @@ fn a_follower_whose_log_begins_where_the_leader_s_has_not_come_yet_notices_that_
 fn a_snapshot_of_the_last_index_a_node_knew_must_hold_what_it_knew() {
     const TIGHT: Mix = Mix { name: "tight", machines: Machines::Volatile, wal_segments: 20, ..QUIET };
     let met = (1..100).any(|seed| {
-        let mut world = serving_by(seed, &TIGHT);
-        world.hostile = true;
+        let mut world = serving_with_seed(seed, &TIGHT);
+        world.expects_stops = true;
         let (leader, follower) = world.leader_and_follower();
         let (place, node) = (world.processes[&follower].place, world.node(follower));
         world.write_for(SECOND);
@@ -195,22 +195,22 @@ fn a_snapshot_of_the_last_index_a_node_knew_must_hold_what_it_knew() {
         world.must_converge();
         // It is away while the other node, which lost its disk, leads with less and takes a snapshot.
         world.kill_now(follower, false);
-        world.keepers.isolated.insert(node);
+        world.ensemble.isolated.insert(node);
         world.kill_now(leader, true);
         let log = world.disks[&place].group(0).log.expect("a log is there");
         let knew = log.known.position.index.max(log.commit);
-        world.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
+        world.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
         let snapshot = |world: &World| snapshots(world).0.newest.map_or(0, |name| name.index);
         world.write_while_waiting(60 * SECOND, |world| snapshot(world) >= knew);
         if snapshot(&world) != knew {
             return false;
         }
-        world.keepers.isolated.clear();
-        world.until("it stops", 30 * SECOND, |world| world.found().contains(&place));
+        world.ensemble.isolated.clear();
+        world.until("it stops", 30 * SECOND, |world| world.stopped_places().contains(&place));
         let (_, error) = &world.stops[0];
         let found = format!("another entry at index {knew}");
         assert!(matches!(error, GroupError::WentBackwards { found: what, .. } if *what == found), "{error}");
-        world.check_found(false);
+        world.check_rollback_detected(false);
         true
     });
     assert!(met, "no snapshot was taken where what a node knew ends");
@@ -219,7 +219,7 @@ fn a_snapshot_of_the_last_index_a_node_knew_must_hold_what_it_knew() {
 #[test]
 fn an_empty_zookeeper_is_never_founded_by_joining() {
     let mut world = serving(&ROOMY);
-    world.hostile = true;
+    world.expects_stops = true;
     for pid in world.pids() {
         world.kill_now(pid, true);
     }
@@ -238,7 +238,7 @@ fn a_node_with_nowhere_to_register_says_that_there_is_no_cluster() {
     let mut without = 0;
     for steps in 0.. {
         let mut world = serving(&ROOMY);
-        world.hostile = true;
+        world.expects_stops = true;
         let (leader, follower) = world.leader_and_follower();
         let own = path::node(world.node(leader));
         let registered = |world: &World| world.zoo.head().get(&own).expect("it registered").version;

@@ -52,7 +52,7 @@ impl Stage {
                 ops.push(Op::Create { path, data: Bytes::new(), ephemeral: false });
             }
         }
-        self.0.hostile = true;
+        self.0.expects_stops = true;
         self.0.groups[0].mirror.is_replaced = true;
         self.0.zoo.tamper(paths.genesis(), None);
         let session = self.0.zoo.connect(0);

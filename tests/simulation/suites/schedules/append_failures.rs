@@ -30,14 +30,14 @@ impl Stage {
 pub fn unanswered_appends_back_off_and_report_the_cause() {
     stage(&CALM, |stage| {
         stage.play("start n1; until n1 leads");
-        stage.0.keepers.appends_dropped.insert(1);
+        stage.0.ensemble.appends_dropped.insert(1);
         stage.play("propose n1; pass 200ms");
         stage.keeps_reporting(&[1], "connection lost: bytes=", 20 * SECOND);
         let attempts = stage.0.counts.get("connection to zookeeper lost");
         assert!((10..=20).contains(&attempts), "{attempts} attempts in 20 s");
         stage.play("propose n1; pass 2s");
         assert_eq!((stage.status(1).busy, stage.0.groups[0].clients.acknowledged), (1, 0));
-        stage.0.keepers.appends_dropped.clear();
+        stage.0.ensemble.appends_dropped.clear();
         stage.play("pass 2100ms");
         assert_eq!((stage.code(1), stage.0.groups[0].clients.acknowledged), (ReasonCode::PeerUnreachable, 1));
         stage.must_recover();
@@ -47,7 +47,7 @@ pub fn unanswered_appends_back_off_and_report_the_cause() {
 pub fn a_leader_that_cannot_append_is_replaced_and_becomes_a_healthy_follower() {
     stage(&CALM, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows");
-        stage.0.keepers.appends_dropped.insert(1);
+        stage.0.ensemble.appends_dropped.insert(1);
         stage.play("propose n1; pass 200ms");
         assert_eq!(stage.code(1), ReasonCode::AppendsFailing);
         stage.play("until n2 leads; pass 300ms");
@@ -76,7 +76,7 @@ pub fn a_single_lost_connection_causes_no_back_off() {
         stage.play("start n1; until n1 leads");
         for _ in 0..10 {
             stage.play("mute n1; propose n1; pass 1ms; propose n1; pass 1ms; propose n1; pass 1ms; break n1");
-            stage.until("it is connected", |stage| stage.process(1).keeper.connection.is_some());
+            stage.until("it is connected", |stage| stage.process(1).zk_client.connection.is_some());
             let connected = stage.0.now;
             stage.until("all writes are answered", |stage| {
                 assert_ne!(stage.code(1), ReasonCode::AppendsFailing);

@@ -21,7 +21,7 @@ impl Stage {
     fn must_answer_checks(&mut self, commands: &str, expected: &[(u64, &str)]) {
         self.play(commands);
         let answer = |(node, _): &(u64, _)| (*node, self.process(*node).balancer_check().err().unwrap_or("ok"));
-        assert_eq!(Vec::from_iter(expected.iter().map(answer)), expected, "{commands}: {}", self.0.situation());
+        assert_eq!(Vec::from_iter(expected.iter().map(answer)), expected, "{commands}: {}", self.0.describe());
     }
 
     fn report_corruption_of(&mut self, node: u64, group: usize) {
@@ -29,9 +29,9 @@ impl Stage {
     }
 
     fn stop_replica(&mut self, node: u64, group: usize) {
-        self.0.hostile = true;
+        self.0.expects_stops = true;
         let failed = MachineEvent::Failed { message: "division by zero".to_owned() };
-        self.0.tell(self.pid(node), Event::Machine(number(group), failed));
+        self.0.send_event(self.pid(node), Event::Machine(number(group), failed));
     }
 
     fn join_late(&mut self, node: u64, group: usize) {
@@ -62,7 +62,7 @@ impl Stage {
             7..10 => self.stop_replica(node, group),
             10 => self.0.leave(pid, group, GroupInput::Leave),
             11 => self.0.rebuild(pid, group),
-            12 => self.0.tell_group(pid, group, GroupInput::SetCandidate(false)),
+            12 => self.0.send_group_input(pid, group, GroupInput::SetCandidate(false)),
             _ => self.play(&format!("hold n{node} machine")),
         }
     }

@@ -25,7 +25,7 @@ impl Stage {
         let (key, value) = key_and_value(&plain).expect("a write");
         let (data, timeout) =
             (Command::Plain(command(key, value, bytes - 16)).encode(), Duration::from_millis(timeout_ms));
-        self.0.tell_group(self.pid(node), 0, GroupInput::Submit { token, data, timeout });
+        self.0.send_group_input(self.pid(node), 0, GroupInput::Submit { token, data, timeout });
     }
 
     fn acknowledged_writes(&self) -> u64 {

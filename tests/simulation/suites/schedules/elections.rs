@@ -17,7 +17,7 @@ const START_FAST: &str = "start n1; until n1 leads; start n2; until n2 follows; 
 
 impl Stage {
     fn input(&mut self, node: u64, input: GroupInput) {
-        self.0.tell_group(self.pid(node), 0, input);
+        self.0.send_group_input(self.pid(node), 0, input);
     }
 }
 
@@ -66,7 +66,7 @@ pub fn an_outage_with_a_silent_link_replaces_only_a_dead_leader() {
     for distance in [0, 5, 15].map(|millis| millis * MILLI) {
         for (fault, term) in [("cut n1 n2", 1), ("pause n1", 2)] {
             stage(&FAST, |stage| {
-                stage.0.keepers.distances.extend([(1, distance), (2, distance)]);
+                stage.0.ensemble.distances.extend([(1, distance), (2, distance)]);
                 stage.play(&format!("{START_FAST}; cut n2 zookeeper; break n2; {fault}; pass 400ms"));
                 stage.play("heal n2 zookeeper; pass 1s");
                 assert_eq!(stage.term(), term, "{fault} at {distance} us");

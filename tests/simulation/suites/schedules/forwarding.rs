@@ -5,8 +5,8 @@ use bequest::ProposeError;
 use bytes::Bytes;
 
 use super::{stage, Stage};
-use crate::environment::world::Happening;
-use crate::faults::hold::Part;
+use crate::environment::world::SimEvent;
+use crate::faults::hold::HoldPoint;
 use crate::faults::mix::{Forwarding, Mix};
 use crate::suites::golden::stage::CALM;
 
@@ -18,8 +18,8 @@ impl Stage {
     /// Plays `commands`, and returns the messages to `node` instead of delivering them.
     pub(super) fn intercept(&mut self, node: u64, commands: &str) -> Vec<Bytes> {
         self.play(&format!("hold n{node} messages; {commands}; pass 1ms"));
-        let held = self.0.held.remove(&(self.pid(node), Part::Messages)).expect("messages are held");
-        let bytes = |happening| if let Happening::Message { bytes, .. } = happening { Some(bytes) } else { None };
+        let held = self.0.held.remove(&(self.pid(node), HoldPoint::Messages)).expect("messages are held");
+        let bytes = |event| if let SimEvent::Message { bytes, .. } = event { Some(bytes) } else { None };
         held.into_iter().filter_map(bytes).collect()
     }
 
@@ -99,7 +99,7 @@ pub fn a_write_is_not_acknowledged_from_the_wal_tail() {
         stage.play("hold n2 messages; pass 500ms; mute n1 replies; submit n2; pass 10ms");
         assert_eq!(stage.on_disk(2), (1, 3), "the follower has tailed the write");
         stage.play("break n1");
-        stage.until("the leader reconnects", |stage| stage.process(1).keeper.connection.is_some());
+        stage.until("the leader reconnects", |stage| stage.process(1).zk_client.connection.is_some());
         stage.play("pass 200us; read n1; pass 10ms");
         stage.must_recover();
     });

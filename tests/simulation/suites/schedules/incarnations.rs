@@ -6,9 +6,9 @@ use bequest_recovery::planted;
 
 use super::{stage, Stage};
 use crate::environment::network::Block;
-use crate::environment::world::{Happening, Pid};
+use crate::environment::world::{Pid, SimEvent};
 use crate::faults::crash::Death;
-use crate::faults::hold::Part;
+use crate::faults::hold::HoldPoint;
 use crate::suites::golden::peers::of_term;
 use crate::suites::golden::stage::CALM;
 
@@ -37,9 +37,9 @@ impl Stage {
         assert!(self.0.groups[0].mirror.end().index < suffix.1, "nothing of it is in ZooKeeper");
 
         let former = self.pid(1);
-        self.0.hold(former, Part::Messages);
+        self.0.hold(former, HoldPoint::Messages);
         self.0.block(1, 2, Block::Silent);
-        self.0.die(former, Death::Power);
+        self.0.terminate(former, Death::Power);
         let disk = self.0.disks.get_mut(&place).expect("a disk");
         disk.put_back(disk.copies() - 1);
         self.play("start n1; until n1 follows; hold n1 requests");
@@ -54,15 +54,15 @@ impl Stage {
 
 /// A heartbeat says up to where what was acknowledged is committed, and not what that is: heard by another life than the one
 /// that acknowledged it, it would commit what that life has there.
-pub fn a_heartbeat_to_an_earlier_life_commits_nothing() {
+pub fn a_heartbeat_to_an_earlier_incarnation_commits_nothing() {
     stage(&CALM, |stage| {
         let Some(former) = stage.a_suffix_comes_back() else { return };
         stage.play("pass 130ms");
         // A router kept copies, and delivers them to who has the address now.
-        let sent = stage.0.held.remove(&(former, Part::Messages)).unwrap_or_default();
+        let sent = stage.0.held.remove(&(former, HoldPoint::Messages)).unwrap_or_default();
         assert!(!sent.is_empty(), "n2 sends nothing to the life that ended");
-        for happening in sent {
-            let Happening::Message { from, bytes, .. } = happening else { continue };
+        for event in sent {
+            let SimEvent::Message { from, bytes, .. } = event else { continue };
             stage.0.stale_message(NodeId(1), from, bytes);
         }
         stage.play("pass 5ms");
@@ -71,7 +71,7 @@ pub fn a_heartbeat_to_an_earlier_life_commits_nothing() {
 }
 
 /// The same heartbeat is due in the very step in which a leader's core meets the new life.
-pub fn a_heartbeat_due_as_a_new_life_is_met_commits_nothing() {
+pub fn a_heartbeat_due_as_a_new_incarnation_links_commits_nothing() {
     stage(&CALM, |stage| {
         if stage.a_suffix_comes_back().is_none() {
             return;
@@ -87,16 +87,16 @@ pub fn a_heartbeat_due_as_a_new_life_is_met_commits_nothing() {
 }
 
 /// A follower whose Raft believed a term from a message would ignore its leader from then on.
-pub fn a_term_that_no_ballot_showed_deafens_nobody() {
+pub fn a_term_without_a_ballot_is_ignored() {
     stage(&CALM, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");
         let second = stage.pid(2);
         // A follower whose answer is missing is sent heartbeats.
         stage.play("hold n2 messages; propose n1; pass 130ms");
-        let sent = stage.0.held.remove(&(second, Part::Messages)).unwrap_or_default();
+        let sent = stage.0.held.remove(&(second, HoldPoint::Messages)).unwrap_or_default();
         let mut forged = 0;
-        for happening in sent {
-            let Happening::Message { from, link, bytes, .. } = happening else { continue };
+        for event in sent {
+            let SimEvent::Message { from, link, bytes, .. } = event else { continue };
             let damaged = of_term(&bytes, 1 << 40);
             forged += u32::from(damaged.is_some());
             stage.0.message(second, from, link, damaged.unwrap_or(bytes));
@@ -113,17 +113,17 @@ pub fn a_leader_repeats_only_what_may_be_lost() {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");
         let second = stage.pid(2);
         let of_raft = |stage: &Stage| {
-            let held = stage.0.held.get(&(second, Part::Messages)).into_iter().flatten();
+            let held = stage.0.held.get(&(second, HoldPoint::Messages)).into_iter().flatten();
             let raft =
-                |held: &&Happening| matches!(held, Happening::Message { bytes, .. } if of_term(bytes, 1).is_some());
+                |held: &&SimEvent| matches!(held, SimEvent::Message { bytes, .. } if of_term(bytes, 1).is_some());
             held.filter(raft).count()
         };
         stage.play("hold n2 messages; pass 140ms");
         assert_eq!(of_raft(stage), 0, "heartbeats");
         stage.play("propose n1; until answered; pass 1ms");
-        let said = of_raft(stage);
+        let panic_message = of_raft(stage);
         stage.play("pass 140ms");
-        assert!(of_raft(stage) > said, "nothing is repeated");
+        assert!(of_raft(stage) > panic_message, "nothing is repeated");
         stage.must_recover();
     });
 }

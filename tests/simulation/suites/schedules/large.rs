@@ -12,7 +12,7 @@ impl Stage {
     fn start_a_run_on_the_follower(&mut self) {
         self.play(&format!("{START}; propose n1"));
         self.until("the follower is within the run", |stage| {
-            let part = stage.0.groups[0].mirror.part(stage.process(2).replicas[0].host.applied());
+            let part = stage.0.groups[0].mirror.part(stage.process(2).replicas[0].machine.applied());
             part.is_some_and(|part| part.number + 1 < part.count)
         });
     }
@@ -24,7 +24,7 @@ pub fn a_restart_replays_an_unfinished_run() {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; pass 50ms; hold n2 core; propose n1 x2");
         stage.until("zookeeper has some parts", |stage| stage.0.groups[0].mirror.end().index >= 5);
         stage.play("hold n1 requests; pass 20ms; release n2 core; pass 20ms");
-        let applied = stage.process(2).replicas[0].host.applied();
+        let applied = stage.process(2).replicas[0].machine.applied();
         assert!(stage.0.groups[0].mirror.part(applied).is_some_and(|part| part.number + 1 < part.count));
         stage.0.disks.get_mut(&Stage::place(2)).expect("it has run").flush_machines();
         stage.play("kill n2");
@@ -59,8 +59,8 @@ pub fn a_restore_replaces_an_unfinished_run() {
         stage.until("the follower restores", |stage| stage.0.counts.get("restore finished") == 1);
         // Leftover parts would make the next commit or snapshot claim an older index than its state has.
         let pid = stage.pid(2);
-        let host = &mut stage.0.processes.get_mut(&pid).expect("it runs").replicas[0].host;
-        assert_eq!(host.snapshot_index(), host.applied());
+        let machine = &mut stage.0.processes.get_mut(&pid).expect("it runs").replicas[0].machine;
+        assert_eq!(machine.snapshot_index(), machine.applied());
         stage.must_recover();
     });
 }

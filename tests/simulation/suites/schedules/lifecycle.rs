@@ -193,7 +193,7 @@ pub fn a_state_whose_restore_was_interrupted_is_not_trusted() {
             stage.play("propose n1; until answered; pass 10ms");
         }
         stage.play("start n2");
-        stage.until("node 2 restores", |stage| stage.process(2).replicas[0].host.restoring());
+        stage.until("node 2 restores", |stage| stage.process(2).replicas[0].machine.restoring());
         assert!(!stage.stored_notes().is_repaired_by(1, 2), "I11: after a crash, node 2 would pass for its old side");
     });
 }

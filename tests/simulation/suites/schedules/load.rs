@@ -10,7 +10,7 @@ use bequest::Role;
 
 use super::Stage;
 use crate::checkers::meter::Meter;
-use crate::environment::apply_thread::Host;
+use crate::environment::apply_thread::ApplyThread;
 use crate::faults::mix::{delay, Micros, Mix, MILLI};
 use crate::suites::golden::stage::CALM;
 
@@ -19,7 +19,7 @@ const ROUND_TRIP: Micros = 5 * MILLI;
 
 /// The limits are high enough that a test meets only the one that it sets.
 const LOADED: Mix = Mix {
-    keeper: delay(ROUND_TRIP / 2, ROUND_TRIP / 2),
+    zookeeper: delay(ROUND_TRIP / 2, ROUND_TRIP / 2),
     wal_bytes: 256 << 20,
     segment_bytes: 16 << 10,
     appends_in_flight: 64,
@@ -65,14 +65,14 @@ impl Stage {
     }
 
     /// Like [`Self::until`], and returns how long it took.
-    fn time_until(&mut self, what: &str, so: impl Fn(&Self) -> bool) -> Micros {
+    fn time_until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) -> Micros {
         let began = self.0.now;
-        self.until(what, so);
+        self.until(what, condition);
         self.0.now - began
     }
 
-    fn host(&mut self, node: u64) -> &mut Host {
-        &mut self.0.replica_mut(self.pid(node), 0).host
+    fn machine(&mut self, node: u64) -> &mut ApplyThread {
+        &mut self.0.replica_mut(self.pid(node), 0).machine
     }
 
     fn meter(&mut self, node: u64) -> &mut Meter {
@@ -80,7 +80,7 @@ impl Stage {
     }
 
     fn applied(&self, node: u64, group: usize) -> u64 {
-        self.process(node).replicas[group].host.applied()
+        self.process(node).replicas[group].machine.applied()
     }
 
     fn all_are(&self, node: u64, role: Role) -> bool {

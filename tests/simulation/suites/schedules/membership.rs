@@ -84,7 +84,7 @@ pub fn a_delayed_vacate_does_not_change_a_group_that_reuses_the_name() {
         stage.start_at_level_2();
         stage.play("kill n2; pass 5ms; hold n1 requests; hand over n1; pass 5ms");
         let old = stage.view();
-        stage.0.hostile = true;
+        stage.0.expects_stops = true;
         stage.0.groups[0].mirror.is_replaced = true;
         // The injected bug must be found by the harm that it does.
         stage.0.zoo.allow_reused_paths();

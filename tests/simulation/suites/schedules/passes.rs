@@ -20,8 +20,8 @@ pub fn a_pass_ends_with_its_session() {
     stage(&SERVERS, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");
         // From here on one server applies nothing.
-        stage.0.keepers.closed.insert(0);
-        stage.0.keepers.lagging.insert(0);
+        stage.0.ensemble.closed.insert(0);
+        stage.0.ensemble.lagging.insert(0);
         // More than n2 was told of: it must ask for some of it once it has seen what there is.
         stage.play("cut n1 n2; propose n1; until answered; propose n1; until answered; propose n1; until answered");
         stage.play("kill n1; heal n1 n2; until n2 succeeds");
@@ -38,15 +38,15 @@ impl Stage {
     /// n2's session expires while its core is held up; the next one is opened on the server that is not behind, and moves to
     /// the other before anything was asked on it.
     fn another_session_moves_to_the_server_behind(&mut self) {
-        let session = self.process(2).keeper.session;
+        let session = self.process(2).zk_client.session;
         self.play("break n2; expire n2");
         self.until("it has another session", |stage| {
-            let keeper = &stage.process(2).keeper;
-            keeper.connection.is_some() && keeper.session.is_some() && keeper.session != session
+            let zk_client = &stage.process(2).zk_client;
+            zk_client.connection.is_some() && zk_client.session.is_some() && zk_client.session != session
         });
-        self.0.keepers.closed = [1].into();
+        self.0.ensemble.closed = [1].into();
         self.play("break n2");
-        self.until("it is connected", |stage| stage.process(2).keeper.connection.is_some());
+        self.until("it is connected", |stage| stage.process(2).zk_client.connection.is_some());
         assert!(self.0.zoo.lag(0) > 0, "the server has not applied the opening");
     }
 
@@ -62,13 +62,13 @@ impl Stage {
 pub fn a_pass_is_opened_on_its_own_session() {
     stage(&SERVERS, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; until quiet");
-        stage.0.keepers.closed.insert(0);
-        stage.0.keepers.lagging.insert(0);
+        stage.0.ensemble.closed.insert(0);
+        stage.0.ensemble.lagging.insert(0);
         stage.play("hand over n1; until n2 leads; until n1 follows; until quiet");
         stage.play("hand over n2; until n1 leads; until n2 follows; propose n1; until answered; until quiet");
         stage.play("kill n1; until n2 succeeds; mute n2 replies; pass 2ms; break n2");
         assert_eq!(stage.0.groups[0].mirror.ballot.0.node, 2, "it has sealed");
-        stage.until("it is connected", |stage| stage.process(2).keeper.connection.is_some());
+        stage.until("it is connected", |stage| stage.process(2).zk_client.connection.is_some());
         stage.play("pass 1ms; hold n2 core; pass 3ms");
         stage.another_session_moves_to_the_server_behind();
         stage.play("release n2 core; pass 10ms");
@@ -78,7 +78,7 @@ pub fn a_pass_is_opened_on_its_own_session() {
 
 /// What was listed is gone, one WAL after the other, because the next leader trimmed it: nothing is damaged, the reader was
 /// deposed. Its own look at the ballot would say so, and waits behind the pass in a window that is full.
-pub fn what_a_pass_misses_is_not_believed_once_the_ballot_moved() {
+pub fn a_gap_is_not_corruption_once_the_ballot_has_moved() {
     stage(&SHORT, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows");
         for _ in 0..3 {
@@ -86,7 +86,7 @@ pub fn what_a_pass_misses_is_not_believed_once_the_ballot_moved() {
             stage.play("hand over n2; until n1 leads; until n2 follows; until quiet");
         }
         let second = stage.pid(2);
-        stage.0.keeper(second).expect("it lives").window = 4;
+        stage.0.zk_client(second).expect("it lives").window = 4;
         let listed = stage.wals();
         assert!(listed > 6, "{listed} WALs");
         // More segments than a pass reads at once, of which n2 was not told.

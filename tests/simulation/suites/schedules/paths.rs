@@ -239,14 +239,14 @@ pub fn a_rebirth_refuses_a_server_that_has_lost_the_last_wal() {
         let (paths, znodes) = (GroupPaths::new(&bootstrap::name(0)), stage.znodes());
         let lost = [paths.bucket(WalName::ROOT, 0), paths.wal(WalName { term: 1, node: 1 })];
         lost.iter().for_each(|path| stage.0.zoo.tamper(path, None));
-        stage.0.hostile = true;
+        stage.0.expects_stops = true;
         for node in [1, 2] {
             stage.assert_is_refused(node, "the WAL of term 1 is missing");
         }
         for (path, data, _) in znodes.into_iter().filter(|(path, ..)| lost.iter().any(|lost| path.starts_with(lost))) {
             stage.0.zoo.tamper(&path, Some(data));
         }
-        stage.0.hostile = false;
+        stage.0.expects_stops = false;
         stage.must_recover();
     });
 }
@@ -258,12 +258,12 @@ pub fn a_group_serves_again_once_its_anchor_is_replaced() {
         stage.play("kill n1 n2");
         let anchor = GroupPaths::new(&bootstrap::name(0)).anchor(bootstrap::uuid(0));
         stage.0.zoo.tamper(&anchor, None);
-        stage.0.hostile = true;
+        stage.0.expects_stops = true;
         for node in [1, 2] {
             stage.assert_is_refused(node, "replace this znode with an empty one");
         }
         stage.0.zoo.tamper(&anchor, Some(Bytes::new()));
-        stage.0.hostile = false;
+        stage.0.expects_stops = false;
         stage.must_recover();
     });
 }

@@ -15,14 +15,14 @@ const PLACED: Mix = Mix { lead_near_zookeeper: true, forwarding: Forwarding::Mus
 const THREE: Mix = Mix { nodes: 3, ..PLACED };
 const MANY_GROUPS: Mix = Mix { groups: 70, ..PLACED };
 const WITH_STORE: Mix = Mix { lead_near_zookeeper: true, ..STORED };
-const NOISY: Mix = Mix { keeper: delay(100, 10 * MILLI), ..PLACED };
+const NOISY: Mix = Mix { zookeeper: delay(100, 10 * MILLI), ..PLACED };
 const SETTLES_WITHIN: Micros = 3 * SECOND;
 
 impl Stage {
     /// Sets how long each node's transactions take, in milliseconds.
     pub(super) fn set_latencies(&mut self, latencies: &[u64]) {
-        let one_way = latencies.iter().map(|latency| (latency * MILLI / 2).saturating_sub(self.0.mix.keeper.min));
-        self.0.keepers.distances = (1..).zip(one_way).collect();
+        let one_way = latencies.iter().map(|latency| (latency * MILLI / 2).saturating_sub(self.0.mix.zookeeper.min));
+        self.0.ensemble.distances = (1..).zip(one_way).collect();
     }
 
     /// ZooKeeper elects another leader, which changes the latencies.
@@ -85,7 +85,7 @@ pub fn a_small_or_brief_gain_moves_no_leadership() {
 
 pub fn noise_moves_no_leadership() {
     stage(&NOISY, |stage| {
-        stage.0.dice = crate::environment::rng::Dice::seeded(1);
+        stage.0.rng_streams = crate::environment::rng::RngStreams::seeded(1);
         // This leaves the random delays, but no rare long ones that could depose a leader.
         stage.0.healing = true;
         stage.start_with_latencies(&[0, 0]);
@@ -133,7 +133,7 @@ pub fn a_requested_transfer_is_undone_only_after_minutes() {
         stage.must_move_to(3, SETTLES_WITHIN);
         stage.play("pass 1s");
         for (from, to) in [(3, 1), (1, 2)] {
-            stage.0.tell_group(stage.pid(from), 0, TransferTo(NodeId(to)));
+            stage.0.send_group_input(stage.pid(from), 0, TransferTo(NodeId(to)));
             stage.play(&format!("until n{to} leads"));
             stage.must_stay("pass 10s");
         }
@@ -154,10 +154,10 @@ pub fn the_nearest_candidate_ends_up_leading() {
     stage(&THREE, |stage| {
         stage.start_with_latencies(&[33, 22, 11]);
         stage.play("until n3 follows");
-        stage.0.tell_group(stage.pid(3), 0, SetCandidate(false));
+        stage.0.send_group_input(stage.pid(3), 0, SetCandidate(false));
         stage.must_move_to(2, SETTLES_WITHIN);
         stage.must_stay("pass 10s");
-        stage.0.tell_group(stage.pid(3), 0, SetCandidate(true));
+        stage.0.send_group_input(stage.pid(3), 0, SetCandidate(true));
         stage.must_move_to(3, SECOND);
         stage.must_stay("pass 10s");
     });
@@ -191,6 +191,6 @@ pub fn many_groups_move_with_one_measurement() {
         stage.play("start n2");
         stage.until("n2 leads all groups", |stage| all_on(stage, 2));
         assert!(stage.0.now < began + 3 * SETTLES_WITHIN, "{} ms", (stage.0.now - began) / MILLI);
-        assert!(stage.0.groups.iter().all(|group| group.mirror.ballot.0.term == 2), "{}", stage.0.situation());
+        assert!(stage.0.groups.iter().all(|group| group.mirror.ballot.0.term == 2), "{}", stage.0.describe());
     });
 }

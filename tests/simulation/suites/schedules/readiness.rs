@@ -9,7 +9,7 @@ use bequest::unstable::Service;
 use bequest::{ReasonCode, Role};
 
 use super::{stage, Stage};
-use crate::environment::network::Flaw;
+use crate::environment::network::LinkFault;
 use crate::environment::process::Replica;
 use crate::faults::mix::{Mix, MILLI};
 use crate::suites::golden::stage::CALM;
@@ -57,7 +57,7 @@ impl Stage {
         self.play(commands);
         let end = self.0.now + millis * MILLI;
         self.until("the time is over", |stage| {
-            assert!(nodes.iter().all(|node| stage.keeps_clients(*node)), "{commands}: {}", stage.0.situation());
+            assert!(nodes.iter().all(|node| stage.keeps_clients(*node)), "{commands}: {}", stage.0.describe());
             stage.0.now >= end
         });
     }
@@ -65,7 +65,7 @@ impl Stage {
     /// Lets n1 lead the first group, and n2 the second.
     fn lead_one_group_each(&mut self) {
         self.play(START);
-        self.0.tell_group(self.pid(1), 1, GroupInput::TransferTo(NodeId(2)));
+        self.0.send_group_input(self.pid(1), 1, GroupInput::TransferTo(NodeId(2)));
         self.play("pass 1s");
         assert_eq!(self.0.led()[..2], [1, 1]);
     }
@@ -73,7 +73,7 @@ impl Stage {
     fn submit(&mut self, node: u64, bytes: usize) -> Token {
         let pid = self.pid(node);
         let (token, data) = self.0.new_write_of_size(0, pid, bytes);
-        self.0.tell_group(pid, 0, GroupInput::Submit { token, data, timeout: TIMEOUT });
+        self.0.send_group_input(pid, 0, GroupInput::Submit { token, data, timeout: TIMEOUT });
         token
     }
 
@@ -85,7 +85,7 @@ impl Stage {
     fn healthy_nodes_serve_in_rounds(&mut self, fault: &str, writer: u64, length: &str) {
         let (mut probes, mut last_healthy) = (Vec::new(), [0; 3]);
         for round in 0..BOUND + CHECKED + 2 * BOUND {
-            assert!(self.keeps_clients(1) || self.keeps_clients(2), "I14: {fault}: {}", self.0.situation());
+            assert!(self.keeps_clients(1) || self.keeps_clients(2), "I14: {fault}: {}", self.0.describe());
             let has_clients = |node: &u64| self.is_healthy(*node) || self.keeps_clients(*node);
             for node in Vec::from_iter([1, 2].into_iter().filter(has_clients)) {
                 last_healthy[node as usize] = round;
@@ -99,7 +99,7 @@ impl Stage {
             self.submit(writer, 4_000);
             self.play(&format!("pass {length}"));
         }
-        assert!(probes.len() > 50, "{fault}: the node without the fault is not healthy: {}", self.0.situation());
+        assert!(probes.len() > 50, "{fault}: the node without the fault is not healthy: {}", self.0.describe());
         for (node, token, round) in probes {
             let (process, last) = (self.process(node), last_healthy[node as usize]);
             let has_failed = process.calls.failed.contains(&token) || process.replicas[0].tokens.contains(&token);
@@ -108,28 +108,34 @@ impl Stage {
                 "I13: {fault}, large writes on n{writer}: n{node} failed a call of round {round}, and was healthy in {last}"
             );
         }
-        assert!(self.is_healthy(1) || self.is_healthy(2), "I14: {fault}: {}", self.0.situation());
+        assert!(self.is_healthy(1) || self.is_healthy(2), "I14: {fault}: {}", self.0.describe());
         self.0.unlink(1, 2);
         self.must_recover();
         self.play("pass 3s");
         assert!(
             [1, 2].iter().all(|node| self.is_healthy(*node) && self.keeps_clients(*node)),
             "{fault}: {}",
-            self.0.situation()
+            self.0.describe()
         );
     }
 }
 
 pub fn a_healthy_node_serves_whatever_is_wrong_with_the_link() {
-    let flaws = [Flaw::DropsLarge, Flaw::StallsAtLarge, Flaw::ResetsAtLarge, Flaw::Slow(5), Flaw::Slow(200)];
+    let link_faults = [
+        LinkFault::DropsLarge,
+        LinkFault::StallsAtLarge,
+        LinkFault::ResetsAtLarge,
+        LinkFault::Slow(5),
+        LinkFault::Slow(200),
+    ];
     for writer in [1, 2] {
-        for flaw in flaws {
+        for fault in link_faults {
             for ways in [&[(1, 2)][..], &[(2, 1)], &[(1, 2), (2, 1)]] {
                 stage(&ROOMY, |stage| {
                     stage.play(START);
-                    stage.0.network.flaws.extend(ways.iter().map(|way| (*way, flaw)));
-                    stage.healthy_nodes_serve(&format!("{flaw:?} on {ways:?}"), writer);
-                    assert_eq!(stage.term(), 1, "{flaw:?} on {ways:?} has caused a failover");
+                    stage.0.network.link_faults.extend(ways.iter().map(|way| (*way, fault)));
+                    stage.healthy_nodes_serve(&format!("{fault:?} on {ways:?}"), writer);
+                    assert_eq!(stage.term(), 1, "{fault:?} on {ways:?} has caused a failover");
                 });
             }
         }
@@ -147,7 +153,7 @@ pub fn a_link_that_keeps_resetting_does_not_recover() {
     for length in ["260ms", "270ms"] {
         stage(&ROOMY, |stage| {
             stage.play(START);
-            stage.0.network.flaws.insert((1, 2), Flaw::ResetsAtLarge);
+            stage.0.network.link_faults.insert((1, 2), LinkFault::ResetsAtLarge);
             stage.healthy_nodes_serve_in_rounds(&format!("resets in rounds of {length}"), 2, length);
         });
     }
@@ -172,11 +178,11 @@ pub fn a_fault_that_all_nodes_share_leaves_the_leader_healthy() {
             stage.play(&format!("{START}; hold n1 {part}; hold n2 {part}; submit n1; submit n2"));
             let end = stage.0.now + millis * MILLI;
             stage.until("the stall is over", |stage| {
-                assert!(stage.is_healthy(1), "{part}: {}", stage.0.situation());
+                assert!(stage.is_healthy(1), "{part}: {}", stage.0.describe());
                 stage.0.now >= end
             });
             stage.play(&format!("release n1 {part}; release n2 {part}; pass 2s"));
-            assert!(stage.is_healthy(1) && stage.is_healthy(2) && stage.term() == 1, "{part}: {}", stage.0.situation());
+            assert!(stage.is_healthy(1) && stage.is_healthy(2) && stage.term() == 1, "{part}: {}", stage.0.describe());
         });
     }
 }
@@ -186,11 +192,11 @@ pub fn some_node_is_ready_while_every_group_commits() {
         for round in 0..BOUND + CHECKED {
             for (node, group) in [(1, 0), (1, 1), (2, 0), (2, 1)] {
                 let (token, data) = stage.0.new_write_of_size(group, stage.pid(node), 4_000);
-                stage.0.tell_group(stage.pid(node), group, GroupInput::Submit { token, data, timeout: TIMEOUT });
+                stage.0.send_group_input(stage.pid(node), group, GroupInput::Submit { token, data, timeout: TIMEOUT });
             }
             stage.play("pass 250ms");
             let passes = |node| stage.keeps_clients(node) && (round < BOUND || stage.is_ready(node));
-            assert!(passes(1) || passes(2), "I14: {fault}, round {round}: {}", stage.0.situation());
+            assert!(passes(1) || passes(2), "I14: {fault}, round {round}: {}", stage.0.describe());
         }
         assert!(stage.0.groups.iter().all(|group| group.clients.acknowledged >= CHECKED), "{fault}");
     };
@@ -201,12 +207,18 @@ pub fn some_node_is_ready_while_every_group_commits() {
             check(stage, fault);
         });
     }
-    for flaw in [Flaw::DropsLarge, Flaw::StallsAtLarge, Flaw::ResetsAtLarge, Flaw::Slow(5), Flaw::Slow(200)] {
+    for fault in [
+        LinkFault::DropsLarge,
+        LinkFault::StallsAtLarge,
+        LinkFault::ResetsAtLarge,
+        LinkFault::Slow(5),
+        LinkFault::Slow(200),
+    ] {
         for ways in [&[(1, 2)][..], &[(1, 2), (2, 1)]] {
             stage(&Mix { groups: 2, ..ROOMY }, |stage| {
                 stage.lead_one_group_each();
-                stage.0.network.flaws.extend(ways.iter().map(|way| (*way, flaw)));
-                check(stage, &format!("{flaw:?} on {ways:?}"));
+                stage.0.network.link_faults.extend(ways.iter().map(|way| (*way, fault)));
+                check(stage, &format!("{fault:?} on {ways:?}"));
             });
         }
     }
@@ -240,7 +252,7 @@ pub fn clients_leave_an_isolated_node() {
             // The driver does this twice a second.
             stage.0.enqueue(stage.pid(node), Input::Inspect(stage.process(node).replicas[0].number));
             stage.play("pass 10ms");
-            assert!(!stage.keeps_clients(node), "{}", stage.0.situation());
+            assert!(!stage.keeps_clients(node), "{}", stage.0.describe());
         });
     }
 }
@@ -266,7 +278,7 @@ pub fn clients_stay_through_failovers_and_shared_faults() {
     }
     stage(&ROOMY, |stage| {
         stage.play(START);
-        stage.0.tell_group(stage.pid(1), 0, GroupInput::SetCandidate(false));
+        stage.0.send_group_input(stage.pid(1), 0, GroupInput::SetCandidate(false));
         stage.must_keep_clients(&[1, 2], "submit n1", 3_000);
         assert_eq!(stage.role(2), Role::Leader);
     });

@@ -3,7 +3,7 @@
 use bequest::Role;
 
 use super::stage;
-use crate::faults::hold::Part;
+use crate::faults::hold::HoldPoint;
 use crate::suites::golden::stage::CALM;
 
 /// A successor replays an acknowledged write it had not heard of, and stands. Its first append is in ZooKeeper, but nobody
@@ -15,12 +15,12 @@ pub fn a_read_sees_what_was_replayed() {
         let term = stage.term();
         stage.play("hold n2 messages; propose n1; until answered; pass 1ms; kill n1");
         let second = stage.pid(2);
-        stage.0.held.remove(&(second, Part::Messages)).expect("it was told of the write");
+        stage.0.held.remove(&(second, HoldPoint::Messages)).expect("it was told of the write");
         stage.until("n2 stands", |stage| stage.on_disk(2).0 > term);
         stage.play("mute n2 replies; pass 5ms");
         assert_eq!(stage.0.groups[0].mirror.end().term, stage.term(), "its first append is in ZooKeeper");
         stage.play("break n2");
-        stage.until("it is connected", |stage| stage.process(2).keeper.connection.is_some());
+        stage.until("it is connected", |stage| stage.process(2).zk_client.connection.is_some());
         stage.play("pass 200us; read n2");
         assert_eq!(stage.role(2), Role::Successor);
         stage.play("until answered");
@@ -30,7 +30,7 @@ pub fn a_read_sees_what_was_replayed() {
 
 /// An append is in ZooKeeper and its answer on the way. Before it arrives another node leads and acknowledges a write, and a
 /// read comes to the old leader: the answer says that it led before the read came.
-pub fn a_read_is_not_confirmed_by_what_was_asked_before_it() {
+pub fn a_read_is_not_confirmed_by_an_earlier_request() {
     stage(&CALM, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");
         stage.play("cut n1 n2; hold n1 replies; propose n1; pass 5ms; until n2 leads; propose n2; pass 10ms");

@@ -238,7 +238,7 @@ pub fn the_leader_replaces_corrupt_znodes() {
             let mut victims: Vec<_> =
                 znodes.filter(|path| parent != paths.wals() || path.matches('/').count() == 6).collect();
             victims.pop_if(|_| parent == paths.wals());
-            stage.0.hostile = true;
+            stage.0.expects_stops = true;
             for path in victims {
                 stage.0.zoo.tamper(&path, (!is_deleted).then(|| "corrupt".into()));
             }
@@ -247,7 +247,7 @@ pub fn the_leader_replaces_corrupt_znodes() {
             assert!(reason.contains(&parent), "{reason}");
             stage.until("it has caught up", |stage| stage.has_caught_up(2));
             stage.until_reason(1, ReasonCode::Ok);
-            stage.0.hostile = false;
+            stage.0.expects_stops = false;
             stage.play("kill n1 n2; wipe n1 n2");
             stage.must_recover();
         });

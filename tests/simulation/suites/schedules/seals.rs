@@ -28,7 +28,7 @@ pub fn a_seal_that_lands_late_is_given_back() {
         stage.play("propose n1; until n1 follows; until n1 succeeds; hold n1 requests; pass 2ms; release n1 requests");
         assert!(stage.0.groups[0].mirror.ballot.0.vacant, "the seal was not served");
         // What is left in the socket lies there until its client is connected again and has asked once more.
-        stage.0.strikes.scripted = true;
+        stage.0.effect_faults.scripted = true;
         let asked = stage.0.in_socket(stage.pid(1));
         stage.play(&format!("break n1 leaving {asked}"));
         stage.until("the second attempt is refused", |stage| stage.role(1) == Role::Follower);

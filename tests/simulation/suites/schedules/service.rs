@@ -19,13 +19,13 @@ impl Stage {
     }
 
     fn version(&self, node: u64) -> u32 {
-        self.process(node).replicas[0].host.version()
+        self.process(node).replicas[0].machine.version()
     }
 
     /// Makes one write, which the node's machine answers wrongly. Returns its index.
     pub(super) fn diverge(&mut self, node: u64) -> u64 {
         let pid = self.pid(node);
-        self.0.processes.get_mut(&pid).expect("it runs").replicas[0].host.spoil_next_answer();
+        self.0.processes.get_mut(&pid).expect("it runs").replicas[0].machine.spoil_next_answer();
         self.play("propose n1; until answered");
         self.0.groups[0].mirror.end().index
     }
@@ -70,9 +70,9 @@ pub fn the_report_of_a_dead_process_raises_no_version() {
 pub fn a_stop_is_reported_although_messages_are_lost() {
     stage(&RELEASES, |stage| {
         stage.play(START);
-        stage.0.hostile = true;
+        stage.0.expects_stops = true;
         let failed = MachineEvent::Failed { message: "disk full".to_owned() };
-        stage.0.tell(stage.pid(2), Event::Machine(number(0), failed));
+        stage.0.send_event(stage.pid(2), Event::Machine(number(0), failed));
         stage.lose_messages("pass 20ms");
         assert_eq!(stage.details(1).reason_code, Some(ReasonCode::Ok));
         stage.play("pass 3s");
@@ -114,7 +114,7 @@ pub fn a_divergence_outlives_restores_restarts_and_wiped_disks() {
             snapshots.insert(stage.status(1).snapshot);
         }
         stage.play("pass 300ms; kill n1; start n2");
-        stage.until("node 2 restores", |stage| stage.process(2).replicas[0].host.restoring());
+        stage.until("node 2 restores", |stage| stage.process(2).replicas[0].machine.restoring());
         assert!(stage.details(2).divergence.is_some(), "the driver must know that it has to save the state");
         stage.play("start n1; pass 3s");
         assert_eq!(stage.diverged_at(), [Some(first); 2]);

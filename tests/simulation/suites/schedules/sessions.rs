@@ -14,9 +14,9 @@ impl Stage {
     /// The requests that the server has not read stay in its socket.
     fn replace_session(&mut self, node: u64) {
         let pid = self.pid(node);
-        self.0.keeper(pid).expect("it runs").abandons_session = true;
+        self.0.zk_client(pid).expect("it runs").abandons_session = true;
         self.0.break_connection(pid, self.0.in_socket(pid));
-        self.until("it has a new session", |stage| stage.process(node).keeper.connection.is_some());
+        self.until("it has a new session", |stage| stage.process(node).zk_client.connection.is_some());
     }
 
     fn serve_late_requests(&mut self) {
@@ -57,13 +57,13 @@ pub fn a_live_znode_that_an_abandoned_session_takes_is_created_again() {
             stage.play(START);
             stage.replace_session(1);
             stage.mute_before_replacing_live(1);
-            let abandoned = stage.process(1).keeper.session;
+            let abandoned = stage.process(1).zk_client.session;
             stage.replace_session(1);
             if is_restarted {
                 stage.play("kill n1; start n1");
             }
             stage.until("n1 has its znode", |stage| {
-                owner(stage).is_some() && owner(stage) == stage.process(1).keeper.session
+                owner(stage).is_some() && owner(stage) == stage.process(1).zk_client.session
             });
             stage.play("pass 10ms");
             stage.serve_late_requests();

@@ -115,7 +115,7 @@ pub fn spreading_skips_diverged_and_withdrawn_replicas() {
         stage.lead_all_on_n1();
         stage.play("start n2; pass 300ms");
         stage.diverge(2);
-        stage.0.tell_group(stage.pid(2), 1, SetCandidate(false));
+        stage.0.send_group_input(stage.pid(2), 1, SetCandidate(false));
         stage.must_be_spread_after("pass 3s");
         assert_eq!(stage.0.terms()[..2], [1, 1]);
     });
@@ -125,7 +125,7 @@ pub fn another_group_makes_up_for_a_requested_transfer() {
     stage(&SPREAD, |stage| {
         stage.lead_all_on_n1();
         stage.must_be_spread_after("start n2; until n2 leads; pass 1s");
-        stage.0.tell_group(stage.pid(2), 0, TransferTo(NodeId(1)));
+        stage.0.send_group_input(stage.pid(2), 0, TransferTo(NodeId(1)));
         stage.must_be_spread_after("pass 3s");
         assert_eq!((stage.role(1), stage.moves()), (Role::Leader, 5));
     });

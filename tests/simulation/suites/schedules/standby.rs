@@ -29,15 +29,15 @@ impl Stage {
     }
 
     pub(super) fn fail(&mut self, node: u64) {
-        self.0.hostile = true;
+        self.0.expects_stops = true;
         let failed = MachineEvent::Failed { message: "bad page".to_owned() };
-        self.0.tell(self.pid(node), Event::Machine(number(0), failed));
+        self.0.send_event(self.pid(node), Event::Machine(number(0), failed));
         self.until("the replica stops", |stage| stage.role(node) == Role::Stopped);
     }
 
     /// Makes copies of the running process's state fail verification.
     fn corrupt(&mut self, node: u64) {
-        self.0.replica_mut(self.pid(node), 0).host.is_corrupt = true;
+        self.0.replica_mut(self.pid(node), 0).machine.is_corrupt = true;
     }
 
     fn find_corrupt(&mut self, node: u64) {
@@ -147,7 +147,7 @@ pub fn a_reported_state_is_not_published_whenever_the_report_arrives() {
 
 pub fn snapshots_and_restores_end_although_polls_overlap() {
     const HASTY: Mix = Mix {
-        keeper: delay(10 * MILLI, 10 * MILLI),
+        zookeeper: delay(10 * MILLI, 10 * MILLI),
         adjust: |config, _| config.poll = Duration::from_millis(15),
         ..PLAIN
     };

@@ -37,14 +37,14 @@ impl Stage {
         self.play("pass 100ms");
     }
 
-    pub(super) fn write_until(&mut self, node: u64, what: &str, so: impl Fn(&Self) -> bool) {
+    pub(super) fn write_until(&mut self, node: u64, what: &str, condition: impl Fn(&Self) -> bool) {
         for _ in 0..1_000 {
-            if so(self) {
+            if condition(self) {
                 return;
             }
             self.play(&format!("propose n{node}; pass 10ms"));
         }
-        panic!("still not: {what}; {}", self.0.situation());
+        panic!("still not: {what}; {}", self.0.describe());
     }
 
     /// Writes until this many more manifests have been published.
@@ -91,7 +91,7 @@ impl Stage {
     }
 
     pub(super) fn has_caught_up(&self, node: u64) -> bool {
-        self.process(node).replicas[0].host.applied() == self.end()
+        self.process(node).replicas[0].machine.applied() == self.end()
     }
 
     /// Also checks that the store alone can rebuild the state.
@@ -224,7 +224,7 @@ pub fn nothing_is_deleted_after_a_rollback() {
         stage.0.store.hold(stage.pid(1), |request| matches!(request, Request::List(_)));
         stage.write_until(1, "objects are released", |stage| !stage.0.garbage(0).is_disjoint(&named));
         stage.play("pass 100ms");
-        stage.0.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
+        stage.0.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
         stage.0.release_store();
         stage.play("pass 5s");
         assert!(
@@ -243,12 +243,12 @@ pub fn log_packs_are_not_applied_to_another_history() {
         let known = stage.end();
         stage.kill_follower_with_verified_state();
         stage.play("kill n1; wipe n1");
-        stage.0.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
+        stage.0.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
         stage.play("start n1; until n1 leads");
         stage.hold_snapshots(1);
         stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| stage.status(1).last > known + 40);
         stage.play("pass 100ms; start n2; pass 5s");
-        let applied = stage.process(2).replicas[0].host.applied();
+        let applied = stage.process(2).replicas[0].machine.applied();
         assert_eq!(applied, known, "I4: entries of another history were applied");
         assert!(matches!(stage.0.stops[..], [(_, GroupError::WentBackwards { .. })]), "{:?}", stage.0.stops);
     });
@@ -267,15 +267,15 @@ pub fn a_rollback_is_detected_after_the_wal_has_moved_to_the_store() {
             (0..lost).for_each(|_| stage.play("propose n1; pass 100ms"));
             let known = stage.end();
             stage.play("kill n1 n2; wipe n1");
-            stage.0.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
+            stage.0.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
             stage.play("start n1; until n1 leads");
             stage.hold_snapshots(1);
             stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| stage.status(1).last > known + 40);
             stage.play("pass 100ms; start n2; pass 5s");
             assert!(matches!(stage.0.stops[..], [(_, GroupError::WentBackwards { .. })]), "I6: {:?}", stage.0.stops);
-            let applied = stage.process(2).replicas[0].host.applied();
+            let applied = stage.process(2).replicas[0].machine.applied();
             assert!(applied <= reached, "I4: entries of another history were applied: {applied} > {reached}");
-            stage.0.check_found(false);
+            stage.0.check_rollback_detected(false);
         });
     }
 }
@@ -356,14 +356,14 @@ pub fn a_damaged_object_is_avoided_or_named() {
 impl Stage {
     /// Both nodes stop at one of these objects, and serve once they have been put back.
     fn must_stop_at(&mut self, victims: &[ObjectName]) {
-        self.0.hostile = true;
+        self.0.expects_stops = true;
         self.play("start n1 n2; until n1 stops; until n2 stops");
         let urls: BTreeSet<_> = victims.iter().map(|name| format!("{URL}/{name}")).collect();
         let (_, error) = &self.0.stops[0];
         assert!(matches!(error, GroupError::ObjectUnreadable { object, .. } if urls.contains(object)), "I6: {error}");
         victims.iter().for_each(|name| self.0.store.bucket.repair(*name));
         self.play("kill n1 n2");
-        self.0.hostile = false;
+        self.0.expects_stops = false;
         self.must_recover();
     }
 }

@@ -23,7 +23,7 @@ fn snapshots(stage: &Stage) -> usize {
 #[test]
 fn a_tail_is_kept_while_it_is_cheaper_than_the_state() {
     let mut stage = Stage::pair(&EARLY);
-    stage.host(1).ballast = vec![5 * FLOOR];
+    stage.machine(1).ballast = vec![5 * FLOOR];
     let mut after = |count, bytes| {
         stage.propose(0, count, bytes);
         stage.pass(3 * SECOND);
@@ -43,7 +43,7 @@ fn a_small_write_causes_few_bytes_of_snapshots_at_any_state_size_and_rate() {
         [(FLOOR, ROUND_TRIP), (FLOOR, 10 * ROUND_TRIP), (4 * FLOOR, ROUND_TRIP), (4 * FLOOR, 10 * ROUND_TRIP)]
     {
         let mut stage = Stage::pair(&EARLY);
-        stage.host(1).ballast = vec![state_bytes];
+        stage.machine(1).ballast = vec![state_bytes];
         for _ in 0..WRITES {
             stage.propose(0, 1, 100);
             stage.pass(pause);

@@ -4,7 +4,7 @@
 use bequest::{ProposeError, Role};
 
 use super::{Stage, LOADED, ROUND_TRIP};
-use crate::environment::world::Happening;
+use crate::environment::world::SimEvent;
 use crate::faults::mix::{Mix, SECOND};
 
 const BUDGET: u64 = 4 << 20;
@@ -26,7 +26,7 @@ impl Stage {
     }
 
     fn end_hang(&mut self, node: u64, group: usize) {
-        self.0.after(0, Happening::MachineJob(self.pid(node), group));
+        self.0.after(0, SimEvent::MachineJob(self.pid(node), group));
     }
 }
 

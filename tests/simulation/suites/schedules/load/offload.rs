@@ -21,7 +21,7 @@ const STORED: Mix = Mix {
 
 fn pair(state_mib: usize) -> Stage {
     let mut stage = Stage::pair(&STORED);
-    stage.host(1).ballast = vec![state_mib * MIB];
+    stage.machine(1).ballast = vec![state_mib * MIB];
     stage
 }
 
@@ -46,7 +46,7 @@ fn zookeeper_holds_little_under_load_and_nothing_afterwards() {
     for (state_mib, snapshots_hang) in [(1, false), (280, false), (2_800, false), (1, true)] {
         let mut stage = pair(state_mib);
         let first = load(&mut stage, 5);
-        stage.host(1).snapshots_hang = snapshots_hang;
+        stage.machine(1).snapshots_hang = snapshots_hang;
         let peak = load(&mut stage, 40).max(first);
         stage.pass(8 * SECOND);
         assert!(peak <= 48 && held_mib(&stage) == 0, "state={state_mib} peak={peak} left={}", held_mib(&stage));
@@ -118,7 +118,7 @@ fn a_short_absence_under_load_needs_no_store() {
 fn a_follower_whose_restore_outlasts_the_wal_catches_up_under_load() {
     const SLOW: Mix = Mix { store: Some(StoreMix { delay: delay(SECOND / 2, SECOND / 2), ..STORE }), ..STORED };
     let mut stage = Stage::leader(&SLOW);
-    stage.host(1).ballast = vec![280 * MIB];
+    stage.machine(1).ballast = vec![280 * MIB];
     load(&mut stage, 25);
     stage.play("start n2");
     load(&mut stage, 12);

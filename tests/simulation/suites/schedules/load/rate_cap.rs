@@ -44,7 +44,7 @@ fn a_cap_on_transactions_grows_the_batches_and_refuses_nothing() {
 #[test]
 fn a_cap_on_bytes_is_shared_by_large_writes_other_groups_reads_and_snapshots() {
     let mut stage = Stage::pair(&Mix { groups: 2, ..CAPPED });
-    stage.host(1).ballast = vec![200_000];
+    stage.machine(1).ballast = vec![200_000];
     let [bytes, _] = minute(&mut stage, |stage, round| {
         stage.propose(0, usize::from(round % 20 == 0), 80_000);
         stage.propose(1, usize::from(round % 100 == 0), 10);

@@ -28,7 +28,7 @@ const fn time_at_full_speed(chunks: usize) -> Micros {
 /// A group whose third snapshot has just begun, so that the WAL holds two intervals.
 fn taking_a_snapshot(chunk_bytes: usize) -> Stage {
     let mut stage = Stage::pair(&SMALL_WAL);
-    (1..=2).for_each(|node| stage.host(node).ballast = vec![chunk_bytes; CHUNKS - STATE_CHUNKS]);
+    (1..=2).for_each(|node| stage.machine(node).ballast = vec![chunk_bytes; CHUNKS - STATE_CHUNKS]);
     while stage.meter(1).snapshots.len() < 3 {
         load(&mut stage, 1, HEAVY / 2, ROUND_TRIP);
     }
@@ -88,7 +88,7 @@ fn early_snapshots_are_about_as_frequent_as_they_would_be_at_full_speed() {
     // The smallest snapshot has one request in flight throughout. The others run late, and then have several.
     for chunks in [32, 64, 96] {
         let mut stage = Stage::pair(&LOADED);
-        stage.host(1).ballast = vec![32 << 10; chunks - STATE_CHUNKS];
+        stage.machine(1).ballast = vec![32 << 10; chunks - STATE_CHUNKS];
         while stage.meter(1).snapshots.len() < 4 {
             stage.propose(0, 20, 1);
             stage.pass(ROUND_TRIP);

@@ -2,10 +2,10 @@
 
 use super::action::Action;
 use super::events::Occurrence;
-use super::keeper::{Ask, Reply, Request};
 use super::log::{Entry, Log};
 use super::rules::{Broken, Rules};
 use super::state::{Answer, Phase, Process, State, TWIN};
+use super::zookeeper::{Operation, Reply, Request};
 
 /// One step at work.
 pub struct Step<'a> {
@@ -34,7 +34,7 @@ impl Step<'_> {
 
     /// Takes the step; `None` if it leads nowhere.
     pub fn take(mut self, action: Action) -> Option<State> {
-        self.state.left.calm &= action.process().is_none();
+        self.state.budget.calm &= action.process().is_none();
         match action {
             Action::Start(process) => self.start(process)?,
             Action::StartTwin(process) => self.start_twin(process)?,
@@ -42,17 +42,17 @@ impl Step<'_> {
             Action::Wipe { process, late } => self.wipe(process, late),
             Action::Break { process, late, lagging } => self.lose_connection(process, late, lagging),
             Action::Lag => {
-                self.state.left.lags -= 1;
-                self.state.behind = Some(self.state.keeper.tree);
+                self.state.budget.lags -= 1;
+                self.state.behind = Some(self.state.zookeeper.tree);
             }
             Action::Seal(process) => self.seal(process),
             Action::Serve(process) => self.serve(process),
-            Action::Hear(process) => self.hear(process),
+            Action::Receive(process) => self.receive(process),
             Action::Late(place) => self.serve_late(place),
             Action::Open(process) => self.open(process),
             Action::Read(process) => self.read(process),
             Action::Close(process) => self.close(process),
-            Action::Stand(process) => self.stand(process),
+            Action::Campaign(process) => self.campaign(process),
             Action::Propose(process) => self.propose(process),
             Action::Append(process) => self.append(process),
             Action::Publish(process) => self.publish(process),
@@ -71,7 +71,7 @@ impl Step<'_> {
         if others && self.state.acknowledged != Log::default() {
             self.note(Occurrence::BothDisksLost);
         }
-        let tree = self.state.keeper.tree;
+        let tree = self.state.zookeeper.tree;
         let one = *self.one(process);
         let base =
             if tree.newest > one.commit { tree.snapshot.prefix(tree.newest) } else { one.log.prefix(one.commit) };
@@ -87,7 +87,7 @@ impl Step<'_> {
             }
         }
         self.state.register(process);
-        let term = self.state.keeper.ballot.term;
+        let term = self.state.zookeeper.ballot.term;
         let log = merged(one.log, read).0;
         if !one.log.is_within(log) {
             self.note(Occurrence::SuffixDropped);
@@ -98,7 +98,7 @@ impl Step<'_> {
     }
 
     fn start_twin(&mut self, process: usize) -> Option<()> {
-        self.state.left.twins -= 1;
+        self.state.budget.twins -= 1;
         self.state.processes[TWIN] = *self.one(process);
         let node = self.one(process).node;
         *self.one(process) = Process::absent(node);
@@ -117,7 +117,7 @@ impl Step<'_> {
     }
 
     /// Who waits for a process learns nothing from its end.
-    fn forsake(&mut self, process: usize, answer: Answer) {
+    fn answer_waiting_clients(&mut self, process: usize, answer: Answer) {
         let one = *self.one(process);
         if one.phase != Phase::Leader {
             return;
@@ -134,9 +134,9 @@ impl Step<'_> {
     }
 
     fn kill(&mut self, process: usize, torn: bool, late: bool) {
-        self.state.left.kills -= 1;
+        self.state.budget.kills -= 1;
         self.drift(process, late);
-        self.forsake(process, Answer::Unknown);
+        self.answer_waiting_clients(process, Answer::Unknown);
         let one = self.one(process);
         one.rest(Phase::Dead);
         one.lagging = false;
@@ -150,15 +150,15 @@ impl Step<'_> {
     }
 
     fn wipe(&mut self, process: usize, late: bool) {
-        self.state.left.wipes -= 1;
+        self.state.budget.wipes -= 1;
         self.drift(process, late);
-        self.forsake(process, Answer::Unknown);
+        self.answer_waiting_clients(process, Answer::Unknown);
         let one = self.one(process);
         *one = Process::absent(one.node);
     }
 
     fn lose_connection(&mut self, process: usize, late: bool, lagging: bool) {
-        self.state.left.breaks -= 1;
+        self.state.budget.breaks -= 1;
         self.drift(process, late);
         let one = self.one(process);
         one.lagging = lagging;
@@ -171,8 +171,8 @@ impl Step<'_> {
     }
 
     fn seal(&mut self, process: usize) {
-        let ballot = self.state.keeper.ballot;
-        if ballot.term > 0 && self.state.keeper.registered[usize::from(ballot.node)] != ballot.nonce {
+        let ballot = self.state.zookeeper.ballot;
+        if ballot.term > 0 && self.state.zookeeper.registered[usize::from(ballot.node)] != ballot.nonce {
             self.note(Occurrence::SealAbandoned);
         }
         let term = ballot.term + 1;
@@ -187,7 +187,7 @@ impl Step<'_> {
         let one = self.one(process);
         let before = one.term;
         (one.phase, one.term) = (Phase::Sealing, term);
-        one.send(Ask::Seal);
+        one.send(Operation::Seal);
         one.term = before;
     }
 
@@ -198,7 +198,7 @@ impl Step<'_> {
         }
         let behind = self.state.behind.take();
         self.state.processes.iter_mut().for_each(|one| one.lagging = false);
-        behind.is_some_and(|behind| behind != self.state.keeper.tree)
+        behind.is_some_and(|behind| behind != self.state.zookeeper.tree)
     }
 
     fn serve(&mut self, process: usize) {
@@ -206,30 +206,30 @@ impl Step<'_> {
         let place = queue.iter().position(|request| request.is_some_and(|(_, reply)| reply == Reply::None));
         let place = place.expect("a request waits");
         let (request, _) = queue[place].expect("a request waits");
-        let reply = self.state.keeper.serve(&request, self.rules);
+        let reply = self.state.zookeeper.serve(&request, self.rules);
         self.caught_up(process);
-        match (request.ask, reply) {
-            (Ask::Append { .. } | Ask::Seal, _) => self.one(process).queue[place] = Some((request, reply)),
+        match (request.operation, reply) {
+            (Operation::Append { .. } | Operation::Seal, _) => self.one(process).queue[place] = Some((request, reply)),
             (_, Reply::Fenced) => self.step_down(process),
-            (ask, reply) => {
+            (operation, reply) => {
                 self.one(process).take(place);
                 if reply == Reply::Done {
-                    self.note_archive(ask, request.term);
+                    self.note_snapshot_work(operation, request.term);
                 }
             }
         }
     }
 
-    fn note_archive(&self, ask: Ask, term: u8) {
-        match ask {
-            Ask::Publish { .. } => self.note(Occurrence::Published),
-            Ask::Trim { wal, .. } => {
+    fn note_snapshot_work(&self, operation: Operation, term: u8) {
+        match operation {
+            Operation::Publish { .. } => self.note(Occurrence::Published),
+            Operation::Trim { wal, .. } => {
                 self.note(Occurrence::Trimmed);
                 if wal == term {
                     self.note(Occurrence::FirstTrimmed);
                 }
             }
-            Ask::Forget { .. } => self.note(Occurrence::Forgotten),
+            Operation::Forget { .. } => self.note(Occurrence::Forgotten),
             _ => {}
         }
     }
@@ -237,31 +237,31 @@ impl Step<'_> {
     fn serve_late(&mut self, place: usize) {
         let request = self.state.late[place].take().expect("a request is there");
         self.state.late[place..].rotate_left(1);
-        match (request.ask, self.state.keeper.serve(&request, self.rules)) {
-            (Ask::Append { .. }, Reply::Done) => self.note(Occurrence::LateAppendApplied),
-            (Ask::Append { .. }, Reply::Fenced) => self.note(Occurrence::LateAppendFenced),
-            (Ask::Append { .. }, Reply::NoPredecessor) => self.note(Occurrence::LateRefused),
-            (Ask::Seal, Reply::Done) => self.note(Occurrence::LateSealApplied),
-            (Ask::Trim { .. }, Reply::Fenced) => self.note(Occurrence::LateTrimFenced),
+        match (request.operation, self.state.zookeeper.serve(&request, self.rules)) {
+            (Operation::Append { .. }, Reply::Done) => self.note(Occurrence::LateAppendApplied),
+            (Operation::Append { .. }, Reply::Fenced) => self.note(Occurrence::LateAppendFenced),
+            (Operation::Append { .. }, Reply::NoPredecessor) => self.note(Occurrence::LateRefused),
+            (Operation::Seal, Reply::Done) => self.note(Occurrence::LateSealApplied),
+            (Operation::Trim { .. }, Reply::Fenced) => self.note(Occurrence::LateTrimFenced),
             _ => {}
         }
     }
 
-    fn hear(&mut self, process: usize) {
+    fn receive(&mut self, process: usize) {
         let (request, reply) = self.one(process).take(0);
-        match request.ask {
-            Ask::Seal => self.seal_answered(process, &request, reply),
-            Ask::Append { entries, .. } => self.append_answered(process, entries.last(), reply),
+        match request.operation {
+            Operation::Seal => self.seal_answered(process, &request, reply),
+            Operation::Append { entries, .. } => self.append_answered(process, entries.last(), reply),
             _ => {}
         }
     }
 
     fn seal_answered(&mut self, process: usize, request: &Request, reply: Reply) {
-        let ballot = self.state.keeper.ballot;
+        let ballot = self.state.zookeeper.ballot;
         let same = ballot.nonce == request.nonce || self.rules.broken(Broken::BallotByNode);
         let ours = ballot.term == request.term && ballot.node == request.node && same;
         if reply != Reply::Done && !ours {
-            let superseded = self.state.keeper.registered[usize::from(request.node)] != request.nonce;
+            let superseded = self.state.zookeeper.registered[usize::from(request.node)] != request.nonce;
             self.note(if superseded { Occurrence::TwinSealRefused } else { Occurrence::SealLost });
             self.one(process).rest(Phase::Follower);
             return;
@@ -278,11 +278,11 @@ impl Step<'_> {
 
     fn open(&mut self, process: usize) {
         let one = *self.one(process);
-        let request = Request { term: one.term, node: one.node, nonce: one.nonce, ask: Ask::Check };
+        let request = Request { term: one.term, node: one.node, nonce: one.nonce, operation: Operation::Check };
         if self.caught_up(process) {
             self.note(Occurrence::LaggardCaughtUp);
         }
-        if self.state.keeper.serve(&request, self.rules) == Reply::Done {
+        if self.state.zookeeper.serve(&request, self.rules) == Reply::Done {
             self.note(Occurrence::PassOpened);
             self.one(process).open = true;
         } else {
@@ -294,7 +294,7 @@ impl Step<'_> {
     /// The next step of a read pass: the snapshot, or the WAL of one term.
     fn read(&mut self, process: usize) {
         let one = *self.one(process);
-        let tree = self.state.behind.filter(|_| one.lagging).unwrap_or(self.state.keeper.tree);
+        let tree = self.state.behind.filter(|_| one.lagging).unwrap_or(self.state.zookeeper.tree);
         let by_index = self.rules.broken(Broken::SkipByIndex);
         let (mut got, mut gap) = (one.got, one.gap);
         if one.step == 0 {
@@ -320,9 +320,9 @@ impl Step<'_> {
 
     fn close(&mut self, process: usize) {
         let one = *self.one(process);
-        let request = Request { term: one.term, node: one.node, nonce: one.nonce, ask: Ask::Check };
-        let confirmed =
-            self.rules.broken(Broken::NoClosingCheck) || self.state.keeper.serve(&request, self.rules) == Reply::Done;
+        let request = Request { term: one.term, node: one.node, nonce: one.nonce, operation: Operation::Check };
+        let confirmed = self.rules.broken(Broken::NoClosingCheck)
+            || self.state.zookeeper.serve(&request, self.rules) == Reply::Done;
         if confirmed {
             self.state.verdict.damaged = true;
         } else {
@@ -331,7 +331,7 @@ impl Step<'_> {
         self.one(process).rest(Phase::Follower);
     }
 
-    fn stand(&mut self, process: usize) {
+    fn campaign(&mut self, process: usize) {
         let one = *self.one(process);
         let read = if self.rules.broken(Broken::NoReplay) { one.log } else { one.got };
         let (log, suffix) = merged(one.log, read);
@@ -340,15 +340,15 @@ impl Step<'_> {
         } else if one.log.last() > read.last() || !one.log.is_within(read) {
             self.note(Occurrence::SuffixDropped);
         }
-        if self.state.keeper.tree.newest > one.commit {
+        if self.state.zookeeper.tree.newest > one.commit {
             self.note(Occurrence::Restored);
         }
         let fenced_in = |entry: &Entry| entry.term < one.term;
         let acknowledged = self.state.acknowledged;
         // Whoever stands in a term that is over may lack what a later leader trimmed, and will never lead.
-        let holds = self.state.keeper.ballot.term == one.term;
+        let holds = self.state.zookeeper.ballot.term == one.term;
         if !holds {
-            self.note(Occurrence::StoodInVain);
+            self.note(Occurrence::CampaignedInVain);
         }
         if holds && acknowledged.entries().any(|(index, entry)| fenced_in(&entry) && log.get(index) != Some(entry)) {
             self.state.verdict.forgotten = true;
@@ -391,7 +391,7 @@ impl Step<'_> {
         let last = if begins { one.log.last() } else { first };
         let before = begins.then_some(one.before);
         one.sent = last;
-        one.send(Ask::Append { first, entries: one.log.part(first, last), before });
+        one.send(Operation::Append { first, entries: one.log.part(first, last), before });
     }
 
     fn append_answered(&mut self, process: usize, last: u8, reply: Reply) {
@@ -429,17 +429,17 @@ impl Step<'_> {
     }
 
     fn publish(&mut self, process: usize) {
-        self.state.left.snapshots -= 1;
-        let from = self.state.keeper.tree.newest;
+        self.state.budget.snapshots -= 1;
+        let from = self.state.zookeeper.tree.newest;
         let one = self.one(process);
-        one.send(Ask::Publish { from, to: one.commit, state: one.log.prefix(one.commit) });
+        one.send(Operation::Publish { from, to: one.commit, state: one.log.prefix(one.commit) });
     }
 
     fn trim(&mut self, process: usize) {
         let one = *self.one(process);
         let covered = self.state.covered(&one, self.rules);
-        let ask = self.state.keeper.trimmable(one.term, covered).expect("it was looked at");
-        self.one(process).send(ask);
+        let operation = self.state.zookeeper.trimmable(one.term, covered).expect("it was looked at");
+        self.one(process).send(operation);
     }
 
     fn replicate(&mut self, from: usize, to: usize) {
@@ -467,7 +467,7 @@ impl Step<'_> {
         } else {
             Answer::Unknown
         };
-        self.forsake(process, answer);
+        self.answer_waiting_clients(process, answer);
         self.one(process).rest(Phase::Follower);
     }
 }

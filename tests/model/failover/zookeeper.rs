@@ -85,7 +85,7 @@ impl Tree {
 
 /// A request that changes something, or that asks whether the ballot is still this process'.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Ask {
+pub enum Operation {
     Seal,
     /// A check of the ballot: opens or closes a read pass.
     Check,
@@ -119,7 +119,7 @@ pub struct Request {
     pub term: u8,
     pub node: u8,
     pub nonce: u8,
-    pub ask: Ask,
+    pub operation: Operation,
 }
 
 /// What became of a request.
@@ -144,7 +144,7 @@ pub enum Reply {
 
 /// ZooKeeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Keeper {
+pub struct ZooKeeper {
     pub ballot: Ballot,
     /// Nonce of the latest incarnation of each node.
     pub registered: [u8; 2],
@@ -153,7 +153,7 @@ pub struct Keeper {
     pub fence_broken: bool,
 }
 
-impl Keeper {
+impl ZooKeeper {
     pub fn genesis() -> Self {
         Self { ballot: Ballot::default(), registered: [0; 2], tree: Tree::genesis(), fence_broken: false }
     }
@@ -169,10 +169,10 @@ impl Keeper {
     pub fn serve(&mut self, request: &Request, rules: &Rules) -> Reply {
         let holds = self.holds(request, rules);
         let before = self.tree;
-        let reply = match request.ask {
-            Ask::Seal => return self.seal(request),
-            Ask::Check if holds => Reply::Done,
-            Ask::Append { first, entries, before } => {
+        let reply = match request.operation {
+            Operation::Seal => return self.seal(request),
+            Operation::Check if holds => Reply::Done,
+            Operation::Append { first, entries, before } => {
                 let unfenced = rules.broken(Broken::NoFence) || rules.broken(Broken::CreateIfAbsent);
                 if holds || unfenced {
                     self.append(request.term, first, entries, before, rules)
@@ -181,16 +181,16 @@ impl Keeper {
                 }
             }
             _ if !holds => Reply::Fenced,
-            Ask::Check => Reply::Fenced,
-            Ask::Publish { from, to, state } if self.tree.newest == from => {
+            Operation::Check => Reply::Fenced,
+            Operation::Publish { from, to, state } if self.tree.newest == from => {
                 self.tree.previous = self.tree.newest;
                 self.tree.newest = to;
                 self.tree.snapshot = state;
                 Reply::Done
             }
-            Ask::Publish { .. } => Reply::Moved,
-            Ask::Trim { wal, to } => self.trim(request.term, wal, to),
-            Ask::Forget { wal } => {
+            Operation::Publish { .. } => Reply::Moved,
+            Operation::Trim { wal, to } => self.trim(request.term, wal, to),
+            Operation::Forget { wal } => {
                 let gone = self.tree.wals[usize::from(wal)].header == Header::Absent;
                 self.tree.wals[usize::from(wal)] = Wal::default();
                 if gone {
@@ -264,7 +264,7 @@ impl Keeper {
     }
 
     /// What the holder of a term may delete next, given the index it may delete up to.
-    pub fn trimmable(&self, own: u8, covered: u8) -> Option<Ask> {
+    pub fn trimmable(&self, own: u8, covered: u8) -> Option<Operation> {
         if covered == 0 {
             return None;
         }
@@ -277,10 +277,10 @@ impl Keeper {
                 let end = first + wal.first_entries.max(1) - 1;
                 let most = if term == own { last.saturating_sub(1) } else { last };
                 let to = covered.min(most);
-                return (to >= end && end <= most).then_some(Ask::Trim { wal: term, to });
+                return (to >= end && end <= most).then_some(Operation::Trim { wal: term, to });
             }
             if term < own && wal.mark != 0 && wal.mark - 1 <= covered {
-                return Some(Ask::Forget { wal: term });
+                return Some(Operation::Forget { wal: term });
             }
         }
         None

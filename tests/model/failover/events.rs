@@ -26,7 +26,7 @@ occurrences! {
     PassOpened "a read pass is opened anew, as its session is another one",
     LaggardCaughtUp "a server that was behind has to catch up to open a pass",
     PassLost "a reader finds that its ballot was taken",
-    StoodInVain "a reader stands though its ballot was taken",
+    CampaignedInVain "a reader stands though its ballot was taken",
     GapOfATrim "what a reader misses was trimmed meanwhile",
     SuffixKept "a local suffix is adopted",
     SuffixDropped "a local suffix gives way to the WAL",

@@ -1,9 +1,9 @@
 //! What can happen next.
 
-use super::keeper::Reply;
 use super::rules::{Broken, Rules};
 use super::state::{Answer, Phase, Process, State, LATE, PROCESSES, TWIN};
 use super::step::merged;
+use super::zookeeper::Reply;
 
 /// One step. Processes are counted as in [`State::processes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -36,7 +36,7 @@ pub enum Action {
     /// ZooKeeper serves the oldest request of a process that it has not served.
     Serve(usize),
     /// The oldest answer reaches a process.
-    Hear(usize),
+    Receive(usize),
     /// A request nobody waits for is served.
     Late(usize),
     /// A reader opens its pass by a transaction.
@@ -46,7 +46,7 @@ pub enum Action {
     /// A reader misses something and closes its pass by a transaction: only then is that to be believed.
     Close(usize),
     /// Replays what was read, and becomes leader: of a term that may be over already, as its first append will tell.
-    Stand(usize),
+    Campaign(usize),
     Propose(usize),
     Append(usize),
     Publish(usize),
@@ -82,11 +82,11 @@ impl State {
             self.faults(process, rules, actions);
             self.steps(process, rules, actions);
         }
-        if self.left.lags > 0 && self.behind.is_none() {
+        if self.budget.lags > 0 && self.behind.is_none() {
             actions.push(Action::Lag);
         }
         actions.extend((0..LATE).filter(|place| self.late[*place].is_some()).map(Action::Late));
-        if self.left.calm {
+        if self.budget.calm {
             // Both nodes are alike until something happens to one: it is the first one, without loss.
             actions.retain(|action| action.process().is_none_or(|process| process == 0));
         }
@@ -104,24 +104,24 @@ impl State {
         let room = rules.bounds.late as usize > self.late.iter().flatten().count();
         let late = if unserved && room { &[false, true][..] } else { &[false] };
         for &late in late {
-            if self.left.kills > 0 {
+            if self.budget.kills > 0 {
                 actions.push(Action::Kill { process, torn: false, late });
                 if process != TWIN && one.log.last() > 0 {
                     actions.push(Action::Kill { process, torn: true, late });
                 }
             }
-            if self.left.wipes > 0 && process != TWIN {
+            if self.budget.wipes > 0 && process != TWIN {
                 actions.push(Action::Wipe { process, late });
             }
             let busy = one.in_flight() > 0 || one.open;
-            if self.left.breaks > 0 && (busy || self.behind.is_some()) {
+            if self.budget.breaks > 0 && (busy || self.behind.is_some()) {
                 actions.push(Action::Break { process, late, lagging: false });
                 if self.behind.is_some() {
                     actions.push(Action::Break { process, late, lagging: true });
                 }
             }
         }
-        if self.left.twins > 0 && process != TWIN && self.processes[TWIN].phase == Phase::Dead {
+        if self.budget.twins > 0 && process != TWIN && self.processes[TWIN].phase == Phase::Dead {
             actions.push(Action::StartTwin(process));
         }
     }
@@ -132,11 +132,11 @@ impl State {
             actions.push(Action::Serve(process));
         }
         if one.queue[0].is_some_and(|(_, reply)| reply != Reply::None) {
-            actions.push(Action::Hear(process));
+            actions.push(Action::Receive(process));
         }
         match one.phase {
             Phase::Dead | Phase::Sealing => {}
-            Phase::Follower if self.keeper.ballot.term < rules.bounds.terms => actions.push(Action::Seal(process)),
+            Phase::Follower if self.zookeeper.ballot.term < rules.bounds.terms => actions.push(Action::Seal(process)),
             Phase::Follower => {}
             Phase::Reading => {
                 let needed = !rules.broken(Broken::BelieveAnyServer) && !rules.broken(Broken::ReadBeforeSeal);
@@ -147,7 +147,7 @@ impl State {
                 } else if one.gap {
                     actions.push(Action::Close(process));
                 } else {
-                    actions.push(Action::Stand(process));
+                    actions.push(Action::Campaign(process));
                 }
             }
             Phase::Leader => self.leading(process, rules, actions),
@@ -164,11 +164,11 @@ impl State {
         if room && one.sent < one.log.last() {
             actions.push(Action::Append(process));
         }
-        if room && !one.tends_archive() && one.acknowledged > one.begin {
-            if self.left.snapshots > 0 && one.commit > self.keeper.tree.newest {
+        if room && !one.has_snapshot_work() && one.acknowledged > one.begin {
+            if self.budget.snapshots > 0 && one.commit > self.zookeeper.tree.newest {
                 actions.push(Action::Publish(process));
             }
-            if self.keeper.trimmable(one.term, self.covered(one, rules)).is_some() {
+            if self.zookeeper.trimmable(one.term, self.covered(one, rules)).is_some() {
                 actions.push(Action::Trim(process));
             }
         }
@@ -184,7 +184,7 @@ impl State {
                 actions.push(Action::Replicate { from: process, to });
             }
         }
-        if self.keeper.ballot.term > one.term {
+        if self.zookeeper.ballot.term > one.term {
             actions.push(Action::StepDown(process));
         }
     }
@@ -193,7 +193,7 @@ impl State {
         if rules.broken(Broken::TrimByApplied) {
             one.commit
         } else {
-            self.keeper.tree.previous
+            self.zookeeper.tree.previous
         }
     }
 }

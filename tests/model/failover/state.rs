@@ -1,8 +1,8 @@
 //! One state of everything, and what a process can be doing.
 
-use super::keeper::{Ask, Keeper, Reply, Request, Tree};
 use super::log::{Entry, Log};
 use super::rules::Bounds;
+use super::zookeeper::{Operation, Reply, Request, Tree, ZooKeeper};
 
 /// Requests of one process that may be under way at once.
 pub const WINDOW: usize = 2;
@@ -80,8 +80,8 @@ impl Process {
     }
 
     /// Sends a request under the term it leads.
-    pub fn send(&mut self, ask: Ask) {
-        let request = Request { term: self.term, node: self.node, nonce: self.nonce, ask };
+    pub fn send(&mut self, operation: Operation) {
+        let request = Request { term: self.term, node: self.node, nonce: self.nonce, operation };
         let free = self.queue.iter_mut().find(|place| place.is_none()).expect("the window was looked at");
         *free = Some((request, Reply::None));
     }
@@ -108,11 +108,10 @@ impl Process {
     }
 
     /// Whether the archive's work of a leader is under way.
-    pub fn tends_archive(&self) -> bool {
-        self.queue
-            .iter()
-            .flatten()
-            .any(|(request, _)| matches!(request.ask, Ask::Publish { .. } | Ask::Trim { .. } | Ask::Forget { .. }))
+    pub fn has_snapshot_work(&self) -> bool {
+        self.queue.iter().flatten().any(|(request, _)| {
+            matches!(request.operation, Operation::Publish { .. } | Operation::Trim { .. } | Operation::Forget { .. })
+        })
     }
 }
 
@@ -142,7 +141,7 @@ pub struct Verdict {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    pub keeper: Keeper,
+    pub zookeeper: ZooKeeper,
     /// What the server that is behind shows, if one is.
     pub behind: Option<Tree>,
     pub processes: [Process; PROCESSES],
@@ -154,14 +153,14 @@ pub struct State {
     pub applied: Log,
     pub verdict: Verdict,
     /// What is left of everything that is bounded.
-    pub left: Left,
+    pub budget: Budget,
     /// The one occurrence was seen that is looked for.
     pub seen: bool,
 }
 
 /// What is left of [`Bounds`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Left {
+pub struct Budget {
     pub kills: u8,
     pub wipes: u8,
     pub breaks: u8,
@@ -175,7 +174,7 @@ pub struct Left {
 impl State {
     pub fn genesis(bounds: &Bounds) -> Self {
         let mut state = Self {
-            keeper: Keeper::genesis(),
+            zookeeper: ZooKeeper::genesis(),
             behind: None,
             processes: [Process::absent(0), Process::absent(1), Process::absent(0)],
             late: [None; LATE],
@@ -183,7 +182,7 @@ impl State {
             acknowledged: Log::default(),
             applied: Log::default(),
             verdict: Verdict::default(),
-            left: Left {
+            budget: Budget {
                 kills: bounds.kills,
                 wipes: bounds.wipes,
                 breaks: bounds.breaks,
@@ -203,9 +202,9 @@ impl State {
     /// A process of a node begins a new incarnation.
     pub fn register(&mut self, node: usize) {
         // An incarnation is known by its node and this number.
-        self.keeper.registered[node] += 1;
+        self.zookeeper.registered[node] += 1;
         let process = &mut self.processes[node];
-        process.nonce = self.keeper.registered[node];
+        process.nonce = self.zookeeper.registered[node];
         process.phase = Phase::Follower;
     }
 

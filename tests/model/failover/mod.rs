@@ -6,11 +6,11 @@
 
 mod action;
 mod events;
-mod keeper;
 mod log;
 mod rules;
 pub mod state;
 mod step;
+mod zookeeper;
 
 use std::sync::Arc;
 
@@ -25,26 +25,26 @@ use step::Step;
 
 /// What is explored, and what was reached.
 #[derive(Clone, Debug)]
-pub struct Succession {
+pub struct FailoverModel {
     pub rules: Rules,
     pub occurrences: Arc<Occurrences>,
     /// The one occurrence that a path is looked for to.
     pub wanted: Option<Occurrence>,
 }
 
-impl Succession {
+impl FailoverModel {
     pub fn new(bounds: Bounds, broken: &'static [Broken]) -> Self {
         Self { rules: Rules { bounds, broken }, occurrences: Arc::default(), wanted: None }
     }
 }
 
-fn nothing_acknowledged_is_forgotten(_: &Succession, state: &State) -> bool {
-    let kept = state.keeper.tree.recoverable().is_none_or(|log| state.acknowledged.is_within(log));
+fn nothing_acknowledged_is_forgotten(_: &FailoverModel, state: &State) -> bool {
+    let kept = state.zookeeper.tree.recoverable().is_none_or(|log| state.acknowledged.is_within(log));
     kept && !state.verdict.forgotten
 }
 
-fn a_failed_proposal_has_no_effect(_: &Succession, state: &State) -> bool {
-    let log = state.keeper.tree.recoverable().unwrap_or_default();
+fn a_failed_proposal_has_no_effect(_: &FailoverModel, state: &State) -> bool {
+    let log = state.zookeeper.tree.recoverable().unwrap_or_default();
     (1..).zip(state.answers).all(|(proposal, answer)| {
         let there = |log: log::Log| log.entries().any(|(_, entry)| entry.proposal == proposal);
         match answer {
@@ -55,7 +55,7 @@ fn a_failed_proposal_has_no_effect(_: &Succession, state: &State) -> bool {
     })
 }
 
-impl Model for Succession {
+impl Model for FailoverModel {
     type State = State;
     type Action = Action;
 
@@ -81,9 +81,9 @@ impl Model for Succession {
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = vec![
             Property::always("I1", nothing_acknowledged_is_forgotten),
-            Property::always("I2", |_, state: &State| !state.keeper.fence_broken),
+            Property::always("I2", |_, state: &State| !state.zookeeper.fence_broken),
             Property::always("I3", |_, state: &State| {
-                state.keeper.tree.recoverable().is_some() && !state.verdict.damaged && !state.verdict.conflict
+                state.zookeeper.tree.recoverable().is_some() && !state.verdict.damaged && !state.verdict.conflict
             }),
             Property::always("I4", |_, state: &State| !state.verdict.diverged),
             Property::always("I7", a_failed_proposal_has_no_effect),
