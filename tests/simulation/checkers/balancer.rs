@@ -1,7 +1,8 @@
 //! I14, checked in every run: a node that serves a group fails the check of load balancers only while a running peer
 //! passes it.
 //!
-//! Whether a node serves is taken from its acknowledged writes and from ZooKeeper's log, not from the check's own inputs.
+//! Whether a node serves is taken from its acknowledged writes and from ZooKeeper's log, not from the check's own
+//! inputs.
 
 use std::collections::BTreeSet;
 
@@ -89,7 +90,7 @@ impl World {
         process.backend.has_written || process.replicas.iter().zip(&self.groups).any(is_current)
     }
 
-    /// Goes on until the check can tell whether a node that serves now gets its clients back in time.
+    /// Runs until the check can tell whether a node that serves now gets its clients back in time.
     pub fn must_keep_clients(&mut self) {
         let is_open = |world: &Self| world.processes.values().any(|process| process.backend.stranded_since.is_some());
         self.balancer.check_at = self.now;

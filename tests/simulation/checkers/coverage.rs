@@ -1,18 +1,18 @@
-//! What the runs reached: a rule that no run ever got near is not shown to hold.
+//! Coverage counters. The runs say nothing about a rule that none of them has exercised.
 
 use std::collections::BTreeMap;
 
 use crate::checkers::fault_coverage::FaultCoverage;
 
-/// How often each thing happened.
+/// How often each kind of event has occurred.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     things: BTreeMap<String, u64>,
-    /// Faults, by what they hit.
+    /// The faults, by the protocol step that they hit.
     pub fault_hits: FaultCoverage,
 }
 
-/// Without these the runs show nothing: at least once in a suite of full size.
+/// The events that must occur at least once in a suite of full size.
 pub const IMPORTANT: &[&str] = &[
     "acknowledged",
     "applied by a twin attempt once",
@@ -138,7 +138,7 @@ impl Counts {
         self.fault_hits.merge(&other.fault_hits);
     }
 
-    /// The important things that never happened.
+    /// The [`IMPORTANT`] events that never occurred.
     pub fn missing(&self) -> Vec<&'static str> {
         IMPORTANT.iter().copied().filter(|what| self.get(what) == 0).collect()
     }

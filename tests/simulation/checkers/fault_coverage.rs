@@ -1,4 +1,4 @@
-//! How often each kind of fault struck in each step of the protocol.
+//! Counts how often each kind of fault hits each protocol step, so that a suite can require every combination.
 
 use std::fmt;
 
@@ -6,22 +6,22 @@ use crate::checkers::protocol_steps::Step;
 use crate::environment::world::{Pid, World};
 use crate::faults::mix::Fault;
 
-/// Something that hurts: drawn as a fault, or what befalls single messages, requests and effects.
+/// A kind of fault, as it is counted: one of the weighted faults, or one that hits a single message, request or effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FaultHit {
     Drawn(Fault),
     MessageDropped,
     MessageTwice,
     MessageLate,
-    /// A copy of it arrives long after, whoever is there then.
+    /// A copy of a message arrives much later, at whichever process has the address by then.
     MessageFromThePast,
-    /// A request is given up early, though it may still be served.
+    /// The client times a request out early, although ZooKeeper may still serve it.
     GivenUp,
     /// A process is killed between two effects of one step.
     BetweenEffects,
-    /// A state machine gives no view of its state.
+    /// A state machine fails to provide a view for a snapshot.
     NoView,
-    /// ZooKeeper goes back to an older state.
+    /// ZooKeeper is rolled back.
     RolledBack,
 }
 
@@ -43,7 +43,7 @@ impl FaultHit {
         Fault::ALL.into_iter().map(Self::Drawn).chain(OTHERS)
     }
 
-    /// In one word, as decisions are called.
+    /// Its name in replay scripts.
     pub fn word(self) -> &'static str {
         match self {
             Self::Drawn(fault) => fault.word(),
@@ -67,7 +67,7 @@ impl FaultHit {
         }
     }
 
-    /// Why it cannot strike in a step, where it cannot.
+    /// Why this fault cannot hit `step`, or `None` if it can.
     pub fn never(self, step: Step) -> Option<&'static str> {
         use Step::*;
         match (self, step) {
@@ -96,10 +96,10 @@ impl fmt::Display for FaultHit {
     }
 }
 
-/// The counts.
+/// The hits, by kind of fault and protocol step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FaultCoverage {
-    // How many there were of each kind, and how many replicas were hit in which step.
+    // The faults of each kind, and the replicas that they hit in each step.
     total: [u64; ROWS],
     cells: [[u64; STEPS]; ROWS],
 }
@@ -118,27 +118,27 @@ impl FaultCoverage {
         pairs.for_each(|(sum, count)| *sum += count);
     }
 
-    /// All of them together.
+    /// The total number of faults.
     pub fn sum(&self) -> u64 {
         self.total.iter().sum()
     }
 
-    /// What never struck in a step in which it can.
+    /// The possible combinations of fault and step that never occurred.
     pub fn missing(&self) -> Vec<String> {
-        // Once at the end of few lives: `backwards.rs` sees to it for itself.
+        // Only a few runs have a rollback, once each. The test in `faults/rollback.rs` checks that coverage itself.
         let drawn = FaultHit::all().filter(|fault_hit| *fault_hit != FaultHit::RolledBack);
         let missing =
             drawn.flat_map(|fault_hit| self.missed_steps(fault_hit).into_iter().map(move |step| (fault_hit, step)));
         missing.map(|(fault_hit, step)| format!("{fault_hit} in {step}")).collect()
     }
 
-    /// The steps in which something never struck, though it can.
+    /// The steps that this fault can hit and never did.
     pub fn missed_steps(&self, fault_hit: FaultHit) -> Vec<Step> {
         let never = |step: &Step| self.cells[fault_hit.row()][*step as usize] == 0 && fault_hit.never(*step).is_none();
         Step::ALL.into_iter().filter(never).collect()
     }
 
-    /// What struck in a step of which it is said that it cannot.
+    /// The combinations that occurred although [`FaultHit::never`] rules them out.
     pub fn impossible(&self) -> Vec<String> {
         let cells = FaultHit::all().flat_map(|fault_hit| Step::ALL.map(|step| (fault_hit, step)));
         cells
@@ -170,18 +170,18 @@ impl fmt::Display for FaultCoverage {
 }
 
 impl World {
-    /// Something strikes one process.
+    /// Counts a fault that hits one process.
     pub fn record_hit(&mut self, fault_hit: FaultHit, pid: Pid) {
         self.record_hits(fault_hit, &[pid]);
     }
 
-    /// Something strikes one replica.
+    /// Counts a fault that hits one replica.
     pub fn record_hit_in_step(&mut self, fault_hit: FaultHit, step: Step) {
         self.counts.fault_hits.total[fault_hit.row()] += 1;
         self.counts.fault_hits.cells[fault_hit.row()][step as usize] += 1;
     }
 
-    /// Something strikes several at once.
+    /// Counts one fault that hits several processes.
     pub fn record_hits(&mut self, fault_hit: FaultHit, pids: &[Pid]) {
         self.counts.fault_hits.total[fault_hit.row()] += 1;
         for pid in pids {
@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    /// Something strikes everybody.
+    /// Counts one fault that hits every process.
     pub fn record_hit_on_all(&mut self, fault_hit: FaultHit) {
         let pids = self.pids();
         self.record_hits(fault_hit, &pids);

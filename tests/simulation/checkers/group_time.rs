@@ -1,4 +1,4 @@
-//! Group time, held against the world's clock (I9) and between replicas (I4).
+//! Checks group time against the simulation's clock (I9) and between replicas (I4).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub struct Advance {
     pub expired: Vec<u64>,
 }
 
-/// What the machines of one group have seen of its time.
+/// The group time that one group's state machines have seen.
 #[derive(Debug, Default)]
 pub struct Timeline {
     advances: BTreeMap<u64, Advance>,

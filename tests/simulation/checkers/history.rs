@@ -1,4 +1,7 @@
-//! What clients were told, held against the log: I1, I4, I5 and I7.
+//! Checks the clients' results against the applied log: I1, I4, I5 and I7.
+//!
+//! Every written value is unique, and the log orders the writes. A history is therefore linearizable if each read
+//! returns the state at some index that is no lower than any index known when the read began.
 
 use std::collections::BTreeMap;
 
@@ -9,26 +12,26 @@ use crate::environment::apply_thread::ApplyThread;
 use crate::environment::machine::{AppliedWrite, KEYS};
 use crate::environment::world::Pid;
 
-/// A value a client wants in a list.
+/// A client's write, over all its attempts.
 #[derive(Debug, Default)]
 pub struct Write {
     pub key: u64,
-    /// Attempts whose outcome is open or unknown.
+    /// The number of attempts that were not refused.
     pub open: u64,
-    /// Attempts refused: definitely not done.
+    /// The number of attempts that were refused, and so must have no effect.
     pub refused: u64,
-    /// Where it took effect, as the client was told.
+    /// The index that the client was given.
     pub acknowledged: Option<u64>,
-    /// Where it took effect, as a machine was seen to do.
+    /// The index at which a state machine applied the write.
     pub applied_at: Option<u64>,
 }
 
-/// What was known when a read began.
+/// What clients had observed when a read began. The read must reflect all of it.
 #[derive(Clone, Copy, Debug)]
 pub struct Known {
-    /// Up to which index.
+    /// The highest observed index.
     pub floor: u64,
-    // How many values of each list.
+    // The observed length of each list.
     lengths: [usize; KEYS as usize],
 }
 
@@ -39,33 +42,34 @@ impl Known {
     }
 }
 
-/// Everything clients did, and what became of it.
+/// The requests of one group's clients, and their results.
 #[derive(Debug, Default)]
 pub struct History {
     /// By value.
     pub writes: BTreeMap<u64, Write>,
-    // What each index did, as the first machine that applied it showed; `None` where it did nothing.
+    // The write at each index, as the first state machine to apply it reported. An index without a write has no entry.
     effects: BTreeMap<u64, AppliedWrite>,
-    // The same by list: index and value. Whatever applies an index first has all before it in its state.
+    // The same by key, as index and value. Each list is sorted, because the first replica to apply an index has applied
+    // all earlier ones.
     lists: BTreeMap<u64, Vec<(u64, u64)>>,
-    // The accounts after each transfer, by its index.
+    // The balances after each transfer, with its index.
     ledger: Vec<(u64, Accounts)>,
-    // How long each list was at least, as far as clients have been told.
+    // The greatest length of each list that a client has observed.
     lengths: [usize; KEYS as usize],
-    /// Highest index whose entry was acknowledged, or shown by a read that was answered.
+    /// The highest index that was acknowledged or that a read has observed.
     pub floor: u64,
     leaders: BTreeMap<u64, Pid>,
 }
 
 impl History {
-    /// A proposal is made.
+    /// Records an attempt of a write.
     pub fn attempt(&mut self, key: u64, value: u64) {
         let write = self.writes.entry(value).or_default();
         write.key = key;
         write.open += 1;
     }
 
-    /// An attempt was refused, definitely.
+    /// Records that an attempt was refused. If all were, the write must have no effect (I7).
     pub fn refused(&mut self, value: u64) {
         let write = self.writes.entry(value).or_default();
         write.open -= 1;
@@ -82,7 +86,7 @@ impl History {
         );
     }
 
-    /// An attempt was answered: the value took effect at this index.
+    /// Checks an acknowledgement at `index`. `end` is the last index in ZooKeeper.
     pub fn acknowledged(&mut self, value: u64, index: u64, end: u64) {
         assert!(index <= end, "I1: value {value} was acknowledged at {index}, beyond the log in zookeeper ({end})");
         let write = self.writes.entry(value).or_default();
@@ -105,7 +109,7 @@ impl History {
         }
     }
 
-    /// A machine applied something.
+    /// Checks that an applied write is the same on every replica (I4), and takes effect once (I5).
     pub fn record_applied(&mut self, pid: Pid, took: AppliedWrite) {
         if let Some(before) = self.effects.get(&took.index) {
             assert_eq!(*before, took, "I4: {pid:?} did something else at the same index");
@@ -132,19 +136,19 @@ impl History {
         self.check_refused(took.value);
     }
 
-    /// The list of a key in the state at an index.
+    /// The expected list of a key at an applied index.
     pub fn list(&self, key: u64, applied: u64) -> Vec<u64> {
         let list = self.lists.get(&key).map(Vec::as_slice).unwrap_or_default();
         list[..list.partition_point(|(index, _)| *index <= applied)].iter().map(|(_, value)| *value).collect()
     }
 
-    /// The accounts in the state at an index.
+    /// The expected balances at an applied index.
     pub fn accounts(&self, applied: u64) -> Accounts {
         let before = self.ledger.partition_point(|(index, _)| *index <= applied);
         before.checked_sub(1).map_or_else(Accounts::default, |last| self.ledger[last].1)
     }
 
-    /// Checks that a machine's state is the one of its index.
+    /// Checks that a state matches the history at its applied index.
     pub fn check_state(&self, whose: &str, machine: &ApplyThread) {
         let (applied, (accounts, lists)) = (machine.applied(), machine.scan());
         for (key, list) in (0..).zip(lists) {
@@ -159,7 +163,7 @@ impl History {
         Known { floor: self.floor, lengths: self.lengths }
     }
 
-    /// A read was answered with this list, in a state at `applied`.
+    /// Checks a read that returned `list` from the state at `applied`.
     pub fn read(&mut self, pid: Pid, known: &Known, applied: u64, key: u64, list: &[u64]) {
         let Known { floor, lengths } = known;
         assert!(
@@ -181,7 +185,7 @@ impl History {
         *lengths = list.len().max(*lengths);
     }
 
-    /// A scan was answered, in a state at `applied`: it is a read of each list, all at one moment, and of the accounts.
+    /// Checks a scan, which reads every list and the accounts from the state at `applied`.
     pub fn scan(&mut self, pid: Pid, known: &Known, applied: u64, lists: &[Vec<u64>], accounts: &Accounts) {
         assert_eq!(lists.len(), KEYS as usize, "{pid:?} scanned all lists");
         for (key, list) in (0..).zip(lists) {
@@ -191,11 +195,11 @@ impl History {
         assert_eq!(*accounts, self.accounts(applied), "I4: {pid:?} has other accounts at {applied}");
     }
 
-    /// A replica says that it leads, while the ballot has the term `ballot`.
+    /// Checks a replica that reports itself as leader. `ballot` is the term of the ballot in ZooKeeper.
     pub fn leads(&mut self, node: u64, pid: Pid, status: &GroupStatus, ballot: u64) {
         let first = *self.leaders.entry(status.term).or_insert(pid);
         assert_eq!(first, pid, "two leaders in term {}: {first:?} and {pid:?} of node {node}", status.term);
-        // One that was sealed off and does not know it yet may well be behind.
+        // A fenced leader that has not noticed yet may lack acknowledged entries.
         assert!(
             status.term < ballot || status.last >= self.floor,
             "I1: the leader of term {} has a log up to {} only, {} was acknowledged",
@@ -205,7 +209,7 @@ impl History {
         );
     }
 
-    /// How many leaderships there were.
+    /// The number of terms that had a leader.
     pub fn leaderships(&self) -> usize {
         self.leaders.len()
     }

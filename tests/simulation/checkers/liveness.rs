@@ -1,4 +1,4 @@
-//! The end of a run: every fault ends, and then the group must serve, without anybody's help (I8).
+//! Liveness (I8, I12). At the end of a run all faults end, and every group must then serve without an operator.
 
 use bequest::replica::input::Input;
 use bequest::replica::status::Unready;
@@ -11,15 +11,15 @@ use crate::environment::world::{Group, Pid, World};
 use crate::faults::crash::Death;
 use crate::faults::mix::{Micros, MILLI, SECOND};
 
-// Within this much simulated time somebody serves again. A ballot's back-off doubles up to 30 seconds.
+// Some node serves again within this simulated time. The back-off between seals doubles up to 30 seconds.
 const SERVES_WITHIN: Micros = 120 * SECOND;
-// Within this much more everybody has caught up and every question is answered.
+// Within this further time, every replica has caught up and every request is answered.
 const CONVERGES_WITHIN: Micros = 60 * SECOND;
 // A failover may have to wait for one back-off.
 const FAILS_OVER_WITHIN: Micros = 40 * SECOND;
 
 impl World {
-    /// A whole run, as its mix wants it.
+    /// Executes a whole run, as its mix specifies.
     pub fn run_to_end(&mut self, steps: u64, until: Micros) {
         if self.mix.backwards {
             self.run_with_rollback(steps, until, None);
@@ -33,7 +33,7 @@ impl World {
         self.counts.add("milliseconds simulated", self.busy / MILLI);
     }
 
-    /// Chaos for so many steps, or so long, then healing.
+    /// Injects faults for `steps` steps or up to the time `until`, then ends them and checks liveness.
     fn run_and_heal(&mut self, steps: u64, until: Micros) {
         self.run(steps, until, |_| false);
         self.heal();
@@ -110,6 +110,8 @@ impl World {
         self.must_keep_clients();
     }
 
+    /// I8: requires an acknowledged write and an answered read in every group.
+    ///
     /// Damage that no node can repair outlasts the other faults, so a repair by the operator renews the timeout.
     pub fn must_serve(&mut self) {
         let repairs = |world: &Self| world.counts.get("stopped: damaged object");
@@ -183,7 +185,7 @@ impl World {
         }
     }
 
-    /// Everybody's status in a few words, for a failure's message.
+    /// Summarizes the status of every replica, for a failure message.
     pub fn describe(&self) -> String {
         let mut text = String::new();
         for (number, group) in self.groups.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! What each replica is doing, told by its role and by what it has asked of ZooKeeper: the protocol's steps.
+//! Infers each replica's protocol step from its role and its pending requests, to target faults and to measure their
+//! coverage.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,25 +13,25 @@ use crate::environment::process::Process;
 use crate::environment::world::{Pid, World};
 use crate::faults::mix::{Micros, MILLI};
 
-// A challenge is repeated while its challenger doubts; this long after the last one it has made up its mind.
+// A follower repeats its liveness probe while it suspects the leader. This long after the last probe, it has decided.
 const PROBE_WINDOW: Micros = 200 * MILLI;
 
-/// A step of the protocol, as a replica goes through it.
+/// A step of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Step {
-    /// Registers, and reads what there is before it may follow.
+    /// Registers, and reads the log before it may follow.
     Starting,
-    /// Takes the state from a snapshot.
+    /// Restores a snapshot.
     Restoring,
     Following,
-    /// Has asked a leader that fell silent whether it leads.
+    /// Has sent a liveness probe to a silent leader.
     Probing,
     Sealing,
     /// Reads the sealed WALs.
     Reading,
     /// Replays, and writes the first entry of its term.
     Campaigning,
-    /// Leads, and neither of the next two.
+    /// Leads, and is neither taking a snapshot nor trimming.
     Leading,
     Snapshotting,
     Trimming,
@@ -71,12 +72,12 @@ impl fmt::Display for Step {
     }
 }
 
-/// What a request is for.
+/// The purpose of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestKind {
     Probe,
     Seal,
-    /// A look at the ballot.
+    /// A read of the ballot.
     Ballot,
     /// A part of a read pass.
     Read,
@@ -87,10 +88,10 @@ enum RequestKind {
     Download,
 }
 
-/// What a process has asked of ZooKeeper and has not been answered.
+/// A process's unanswered requests to ZooKeeper.
 #[derive(Debug, Default)]
 pub struct PendingRequests {
-    // With the group, unless the node itself asks.
+    // Each has its group, unless it belongs to the node as a whole.
     open: BTreeMap<RequestId, (Option<usize>, RequestKind)>,
     /// The same for calls to the snapshot store.
     store_calls: BTreeMap<u64, (Option<usize>, RequestKind)>,
@@ -129,7 +130,7 @@ fn kind_of(request: &Request) -> Option<(Option<usize>, RequestKind)> {
     } else if any(&|op| writes(op, "/chunks/") || writes(op, "/snapshot")) {
         RequestKind::Archive
     } else if any(&|op| matches!(op, Op::Check { path, .. } if path.ends_with("/ballot"))) {
-        // The beginning or the end of a read pass, or the fence of a read.
+        // The start or the end of a read pass, or the fence check of a linearizable read.
         RequestKind::Read
     } else {
         return None;
@@ -138,7 +139,7 @@ fn kind_of(request: &Request) -> Option<(Option<usize>, RequestKind)> {
 }
 
 impl PendingRequests {
-    /// A request is submitted.
+    /// Records a submitted request.
     pub fn asks(&mut self, id: RequestId, request: &Request, now: Micros) {
         let Some((group, kind)) = kind_of(request) else { return };
         if kind == RequestKind::Probe {
@@ -147,7 +148,7 @@ impl PendingRequests {
         self.open.insert(id, (group, kind));
     }
 
-    /// A request's outcome is told.
+    /// Forgets a request whose outcome the core has received.
     pub fn answered(&mut self, id: RequestId) {
         self.open.remove(&id);
     }
@@ -176,7 +177,7 @@ impl PendingRequests {
 }
 
 impl Process {
-    /// What its replica of a group is doing; `None` once it has stopped.
+    /// The step that the replica of a group is in, or `None` once it has stopped.
     pub fn step_of(&self, group: usize, now: Micros) -> Option<Step> {
         let replica = &self.replicas[group];
         let asks = |what| self.asked.has(group, what);
@@ -201,7 +202,7 @@ impl Process {
 }
 
 impl World {
-    /// The steps that a process' replicas are in.
+    /// The steps that a process's replicas are in.
     pub fn steps_of(&self, pid: Pid) -> Vec<Step> {
         let Some(process) = self.processes.get(&pid) else { return Vec::new() };
         (0..process.replicas.len()).filter_map(|group| process.step_of(group, self.now)).collect()

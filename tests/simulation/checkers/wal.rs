@@ -1,7 +1,7 @@
-//! What is in ZooKeeper, followed transaction by transaction: I2, I3, and the rules of trimming and snapshots.
+//! Checks every ZooKeeper transaction of a group: I2, I3, and the rules for trimming and snapshots.
 //!
-//! Indexes of WALs never overlap and a successor adopts everything it finds, so all segments ever created form one
-//! log, in the order in which they were created. That log is what everything else is held against.
+//! The indexes of different WALs never overlap, and a new leader adopts everything that it finds. All segments ever
+//! created therefore form one log, in the order of their creation. The other checkers use that log as their reference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use crate::checkers::coverage::Counts;
 use crate::environment::bootstrap;
 use crate::environment::machine::key_and_value;
 
-/// The group's part of ZooKeeper, as its history made it.
+/// A copy of the group's data in ZooKeeper, built from the committed transactions.
 #[derive(Debug)]
 pub struct Mirror {
     pub uuid: Uuid,
@@ -29,22 +29,22 @@ pub struct Mirror {
     followed: usize,
     /// The ballot and its version.
     pub ballot: (Ballot, i32),
-    /// Every entry ever written, from index 1 on, with the hash up to it.
+    /// Every entry ever written, from index 1 on, with the chained hash up to it.
     pub log: Vec<(Entry, EntryHash)>,
-    // Segments that are there: by first index, the last one, their WAL and ordinal.
+    // The existing segments, by their first index.
     segments: BTreeMap<u64, Place>,
-    // Ordinal the next segment of each WAL has.
+    // The ordinal of each WAL's next segment.
     ordinals: BTreeMap<WalName, u64>,
     manifests: BTreeMap<(u64, u64), Manifest>,
-    // Of those manifests that have one.
+    // The catalogs of the manifests that have one.
     catalogs: BTreeMap<(u64, u64), Catalog>,
     /// Catalogs that were published and not yet compared with the store.
     pub unchecked: Vec<Publication>,
-    // By their hashes.
+    // The hashes of the existing chunks.
     chunks: BTreeSet<[u8; 32]>,
-    /// The pointer.
+    /// The snapshot pointer.
     pub pointer: Pointer,
-    /// Whether somebody damaged the newest snapshot.
+    /// Whether a test has corrupted the newest snapshot.
     pub is_damaged: bool,
     /// Whether another group now has this path, so that there is nothing left to follow.
     pub is_replaced: bool,
@@ -53,7 +53,7 @@ pub struct Mirror {
     pub is_deleted: bool,
     /// Whether a new group has taken the name since.
     pub is_reused: bool,
-    // The process registered last, by node.
+    // Each node's latest registered incarnation.
     registered: BTreeMap<u64, u64>,
 }
 
@@ -109,7 +109,7 @@ impl Mirror {
         mirror
     }
 
-    /// Where the log in ZooKeeper ends.
+    /// The end of the log in ZooKeeper.
     pub fn end(&self) -> Position {
         self.log.last().map_or(Position::START, |(entry, hash)| Position {
             index: entry.index,
@@ -118,12 +118,12 @@ impl Mirror {
         })
     }
 
-    /// The entry at an index, once it was written.
+    /// The entry at an index, if it has been written.
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         self.log.get(usize::try_from(index.checked_sub(1)?).ok()?).map(|(entry, _)| entry)
     }
 
-    /// The position of the log at an index, once it was written.
+    /// The log's position at an index, if that entry has been written.
     pub fn position(&self, index: u64) -> Option<Position> {
         let Some(place) = index.checked_sub(1) else { return Some(Position::START) };
         self.log.get(usize::try_from(place).ok()?).map(|(entry, hash)| Position {
@@ -149,11 +149,12 @@ impl Mirror {
         [self.pointer.newest, self.pointer.previous].into_iter().filter_map(|name| self.catalog(name?))
     }
 
-    /// What the entry at an index does, if there is one: the key and value of its command, if it carries one.
+    /// The key and value that the entry at an index writes. Returns `None` if there is no entry, and `Some(None)` if it
+    /// writes nothing.
     pub fn does(&self, index: u64) -> Option<Option<(u64, u64)>> {
         let data = &self.entry(index)?.data;
         if data.is_empty() {
-            // The first entry of a leadership.
+            // The first entry of a term.
             return Some(None);
         }
         let payload = match Payload::decode(data).expect("only commands are written") {
@@ -195,13 +196,16 @@ impl Mirror {
         }
     }
 
-    /// Segments that are there now.
+    /// The number of existing segments.
     pub fn segments(&self) -> usize {
         self.segments.len()
     }
 
-    /// Whether the last entry that was there when ZooKeeper went back is there, and so all before it, since hashes are
-    /// chained. A leader issues again what it has no answer of, and adopts what its own log has beyond a WAL's end.
+    /// Whether ZooKeeper has the entry that was the last one before the rollback. The hashes are chained, so that
+    /// implies all earlier entries.
+    ///
+    /// Lost entries can return, because a leader retries its unanswered appends, and adopts the entries of its own log
+    /// beyond a WAL's end.
     pub fn is_whole(&self, zoo: &ZooModel) -> bool {
         let end = self.end();
         let holds = |path: &str, data: &Bytes| {
@@ -216,10 +220,10 @@ impl Mirror {
         end == Position::START || zoo.head().below(&self.paths.wals()).any(|(path, znode)| holds(path, &znode.data))
     }
 
-    /// Takes in what was committed since the last time.
+    /// Checks and records the transactions that were committed since the last call.
     pub fn follow(&mut self, zoo: &ZooModel, counts: &mut Counts) {
         if zoo.generation() != 0 || self.is_replaced {
-            // The ensemble went backwards: there is no one history any more.
+            // After a rollback, there is no single history to follow.
             return;
         }
         for transaction in &zoo.log()[self.followed..] {
@@ -233,7 +237,7 @@ impl Mirror {
         if self.is_deleted {
             return self.take_after_deletion(ops, counts);
         }
-        // Requests that share a transaction begin with a check of their group's ballot each.
+        // In a combined transaction, each request begins with a check of its group's ballot.
         for request in ops.chunk_by(|_, next| !checks_a_ballot(next)) {
             self.take_request(request, transaction, counts);
         }
@@ -304,7 +308,7 @@ impl Mirror {
         }
     }
 
-    /// A process registers, where this is a registration.
+    /// Records the incarnation if this znode is a registration.
     fn registers(&mut self, path: &str, data: &Bytes) {
         let node = path.strip_prefix(NODES).and_then(|rest| number(rest.strip_prefix('/')?, 20));
         // The injected bug must be found by the model.
@@ -421,7 +425,7 @@ impl Mirror {
 
     fn closed(&mut self, wal: WalName, index: u64, segment: &Segment, first: Option<u64>) {
         assert_eq!(segment.closed_by, self.ballot.0.term, "I3: {wal} was closed by another term than the ballot's");
-        // Operations of one transaction come in the order of the multi: the segment is in the log already.
+        // The segment precedes the end marker in their transaction, so it is already in the log.
         assert_eq!(Some(index), first, "I3: the mark of {wal} is not where the next WAL begins");
         let before = index.checked_sub(2).and_then(|place| self.log.get(usize::try_from(place).ok()?));
         let end = before.map_or(EntryHash::EMPTY, |(_, hash)| *hash);
@@ -464,7 +468,7 @@ impl Mirror {
 
     fn deleted(&mut self, path: &str, ops: &[Op], counts: &mut Counts) {
         if let Some((wal, index)) = self.segment_name(path) {
-            // A mark is not a segment of ours, and may lie at the same index as the next WAL's first.
+            // An end marker is not in `segments`, and may have the same index as the next WAL's first segment.
             if self.segments.get(&index).is_some_and(|place| place.wal == wal) {
                 self.trimmed(wal, index, ops, counts);
             }
@@ -518,7 +522,7 @@ impl Mirror {
     }
 }
 
-/// Whether this is a fence, or a part of one.
+/// Whether this operation checks a group's ballot, as a fence does.
 pub fn checks_a_ballot(op: &Op) -> bool {
     matches!(op, Op::Check { path, .. } if path.starts_with(GROUPS) && path.ends_with("/ballot"))
 }

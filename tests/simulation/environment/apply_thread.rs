@@ -1,4 +1,4 @@
-//! The thread of one replica's state machine: jobs in order, answers, snapshots under way.
+//! A replica's apply thread. It runs the real `Applier` on a queue of jobs, and streams snapshots.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,7 +19,7 @@ use crate::environment::releases::VERSION_MAX;
 /// Begins a chunk that only adds to a snapshot's size.
 const BALLAST: &str = "ballast";
 
-/// Work for the machine.
+/// A job for the state machine.
 #[derive(Debug)]
 pub enum Job {
     Apply(Vec<Apply>),
@@ -32,7 +32,7 @@ pub enum Job {
     Leadership(bool),
 }
 
-/// What a job came to.
+/// A result of a job.
 #[derive(Debug)]
 pub enum Output {
     Event(MachineEvent),
@@ -54,7 +54,7 @@ struct Upload {
     chunks: VecDeque<Bytes>,
 }
 
-/// The machine's thread.
+/// A state machine with its queue of jobs.
 #[derive(Debug)]
 pub struct ApplyThread {
     applier: Applier,
@@ -76,7 +76,8 @@ pub struct ApplyThread {
 }
 
 impl ApplyThread {
-    /// Opens the machine on what the disk has. That of a `release` supports versions up to it, and records digests.
+    /// Opens the state machine on the disk's state. With a `release`, it supports versions up to that one, and records
+    /// digests.
     pub fn new(durable: bool, uses_time: bool, release: Option<u32>, disk: &State) -> Self {
         let (machine, probe) = Lists::new(durable, uses_time, release.unwrap_or(VERSION_MAX), disk);
         let mut applier = Applier::recover(Box::new(machine)).expect("the machine's own state is whole");
@@ -99,14 +100,14 @@ impl ApplyThread {
         }
     }
 
-    /// A volatile machine that has restored this snapshot.
+    /// Creates a volatile state machine from a snapshot.
     pub fn restored(uses_time: bool, chunks: Vec<Bytes>, applied: u64) -> Self {
         let mut machine = Self { restore: Some((0, chunks)), ..Self::new(false, uses_time, None, &State::default()) };
         machine.finish(0, applied);
         machine
     }
 
-    /// Index of the last entry in the state.
+    /// The index of the last applied entry.
     pub fn applied(&self) -> u64 {
         self.applier.applied()
     }
@@ -124,7 +125,7 @@ impl ApplyThread {
         *self.applier.supported_versions().end()
     }
 
-    /// What the core is told at the join.
+    /// The reports that the core gets when the replica joins.
     pub fn versions(&self) -> [MachineReport; 2] {
         [MachineReport::Supports(self.applier.supported_versions()), MachineReport::Version(self.version)]
     }
@@ -162,12 +163,12 @@ impl ApplyThread {
         machine::listed(&self.applier.query(&key.to_le_bytes()).expect("the machine answers"))
     }
 
-    /// All accounts and lists, as of one moment.
+    /// All accounts and lists, from one state.
     pub fn scan(&self) -> (Accounts, Vec<Vec<u64>>) {
         machine::scanned(&self.applier.query(&machine::scan()).expect("the machine answers"))
     }
 
-    /// Whether the machine would lead.
+    /// Sets whether the state machine is ready to lead.
     pub fn set_ready(&mut self, ready: bool) {
         self.probe.lock().unwrap_or_else(PoisonError::into_inner).ready = ready;
     }
@@ -180,18 +181,18 @@ impl ApplyThread {
         self.jobs.is_empty()
     }
 
-    /// Whether a snapshot is being taken over.
+    /// Whether a restore is queued or in progress.
     pub fn restoring(&self) -> bool {
         let taken = |job: &Job| matches!(job, Job::Begin(..) | Job::Finish { .. });
         self.restore.is_some() || self.jobs.iter().any(taken)
     }
 
-    /// Whether a snapshot is on its way out.
+    /// Whether a snapshot is queued or being uploaded.
     pub fn uploading(&self) -> bool {
         self.upload.is_some() || self.jobs.iter().any(|job| matches!(job, Job::Take { .. }))
     }
 
-    /// Grants an upload more chunks; it goes on outside the queue.
+    /// Lets an upload send `more` chunks. This bypasses the job queue.
     pub fn grant(&mut self, upload: u64, more: u32) -> Vec<Output> {
         match &mut self.upload {
             Some(current) if current.number == upload => {
@@ -202,12 +203,12 @@ impl ApplyThread {
         }
     }
 
-    /// Drops an upload.
+    /// Abandons an upload.
     pub fn drop_upload(&mut self, upload: u64) {
         self.upload.take_if(|current| current.number == upload);
     }
 
-    /// Does the oldest job; a snapshot may fail.
+    /// Runs the oldest job. If that is a snapshot, `fails` makes it fail.
     pub fn work(&mut self, fails: bool) -> Vec<Output> {
         let Some(job) = self.jobs.pop_front() else { return Vec::new() };
         let mut output = match job {
@@ -218,7 +219,7 @@ impl ApplyThread {
             job => self.carry_out(job),
         };
         let mut probe = self.probe.lock().unwrap_or_else(PoisonError::into_inner);
-        // What an apply did comes before its answers, as it does for a client that looks at once.
+        // A job's effects precede its replies, as they do for a client that reads at once.
         let mut all: Vec<Output> = probe.took.drain(..).map(Output::AppliedWrite).collect();
         all.extend(probe.advances.drain(..).map(Output::Advance));
         // In log order. A command follows the advance of its index.

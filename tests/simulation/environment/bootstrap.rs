@@ -1,4 +1,4 @@
-//! The cluster and the groups every run begins with, founded as an operator does it, once.
+//! Creates the cluster and the groups that every run starts with, by the same transactions as an operator.
 
 use bequest_recovery::genesis::{
     cluster_parents, cluster_record, found_configured_group, found_group, found_group_with_store,
@@ -23,12 +23,12 @@ pub fn uuid(group: usize) -> Uuid {
     Uuid([0x60 + group as u8; 16])
 }
 
-/// Founds cluster and groups.
+/// Creates the cluster and its groups.
 pub fn create(zoo: &mut ZooModel, mix: &Mix) {
     create_as(zoo, mix, uuid);
 }
 
-/// Founds cluster and groups, which get these uuids.
+/// Like [`create`], with the groups' uuids taken from `uuid`.
 pub fn create_as(zoo: &mut ZooModel, mix: &Mix, uuid: impl Fn(usize) -> Uuid) {
     let limits = Limits { wal_bytes: mix.wal_bytes, wal_segments: mix.wal_segments, state_bytes: 1 << 20 };
     let founders = if mix.administration == Administration::Off { mix.nodes } else { 2 };

@@ -1,4 +1,6 @@
-//! Clients: writes and transfers, with and without sessions and retries, reads and scans, at whichever node they like.
+//! The client workload: writes, transfers, reads and scans on any node, with and without sessions and retries.
+//!
+//! This file also runs the state machines' jobs, and passes their results to the checkers.
 
 use std::collections::BTreeMap;
 
@@ -21,15 +23,15 @@ use crate::environment::world::{Group, Pid, SimEvent, World};
 use crate::faults::effects::Outcome;
 use crate::faults::mix::Forwarding;
 
-// So many writes after the last turn of machines' states into data files, the next one comes.
+// The state machines are flushed to data files once more than this many of their batches are unflushed.
 const UNFLUSHED_MAX: usize = 15;
 
-// A process that owes this many answers is asked nothing more.
+// Clients send nothing to a replica that has this many unanswered requests.
 const WAITING_MAX: usize = 24;
-// Requests a session leaves open at once.
+// The most requests that a session has open at once.
 const OPEN_MAX: usize = 4;
 
-/// What a token is for.
+/// The request that a token stands for.
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
     Write { value: u64 },
@@ -44,22 +46,22 @@ struct Client {
     session: Option<u64>,
     opening: bool,
     next: u64,
-    // Sequence numbers not answered, with their values.
+    // The unanswered sequence numbers, with their values.
     open: BTreeMap<u64, u64>,
-    // Everything below was answered, or given up.
+    // All lower sequence numbers were answered or abandoned.
     settled: u64,
 }
 
-/// All clients.
+/// The clients of one group.
 #[derive(Debug)]
 pub struct Clients {
     clients: Vec<Client>,
     tokens: BTreeMap<Token, (Pid, Purpose)>,
     values: u64,
     stopped: bool,
-    /// Indexes and values of writes acknowledged since this was emptied.
+    /// The number of acknowledged writes.
     pub acknowledged: u64,
-    /// Reads answered.
+    /// The number of answered reads.
     pub answered: u64,
 }
 
@@ -75,17 +77,17 @@ impl Clients {
         }
     }
 
-    /// No client begins anything any more.
+    /// Stops the clients from starting new requests.
     pub fn stop(&mut self) {
         self.stopped = true;
     }
 
-    /// Tokens nobody answered yet.
+    /// The number of unanswered requests.
     pub fn waiting(&self) -> usize {
         self.tokens.len()
     }
 
-    /// One that waits, for the report.
+    /// One unanswered request, for a failure message.
     pub fn first_waiting(&self) -> Option<(Token, Pid, Purpose)> {
         self.tokens.iter().next().map(|(token, (pid, purpose))| (*token, *pid, *purpose))
     }
@@ -113,7 +115,7 @@ impl World {
         }
     }
 
-    /// Mostly who leads, sometimes anybody.
+    /// Picks a node for a request: usually a leader, and sometimes any node.
     fn pick_process(&self, rng: &mut SimRng, group: usize) -> Option<Pid> {
         let free = |process: &Process| process.replicas[group].tokens.len() < WAITING_MAX;
         let leaders = self.leaders(group).into_keys();
@@ -124,20 +126,20 @@ impl World {
         rng.pick(&if leaders.is_empty() || anybody { all } else { leaders })
     }
 
-    /// A linearizable read of some key.
+    /// Starts a linearizable read of a random key.
     pub fn read(&mut self, group: usize, pid: Pid) {
         let key = self.rng(StreamId::Keys(group)).random_range(0..KEYS);
         let token = self.ask(group, pid, Purpose::Read { key, known: self.groups[group].history.known() });
         self.send_event(pid, Event::Read { group: number(group), token });
     }
 
-    /// A linearizable look at all lists and accounts at once.
+    /// Starts a linearizable read of all lists and accounts.
     pub fn scan(&mut self, group: usize, pid: Pid) {
         let token = self.ask(group, pid, Purpose::Scan { known: self.groups[group].history.known() });
         self.send_event(pid, Event::Read { group: number(group), token });
     }
 
-    /// A write without a session.
+    /// Starts a write without a session.
     pub fn write(&mut self, group: usize, pid: Pid) {
         let (token, data) = self.new_write(group, pid);
         self.send_event(pid, Event::Propose { group: number(group), token, data });
@@ -183,7 +185,7 @@ impl World {
         (key, value)
     }
 
-    // Equal bytes for equal values: a retry is the same command.
+    // The padding depends only on the value, so that a retry is the same command.
     fn padded(&self, key: u64, value: u64) -> bytes::Bytes {
         let padding = match value % 40 {
             place if self.mix.entry_bytes_max.is_some() && place % 3 == 2 => 150 + place as usize * 20,
@@ -239,7 +241,8 @@ impl World {
         self.send_event(pid, Event::Propose { group: number(group), token, data: Command::OpenSession.encode() });
     }
 
-    /// A client's next write in its session, or once more the oldest that is open; `false` if there is none.
+    /// Sends a client's next write in its session, or retries its oldest open one. Returns `false` if there is no
+    /// session or nothing to retry.
     pub fn write_or_retry(&mut self, group: usize, pid: Pid, place: u64, retry: bool) -> bool {
         let client = &self.groups[group].clients.clients[place as usize];
         let Some(session) = client.session else { return false };
@@ -262,7 +265,7 @@ impl World {
         token
     }
 
-    /// The group a token was made for.
+    /// The group to which a token's request was sent.
     fn asked_of(&self, token: Token) -> usize {
         let asked = self.groups.iter().position(|group| group.clients.tokens.contains_key(&token));
         asked.unwrap_or_else(|| panic!("{token:?} was answered twice, or never asked"))
@@ -278,7 +281,7 @@ impl World {
         purpose
     }
 
-    /// A process died: nobody will answer what was asked of it.
+    /// Drops the unanswered requests of a process that has died.
     pub fn forget_tokens(&mut self, pid: Pid) {
         for Group { clients, .. } in &mut self.groups {
             let of_pid = clients.tokens.iter().filter(|(_, (asked, _))| *asked == pid);
@@ -378,7 +381,7 @@ impl World {
         }
     }
 
-    /// Nothing is applied that is not in ZooKeeper, and a restored state is the one of its index.
+    /// Checks that only entries in ZooKeeper are applied (I1), and that a restored state matches its index (I4).
     fn check_applied(&mut self, pid: Pid, group: usize, before: u64, after: u64, output: &[Output]) {
         if self.is_unaware_of_rollback(pid, group) {
             return;
@@ -399,19 +402,19 @@ impl World {
         }
     }
 
-    /// A machine's state is the one of its index.
+    /// Checks that a replica's state matches the history at its applied index.
     pub fn check_state(&self, pid: Pid, group: usize) {
         self.groups[group].history.check_state(&format!("{pid:?}"), &self.processes[&pid].replicas[group].machine);
     }
 
-    /// A machine's process dies right behind a job: what it did is done, and nobody is told.
+    /// Kills the process right after a job. The job's effects stay, but neither the core nor a client learns of them.
     fn machine_dies(&mut self, pid: Pid, group: usize, mut output: Vec<Output>, wipe: bool) {
         output.retain(|output| matches!(output, Output::AppliedWrite(_) | Output::Advance(_) | Output::Write(_)));
         self.machine_output(pid, group, output);
         self.kill_now(pid, wipe);
     }
 
-    /// A machine's state could not be written: nobody is told of what it did.
+    /// Handles a failed write of the state. Neither the core nor a client learns what the job did.
     fn machine_fails(&mut self, pid: Pid, group: usize, mut output: Vec<Output>, is_written: bool) {
         output.retain(|output| {
             matches!(output, Output::AppliedWrite(_) | Output::Advance(_))
@@ -454,7 +457,7 @@ impl World {
                         }
                     }
                 }
-                // Written like any batch: a death soon behind it leaves the old state.
+                // A restored state is written like any batch, so a crash soon afterwards leaves the old state.
                 Output::Restored => {}
                 Output::Answer(token, answer) => self.proposal_answered(pid, group, token, &answer),
                 Output::Query(token) => self.query(pid, group, token),
@@ -489,7 +492,7 @@ impl World {
                     client.settled = client.settled.max(request.lowest_open);
                 }
             }
-            // A late attempt of a request that another attempt settled.
+            // A late attempt of a request that another attempt has completed.
             (Purpose::InSession { value, .. }, Answer::Superseded { .. }) => {
                 let write = &self.groups[group].history.writes[&value];
                 assert!(write.acknowledged.is_some(), "value {value} was superseded while its client still wants it");
@@ -518,7 +521,7 @@ impl World {
         let (Purpose::Read { known, .. } | Purpose::Scan { known }) = purpose else {
             panic!("{token:?} was answered as a read: {purpose:?}");
         };
-        // All that its disk knew of is there, and what it cannot know of is not.
+        // After a rollback, the state may have everything that the disk knew, and lack what the disk could not know.
         if applied < known.floor && self.follows_new_history(pid, group, applied + 1) {
             return;
         }

@@ -1,13 +1,13 @@
-//! A process' monotonic clock: it never goes back, but that is all that can be said of it.
+//! A process's monotonic clock. It never goes back, but may drift, jump forward or stand still.
 
 use crate::faults::mix::Micros;
 
 const MILLION: Micros = 1_000_000;
 
-/// What a process takes for time.
+/// Converts simulated time to the time that one process sees.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    // It showed `shown` at `since`, and goes `rate` millionths as fast as the world's.
+    // The clock read `shown` at the time `since`. Its `rate` is in millionths of the simulation's.
     since: Micros,
     shown: Micros,
     rate: Micros,
@@ -15,12 +15,12 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that shows this now.
+    /// Creates a clock that reads `shown` at the time `now`.
     pub fn showing(shown: Micros, now: Micros) -> Self {
         Self { since: now, shown, rate: MILLION, stopped: false }
     }
 
-    /// What it shows.
+    /// The clock's reading at the simulated time `now`.
     pub fn reading(&self, now: Micros) -> Micros {
         if self.stopped {
             return self.shown;
@@ -28,27 +28,27 @@ impl Clock {
         self.shown + (now - self.since) * self.rate / MILLION
     }
 
-    /// After how much of the world's time it has gone on by this much.
+    /// How much simulated time passes while this clock advances by `duration`.
     pub fn until(&self, duration: Micros) -> Micros {
         duration.saturating_mul(MILLION).div_ceil(self.rate)
     }
 
-    /// From now on it goes this many millionths as fast as the world's.
+    /// Sets the rate, in millionths of the simulation's.
     pub fn set_rate(&mut self, rate: Micros, now: Micros) {
         (self.shown, self.since, self.rate) = (self.reading(now), now, rate.max(1));
     }
 
-    /// It leaps forward: its host went to another machine, or was not given the time it shows to have passed.
+    /// Jumps forward, as when a virtual machine is migrated or is not scheduled.
     pub fn leap(&mut self, by: Micros) {
         self.shown += by;
     }
 
-    /// It stands still, as Linux' does while the machine is suspended.
+    /// Stops the clock, as Linux does while the host is suspended.
     pub fn stop(&mut self, now: Micros) {
         (self.shown, self.since, self.stopped) = (self.reading(now), now, true);
     }
 
-    /// It goes on where it stood; for how long it did.
+    /// Restarts the clock at its last reading. Returns how long it was stopped.
     pub fn resume(&mut self, now: Micros) -> Micros {
         if !std::mem::replace(&mut self.stopped, false) {
             return 0;

@@ -1,11 +1,14 @@
-//! A node's disk: what was written, and what of it a loss of power leaves.
+//! A node's disk: what was written, and what survives a crash or a power loss.
 //!
-//! It is what the store shows, whose log holds one record for each atomic batch to the groups' logs: after a crash the store
-//! reads that log up to the first record that is not whole. So a batch is there or not, never a part of it, for all groups up
-//! to the same point. Machines' batches are not in that log: the end of the process alone takes those behind the last turn of
-//! machines' states into data files, again of all groups behind the same point. That turn syncs no log: a loss of power may
-//! leave a machine that is ahead of its log.
-//! `src/driver/disk/tests/power.rs` holds the two against each other.
+//! The model behaves like the local store, whose log has one record for each atomic batch to the groups' Raft logs.
+//! Recovery reads that log up to the first incomplete record. A batch therefore survives whole or not at all, and all
+//! groups are cut at the same point.
+//!
+//! The state machines' batches are not in that log. Even a process crash loses those since the last flush to data
+//! files, again at the same point for all groups. A flush does not sync the log, so a power loss may leave a state
+//! machine ahead of its Raft log.
+//!
+//! `src/driver/disk/tests/power.rs` compares this model with the real store.
 
 use std::collections::BTreeMap;
 
@@ -15,51 +18,51 @@ use bequest_recovery::record::Uuid;
 
 use super::machine::State;
 
-/// One write, in the order in which it reached the disk.
+/// One atomic write.
 #[derive(Clone, Debug)]
 pub enum Write {
-    /// To a group's log.
+    /// A batch for a group's Raft log.
     Log(usize, Box<Persist>),
-    /// A durable machine's batch.
+    /// A batch of a durable state machine.
     Machine(usize, State),
 }
 
-/// What a process finds when it opens the data directory.
+/// The contents of a data directory.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
-    /// The cluster it belongs to.
+    /// The cluster that the directory belongs to.
     pub identity: Option<Uuid>,
     /// By group.
     pub groups: BTreeMap<usize, GroupFiles>,
 }
 
-/// What it finds of one group.
+/// The stored data of one group.
 #[derive(Clone, Debug, Default)]
 pub struct GroupFiles {
-    /// The log.
+    /// The Raft log.
     pub log: Option<LocalGroup>,
-    /// A durable machine's state.
+    /// The state of a durable state machine.
     pub machine: State,
 }
 
-/// A data directory.
+/// A data directory, with the writes that a crash may lose.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
-    /// As the operating system would show it.
+    /// The contents as the running process sees them.
     pub written: Files,
-    // What is in data files, and the log of what came after.
+    // The contents of the data files, and the writes since then, in order.
     flushed: Files,
     log: Vec<Write>,
-    // So many records of the log are synced.
+    // The number of writes in `log` that are synced.
     synced: usize,
-    /// Machines' batches among the first so many writes are in data files, the others nowhere.
+    /// The state machines' batches among this many first writes of `log` are flushed. A crash loses the later ones.
     pub machines: usize,
     copies: Vec<Files>,
 }
 
-// So long a log is turned into data files.
+// A sync folds a longer log into the data files.
 const LOG_MAX: usize = 200;
-// Older states of a disk that are kept: the first, which is the oldest, for good.
+// The number of backups that are kept. The oldest one is never replaced.
 const COPIES_MAX: usize = 3;
 
 impl Files {
@@ -72,34 +75,34 @@ impl Files {
 }
 
 impl Disk {
-    /// Carries out a write.
+    /// Applies a write, without syncing it.
     pub fn write(&mut self, write: Write) {
         self.written.apply(&write);
         self.log.push(write);
     }
 
-    /// Carries out a write to a group's log, one of many entries in as many parts as the driver may ever make of it.
+    /// Writes to a group's Raft log, split into as many batches as the driver could ever use.
     pub fn write_log(&mut self, group: usize, persist: Persist) {
         persist.parts(1).into_iter().for_each(|part| self.write(Write::Log(group, Box::new(part))));
     }
 
-    /// How many machines' batches the end of the process may take.
+    /// The number of state machine batches that a process crash would lose.
     pub fn unflushed(&self) -> usize {
         self.log[self.machines..].iter().filter(|write| matches!(write, Write::Machine(..))).count()
     }
 
-    /// Turns machines' states into data files.
+    /// Flushes the state machines to data files.
     pub fn flush_machines(&mut self) {
         self.machines = self.log.len();
     }
 
-    /// Remembers the cluster, synced, and nothing else with it.
+    /// Stores the cluster's identity durably, without syncing anything else.
     pub fn identify(&mut self, cluster: Uuid) {
         self.written.identity = Some(cluster);
         self.flushed.identity = Some(cluster);
     }
 
-    /// Makes everything written survive a loss of power.
+    /// Syncs the writes to the Raft logs, so that they survive a power loss.
     pub fn sync(&mut self) {
         self.synced = self.log.len();
         if self.log.len() > LOG_MAX {
@@ -116,32 +119,33 @@ impl Disk {
         self.machines = 0;
     }
 
-    /// The process that wrote died. The system keeps what it was given; of the machines' batches that is not all.
+    /// Models a process crash, which keeps all log writes and loses the state machines' unflushed batches.
     pub fn lose_process(&mut self) {
         self.cut_log(self.log.len());
     }
 
-    /// How many writes a loss of power may take.
+    /// The number of writes that a power loss may lose.
     pub fn unsynced(&self) -> usize {
         self.log.len() - self.synced
     }
 
-    /// Loses all but the first `kept` writes that were not synced, and what the end of the process takes.
+    /// Models a power loss: a process crash that also loses all unsynced writes except the first `kept`.
     pub fn lose_power(&mut self, kept: usize) {
         self.cut_log(self.synced + kept);
     }
 
-    /// How many records the store's own log has.
+    /// The number of records in the store's log.
     pub fn logged(&self) -> usize {
         self.log.len()
     }
 
-    /// The store's own log is read up to here only, synced or not: a record behind is not what was written.
+    /// Models a corrupt record in the store's log. Recovery reads only the first `kept` records, even if more were
+    /// synced.
     pub fn cut_log(&mut self, kept: usize) {
         self.keep(kept, self.machines);
     }
 
-    /// Keeps the logs' writes among the first `logs`, and the machines' among the first `machines`.
+    /// Keeps the log writes among the first `logs` writes, and the state machines' batches among the first `machines`.
     pub fn keep(&mut self, logs: usize, machines: usize) {
         let mut files = std::mem::take(&mut self.flushed);
         for (place, write) in self.log.iter().enumerate() {
@@ -152,17 +156,17 @@ impl Disk {
             }
         }
         self.written = files;
-        // Who opens the store again turns what it found into data files.
+        // Reopening the store moves everything that it has recovered into data files.
         self.flush();
     }
 
-    /// What is damaged of a group was found so, and removed.
+    /// Removes a group's data, as a node does when it finds that data corrupt.
     pub fn forget(&mut self, group: usize) {
         self.written.groups.remove(&group);
         self.flush();
     }
 
-    /// Copies the directory aside.
+    /// Makes a backup of the directory.
     pub fn back_up(&mut self) {
         if self.copies.len() == COPIES_MAX {
             self.copies.remove(1);
@@ -170,23 +174,23 @@ impl Disk {
         self.copies.push(self.written.clone());
     }
 
-    /// How many copies there are.
+    /// The number of backups.
     pub fn copies(&self) -> usize {
         self.copies.len()
     }
 
-    /// Puts a copy back.
+    /// Replaces the directory with a backup.
     pub fn put_back(&mut self, copy: usize) {
         self.written = self.copies[copy].clone();
         self.flush();
     }
 
-    /// What there is of a group.
+    /// Returns a group's data.
     pub fn group(&self, group: usize) -> GroupFiles {
         self.written.groups.get(&group).cloned().unwrap_or_default()
     }
 
-    /// Entries `low..high` of a group, as far as they are there.
+    /// Returns those of a group's entries `low..high` that are on the disk.
     pub fn entries(&self, group: usize, low: u64, high: u64) -> Vec<Entry> {
         let Some(log) = self.group(group).log else { return Vec::new() };
         let (first, last) = (low.max(log.entries.base().index + 1), log.entries.last().index.min(high - 1));

@@ -1,4 +1,5 @@
-//! The state machine under test: lists of values by key, so that twice, lost and out of order all show, and accounts.
+//! The simulated application's state machine. It has accounts, leases, and a list of values for each key. The lists
+//! reveal any write that is repeated, lost or reordered.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,18 +12,18 @@ use bytes::Bytes;
 use crate::checkers::accounts::{between, Accounts, ACCOUNTS};
 use crate::checkers::group_time::{ttl, Advance};
 
-/// Keys of lists there are.
+/// The number of lists.
 pub const KEYS: u64 = 7;
 
-// Where a key is expected: all lists and accounts at once.
+// A reserved key: all lists and accounts in a query, and the accounts in a snapshot.
 const EVERYTHING: u64 = u64::MAX;
-// Where a key is expected in a snapshot: the leases.
+// A reserved key for the leases in a snapshot.
 const LEASES: u64 = u64::MAX - 1;
-// Where a key is expected in a snapshot: the number of upgrades.
+// A reserved key for the number of upgrades in a snapshot.
 const UPGRADES: u64 = u64::MAX - 2;
-/// Where a key is expected in a snapshot or a query: the side.
+/// A reserved key for [`State::side`] in a snapshot or a query.
 pub const SIDE: u64 = u64::MAX - 3;
-/// Where a key is expected in a snapshot or a query: whether the state is faulty. A query also returns its origin.
+/// A reserved key for [`State::is_faulty`] in a snapshot or a query. A query also returns the state's origin.
 pub const FAULT: u64 = u64::MAX - 4;
 
 /// Expiries in group time, by the value that granted them.
@@ -45,7 +46,7 @@ pub struct State {
     pub rows: BTreeMap<Bytes, Bytes>,
 }
 
-/// What an applied command did: which value went to which list, at which index.
+/// Records which value was written to which key at which index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppliedWrite {
     pub index: u64,
@@ -53,10 +54,10 @@ pub struct AppliedWrite {
     pub value: u64,
 }
 
-/// What the machine's owner sees of it from outside.
+/// Shared with the simulator, which observes and manipulates the state machine through it.
 #[derive(Debug, Default)]
 pub struct MachineProbe {
-    /// Effects since they were taken last.
+    /// The writes that were applied since the simulator last looked.
     pub took: Vec<AppliedWrite>,
     pub advances: Vec<Advance>,
     /// Versions reached, with their indexes.
@@ -67,13 +68,13 @@ pub struct MachineProbe {
     pub next_side: Option<u64>,
     /// Makes the next command leave a faulty state.
     pub corrupts_silently: bool,
-    /// The durable state to be written, if a batch ended since it was taken last.
+    /// The durable state to write, if a batch has ended since the simulator last looked.
     pub committed: Option<State>,
-    /// Whether the machine says that it is ready to lead.
+    /// Whether the state machine reports that it is ready to lead.
     pub ready: bool,
 }
 
-/// The machine.
+/// The state machine.
 #[derive(Debug)]
 pub struct Lists {
     state: State,
@@ -87,7 +88,7 @@ pub struct Lists {
     probe: Arc<Mutex<MachineProbe>>,
 }
 
-/// A command: append `value` to the list of `key`, or move it if the key is a transfer's; padded to some size.
+/// Encodes a padded command that appends `value` to the list of `key`, or makes the transfer that `key` encodes.
 pub fn command(key: u64, value: u64, padding: usize) -> Bytes {
     let mut bytes = Vec::with_capacity(16 + padding);
     bytes.extend_from_slice(&key.to_le_bytes());
@@ -101,22 +102,22 @@ fn number(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes)
 }
 
-/// Reads a command.
+/// Decodes a command.
 pub fn key_and_value(command: &[u8]) -> Option<(u64, u64)> {
     Some((number(command, 0)?, number(command, 8)?))
 }
 
-/// Reads an answer of apply: the index at which the command took effect.
+/// Decodes a command's reply, which is the index at which it was applied.
 pub fn answered_index(answer: &[u8]) -> Option<u64> {
     number(answer, 0)
 }
 
-/// The query that is answered with everything.
+/// The query for all accounts and lists.
 pub fn scan() -> [u8; 8] {
     EVERYTHING.to_le_bytes()
 }
 
-/// Reads the answer to it: the accounts, and each list by its key.
+/// Decodes the reply to [`scan`]: the accounts, and the lists in the order of their keys.
 pub fn scanned(answer: &[u8]) -> (Accounts, Vec<Vec<u64>>) {
     let mut numbers = listed(answer).into_iter();
     let accounts = std::array::from_fn(|_| numbers.next().expect("every account is told") as i64);
@@ -127,13 +128,13 @@ pub fn scanned(answer: &[u8]) -> (Accounts, Vec<Vec<u64>>) {
     (Accounts(accounts), lists)
 }
 
-/// Reads an answer to a query: the values of one list.
+/// Decodes the reply to a query for one list.
 pub fn listed(answer: &[u8]) -> Vec<u64> {
     answer.chunks_exact(8).filter_map(|chunk| number(chunk, 0)).collect()
 }
 
 impl Lists {
-    /// A machine on what the disk holds; a volatile one begins with nothing.
+    /// Opens a state machine on the disk's state. A volatile one starts empty.
     pub fn new(durable: bool, uses_time: bool, version_max: u32, disk: &State) -> (Self, Arc<Mutex<MachineProbe>>) {
         let probe = Arc::new(Mutex::new(MachineProbe { ready: true, ..MachineProbe::default() }));
         let state = if durable { disk.clone() } else { State::default() };
@@ -281,7 +282,8 @@ fn bytes_of(numbers: &[u64]) -> Bytes {
 
 struct View(BTreeMap<u64, Vec<u64>>, Accounts, Leases, u64, u64, bool);
 
-// Values of one list in one chunk: small enough for many chunks, and an unchanged part of a list is an unchanged chunk.
+// Values per chunk. It is small, so that a snapshot has many chunks, and those of a list's unchanged part stay the
+// same.
 const CHUNK_VALUES: usize = 16;
 
 impl Snapshot for View {

@@ -1,4 +1,4 @@
-//! Links between processes: handshakes, messages, and the many ways in which they do not arrive.
+//! The links between processes: handshakes, messages and network faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +16,16 @@ use crate::suites::golden::peers::without_features;
 /// How one node fails to reach another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Block {
-    /// Packets vanish.
+    /// Packets are dropped.
     Silent,
     /// A firewall refuses connections.
     Reject,
 }
 
-/// What is wrong with the way from one node to another, although connections succeed.
+/// A fault of the path from one node to another that still lets connections succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkFault {
-    /// Large messages vanish, and the others arrive.
+    /// Large messages are dropped, and the others arrive.
     DropsLarge,
     /// Nothing behind a large message arrives until the receiver gives up the connection, as with TCP and a wrong MTU.
     StallsAtLarge,
@@ -39,13 +39,13 @@ const LARGE_BYTES: usize = 1_400;
 /// The silence after which the driver closes a connection.
 const SILENCE_MAX: Micros = 3 * SECOND;
 
-/// What concerns the network as a whole.
+/// The network's current faults.
 #[derive(Debug, Default)]
 pub struct Network {
-    /// From one node to another.
+    /// The blocked paths, by source and destination.
     pub blocked: BTreeMap<(u64, u64), Block>,
     pub link_faults: BTreeMap<(u64, u64), LinkFault>,
-    /// Hosts that lost power and answer nothing, not even with a refusal.
+    /// Hosts without power, which do not even refuse a connection, and until when.
     pub powered_off: BTreeMap<Place, Micros>,
     /// Nodes that advertise no optional feature, like release 0.1.0.
     pub without_features: BTreeSet<u64>,
@@ -53,7 +53,7 @@ pub struct Network {
     pub loses_everything: bool,
 }
 
-/// One process' side of its links.
+/// One process's ends of its links.
 #[derive(Debug, Default)]
 pub struct Links {
     orders: BTreeMap<NodeId, DialOrder>,
@@ -92,7 +92,7 @@ impl World {
         self.network.powered_off.iter().any(|(place, until)| place.address() == address && *until > self.now)
     }
 
-    /// A core orders a link, until it forgets the peer.
+    /// Starts to dial a peer, and keeps redialling until the core forgets it.
     pub fn order_link(&mut self, pid: Pid, peer: NodeId, incarnation: Incarnation, address: String) {
         let serial = self.next_serial();
         let Some(process) = self.processes.get_mut(&pid) else { return };
@@ -164,7 +164,7 @@ impl World {
         self.dial_later(pid, peer, serial);
     }
 
-    /// How long something takes from a process to a node.
+    /// Draws the latency from a process to a node.
     fn draw_link_latency(&mut self, pid: Pid, to: NodeId) -> Micros {
         let Some(mut rng) = self.rng_of(pid, Component::Link(to.0)) else { return self.mix.network.max };
         self.draw_latency(&mut rng, self.mix.network)
@@ -187,7 +187,7 @@ impl World {
         let incarnation = self.processes.get(&end.peer).and_then(|process| process.incarnation);
         match incarnation {
             Some(incarnation) => self.send_event(pid, Event::Link(peer, LinkEvent::Up { incarnation })),
-            // It died in the middle of the handshake.
+            // The peer died during the handshake.
             None => {
                 if let Some(process) = self.processes.get_mut(&pid) {
                     process.ends.up.remove(&peer);
@@ -213,14 +213,14 @@ impl World {
             let delay = rng.random_range(1..5 * MILLI);
             self.after(delay, SimEvent::Dial(pid, peer, serial));
         }
-        // The other side is told, unless its packets vanish.
+        // The peer notices too, unless the path to it is blocked.
         if self.blocked(node, peer.0).is_none() {
             let delay = self.draw_link_latency(pid, peer);
             self.after(delay, SimEvent::LinkDown(end.peer, NodeId(node), link));
         }
     }
 
-    /// A core sends a message.
+    /// Sends a core's message, subject to the network's faults.
     pub fn send(&mut self, pid: Pid, peer: NodeId, bytes: Bytes) {
         if !self.processes.get(&pid).is_some_and(|process| process.ends.up.contains_key(&peer)) {
             return;
@@ -243,7 +243,7 @@ impl World {
             (duplicated, FaultHit::MessageTwice),
             (stale, FaultHit::MessageFromThePast),
         ];
-        // A message that is dropped is not also doubled.
+        // A dropped message counts for no other fault.
         for (_, fault_hit) in hits.into_iter().filter(|(hits, _)| *hits).take(if dropped { 1 } else { 4 }) {
             self.record_hit(fault_hit, pid);
         }
@@ -274,7 +274,7 @@ impl World {
         let (to, link) = (end.peer, end.link);
         self.after(at - now, SimEvent::Message { to, from, link, bytes: bytes.clone() });
         if stale {
-            // A copy that a router kept, for whoever has that address then.
+            // A router keeps a copy, and later delivers it to whichever process has the address.
             let delay = rng.random_range(MILLI..SECOND);
             self.after(delay, SimEvent::Stale { to: peer, from, bytes: bytes.clone() });
         }
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    /// A message of some earlier time arrives, whatever became of its link and of the processes at both ends.
+    /// Delivers an old message, regardless of what has happened to its link and to the processes at both ends.
     pub fn stale_message(&mut self, to: NodeId, from: NodeId, bytes: Bytes) {
         let there = self.at(Place { node: to.0, host: 0 });
         if let Some(pid) = there.filter(|_| !self.healing && self.blocked(from.0, to.0).is_none()) {
@@ -310,7 +310,7 @@ impl World {
         }
     }
 
-    /// A core wants to know who answers at an address.
+    /// Asks which process listens at an address, and reports its nonce to the core.
     pub fn probe(&mut self, pid: Pid, address: &str) {
         let Some(node) = self.processes.get(&pid).map(|process| process.place.node) else { return };
         let answer = self
@@ -327,7 +327,7 @@ impl World {
         self.after(delay, SimEvent::Deliver(pid, Event::Probed { nonce: answer }));
     }
 
-    /// What a death does to a process' links.
+    /// Ends the links of a process that dies. Its peers notice quickly only if a reset reaches them.
     pub fn hang_up(&mut self, pid: Pid, death: Death) {
         let Some(process) = self.processes.get(&pid) else { return };
         let (place, node, instance) = (process.place, process.place.node, process.instance);
@@ -347,7 +347,7 @@ impl World {
         }
     }
 
-    /// Packets between two nodes stop: each side finds out for itself, if at all before they flow again.
+    /// Blocks the path between two nodes. Each side notices independently, and perhaps not before the fault ends.
     pub fn block(&mut self, from: u64, to: u64, block: Block) {
         self.network.blocked.insert((from, to), block);
         for (pid, peer, end) in self.ends_between(from, to) {
@@ -368,7 +368,7 @@ impl World {
         }
     }
 
-    /// Whether a process has a link to anybody.
+    /// Whether a process has a link to any peer.
     pub fn is_linked(&self, pid: Pid) -> bool {
         self.processes.get(&pid).is_some_and(|process| !process.ends.up.is_empty())
     }

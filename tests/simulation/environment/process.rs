@@ -1,4 +1,4 @@
-//! Processes: birth, steps of the core, what becomes of its effects, death.
+//! A node's process, in place of the real driver: it starts the core, steps it, and executes its effects.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub fn group_of(number: GroupNumber) -> usize {
     (number.0 % GROUPS_MAX) as usize - 1
 }
 
-/// One process.
+/// A running process of a node.
 #[derive(Debug)]
 pub struct Process {
     pub pid: Pid,
@@ -60,7 +60,7 @@ pub struct Process {
     pub first_revision: u64,
     pub step_due: bool,
     pub wake_serial: u64,
-    /// Stopped by a signal; what would happen to it is kept for later.
+    /// The process is paused, and its events wait in `frozen`.
     pub paused: bool,
     pub frozen: Vec<SimEvent>,
     pub incarnation: Option<Incarnation>,
@@ -71,7 +71,7 @@ pub struct Process {
     pub shutting_down: bool,
 }
 
-/// What a process has of one group.
+/// A process's replica of one group.
 #[derive(Debug)]
 pub struct Replica {
     pub number: GroupNumber,
@@ -81,7 +81,7 @@ pub struct Replica {
     pub machine_busy: bool,
     /// Work for the group's disk thread.
     pub writes: VecDeque<DiskJob>,
-    /// Tokens given to the core and not answered yet.
+    /// The tokens that the core has not answered yet.
     pub tokens: BTreeSet<Token>,
     pub status: Option<Box<GroupStatus>>,
     pub details: GroupDetails,
@@ -102,13 +102,13 @@ impl Replica {
         }
     }
 
-    /// What it says it does.
+    /// The role in its last status.
     pub fn role(&self) -> Role {
         self.status.as_ref().map_or(Role::Birth, |status| status.role)
     }
 }
 
-/// Work for the disk's thread.
+/// A job for the disk thread.
 #[derive(Debug)]
 pub enum DiskJob {
     Persist(Box<bequest::replica::event::Persist>),
@@ -241,7 +241,7 @@ impl World {
         let applied = replica.machine.applied();
         let mut local = self.disks.entry(process.place).or_default().group(group).log;
         replica.joined = true;
-        // Payloads of what is applied may have been left on disk.
+        // The payloads of applied entries need not be loaded from the disk.
         if let Some(local) = &mut local {
             if rng.random_bool(0.5) {
                 local.entries.shrink(applied.min(local.commit), 0);
@@ -263,7 +263,7 @@ impl World {
         }
     }
 
-    /// Puts something into a process' inbox; its core is stepped soon.
+    /// Puts an event into a process's inbox, and schedules a step of its core.
     pub fn send_event(&mut self, pid: Pid, event: Event) {
         self.enqueue(pid, event.into());
     }
@@ -455,7 +455,7 @@ impl World {
             process.frozen.push(SimEvent::DiskWrite(pid, group));
             return;
         }
-        // Writes that wait may be carried out and reported together.
+        // Queued writes may be executed and reported together.
         let mut rng = self.rng_streams.rng(StreamId::Process(process.instance, Component::Disk(group)));
         let count = rng.random_range(1..=process.replicas[group].writes.len().max(1));
         for _ in 0..count {
@@ -548,10 +548,11 @@ impl World {
                 }
                 Role::Successor if before == Some(Role::Birth) => self.counts.one("ballot taken before reading"),
                 Role::Resigning => {
-                    // The mark is the last line of defence. Where nobody meddles, nothing may ever get that far.
+                    // The end marker is the last line of defence. Unless a test tampers with ZooKeeper, no leader may
+                    // need it.
                     let short = status.reason.starts_with("the previous WAL is longer than it was read");
                     assert!(self.expects_stops || !short, "I1: {pid:?} read short: {}", status.reason);
-                    // Which place it was about tells nothing.
+                    // Omit the path or object, so that equal reasons are counted together.
                     let reason = status.reason.split(": path=").next().unwrap_or_default();
                     let reason = reason.split(": object=").next().unwrap_or_default();
                     self.counts.one(&format!("resignation: {reason}"));
@@ -566,7 +567,7 @@ impl World {
         replica.status = Some(status);
     }
 
-    /// Who says that it leads a group, and its term.
+    /// The processes that report themselves as leaders of a group, with their terms.
     pub fn leaders(&self, group: usize) -> BTreeMap<Pid, u64> {
         self.processes
             .values()

@@ -1,8 +1,11 @@
-//! Chance, or its absence: every part of the world draws from a stream of its own.
+//! Random numbers. Each component of the simulation draws from a stream of its own.
 //!
-//! What a part draws depends on the seed, on the part's name, and on how often it drew before, and on nothing else. So
-//! what one part does, or is kept from doing, changes no other part's draws. Within a part every occasion has draws of
-//! its own, however many: a fault that does not happen leaves the next one what it was.
+//! A draw depends only on the seed, the stream's name, and how often the stream was used before. What one component
+//! does, or is kept from doing, therefore changes no other component's draws. Each use of a stream gets a new
+//! generator, so removing one fault does not change the next one either.
+//!
+//! The `Display` strings in this file seed the streams. Changing one changes the run of every seed, and invalidates the
+//! saved replay scripts.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -13,72 +16,72 @@ use rand::{Rng, RngCore};
 
 use crate::environment::world::Place;
 
-/// One life of a process: the how manieth at its place, counted from 1.
+/// Identifies a process by its place, and by the number of that start at the place, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessInstance {
     pub place: Place,
     pub count: u64,
 }
 
-/// What of a process draws for itself.
+/// A part of a process that has its own random stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Component {
-    /// When it is stepped.
+    /// The delay before the core's next step.
     Inbox,
-    /// What becomes of a step.
+    /// Crashes during a step of the core.
     Core,
-    /// When it joins a group, and what of the group's log it finds.
+    /// When the process joins a group, and how much of the local log it loads.
     Join(usize),
     /// A group's writes to the disk.
     Disk(usize),
     /// A group's state machine.
     Machine(usize),
-    /// Its requests to ZooKeeper on their way.
+    /// Requests on their way to ZooKeeper.
     Requests,
-    /// ZooKeeper's answers and notices on theirs.
+    /// Responses and watch notifications on their way from ZooKeeper.
     Replies,
-    /// What it reports of requests whose outcome it does not know.
+    /// Reports of requests whose outcome is unknown.
     Unknown,
-    /// Its connection to ZooKeeper: how it is found and lost.
+    /// The loss and recovery of the ZooKeeper connection.
     Connection,
-    /// What it sends to a node.
+    /// Messages to a node.
     Link(u64),
-    /// How it looks for a node.
+    /// Attempts to connect to a node.
     Dial(u64),
-    /// What its end leaves behind.
+    /// What a crash leaves behind.
     Death,
-    /// Its calls to the snapshot store.
+    /// Calls to the snapshot store.
     Store,
 }
 
-/// A part of the world.
+/// Identifies a random stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StreamId {
     World,
-    /// The mix of faults.
+    /// The weighted faults of the mix.
     Faults,
-    /// Whoever drives a run from outside.
+    /// The test that drives the run.
     Driver,
-    /// The starts of a place's processes.
+    /// The process starts at a place.
     Starts(Place),
-    /// The syncs of its disk.
+    /// The syncs of a place's disk.
     Syncs(Place),
     Process(ProcessInstance, Component),
-    /// Who finds out that packets from one node to another stop.
+    /// Which side notices a broken path from one node to another, and when.
     Path(u64, u64),
     /// A ZooKeeper server.
     Server(usize),
-    /// The ensemble's clock for a session.
+    /// The expiry of a ZooKeeper session.
     Session(u64),
-    /// What is left in the sockets of broken connections.
+    /// Requests that are left in the sockets of broken connections.
     Sockets,
     /// A group's client.
     Client(usize, u64),
-    /// What the clients of a group write and read.
+    /// The keys that a group's clients write and read.
     Keys(usize),
-    /// A fault that waits for its moment.
+    /// A targeted fault.
     FaultTarget(usize),
-    /// What goes wrong with a place's disk.
+    /// The faults of a place's disk.
     DiskFault(Place),
     /// An administrator.
     Admin(usize),
@@ -135,7 +138,7 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// Where every draw comes from.
+/// All random streams of a run.
 #[derive(Debug)]
 pub struct RngStreams {
     source: Source,
@@ -144,10 +147,10 @@ pub struct RngStreams {
 
 #[derive(Debug)]
 enum Source {
-    /// A seed's draws.
+    /// Pseudorandom numbers from this seed.
     Seeded(u64),
-    /// The middle of every range, and nothing that is not more likely than not: a world without chance. Whole numbers
-    /// still differ from each other, by their last bits.
+    /// No randomness: each range yields its middle, and only events that are more likely than not occur. Whole `u64`
+    /// draws still differ in their last bits, so that nonces are unique.
     Even(Rc<Cell<u64>>),
 }
 
@@ -157,7 +160,7 @@ struct Stream {
     occasions: u64,
 }
 
-/// One occasion of a part to draw, numbered from 1.
+/// The generator for one use of a stream. Uses are numbered from 1.
 #[derive(Debug)]
 pub struct SimRng {
     pub stream_id: StreamId,
@@ -173,7 +176,7 @@ enum Draws {
 
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// SplitMix64's finalizer (Steele et al. 2014): the same on every machine and in every release of every crate.
+/// SplitMix64's finalizer (Steele et al. 2014). Its results depend on neither the host nor a crate's version.
 fn mixed(mut number: u64) -> u64 {
     number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -185,12 +188,12 @@ impl RngStreams {
         Self { source: Source::Seeded(mixed(seed.wrapping_add(GOLDEN))), streams: BTreeMap::new() }
     }
 
-    /// No chance.
+    /// Creates streams without randomness, for scripted runs.
     pub fn even() -> Self {
         Self { source: Source::Even(Rc::default()), streams: BTreeMap::new() }
     }
 
-    /// A part's next occasion.
+    /// Returns the next generator of a stream.
     pub fn rng(&mut self, stream_id: StreamId) -> SimRng {
         let seed = match &self.source {
             Source::Seeded(seed) => *seed,
@@ -209,12 +212,12 @@ impl RngStreams {
 }
 
 impl SimRng {
-    /// One of some.
+    /// Picks an element at random, or `None` if there is none.
     pub fn pick<T: Copy>(&mut self, from: &[T]) -> Option<T> {
         (!from.is_empty()).then(|| from[self.random_range(0..from.len())])
     }
 
-    /// One of some: the others' coming and going changes little about which.
+    /// Picks an element by rendezvous hashing, so that adding or removing other candidates rarely changes the choice.
     pub fn pick_stable<T: Copy>(&mut self, from: impl IntoIterator<Item = (Place, T)>) -> Option<T> {
         let salt: u64 = self.random();
         let rank = |place: &Place| mixed(salt ^ mixed(place.node << 8 | u64::from(place.host)));
@@ -272,7 +275,7 @@ fn random_streams_are_independent() {
         for (place, stream_id) in stream_ids.into_iter().enumerate() {
             let mut rng = rng_streams.rng(stream_id);
             together[place].push(rng.next_u64());
-            // However much an occasion draws, the next one is not moved by it.
+            // The number of draws from one generator does not affect the next generator.
             let more: Vec<u64> = (0..place).map(|_| rng.next_u64()).collect();
             assert!(together[place].iter().all(|drawn| !more.contains(drawn)), "{stream_id}: {more:?}");
         }

@@ -1,4 +1,4 @@
-//! The snapshot store: calls on their way to it and back, in any order.
+//! The snapshot store. Its requests and replies travel in any order.
 //!
 //! A request that was sent takes effect even if its process has died, and a reply of `Failed` says nothing about it.
 

@@ -1,14 +1,14 @@
-//! What happened, as a hash that tells two runs apart and, on demand, as text to read.
+//! The trace of a run: a hash that distinguishes runs, and optionally readable text.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
 use crate::faults::mix::Micros;
 
-// Lines kept where not all of them are printed.
+// Only this many of the latest lines are kept.
 const LINES: usize = 2_000;
 
-/// The record of one run.
+/// The trace of one run.
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,
@@ -16,7 +16,7 @@ pub struct Trace {
     keep: bool,
 }
 
-/// FNV-1a: the same on every machine and in every release of Rust.
+/// FNV-1a, whose results depend on neither the host nor the version of Rust.
 struct Fnv(u64);
 
 impl Hasher for Fnv {
@@ -32,12 +32,12 @@ impl Hasher for Fnv {
 }
 
 impl Trace {
-    /// With `keep`, lines are written and kept; without, only the hash is.
+    /// Creates a trace. Without `keep`, it has only the hash.
     pub fn new(keep: bool) -> Self {
         Self { hash: 0xcbf2_9ce4_8422_2325, lines: VecDeque::new(), keep }
     }
 
-    /// Records something; the text is made only where it is kept.
+    /// Adds `key` to the hash, and a line to the text. `text` is called only if lines are kept.
     pub fn note(&mut self, now: Micros, key: impl Hash, text: impl FnOnce() -> String) {
         let mut hasher = Fnv(self.hash);
         now.hash(&mut hasher);
@@ -46,7 +46,7 @@ impl Trace {
         self.say(now, text);
     }
 
-    /// Writes a line where lines are kept; whether they are makes no difference to the hash.
+    /// Adds a line if lines are kept. This does not change the hash.
     pub fn say(&mut self, now: Micros, text: impl FnOnce() -> String) {
         if self.keep {
             if self.lines.len() == LINES {
@@ -61,7 +61,7 @@ impl Trace {
         self.keep
     }
 
-    /// Equal for equal runs.
+    /// The hash, which is equal for equal runs.
     pub fn hash(&self) -> u64 {
         self.hash
     }

@@ -1,4 +1,4 @@
-//! Events and effects in a line each, for a trace that a person reads.
+//! Formats inputs and effects for the trace, one line each.
 
 use bequest::replica::event::{Effect, Event, LinkEvent, MachineEvent};
 use bequest::replica::input::Input;
@@ -49,7 +49,7 @@ pub fn store_request(request: &store::Request) -> String {
     }
 }
 
-/// What a core is told.
+/// Describes an event for a core.
 pub fn event(event: &Event) -> String {
     match event {
         Event::Keeper(KeeperEvent::Outcome { id, session, outcome }) => {
@@ -68,7 +68,7 @@ pub fn event(event: &Event) -> String {
     }
 }
 
-/// What a core wants done.
+/// Describes an effect of a core.
 pub fn effect(effect: &Effect) -> String {
     match effect {
         Effect::Keeper { id, urgency, request: asked } => short(format!("{id:?} {urgency:?} {}", request(asked))),

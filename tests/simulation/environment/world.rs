@@ -1,4 +1,4 @@
-//! Everything there is in one run, and the order in which it happens.
+//! The state of a run, and its event loop.
 
 use std::collections::BTreeMap;
 
@@ -33,14 +33,14 @@ use crate::faults::rollback::Rollback;
 use crate::faults::targeted::TargetedFaults;
 use crate::suites::golden::transcript::Transcript;
 
-// Where nothing happens for longer, time is skipped and not counted.
+// A gap between two events counts as busy time only up to this length.
 const IDLE: Micros = MILLI;
 
-/// One process, counted over the whole run.
+/// Identifies a process within a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Pid(pub u64);
 
-/// A host that a node's process runs on: 0 is its own, 1 the one a twin is started on by mistake.
+/// A node and the host that it runs on. Host 0 is its own, and a duplicate process is started on host 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
     pub node: u64,
@@ -54,22 +54,22 @@ impl std::fmt::Display for Place {
 }
 
 impl Place {
-    /// The address a process there listens at.
+    /// The peer address of a process at this place.
     pub fn address(self) -> String {
         format!("node{}-{}:7000", self.node, self.host)
     }
 }
 
-/// Something to happen at a moment.
+/// An event in the simulation's queue.
 #[derive(Debug)]
 pub enum SimEvent {
     /// A process is started.
     Start(Place),
-    /// A core is given what is in its inbox.
+    /// A core handles the inputs in its inbox.
     Step(Pid),
-    /// A core's timer.
+    /// A core's timer fires.
     Wake(Pid, u64),
-    /// Something comes to a process' inbox.
+    /// An event arrives in a process's inbox.
     Deliver(Pid, Event),
     /// An application calls one of a process's groups.
     DeliverToGroup(Pid, usize, GroupInput),
@@ -81,61 +81,61 @@ pub enum SimEvent {
     DiskWrite(Pid, usize),
     /// A disk is synced.
     DiskSync(Place),
-    /// The oldest job of a process' machine.
+    /// A state machine runs its oldest job.
     MachineJob(Pid, usize),
-    /// The group is joined.
+    /// A process joins a group.
     Join(Pid, usize),
     /// A group that was left is joined again.
     Rejoin(Pid, usize),
-    /// A client of ZooKeeper tries to get a connection.
+    /// A ZooKeeper client tries to connect.
     Reconnect(Pid, u64),
     /// ZooKeeper serves the oldest request of a connection.
     Serve(Pid, u64),
-    /// Something from ZooKeeper reaches its client.
+    /// A response or notification from ZooKeeper reaches its client.
     Arrive(Pid, u64, Delivery),
-    /// A request has waited long enough.
+    /// A request times out.
     Deadline(Pid, RequestId),
-    /// A client of ZooKeeper finds its connection dead.
+    /// A ZooKeeper client notices that its connection is dead.
     Notice(Pid, u64),
-    /// The ensemble looks whether a session is over.
+    /// The ensemble checks whether a session has expired.
     SessionClock(SessionId),
-    /// A ZooKeeper server applies what others committed.
+    /// A ZooKeeper server applies transactions that others have committed.
     Advance(usize),
     /// A request left in a broken connection's socket is served.
     Late,
-    /// A process tries to get a link to a peer.
+    /// A process dials a peer.
     Dial(Pid, NodeId, u64),
     /// A handshake completes on one side.
     LinkUp(Pid, NodeId, u64),
-    /// One side finds its link ended.
+    /// One side notices that its link has ended.
     LinkDown(Pid, NodeId, u64),
     /// A message arrives.
     Message { to: Pid, from: NodeId, link: u64, bytes: Bytes },
-    /// A copy of a message arrives that is older than its link.
+    /// A copy of an old message arrives, regardless of its link.
     Stale { to: NodeId, from: NodeId, bytes: Bytes },
     /// A request arrives at the snapshot store.
     StoreRequest(u64),
-    /// The reply to a call arrives from there.
+    /// A reply arrives from the snapshot store.
     StoreReply(Pid, u64, store::Reply),
-    /// A client does something.
+    /// A client starts an operation.
     Client(usize, u64),
-    /// The next fault.
+    /// The next weighted fault is due.
     Fault,
-    /// The next leave or rebuild.
+    /// The next leave or rebuild is due.
     Disturb,
     /// A fault ends.
     End(LastingFault),
-    /// A process that was asked to shut down should be gone by now.
+    /// A process that was asked to shut down must have exited by now.
     Overdue(Pid),
-    /// A process whose disk failed ends; of what was not synced, so much is there.
+    /// A process whose disk has failed exits. After a failed sync, only this many unsynced writes survive.
     DiskFailed(Pid, Option<usize>),
-    /// What an effect that was struck leads to.
+    /// The delayed part of a fault at an effect.
     DelayedFault(Pid, DelayedFault),
-    /// A moment somebody waits for.
+    /// Does nothing but advance the time.
     Moment,
 }
 
-/// One group, as everybody outside of its replicas sees it.
+/// One group's clients and checkers.
 pub struct Group {
     pub mirror: Mirror,
     pub clients: Clients,
@@ -154,17 +154,17 @@ impl Group {
     }
 }
 
-/// One run.
+/// The whole state of one run.
 pub struct World {
     pub mix: &'static Mix,
     pub rng_streams: RngStreams,
     pub decisions: Decisions,
-    /// Processes born so far, by place.
+    /// The number of processes that have started at each place.
     pub start_counts: BTreeMap<Place, u64>,
     pub now: Micros,
-    /// How long something was going on, at least once a millisecond.
+    /// The simulated time without idle periods.
     pub busy: Micros,
-    /// How many steps cores have done.
+    /// The number of steps that the cores have taken.
     pub steps: u64,
     pub durable: bool,
     pub zoo: ZooModel,
@@ -179,37 +179,37 @@ pub struct World {
     pub operations: Operations,
     pub counts: Counts,
     pub trace: Trace,
-    /// Faults are over.
+    /// All faults have ended.
     pub healing: bool,
-    /// Since when.
+    /// When the faults ended.
     pub healed_at: Option<Micros>,
-    /// Stops are wanted: a scenario looks at them itself.
+    /// Groups and nodes may stop without failing the run. The test checks the stops itself.
     pub expects_stops: bool,
-    /// Groups stopped, by the process that did.
+    /// The errors with which processes have stopped a group.
     pub stops: Vec<(Pid, bequest::GroupError)>,
-    /// Nodes stopped.
+    /// The errors with which processes have stopped their node.
     pub node_stops: Vec<(Pid, bequest::NodeError)>,
-    /// What becomes of effects, by their numbers.
+    /// The faults at numbered effects.
     pub effect_faults: EffectFaults,
-    /// Where processes lived that are dead.
+    /// The places of dead processes.
     pub last_places: BTreeMap<Pid, Place>,
-    /// Since when a second process of a node may have been about, by node.
+    /// The latest duplicate process of each node that has had one.
     pub twins: BTreeMap<u64, Pid>,
-    /// What is wrong with disks, and with single servers.
+    /// The faults of disks, single ZooKeeper servers and ACLs.
     pub infrastructure: InfrastructureFaults,
-    /// Set once ZooKeeper went back.
+    /// Set once ZooKeeper has been rolled back.
     pub rollback: Option<Rollback>,
-    /// Faults that wait for their moment.
+    /// The faults that wait for a protocol step.
     pub waiting: TargetedFaults,
-    /// Processes are started by hand alone.
+    /// Only the test starts processes.
     pub is_manual: bool,
-    /// What waits at places that are held back.
+    /// The events that are held back.
     pub held: Held,
-    /// What happens, told in the protocol's words, where somebody listens.
+    /// The transcript, if a golden script needs one.
     pub transcript: Option<Transcript>,
     /// Which states and snapshots are really faulty, in runs that corrupt them.
     pub corruption: Option<crate::checkers::corruption::CorruptionChecker>,
-    // Boxed, since a tree moves its entries about.
+    // The events by time and serial number. They are boxed, because a B-tree moves its entries.
     queue: BTreeMap<(Micros, u64), Box<SimEvent>>,
     serial: u64,
 }
@@ -239,7 +239,7 @@ impl World {
         world
     }
 
-    /// Cluster and groups are founded; nothing will happen by itself.
+    /// Creates the cluster and its groups, and schedules no event.
     pub fn empty(mut rng_streams: RngStreams, mix: &'static Mix, keep_trace: bool) -> Self {
         let durable = match mix.machines {
             Machines::Volatile => false,
@@ -289,25 +289,27 @@ impl World {
         }
     }
 
-    /// A number that was never given before in this run.
+    /// Returns a number that is unique within this run.
     pub fn next_serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
     }
 
-    /// A token that was never given before in this run.
+    /// Returns a token that is unique within this run.
     pub fn next_token(&mut self) -> Token {
         Token(self.next_serial())
     }
 
-    /// Lets something happen later.
+    /// Schedules an event.
     pub fn after(&mut self, delay: Micros, event: SimEvent) {
         let serial = self.next_serial();
         self.queue.insert((self.now + delay, serial), Box::new(event));
     }
 
-    /// Runs until the cores have done this many steps more, or `done` says so; `false` if nothing is left to happen
-    /// before `until`.
+    /// Dispatches events, and runs the checkers after each, until the cores have taken `steps` more steps or `done`
+    /// returns `true`.
+    ///
+    /// Returns `false` if no event is left up to the time `until`.
     pub fn run(&mut self, steps: u64, until: Micros, mut done: impl FnMut(&mut Self) -> bool) -> bool {
         let end = self.steps.saturating_add(steps);
         while self.steps < end {
@@ -371,22 +373,22 @@ impl World {
         }
     }
 
-    /// The live process at a place.
+    /// The running process at a place.
     pub fn at(&self, place: Place) -> Option<Pid> {
         self.processes.values().find(|process| process.place == place).map(|process| process.pid)
     }
 
-    /// A line in the trace.
+    /// Adds an entry to the trace.
     pub fn note(&mut self, key: impl std::hash::Hash, text: impl FnOnce() -> String) {
         self.trace.note(self.now, key, text);
     }
 
-    /// All live processes, in order.
+    /// All running processes, in order.
     pub fn pids(&self) -> Vec<Pid> {
         self.processes.keys().copied().collect()
     }
 
-    /// The places of all nodes' own hosts.
+    /// The place of each node on its own host.
     pub fn places(&self) -> Vec<Place> {
         (1..=self.mix.nodes).map(|node| Place { node, host: 0 }).collect()
     }

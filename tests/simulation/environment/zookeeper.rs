@@ -1,4 +1,6 @@
-//! Each process' client of ZooKeeper: its session and connection, the window, lost and late answers, expiry.
+//! Each process's ZooKeeper client: its session, its connection, its window of requests, and lost or late responses.
+//!
+//! The servers are modelled by `bequest_recovery::model`. This module decides when they act.
 
 mod bundles;
 mod connection;
@@ -19,27 +21,27 @@ use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::mix::{Micros, MILLI, SECOND};
 use bundles::Bundles;
 
-/// What the ensemble grants.
+/// The session timeout that the ensemble grants.
 pub const SESSION_TIMEOUT: Micros = SECOND;
-// A client without a server for this long gives its session up, though the servers may still know it.
+// A client that has had no server for this long abandons its session, although the ensemble may still have it.
 const SELF_EXPIRY: Micros = 50 * MILLI;
-// A request is given up after this long.
+// The request timeout.
 const TIMEOUT: Micros = 2 * SECOND;
-// So many times slower is a slow way.
+// The factor by which a slow path multiplies the latency.
 const DRAG: Micros = 40;
 
-/// What of a connection still works.
+/// Which directions of a connection are silent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Silence {
-    /// Everything.
+    /// The connection works.
     Nothing,
-    /// Requests reach the server and are served; answers are lost.
+    /// Requests are served, but their responses are lost.
     Answers,
-    /// Requests lie in the socket of a server that does not read it.
+    /// Requests stay in a socket that the server does not read.
     Both,
 }
 
-/// A connection.
+/// A connection to one server.
 #[derive(Clone, Copy, Debug)]
 pub struct Connection {
     pub id: u64,
@@ -47,20 +49,20 @@ pub struct Connection {
     pub mute: Silence,
 }
 
-/// One process' client.
+/// One process's ZooKeeper client.
 #[derive(Debug)]
 pub struct Client {
     pub session: Option<SessionId>,
     pub connection: Option<Connection>,
     pub number: u64,
-    /// So many requests may be on their way at once.
+    /// The most requests that may be in flight.
     pub window: usize,
     pub queue: Queue<RequestId>,
     bundles: Bundles,
     outstanding: VecDeque<RequestId>,
     reported: BTreeSet<RequestId>,
     watching: BTreeSet<String>,
-    // Served with success, the answer on its way.
+    // The transactions that have succeeded, and whose responses are in flight.
     done: BTreeSet<RequestId>,
     seals: BTreeSet<RequestId>,
     serve_at: Micros,
@@ -72,7 +74,7 @@ pub struct Client {
     reconnect_serial: u64,
 }
 
-/// What concerns the ensemble as a whole.
+/// The state and the faults of the ZooKeeper ensemble.
 #[derive(Debug, Default)]
 pub struct Ensemble {
     /// All servers are down.
@@ -81,25 +83,25 @@ pub struct Ensemble {
     pub isolated: BTreeSet<u64>,
     /// Nodes whose connection is closed when they send an append, as for an oversized request.
     pub appends_dropped: BTreeSet<u64>,
-    /// Nodes whose way to the servers is slow.
+    /// Nodes whose path to the servers is slow.
     pub dragged: BTreeSet<u64>,
     /// The server that leads the ensemble.
     pub leader: usize,
-    /// What the distance to the ensemble adds to each way of a node.
+    /// Each node's additional one-way latency to the ensemble.
     pub distances: BTreeMap<u64, Micros>,
-    /// The servers get on with nothing until then.
+    /// The servers stall until this time.
     pub paused_until: Micros,
-    /// Servers that apply nothing new.
+    /// Servers that apply no new transactions.
     pub lagging: BTreeSet<usize>,
-    /// Servers that take no new connection.
+    /// Servers that accept no new connection.
     pub closed: BTreeSet<usize>,
-    /// No watch is heard of any more.
+    /// All watch notifications are lost.
     pub drops_watches: bool,
-    /// What is left in the sockets of broken connections stays there until it is asked for.
+    /// Requests in the sockets of broken connections stay there until a script serves them.
     pub sockets_kept: bool,
-    /// Which process opened a session.
+    /// The process that opened each session.
     pub owners: BTreeMap<SessionId, Pid>,
-    /// Since when the ensemble has heard nothing of a session.
+    /// Since when each silent session has been silent.
     pub silent: BTreeMap<SessionId, Micros>,
     advancing: BTreeSet<usize>,
     late_due: bool,
@@ -128,17 +130,17 @@ impl Client {
         }
     }
 
-    /// Its clock leapt: it takes its connection to be lost for longer than it is.
+    /// Handles a clock jump, which makes the client overestimate how long it has been disconnected.
     pub fn clock_leaps(&mut self, by: Micros) {
         self.lost_at = self.lost_at.saturating_sub(by);
     }
 
-    /// Its clock stood still: what passed meanwhile it does not count.
+    /// Handles a clock that was stopped. The client does not count that time as disconnected.
     pub fn clock_stopped_for(&mut self, duration: Micros) {
         self.lost_at += duration;
     }
 
-    /// From now on the ensemble hears nothing of it.
+    /// Records that the ensemble no longer hears from this client.
     pub fn falls_silent(&mut self, now: Micros) {
         self.silent_since.get_or_insert(now);
     }
@@ -163,7 +165,7 @@ impl World {
         self.processes.get_mut(&pid).map(|process| &mut process.zk_client)
     }
 
-    /// A core submits a request.
+    /// Queues a request of a core, and starts its timeout.
     pub fn submit(&mut self, pid: Pid, id: RequestId, urgency: Urgency, request: Request) {
         let Some(mut rng) = self.rng_of(pid, Component::Requests) else { return };
         let given_up = self.draw_hit(pid, &mut rng, FaultHit::GivenUp, self.mix.given_up);
@@ -217,7 +219,7 @@ impl World {
         }
     }
 
-    /// How long a process' request or answer takes, one way.
+    /// Draws the one-way latency of a request or a response.
     fn draw_zookeeper_latency(&mut self, pid: Pid, component: Component) -> Micros {
         let Some(mut rng) = self.rng_of(pid, component) else { return self.mix.zookeeper.max };
         let node = self.processes[&pid].place.node;
@@ -264,7 +266,7 @@ impl World {
         self.deliver_responses();
     }
 
-    /// Sends on what the servers have for their clients, and lets the servers that are behind go on.
+    /// Schedules the delivery of the servers' responses and notifications, and the catch-up of lagging servers.
     pub fn deliver_responses(&mut self) {
         for pid in self.pids() {
             let Some(client) = self.zk_client(pid) else { continue };
@@ -349,7 +351,7 @@ impl World {
         let (known, again) = client.bundles.answered(id, outcome);
         let count = again.len();
         for (id, ops) in again {
-            // What was given up meanwhile is not sent again.
+            // A request that has timed out meanwhile is not sent again.
             if !client.reported.remove(&id) {
                 client.queue.push_again(id, ops);
             }
@@ -365,7 +367,7 @@ impl World {
         }
     }
 
-    /// A request has waited long enough: its outcome is unknown, whatever becomes of it.
+    /// Times a request out. Its outcome is reported as unknown, whatever happens to it later.
     pub fn give_up(&mut self, pid: Pid, id: RequestId) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
@@ -385,7 +387,7 @@ impl World {
         let Some(client) = self.zk_client(pid) else { return };
         let (session, outcome) = (SessionNumber(client.number), Outcome::Unknown(why.to_owned()));
         let event = Event::Keeper(KeeperEvent::Outcome { id, session, outcome });
-        // "Has been, or is about to be": also after the session's end, or the next one's beginning.
+        // The report may be late: it can follow the end of the session, or the start of the next one.
         let Some(mut rng) = self.rng_of(pid, Component::Unknown) else { return };
         if self.draw_fault(&mut rng, "late", 1_000) {
             let delay = rng.random_range(1..200 * MILLI);
@@ -398,7 +400,7 @@ impl World {
     pub fn drift(&mut self) {
         if self.zoo.adrift() > 0 && !self.ensemble.late_due && !self.ensemble.sockets_kept {
             self.ensemble.late_due = true;
-            // Mostly soon, while what was sent before them is still being looked at; sometimes much later.
+            // Usually soon, while the core still examines the outcome of earlier requests, and sometimes much later.
             let mut rng = self.rng(StreamId::Sockets);
             let most = if rng.random_bool(0.7) { 20 * MILLI } else { 2 * SECOND };
             let delay = rng.random_range(1..most);
@@ -423,7 +425,7 @@ impl World {
         self.drift();
     }
 
-    /// Number of requests in the sockets of a process' connection.
+    /// The number of a process's requests that wait in the server's socket.
     pub fn in_socket(&self, pid: Pid) -> usize {
         let session = self.processes.get(&pid).and_then(|process| process.zk_client.session);
         session.map_or(0, |session| self.zoo.waiting(session))

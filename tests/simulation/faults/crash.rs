@@ -1,4 +1,4 @@
-//! Ends of processes, and pauses.
+//! Crashes, exits and pauses of processes.
 
 use bequest::replica::status::Role;
 use rand::Rng;
@@ -10,11 +10,11 @@ use crate::environment::world::{Pid, Place, SimEvent, World};
 /// How a process dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Death {
-    /// By a signal: the kernel closes its connections, what it wrote to its logs stays.
+    /// It is killed. The kernel closes its connections, and keeps its writes to the Raft logs.
     Process,
-    /// With its machine: nobody is told, unsynced writes are lost.
+    /// Its host loses power. No connection is reset, and unsynced writes may be lost.
     Power,
-    /// By its own decision.
+    /// It exits by itself.
     Exit,
 }
 
@@ -43,11 +43,11 @@ impl World {
             _ => "twin refused to start",
         });
         self.terminate(pid, Death::Exit);
-        // The operator finds the mistake: the node's own host is the one that goes on.
+        // The operator notices the duplicate, and restarts the node on its own host.
         self.schedule_restart(pid);
     }
 
-    /// Ends a process.
+    /// Ends a process, without scheduling a restart.
     pub fn terminate(&mut self, pid: Pid, death: Death) {
         let Some(process) = self.processes.get(&pid) else { return };
         let (place, instance) = (process.place, process.instance);
@@ -84,7 +84,7 @@ impl World {
                     kept < unsynced && self.try_inject(&rng, "unsynced", || format!("loses {}", unsynced - kept));
                 self.disks.entry(place).or_default().lose_power(if lost { kept } else { unsynced });
             }
-            // It closes its store.
+            // An exit closes the local store, which flushes the state machines.
             Death::Exit => self.disks.entry(place).or_default().flush_machines(),
         }
         if self.processes.is_empty() {
@@ -92,7 +92,8 @@ impl World {
         }
     }
 
-    /// A death within the next write of each group: a part of it may be on the disk. Those behind it are not.
+    /// Models a crash during each group's next log write. A prefix of that write may reach the disk, and the writes
+    /// queued behind it are lost.
     pub fn write_in_part(&mut self, pid: Pid, death: Death) {
         if self.is_manual || self.disk_broken(pid) {
             return;
@@ -110,7 +111,7 @@ impl World {
                 parts.truncate(done);
                 let disk = self.disks.entry(place).or_default();
                 parts.into_iter().for_each(|part| disk.write_log(group, part));
-                // Power may take it back.
+                // A power loss may still undo the write.
                 if death == Death::Process {
                     self.counts.one(if done < all { "dead: within a write" } else { "dead: right after a write" });
                 }
@@ -118,7 +119,7 @@ impl World {
         }
     }
 
-    /// Has a dead process' node started again, on its own host.
+    /// Schedules the restart of a dead process's node, on the node's own host.
     pub fn schedule_restart(&mut self, pid: Pid) {
         let Some(place) = self.last_places.get(&pid).copied().filter(|_| !self.is_manual) else { return };
         let mut rng = self.rng(StreamId::Starts(place));
@@ -126,7 +127,7 @@ impl World {
         self.after(delay, SimEvent::Start(Place { node: place.node, host: 0 }));
     }
 
-    /// Stops a process for a while.
+    /// Pauses a process, as SIGSTOP does.
     pub fn pause(&mut self, pid: Pid) {
         let now = self.now;
         if let Some(process) = self.processes.get_mut(&pid) {
@@ -138,14 +139,14 @@ impl World {
         }
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a paused process.
     pub fn resume(&mut self, pid: Pid) {
         let Some(process) = self.processes.get_mut(&pid).filter(|process| process.paused) else { return };
         process.paused = false;
         let stood = process.clock.resume(self.now);
         process.zk_client.clock_stopped_for(stood);
         let frozen = std::mem::take(&mut process.frozen);
-        // At once, or what comes next would overtake it.
+        // Dispatch these now, or later events would overtake them.
         for event in frozen {
             self.dispatch(event);
         }

@@ -1,4 +1,5 @@
-//! Strikes: every effect of a run has a number, and a strike says what becomes of one of them.
+//! Faults at chosen effects, for `suites/pairs.rs`. The effects of a run are numbered, and a fault gives one of them
+//! another outcome.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -14,12 +15,12 @@ use crate::faults::crash::Death;
 use crate::faults::hold::HoldPoint;
 use crate::faults::mix::{Micros, MILLI};
 
-// A message, a disk or a machine that is late: long enough for two beats to overtake it, too short to be suspected.
+// The delay of a late message, disk write or job. Two heartbeats overtake it, but it is too short to raise suspicion.
 const LATE: Micros = 60 * MILLI;
-// A request that is late lies in its socket until its client is connected again and has looked what became of it.
+// A late request stays in its socket until the client has reconnected and has looked for its outcome.
 const REQUEST_LATE: Micros = 40 * MILLI;
 
-/// An effect, as far as it matters for what can become of it.
+/// The kind of an effect, which determines its possible faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// A transaction that creates or sets something.
@@ -32,80 +33,81 @@ pub enum Kind {
     Message,
     /// A write to the local disk.
     Disk,
-    /// A view of the state is asked of the machine.
+    /// A request for a view of the state, for a snapshot.
     View,
-    /// Any other job of the machine.
+    /// Any other job of the state machine.
     Job,
 }
 
-/// What becomes of an effect.
+/// What a fault does to an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome {
-    /// It never happens: a request or message does not arrive, a write that was reported is gone with the power.
+    /// It has no effect: a request or message is dropped, or a power loss undoes a disk write that was reported as
+    /// done.
     Lost,
-    /// It happens, and nobody is told.
+    /// It takes effect, but its response is lost.
     Silent,
-    /// It happens when nobody expects it any more.
+    /// It takes effect after a delay.
     Late,
-    /// It is refused, definitely.
+    /// It fails with a definite error.
     Refused,
     /// Its process is killed before it.
     CrashBefore,
-    /// Its process is killed right after it happened.
+    /// Its process is killed right after it.
     CrashAfter,
-    /// The same two, and the disk is gone too.
+    /// Like the two crashes, and the disk is deleted too.
     WipeBefore,
     WipeAfter,
 }
 
-/// One thing that goes wrong.
+/// A fault at one effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EffectFault {
-    /// Number of the effect, counted from 1.
+    /// The number of the effect, counted from 1.
     pub effect: u64,
     pub outcome: Outcome,
 }
 
-/// What goes wrong in a run, and what there was that could have.
+/// A run's planned faults, and the effects that it has had.
 #[derive(Debug, Default)]
 pub struct EffectFaults {
-    /// Ascending.
+    /// In ascending order of effect.
     pub planned: VecDeque<EffectFault>,
-    /// Kinds of the effects so far: effect 1 comes first.
+    /// The kinds of the effects so far, beginning with effect 1.
     pub kinds: Vec<Kind>,
-    /// Effects are numbered no more.
+    /// No further effects are numbered.
     pub over: bool,
-    /// Strikes that came about.
+    /// The faults that were injected.
     pub landed: Vec<(Kind, Outcome)>,
-    /// The run is a script's, without chance.
+    /// The run is scripted, so late requests have a fixed delay.
     pub scripted: bool,
-    /// The request that was struck first, and the number it had when it was issued again.
+    /// The first request that a fault hit, and the effect number of its retry.
     first: Option<(Pid, Request)>,
     pub again: Option<u64>,
     requests: BTreeMap<(Pid, RequestId), (Outcome, Kind)>,
     writes: BTreeMap<(Pid, u64), Outcome>,
-    // One for each job in a machine's queue.
+    // One element for each job in a state machine's queue.
     jobs: BTreeMap<Pid, VecDeque<Option<(Outcome, Kind)>>>,
 }
 
-/// What is to be done with an effect after all.
+/// What the caller must do with an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Proceed,
-    /// It does not happen, or not now.
+    /// Skip it. It is lost or delayed.
     Withheld,
-    /// Its process is dead.
+    /// Skip it and all later ones. The process is dead.
     Dead,
 }
 
-/// What a strike brings about a while after its effect.
+/// The part of a fault that comes some time after its effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DelayedFault {
-    /// A part that was slow goes on.
+    /// Ends a hold.
     Release(HoldPoint),
-    /// A message that was late is sent.
+    /// Sends a delayed message.
     Send(NodeId, Bytes),
-    /// The power fails, and takes along all that was not synced.
+    /// The power fails, and all unsynced writes are lost.
     PowerLoss,
 }
 
@@ -113,7 +115,7 @@ impl Kind {
     pub const ALL: [Self; 7] =
         [Self::Write, Self::Deletion, Self::Look, Self::Message, Self::Disk, Self::View, Self::Job];
 
-    /// `None` for what has no outcome of its own: a report to whoever embeds the core, an order to dial.
+    /// Returns `None` for an effect that has no outcome of its own, such as a status report or an order to dial.
     fn of(effect: &Effect) -> Option<Self> {
         Some(match effect {
             Effect::Keeper { request: Request::Multi(ops), .. } => {
@@ -154,17 +156,17 @@ impl Outcome {
         Self::WipeAfter,
     ];
 
-    /// Whether this can become of such an effect, and is not the same as another outcome of it.
+    /// Whether this outcome is possible for such an effect, and differs from its other outcomes.
     ///
-    /// - A deletion or a look is never refused: quotas bound what is created and set, and an ACL that denies stops a
-    ///   group on purpose.
-    /// - A look changes nothing: whether its answer is lost, or it is late, or its process dies behind it, is all the
-    ///   same as that it is lost, or that its process dies before it.
-    /// - Nobody answers a message, so none is silent; refused is the connection it would have gone by. A process
-    ///   that dies behind one dies before its next effect.
-    /// - A disk's thread lives and dies with its process: a write that is silent is one behind which the process died.
-    ///   A disk that refuses stops the node: a crash before the write.
-    /// - A machine's thread neither, and only a view can fail.
+    /// - A deletion or a read is never refused. Quotas limit only what is created or set, and a denial by an ACL stops
+    ///   the group on purpose.
+    /// - A read changes nothing. A lost response, a delay or a crash after it is equivalent to losing it or crashing
+    ///   before it.
+    /// - A message has no response that could be lost. Refusing it breaks its link. A crash after it is a crash before
+    ///   the next effect.
+    /// - The disk thread dies only with its process, so a lost response is a crash after the write. A refused write
+    ///   stops the node, like a crash before the write.
+    /// - The same holds for the apply thread, where only a view can fail.
     pub fn suits(self, kind: Kind) -> bool {
         use Outcome::*;
         match kind {
@@ -178,7 +180,7 @@ impl Outcome {
         }
     }
 
-    /// Whether a disk goes too.
+    /// Whether the fault also deletes the disk.
     pub fn wipes(self) -> bool {
         matches!(self, Self::WipeBefore | Self::WipeAfter)
     }
@@ -232,7 +234,7 @@ impl FromStr for EffectFault {
 }
 
 impl EffectFaults {
-    /// Looks whether the request struck first is issued again.
+    /// Detects the retry of the first request that a fault hit.
     fn watch(&mut self, pid: Pid, request: &Request, hit: Option<Outcome>) {
         match &self.first {
             None if hit.is_some() => self.first = Some((pid, request.clone())),
@@ -245,7 +247,8 @@ impl EffectFaults {
 }
 
 impl World {
-    /// Numbers an effect, before it is carried out, and says what becomes of it if that is decided at once.
+    /// Numbers an effect before it is executed. Injects its fault now if possible, and otherwise saves the fault for
+    /// later.
     pub fn number_effect(&mut self, pid: Pid, effect: &Effect) -> Verdict {
         let Some(kind) = Kind::of(effect) else { return Verdict::Proceed };
         let outcome = self.next_effect_fault(kind);
@@ -290,7 +293,7 @@ impl World {
         Verdict::Proceed
     }
 
-    /// A strike comes about.
+    /// Records that a fault is injected.
     fn record_effect_fault(&mut self, outcome: Outcome, kind: Kind) {
         assert!(outcome.suits(kind), "{outcome} does not suit a {kind}");
         self.effect_faults.landed.push((kind, outcome));
@@ -315,7 +318,8 @@ impl World {
         self.after(LATE, SimEvent::DelayedFault(pid, DelayedFault::Release(part)));
     }
 
-    /// The server gets to the oldest request of a connection; `true` if something else becomes of it than usual.
+    /// Injects the fault, if any, of the oldest request in a connection. Returns `true` if the request must not be
+    /// served normally.
     pub fn inject_into_request(&mut self, pid: Pid, session: SessionId) -> bool {
         let Some(id) = self.zoo.oldest(session) else { return false };
         let Some((outcome, kind)) = self.effect_faults.requests.remove(&(pid, id)) else { return false };
@@ -341,17 +345,17 @@ impl World {
         true
     }
 
-    /// How long what is left in a broken connection's socket lies there, where a script says so.
+    /// In a scripted run, how long requests stay in the socket of a broken connection.
     pub fn scripted_socket_delay(&self) -> Option<Micros> {
         self.effect_faults.scripted.then_some(REQUEST_LATE)
     }
 
-    /// A write reached the disk; `true` if its process did not live to hear of it.
+    /// Injects the fault, if any, of a write that has reached the disk. Returns `true` if the process has died.
     pub fn inject_into_write(&mut self, pid: Pid, number: u64) -> bool {
         let Some(outcome) = self.effect_faults.writes.remove(&(pid, number)) else { return false };
         self.record_effect_fault(outcome, Kind::Disk);
         if outcome == Outcome::Lost {
-            // Once the core has heard that it is there.
+            // The power fails after the core has learned of the write.
             self.after(MILLI, SimEvent::DelayedFault(pid, DelayedFault::PowerLoss));
             return false;
         }
@@ -359,7 +363,7 @@ impl World {
         true
     }
 
-    /// A machine is about to do its oldest job; what becomes of it.
+    /// Returns the fault, if any, of the job that a state machine is about to run.
     pub fn inject_into_job(&mut self, pid: Pid) -> Option<Outcome> {
         let (outcome, kind) = self.effect_faults.jobs.get_mut(&pid)?.pop_front().flatten()?;
         self.record_effect_fault(outcome, kind);

@@ -1,4 +1,4 @@
-//! Places where a process can be made to wait: its disk, its machine, its core, what comes to it and what it asks.
+//! Holds back one part of a process, so that a script can choose the order of events.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,24 +6,24 @@ use std::fmt;
 use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::mix::Micros;
 
-/// A part of a process that can be held back; what it would do waits, in order.
+/// A point at which a process's events can be held back. They wait there in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HoldPoint {
     /// Writes to its disk.
     Disk,
     /// Jobs of its state machine.
     Machine,
-    /// Steps of its core: everything it is told meanwhile comes in one step.
+    /// Steps of its core. All inputs that arrive meanwhile are handled in one step.
     Core,
-    /// Requests it sent to ZooKeeper, not served yet.
+    /// Its requests that ZooKeeper has not served yet.
     Requests,
-    /// Answers on their way from ZooKeeper.
+    /// Responses on their way from ZooKeeper.
     Replies,
     /// Messages on their way from other nodes.
     Messages,
 }
 
-/// What waits, by process and part.
+/// The events that are held back, by process and hold point.
 pub type Held = BTreeMap<(Pid, HoldPoint), Vec<SimEvent>>;
 
 impl HoldPoint {
@@ -56,7 +56,7 @@ impl fmt::Display for HoldPoint {
 }
 
 impl World {
-    /// Keeps what concerns a part that is held back; returns everything else.
+    /// Queues the event if it is held back, and returns it otherwise.
     pub fn hold_back(&mut self, event: SimEvent) -> Option<SimEvent> {
         match HoldPoint::of(&event).and_then(|place| self.held.get_mut(&place)) {
             Some(waiting) => {
@@ -67,19 +67,20 @@ impl World {
         }
     }
 
-    /// From now on this part of a process waits.
+    /// Starts to hold a process's events at this point.
     pub fn hold(&mut self, pid: Pid, part: HoldPoint) {
         self.held.entry((pid, part)).or_default();
     }
 
-    /// What waited happens now, in order, and the part is free; or the first few do, and the rest goes on waiting.
-    /// `false` if the part was not held back, or fewer wait.
+    /// Releases all held events in order and ends the hold, or releases only the first `count` and keeps the hold.
+    ///
+    /// Returns `false` if there was no hold, or if fewer than `count` events were waiting.
     pub fn release(&mut self, pid: Pid, part: HoldPoint, count: Option<usize>) -> bool {
         let Some(mut waiting) = self.held.remove(&(pid, part)) else { return false };
         let enough = count.is_none_or(|count| count <= waiting.len());
         if let Some(count) = count.filter(|_| enough) {
             let rest = waiting.split_off(count);
-            // They happen right away: the part is still held back for what comes.
+            // Dispatch these before the hold is restored for later events.
             waiting.into_iter().for_each(|event| self.dispatch(event));
             self.held.insert((pid, part), rest);
         } else {

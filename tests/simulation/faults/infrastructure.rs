@@ -1,7 +1,7 @@
-//! What goes wrong below a process: its disk, its clock, and single servers and rules of ZooKeeper.
+//! Faults of the infrastructure: disks, clocks, single ZooKeeper servers and ACLs.
 //!
-//! A disk that fails once is never asked again by the same process: its node ends, as `src/driver/disk.rs` has it end,
-//! a moment after the failure, and what is found at the next start is what the disk had.
+//! A process never uses its disk again after one failure. It exits a moment later, as in `src/driver/disk.rs`, and the
+//! next process finds whatever had reached the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,43 +17,43 @@ use crate::faults::crash::Death;
 use crate::faults::inject::{FaultTarget, LastingFault};
 use crate::faults::mix::{Fault, Micros, MILLI, SECOND};
 
-/// What will become of the next use of a disk.
+/// A fault that waits for the next use of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
-    /// The next write fails; all of it is on the disk nevertheless?
+    /// The next write fails. It may have reached the disk completely nevertheless.
     Write { is_written: bool },
-    /// The next sync fails. Of what was not synced, so many per cent are on the disk, from its beginning.
+    /// The next sync fails. The first `kept` per cent of the unsynced writes survive.
     Sync { kept: usize },
-    /// What is read next is not what was written.
+    /// The next read finds corrupt data.
     Read,
 }
 
-/// All that is wrong, or about to go wrong.
+/// The current and pending faults of the infrastructure.
 #[derive(Debug, Default)]
 pub struct InfrastructureFaults {
     /// Disks about to fail.
     pub disks: BTreeMap<Place, DiskFault>,
     /// Disks about to be full, with the number of writes they still have room for.
     pub full: BTreeMap<Place, u32>,
-    // Processes whose disk has failed, and that are about to end.
+    // Processes whose disk has failed, and that are about to exit.
     broken: BTreeSet<Pid>,
-    /// Servers of ZooKeeper that are down.
+    /// ZooKeeper servers that are down.
     pub servers: BTreeSet<usize>,
-    // Znodes that nobody may use.
+    // Znodes to which all access is denied.
     denied: Vec<String>,
-    // When the last of them was allowed again.
+    // When a denial last ended.
     allowed_at: Option<Micros>,
 }
 
 impl World {
     // ---- disks ----------------------------------------------------------------------------------------------------
 
-    /// Whether a process' disk has failed it.
+    /// Whether a process's disk has failed.
     pub fn disk_broken(&self, pid: Pid) -> bool {
         self.infrastructure.broken.contains(&pid)
     }
 
-    /// Whether a write fails, and if so, whether all of it is on the disk nevertheless.
+    /// Returns `Some` if this write fails, with whether it reaches the disk nevertheless.
     pub fn write_fails(&mut self, pid: Pid) -> Option<bool> {
         let place = self.processes.get(&pid)?.place;
         self.inject_targeted_write(pid, place);
@@ -72,7 +72,7 @@ impl World {
         Some(is_written)
     }
 
-    /// Whether a sync fails. What was not synced may be gone from the end, once its process is.
+    /// Whether this sync fails. A suffix of the unsynced writes may then be lost when the process exits.
     pub fn sync_fails(&mut self, place: Place) -> bool {
         let Some(pid) = self.at(place) else { return false };
         if self.disk_broken(pid) {
@@ -89,7 +89,7 @@ impl World {
         true
     }
 
-    /// Whether what is read from a disk is found damaged.
+    /// Whether this read finds corrupt data.
     pub fn read_fails(&mut self, pid: Pid) -> bool {
         let Some(place) = self.processes.get(&pid).map(|process| process.place) else { return false };
         let fails = self.infrastructure.disks.get(&place) == Some(&DiskFault::Read);
@@ -103,13 +103,13 @@ impl World {
         self.infrastructure.broken.insert(pid);
         self.counts.one(&format!("disk: {what}"));
         self.note(("disk fails", pid.0), || format!("{pid:?} finds its disk failing: {what}"));
-        // The core goes on until its thread is told.
+        // The core keeps running until its thread learns of the failure.
         let Some(place) = self.processes.get(&pid).map(|process| process.place) else { return };
         let delay = self.rng(StreamId::DiskFault(place)).random_range(1..5 * MILLI);
         self.after(delay, SimEvent::DiskFailed(pid, kept));
     }
 
-    /// The node of a process whose disk has failed ends.
+    /// Ends a process whose disk has failed, and schedules a restart.
     pub fn disk_failed(&mut self, pid: Pid, kept: Option<usize>) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
@@ -124,7 +124,7 @@ impl World {
         self.schedule_restart(pid);
     }
 
-    /// What a process that starts finds wrong with its disk; `false` if it cannot start.
+    /// Opens the disk for a starting process. Returns `false` if the disk is too full to start.
     pub fn open_disk(&mut self, place: Place) -> bool {
         if self.infrastructure.disks.get(&place) == Some(&DiskFault::Read) {
             self.move_aside(place);
@@ -142,7 +142,7 @@ impl World {
         false
     }
 
-    /// A disk that was found damaged is moved aside: what comes back comes from ZooKeeper.
+    /// Quarantines a corrupt data directory. The node then recovers from ZooKeeper.
     fn move_aside(&mut self, place: Place) {
         self.infrastructure.disks.remove(&place);
         self.disks.remove(&place);
@@ -150,8 +150,11 @@ impl World {
         self.note(("moved aside", place), || format!("{place:?} finds its disk damaged"));
     }
 
-    /// Bits of a disk flip. What comes of it depends on where: RocksDB finds a damaged file at open, or when it is read;
-    /// of its own log it takes what lies before the damage; and a group whose state alone is damaged is removed.
+    /// Flips bits on a disk. The result depends on their location:
+    ///
+    /// - A corrupt data file is detected when the store is opened or when the file is read.
+    /// - A corrupt log is recovered up to the corrupt record.
+    /// - A group whose state alone is corrupt is removed.
     fn flip(&mut self, rng: &mut SimRng, (place, pid): (Place, Pid)) {
         self.record_hit(FaultHit::Drawn(Fault::Flip), pid);
         let kind = rng.random_range(0..4);
@@ -178,7 +181,7 @@ impl World {
         self.schedule_restart(pid);
     }
 
-    /// Sets a copy of a disk aside now and then, to be put back much later.
+    /// Occasionally makes a backup of a disk, which a fault may restore much later.
     pub fn disk_copies(&mut self, rng: &mut SimRng, place: Place) {
         let disk = self.disks.entry(place).or_default();
         if disk.copies() == 0 || rng.random_ratio(1, 40) {
@@ -186,7 +189,7 @@ impl World {
         }
     }
 
-    /// A fault of a disk, drawn for a process.
+    /// Injects a fault into a process's disk.
     pub fn inject_disk_fault(
         &mut self,
         rng: &mut SimRng,
@@ -198,7 +201,7 @@ impl World {
             Fault::DiskWrite => self.break_disk(rng, place),
             Fault::DiskSync => {
                 self.infrastructure.disks.insert(place, DiskFault::Sync { kept: rng.random_range(0..=100) });
-                // Not only when the next one is due anyway.
+                // Sync now, instead of waiting until the next sync is due.
                 self.sync_fails(place);
             }
             Fault::DiskFull => {
@@ -209,12 +212,12 @@ impl World {
         }
     }
 
-    /// The next write to a disk will fail.
+    /// Makes the next write to a disk fail.
     pub fn break_disk(&mut self, rng: &mut SimRng, place: Place) {
         self.infrastructure.disks.insert(place, DiskFault::Write { is_written: rng.random_bool(0.5) });
     }
 
-    /// A disk will be full for a while, once so many writes are done.
+    /// Makes a disk full after `room` more writes, until the fault ends.
     pub fn fill_disk(&mut self, place: Place, room: u32, fault_duration: Micros) {
         self.infrastructure.full.insert(place, room);
         self.after(fault_duration, SimEvent::End(LastingFault::DiskFull(place)));
@@ -222,7 +225,7 @@ impl World {
 
     // ---- clocks ---------------------------------------------------------------------------------------------------
 
-    /// A fault of a process' clock.
+    /// Injects a fault into a process's clock.
     pub fn inject_clock_fault(&mut self, rng: &mut SimRng, fault: Fault, pid: Pid, fault_duration: Micros) {
         let now = self.now;
         self.record_hit(FaultHit::Drawn(fault), pid);
@@ -240,7 +243,7 @@ impl World {
                 process.clock.set_rate(rate, now);
             }
             _ => {
-                // The whole machine is suspended: its clock stands still meanwhile.
+                // The whole host is suspended, and its clock stops meanwhile.
                 self.pause(pid);
                 let Some(process) = self.processes.get_mut(&pid) else { return };
                 process.clock.stop(now);
@@ -256,7 +259,7 @@ impl World {
 
     // ---- zookeeper ------------------------------------------------------------------------------------------------
 
-    /// A server of ZooKeeper goes down, if a majority stays.
+    /// Takes a ZooKeeper server down, if a majority stays.
     pub fn server_dies(&mut self, rng: &mut SimRng, target: &FaultTarget) {
         let server = target.server;
         if (self.infrastructure.servers.len() + 1) * 2 >= self.zoo.servers() || self.ensemble.down {
@@ -269,14 +272,14 @@ impl World {
         let hit: Vec<Pid> = self.processes.values().filter(connected).map(|process| process.pid).collect();
         self.record_hits(FaultHit::Drawn(Fault::Member), &hit);
         for pid in hit {
-            // What it had passed on to its leader may still be carried out.
+            // The requests that it has forwarded to its leader may still be applied.
             let adrift = rng.random_range(0..=self.in_socket(pid));
             self.break_connection(pid, adrift);
         }
         self.after(target.fault_duration, SimEvent::End(LastingFault::Server(server)));
     }
 
-    /// The servers elect another leader: nobody is served for a moment, and sessions survive.
+    /// Makes the ensemble elect a new leader. It serves no client for a moment, but the sessions survive.
     pub fn servers_elect(&mut self, rng: &mut SimRng) {
         if self.ensemble.down {
             return;
@@ -293,7 +296,7 @@ impl World {
         self.after(fault_duration, SimEvent::End(LastingFault::Election));
     }
 
-    /// A server that a client finds when it looks for one.
+    /// Picks a server that accepts connections.
     pub fn some_server(&self, rng: &mut SimRng) -> Option<usize> {
         let takes =
             |server: &usize| !self.infrastructure.servers.contains(server) && !self.ensemble.closed.contains(server);
@@ -301,7 +304,7 @@ impl World {
         (!open.is_empty()).then(|| open[rng.random_range(0..open.len())])
     }
 
-    /// Nobody may use some znode any more.
+    /// Denies all access to a random znode for a while.
     pub fn deny(&mut self, rng: &mut SimRng, target: &FaultTarget) {
         let group = GroupPaths::new(&bootstrap::name(target.group));
         let denied = match rng.random_range(0..5) {
@@ -318,7 +321,7 @@ impl World {
         self.after(target.fault_duration, SimEvent::End(LastingFault::Denied));
     }
 
-    /// What was denied first is allowed again.
+    /// Ends the oldest denial.
     pub fn allow(&mut self) {
         if self.infrastructure.denied.is_empty() {
             return;
@@ -330,20 +333,21 @@ impl World {
         self.infrastructure.allowed_at = Some(self.now);
     }
 
-    /// Whether something was denied to a process: then it may stop a group, or its node, for an operator to act.
+    /// Whether a denial was in force since the process started. If so, it may stop a group or the node, for an operator
+    /// to act.
     pub fn was_denied(&self, pid: Pid) -> bool {
         let started_at = self.processes.get(&pid).map_or(self.now, |process| process.started_at);
         !self.infrastructure.denied.is_empty() || self.infrastructure.allowed_at.is_some_and(|at| at >= started_at)
     }
 
-    /// A process stops something because it was denied: an operator starts it again.
+    /// Restarts a process that has stopped because of a denial, as an operator would.
     pub fn restart_after_denial(&mut self, pid: Pid) {
         self.counts.one("stopped: denied");
         self.terminate(pid, Death::Exit);
         self.schedule_restart(pid);
     }
 
-    /// Ends all of it.
+    /// Ends all faults of disks, servers and ACLs. Corrupt data stays until a node finds it.
     pub fn heal_infrastructure(&mut self) {
         let damaged = |_: &Place, fault: &mut DiskFault| *fault == DiskFault::Read;
         self.infrastructure.disks.retain(damaged);

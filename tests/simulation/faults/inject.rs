@@ -1,4 +1,4 @@
-//! Faults: what is drawn, what it breaks, and when it ends.
+//! Draws the weighted faults of a mix, injects them, and ends them.
 
 use bequest::replica::event::{Event, MachineEvent};
 use bequest_recovery::path::GroupPaths;
@@ -14,22 +14,22 @@ use crate::environment::zookeeper::Silence;
 use crate::faults::crash::Death;
 use crate::faults::mix::{self, Micros, MILLI, SECOND};
 
-/// A fault that ends by itself.
+/// A fault that lasts until its [`SimEvent::End`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastingFault {
-    /// A process is stopped.
+    /// A process is paused.
     Pause(Pid),
     /// A node reaches no ZooKeeper server.
     Isolate(u64),
-    /// A node's way to ZooKeeper is slow.
+    /// A node's path to ZooKeeper is slow.
     Drag(u64),
     /// No ZooKeeper server is up.
     Outage,
-    /// A ZooKeeper server applies nothing new.
+    /// A ZooKeeper server applies no new transactions.
     Lag(usize),
     /// Packets from one node to another do not arrive.
     Block(u64, u64),
-    /// Nothing can be created for a group.
+    /// A quota prevents new znodes in a group.
     Quota,
     /// A state machine is not ready to lead.
     Veto(Pid),
@@ -37,15 +37,15 @@ pub enum LastingFault {
     DiskFull(Place),
     /// A ZooKeeper server is down.
     Server(usize),
-    /// ZooKeeper's servers have no leader.
+    /// The ZooKeeper ensemble has no leader.
     Election,
-    /// Something is denied to everybody.
+    /// An ACL denies all access to a znode.
     Denied,
     /// A node cannot reach the snapshot store.
     StoreOutage(u64),
 }
 
-/// Where a fault hits, and for how long. All of it is drawn, however little of it a fault needs.
+/// Where a fault hits, and for how long. Every field is drawn, even if the fault does not use it.
 pub struct FaultTarget {
     pub victim: Option<(Place, Pid)>,
     pub from: u64,
@@ -56,7 +56,7 @@ pub struct FaultTarget {
 }
 
 impl FaultTarget {
-    /// The same in words, for a fault.
+    /// Describes the part of the target that `fault` uses.
     pub fn at(&self, fault: mix::Fault) -> String {
         use mix::Fault::*;
         let Self { from, to, server, group, .. } = self;
@@ -73,7 +73,7 @@ impl FaultTarget {
 }
 
 impl World {
-    /// Draws the next fault and lets it happen.
+    /// Draws a weighted fault, injects it, and schedules the next one.
     pub fn inject_next_fault(&mut self) {
         if self.healing {
             return;
@@ -166,7 +166,7 @@ impl World {
         }
     }
 
-    /// What concerns one process alone.
+    /// Injects a fault that hits a single process.
     fn inject_into_process(
         &mut self,
         rng: &mut SimRng,
@@ -224,7 +224,7 @@ impl World {
         }
     }
 
-    /// Asks a leader to hand over.
+    /// Asks a replica to transfer its leadership.
     fn hand_over(&mut self, pid: Pid, group: usize) {
         if self.leaders(group).contains_key(&pid) {
             if let Some(step) = self.processes[&pid].step_of(group, self.now) {
@@ -234,7 +234,7 @@ impl World {
         self.send_event(pid, Event::HandOver { group: number(group) });
     }
 
-    /// Kills a process, with or without its disk; it comes back.
+    /// Kills a process, optionally deletes its disk, and schedules a restart.
     pub fn kill_now(&mut self, pid: Pid, wipe: bool) {
         if wipe {
             self.kill_and_wipe(pid);
@@ -322,7 +322,7 @@ impl World {
         if self.at(place).is_some() {
             return;
         }
-        // Half of them find what an earlier one left there.
+        // Half of the duplicates find the disk of an earlier one.
         if self.rng(StreamId::Starts(place)).random_bool(0.5) {
             self.disks.remove(&place);
         }
@@ -341,7 +341,7 @@ impl World {
         }
     }
 
-    /// Whether a process' machines want to lead.
+    /// Sets whether a process's state machines are ready to lead.
     pub fn set_ready(&mut self, pid: Pid, ready: bool) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let mut events = Vec::new();

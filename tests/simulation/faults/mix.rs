@@ -1,4 +1,4 @@
-//! What a run is made of: how many nodes, how fast everything is, and how often it breaks. Data only.
+//! Mixes. A mix specifies a kind of run: its nodes, latencies, limits and fault rates. This module is only data.
 
 mod fault;
 mod kinds;
@@ -16,7 +16,7 @@ pub type Micros = u64;
 pub const MILLI: Micros = 1_000;
 pub const SECOND: Micros = 1_000_000;
 
-/// A delay, drawn evenly, and now and then ten times as long.
+/// A uniformly distributed delay, which is occasionally multiplied by ten.
 #[derive(Clone, Copy, Debug)]
 pub struct Delay {
     pub min: Micros,
@@ -74,48 +74,48 @@ pub struct StoreMix {
     pub damage: u32,
 }
 
-/// How often each fault is drawn, relative to each other.
+/// The relative frequency of each fault.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Weights {
-    /// kill -9 of one process, disk intact.
+    /// A process is killed, and its disk stays intact.
     pub kill: u32,
-    /// Machine loses power: unsynced writes are lost, no connection is reset.
+    /// A host loses power. Unsynced writes may be lost, and no connection is reset.
     pub power: u32,
-    /// kill -9 and the disk is deleted.
+    /// A process is killed, and its disk is deleted.
     pub wipe: u32,
-    /// kill -9 and an older copy of the disk is put back.
+    /// A process is killed, and its disk is restored from a backup.
     pub older: u32,
-    /// kill -9 of every process at once.
+    /// All processes crash at once.
     pub kill_all: u32,
-    /// The same, and every disk is deleted.
+    /// All processes crash at once, and every disk is deleted.
     pub wipe_all: u32,
     /// SIGSTOP, later SIGCONT.
     pub pause: u32,
-    /// A connection to ZooKeeper breaks at once, requests drift.
+    /// A ZooKeeper connection breaks, and some of its requests may be served later.
     pub cut: u32,
     /// A connection to ZooKeeper goes silent, in one direction or both.
     pub mute: u32,
-    /// A session expires by the ensemble's decision.
+    /// The ensemble expires a session.
     pub expire: u32,
     /// A node reaches no ZooKeeper server for a while.
     pub isolate: u32,
-    /// A node's way to ZooKeeper is slow for a while.
+    /// A node's path to ZooKeeper is slow for a while.
     pub drag: u32,
     /// The whole ensemble is down for a while.
     pub outage: u32,
-    /// A ZooKeeper server applies nothing new for a while.
+    /// A ZooKeeper server applies no new transactions for a while.
     pub lag: u32,
     /// Two nodes cannot reach each other.
     pub partition: u32,
     /// One of two nodes cannot reach the other.
     pub one_way: u32,
-    /// Two nodes refuse each other's connections though both live.
+    /// Two running nodes refuse each other's connections.
     pub reject: u32,
     /// A link breaks.
     pub unlink: u32,
     /// A second process is started with the same node id.
     pub twin: u32,
-    /// A leader is asked to hand over.
+    /// A leader is asked to transfer its leadership.
     pub hand_over: u32,
     /// A process is asked to shut down.
     pub shut_down: u32,
@@ -131,13 +131,13 @@ pub struct Weights {
     pub disk_full: u32,
     /// Bits of a disk flip.
     pub flip: u32,
-    /// A clock leaps forward.
+    /// A clock jumps forward.
     pub leap: u32,
-    /// A clock goes at another rate.
+    /// A clock changes its rate.
     pub drift: u32,
-    /// A machine is suspended, its clock with it.
+    /// A host is suspended, and its clock stops.
     pub suspend: u32,
-    /// Nobody may use one of the group's znodes, or a node's, for a while.
+    /// An ACL denies access to a znode of a group or a node for a while.
     pub deny: u32,
     /// A ZooKeeper server is down for a while.
     pub member: u32,
@@ -162,7 +162,7 @@ pub struct Mix {
     /// Share of the seeds, relative to the other mixes.
     pub share: u32,
     pub nodes: u64,
-    /// Groups, each of them on every node.
+    /// The number of groups. Every node has a replica of each.
     pub groups: usize,
     pub servers: usize,
     pub machines: Machines,
@@ -192,51 +192,51 @@ pub struct Mix {
     pub entry_bytes_max: Option<usize>,
     /// Groups are created with this store, unless there are administrators, who move group 0 to it.
     pub store: Option<StoreMix>,
-    /// Pause of a client between two operations.
+    /// A client's pause between two operations.
     pub think_time: Delay,
-    /// From node to ZooKeeper, one way, the server's work included.
+    /// From a node to ZooKeeper, one way, including the server's work.
     pub zookeeper: Delay,
     /// Between two sites, one way. Only requests to ZooKeeper pay it, and twice outside the site of its leader.
     pub site_distance: Micros,
-    /// After how long a ZooKeeper server applies what another committed.
+    /// Until a ZooKeeper server applies what another one has committed.
     pub behind: Delay,
     /// Between nodes, one way.
     pub network: Delay,
     /// One write to the local disk.
     pub disk: Delay,
-    /// One job of the state machine's thread.
+    /// One job of the apply thread.
     pub machine: Delay,
-    /// From a death to the restart.
+    /// From a crash to the restart.
     pub downtime: Delay,
     /// How long a pause, partition, isolation or outage lasts.
     pub fault_duration: Delay,
     /// From one fault to the next.
     pub fault_interval: Delay,
     pub weights: Weights,
-    /// ZooKeeper goes back to an older state in the end.
+    /// The run ends with a rollback of ZooKeeper.
     pub backwards: bool,
-    /// Per 10,000 messages between nodes: dropped, duplicated, delayed out of order, delivered once more long after.
+    /// Per 10,000 messages between nodes: dropped, duplicated, reordered, and delivered again much later.
     pub dropped: u32,
     pub duplicated: u32,
     pub reordered: u32,
     pub stale: u32,
-    /// Per 10,000 steps of a core: killed after a part of the step's effects.
+    /// Per 10,000 steps of a core: the process is killed after some of the step's effects.
     pub killed_in_step: u32,
-    /// Per 10,000 snapshots a state machine is asked for: failed.
+    /// Per 10,000 snapshots: the state machine fails to take it.
     pub snapshot_fails: u32,
-    /// Per 10,000 requests to ZooKeeper: given up early, though they may be served later.
+    /// Per 10,000 requests to ZooKeeper: the client times it out early, although it may still be served.
     pub given_up: u32,
     /// The group's limits.
     pub wal_bytes: u64,
     pub wal_segments: u64,
-    /// The core's bounds.
+    /// The core's limits.
     pub segment_bytes: usize,
     pub segments_in_flight: usize,
-    /// Segments of all groups on their way before groups wait for each other.
+    /// Groups wait for each other once this many segments of all groups are in flight.
     pub appends_in_flight: usize,
     /// The limits on the number and the bytes of proposals in flight.
     pub proposals_in_flight: (usize, usize),
-    /// Transactions that requests share, on their way at once.
+    /// The most transactions in flight that combine several requests.
     pub shared: usize,
     pub log_cache_bytes: u64,
     /// The node's budget for log entries in memory, if it is not the default.

@@ -1,10 +1,10 @@
-//! What is left of a failing run, as a script: to be read, to be replayed, and to be kept in `tests/scripts/shrunk`.
+//! Replay scripts, which describe a shrunk run. Those in `tests/scripts/shrunk` are regression tests.
 //!
-//! Lines that begin with `#` say what broke. Then come the run (`seed`, `mix`, `until` so many microseconds), what it shows (`fails`, and
-//! `bug` where it takes a planted one), and a line `keep` for every decision that may come true: its name, and behind it,
-//! for the reader, when it did and whom it hurt. Behind `---` is the end of the trace, as it was then.
+//! Lines that begin with `#` describe the failure. `seed`, `mix` and `until`, in microseconds, select the run. `fails`
+//! is the class of its failure, and `bug` names the injected bug if it needs one. Each `keep` line allows one fault by
+//! name, and tells the reader its time and victim. The end of the recorded trace follows the line `---`.
 //!
-//! `BEQUEST_KEEP` with the test `one_script` replays one.
+//! `BEQUEST_KEEP` with the test `one_script` replays a script.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,20 +18,20 @@ use crate::setting;
 use crate::suites::golden;
 
 const RUNS: u64 = 300;
-// Lines of the trace that a script ends with.
+// A script ends with this many lines of the trace.
 const TAIL: usize = 60;
 
-/// A script, without what is only there to be read.
+/// A parsed script, without the parts that are only for the reader.
 #[derive(Clone, Debug)]
 pub struct Script {
     pub trial: Trial,
-    /// The planted bug it takes.
+    /// The injected bug that it needs.
     pub bug: Option<String>,
     /// The class of its failure.
     pub fails: String,
 }
 
-/// What is in a script.
+/// A script's lines, as keys and values.
 struct Lines<'a> {
     values: Vec<(&'a str, &'a str)>,
 }
@@ -80,11 +80,11 @@ impl FromStr for Script {
     }
 }
 
-/// A shrunk run to be written down.
+/// Formats a shrunk run as a script.
 pub struct Written<'a> {
     pub shrunk: &'a Shrunk,
     pub bug: Option<String>,
-    /// Where it will lie.
+    /// The script's path, for the command that replays it.
     pub path: &'a Path,
 }
 
@@ -115,7 +115,7 @@ impl fmt::Display for Written<'_> {
             writeln!(f, "keep {:<32} at {at:.3} ms{victim}", injected.name.to_string())?;
         }
         writeln!(f, "---")?;
-        // A step by itself is noted without words.
+        // A step of a core is traced without text.
         let lines: Vec<&str> =
             run_result.lines.iter().map(|line| line.trim_end()).filter(|line| !line.ends_with(" ms")).collect();
         let skipped = lines.len().saturating_sub(TAIL);
@@ -123,14 +123,15 @@ impl fmt::Display for Written<'_> {
     }
 }
 
-/// Makes a failing run small and fills in its trace; `None` if it does not fail, or is not to be shrunk.
+/// Shrinks a failing run and records its trace. Returns `None` if it does not fail, or if `BEQUEST_SHRINK` allows too
+/// few runs.
 pub fn shrink_quietly(trial: &Trial) -> Option<Shrunk> {
     let mut shrunk = shrink(trial, setting("BEQUEST_SHRINK").unwrap_or(RUNS), |trial| trial.run(false))?;
     shrunk.run_result = shrunk.trial.run(true);
     Some(shrunk)
 }
 
-/// Makes a failing run small, tells of it, and writes it down: where.
+/// Shrinks a failing run, prints its script, and saves it. Returns the script's path.
 pub fn shrink_and_save(trial: &Trial) -> Option<PathBuf> {
     let shrunk = crate::quietly(|| shrink_quietly(trial))?;
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("seed-{}.txt", trial.seed));
@@ -145,12 +146,12 @@ pub fn shrink_and_save(trial: &Trial) -> Option<PathBuf> {
     Some(path)
 }
 
-/// Where scripts are kept.
+/// The folder of the saved scripts.
 pub fn folder() -> PathBuf {
     golden::root().join("tests/scripts/shrunk")
 }
 
-/// All that are kept.
+/// Reads all saved scripts.
 pub fn kept() -> Vec<(PathBuf, Script)> {
     let parsed = |path: PathBuf| {
         let script = golden::read(&path).parse().unwrap_or_else(|error| panic!("{}: {error}", path.display()));
@@ -165,7 +166,7 @@ pub fn asked_for() -> Option<Script> {
     Some(golden::read(&path).parse().unwrap_or_else(|error| panic!("{}: {error}", path.display())))
 }
 
-/// Replays a script, tells its trace, and panics with what went wrong in it.
+/// Replays a script and prints its trace. Panics if the run fails.
 pub fn replay(script: &Script) {
     let run_result = script.trial.run(true);
     run_result.lines.iter().for_each(|line| eprintln!("{line}"));

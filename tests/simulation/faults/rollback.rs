@@ -1,9 +1,8 @@
-//! Lives in which ZooKeeper goes back to an older state, or loses everything, at some moment.
+//! Runs in which ZooKeeper is rolled back to a backup, or wiped (I6).
 //!
-//! What was committed since is gone, and nobody can bring it back. What must hold is that nobody who knows better takes
-//! what is left for the whole: a node whose disk says that more was in ZooKeeper acknowledges nothing from then on, stops,
-//! and keeps its log. Until it has found out, what it reads must still be all that was ever acknowledged. A node that
-//! never knew of it may serve; no node can tell.
+//! The writes since the backup are lost, and nothing can recover them. A node whose disk proves the loss must
+//! acknowledge no more writes, stop, and keep its log. Until it has detected the rollback, its reads must still reflect
+//! every acknowledged write. A node whose disk has no such evidence may serve, because it cannot detect the rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -21,46 +20,47 @@ use crate::environment::world::{Pid, Place, World};
 use crate::faults::mix::{Micros, SECOND};
 use crate::{panic_message, setting};
 
-// Everybody has looked by then, and stopped.
+// Every node with evidence has detected the rollback and stopped within this time.
 const DETECTED_WITHIN: Micros = 90 * SECOND;
 
-// Lives in which it happens in each step, and how long they are.
+// The number of runs for each protocol step, and their length in core steps.
 const ROUNDS: u64 = 24;
 const STEPS: u64 = 2_000;
 
-/// What is left of the past once ZooKeeper went back.
+/// What the checker knows about a rollback of ZooKeeper.
 #[derive(Debug)]
 pub struct Rollback {
-    /// Tokens from here on were given out after it.
+    /// Tokens from this one on were issued after the rollback.
     token: u64,
-    /// Whose disk says that there was more, by group.
+    /// The disks that prove a loss, by place and group.
     evidence: BTreeMap<(Place, usize), DiskEvidence>,
-    /// Groups of whose log nothing is missing, or all of it was brought back; it may have been trimmed since.
+    /// The groups whose log lost nothing, or was completely written again. It may have been trimmed since.
     whole: BTreeSet<usize>,
 }
 
-/// What a disk says of the past.
+/// What a disk proves about the log before the rollback.
 #[derive(Debug)]
 struct DiskEvidence {
-    /// Up to where it is known to have been in ZooKeeper. What the node holds beyond that it may yet replace.
+    /// The last index that the node knows to have been in ZooKeeper. It may still replace its later entries.
     reach: u64,
-    /// What of the log it had, up to there.
+    /// The disk's entries up to `reach`.
     log: Vec<Position>,
 }
 
 impl World {
-    /// Whether ZooKeeper went back, and this process' disk does not show it: what it says is another history's.
+    /// Whether ZooKeeper was rolled back and the process's disk has no evidence of it. Such a process follows the new
+    /// history.
     pub fn is_unaware_of_rollback(&self, pid: Pid, group: usize) -> bool {
         self.rollback.is_some() && self.reach(pid, group).is_none()
     }
 
-    /// Up to where this process' disk knows the past that ZooKeeper lost, if it knows any of it.
+    /// The last index that the process's disk knows to have been in ZooKeeper, if the disk proves a loss.
     fn reach(&self, pid: Pid, group: usize) -> Option<u64> {
         let place = self.processes.get(&pid)?.place;
         self.rollback.as_ref()?.evidence.get(&(place, group)).map(|evidence| evidence.reach)
     }
 
-    /// A machine applied something; `false` if that belongs to another history than ours.
+    /// Whether an applied write belongs to the original history, and not to one that began with a rollback.
     pub fn applied_in_original_history(&mut self, pid: Pid, group: usize, took: &AppliedWrite) -> bool {
         if self.is_unaware_of_rollback(pid, group) {
             return false;
@@ -72,10 +72,11 @@ impl World {
         }
     }
 
-    /// A process is at an index at which ours is another history; whether that is beyond all that its disk knew.
+    /// Handles a process that differs from the original history at `index`. Returns whether that is beyond its disk's
+    /// evidence.
     ///
-    /// A disk may know of some of what was lost, and not of the rest. Whoever finds all that it knew of, as the leader
-    /// it was lost under wrote it again, follows the new history from there on, and no node can tell.
+    /// A disk may know only some of the lost entries. If their leader has written those again, the node finds
+    /// everything that it knew. It cannot detect the rollback then, and follows the new history.
     pub fn follows_new_history(&mut self, pid: Pid, group: usize, index: u64) -> bool {
         let follows = self.reach(pid, group).is_some_and(|reach| reach < index);
         if let (true, Some(rollback)) = (follows, &mut self.rollback) {
@@ -85,7 +86,8 @@ impl World {
         follows
     }
 
-    /// A machine was restored to a state at `applied`; whether that is not ours, though it has all that its disk knew of.
+    /// Whether a state that was restored at `applied` belongs to the new history, although it contains everything that
+    /// the disk knew.
     pub fn restored_new_history(&mut self, pid: Pid, group: usize, applied: u64) -> bool {
         let Some(reach) = self.reach(pid, group) else { return false };
         let (_, lists) = self.processes[&pid].replicas[group].machine.scan();
@@ -94,8 +96,8 @@ impl World {
         holds(reach) && !holds(applied) && self.follows_new_history(pid, group, applied)
     }
 
-    /// Whether ZooKeeper went back and lacks nothing of a group's log, or lacks nothing any more: a leader issues again what it
-    /// has no answer of.
+    /// Whether the group's log is complete despite a rollback. It can become complete again, because a leader retries
+    /// its unanswered appends.
     pub fn is_whole_again(&mut self, group: usize) -> bool {
         let Some(rollback) = &mut self.rollback else { return false };
         if self.groups[group].mirror.is_whole(&self.zoo) {
@@ -104,7 +106,8 @@ impl World {
         rollback.whole.contains(&group)
     }
 
-    /// A process answers a client; `true` if it does so in another history than ours.
+    /// Checks a reply to a client after a rollback. Returns whether it belongs to the new history, which the other
+    /// checkers do not follow.
     pub fn answers_in_new_history(&mut self, pid: Pid, group: usize, token: u64, read: bool) -> bool {
         let Some(rollback) = &self.rollback else { return false };
         let knows = !self.is_unaware_of_rollback(pid, group);
@@ -121,13 +124,13 @@ impl World {
         !knows
     }
 
-    /// A life until it goes wrong, and what comes of it.
+    /// Runs with random faults, rolls ZooKeeper back when a replica is in `step`, and checks how the nodes react.
     pub fn run_with_rollback(&mut self, steps: u64, until: Micros, step: Option<Step>) {
         self.run(steps / 4 * 3, until / 4 * 3, |_| false);
         let backup = self.zoo.backup();
         let reached: Vec<u64> = self.groups.iter().map(|group| group.mirror.end().index).collect();
         let mut rng = self.rng(StreamId::Driver);
-        // Sometimes nothing happens in between, and nothing is lost.
+        // If nothing is written in this interval, the rollback loses nothing.
         let between = rng.random_range(0..SECOND);
         self.run(u64::MAX, self.now + between, |_| false);
         let until = self.now + 5 * SECOND;
@@ -149,7 +152,8 @@ impl World {
         self.counts.one("lives in which zookeeper went back");
     }
 
-    /// ZooKeeper goes back in this way, to where the groups' logs ended at these indexes; everybody loses the connection.
+    /// Rolls ZooKeeper back by calling `how`, and breaks every connection. `reached` has each group's last index in the
+    /// backup.
     pub fn roll_back_zookeeper(
         &mut self,
         how: impl FnOnce(&mut bequest_recovery::model::ZooModel),
@@ -164,7 +168,7 @@ impl World {
                 if !wiped && known <= *index {
                     continue;
                 }
-                // What never was in ZooKeeper may still be replaced, by a leader that has not found out.
+                // A leader that has not detected the rollback may still replace entries that never reached ZooKeeper.
                 let written = &self.groups[group].mirror.log;
                 let there = |position: &Position| {
                     let entry = written.get(position.index as usize - 1);
@@ -187,7 +191,7 @@ impl World {
         }
     }
 
-    /// Where a group was stopped, or the whole node.
+    /// The places at which a group or the whole node has stopped.
     pub fn stopped_places(&self) -> BTreeSet<Place> {
         let place = |pid: &Pid| {
             let living = self.processes.get(pid).map(|process| process.place);
@@ -203,13 +207,13 @@ impl World {
         rollback.evidence.keys().all(|(place, _)| found.contains(place))
     }
 
-    /// Whoever knew more has stopped, says why, and kept its log.
+    /// Checks that each node that stopped has named the cause, and that each disk with evidence has kept its log.
     pub fn check_rollback_detected(&mut self, wiped: bool) {
         let Some(rollback) = &self.rollback else { return };
         let found = self.stopped_places();
         let mut whole = 0;
         for ((place, group), DiskEvidence { log, .. }) in &rollback.evidence {
-            // A leader issues again what it has no answer of. If that is all there was, nothing is missing.
+            // A leader retries its unanswered appends. If only those were lost, nothing is missing and no node stops.
             whole += u64::from(!found.contains(place));
             assert!(!wiped || found.contains(place), "{place:?} says nothing of a zookeeper that was wiped");
             let kept = self.disks[place].group(*group).log.expect("a log is never deleted").entries;
@@ -227,7 +231,7 @@ impl World {
             assert!(named || wiped, "stopped for another reason: {error}");
         }
         for (_, error) in &self.node_stops {
-            // Registrations went back as well: a process whose own is gone takes itself for superseded.
+            // Registrations are rolled back too. A process that has lost its own considers itself superseded.
             let gone = matches!(error, NodeError::Superseded { .. });
             let named = wiped && matches!(error, NodeError::NoSuchCluster { .. });
             assert!(named || gone, "stopped for another reason: {error}");
@@ -252,7 +256,7 @@ fn run_seed(seed: u64, keep_trace: bool) -> World {
     );
 }
 
-/// Every step is met by it, again and again.
+/// Rolls ZooKeeper back many times in each protocol step.
 #[test]
 fn a_rollback_at_any_step_is_refused_by_nodes_that_knew_more() {
     if let Some(seed) = setting("BEQUEST_SEED_BACKWARDS") {

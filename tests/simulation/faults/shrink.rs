@@ -1,7 +1,7 @@
-//! A failing run made small: delta debugging over the decisions that came true in it.
+//! Shrinks a failing run by delta debugging over its injected faults.
 //!
-//! Runs are repeated with fewer and fewer decisions allowed (Zeller's ddmin, by complements), and shorter, as long as they
-//! fail in the same way. What a failing run did not come to is left out at once.
+//! The run is repeated with fewer allowed faults (Zeller's ddmin, on complements) and with a shorter duration, for as
+//! long as it fails in the same way. Any fault that a failing run did not reach is dropped at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -12,43 +12,43 @@ use crate::faults::decisions::{Allowed, InjectedFault};
 use crate::faults::mix::{Micros, Mix};
 use crate::panic_message;
 
-/// A run to be made.
+/// The parameters that determine a run.
 #[derive(Clone, Debug)]
 pub struct Trial {
     pub seed: u64,
     pub mix: &'static Mix,
-    /// Of the cores, until every fault ends.
+    /// The faults end after this many steps of the cores.
     pub steps: u64,
-    /// When every fault ends, if there are steps enough.
+    /// The faults end at this time, unless `steps` is reached first.
     pub until: Micros,
     pub allowed: Allowed,
 }
 
-/// What came of it.
+/// The result of a run.
 #[derive(Debug)]
 pub struct RunResult {
-    /// What went wrong, if anything did.
+    /// The message of the failure, if there was one.
     pub failure: Option<String>,
-    /// When every fault ended, or the run did.
+    /// When the faults ended, or the run if it failed earlier.
     pub faults_end: Micros,
     pub injected: Vec<InjectedFault>,
     pub counts: Counts,
     pub hash: u64,
-    /// The last lines of its trace, if they were wanted.
+    /// The last lines of the trace, if it was kept.
     pub lines: Vec<String>,
 }
 
-/// A failing run that fails no more if anything is taken from it, as far as was tried.
+/// A failing run from which the search could remove no further fault.
 #[derive(Debug)]
 pub struct Shrunk {
-    /// Nothing but what came true in it is allowed.
+    /// Allows only the faults that the run injects.
     pub trial: Trial,
     pub run_result: RunResult,
-    /// Decisions that came true before.
+    /// The number of faults before shrinking.
     pub from: usize,
-    /// Runs it took.
+    /// The number of runs that the search took.
     pub runs: u64,
-    /// Nothing was left untried for want of runs.
+    /// The search finished within its limit of runs.
     pub minimal: bool,
 }
 
@@ -68,8 +68,8 @@ impl Trial {
     }
 }
 
-/// What a failure has in common with others of its kind: its first two clauses without values, be they numbers, hashes,
-/// or what is quoted or in braces. The names of rules and nodes stay, as I1 and n2.
+/// Classifies a failure by the first two clauses of its message, without numbers, hashes, or anything in quotes or
+/// braces. The names of invariants and nodes stay, such as I1 and n2.
 pub fn class(failure: &str) -> String {
     const NAME_MAX: usize = 3;
     let line = failure.lines().next().unwrap_or_default();
@@ -88,9 +88,10 @@ pub fn class(failure: &str) -> String {
     clauses.join(": ").trim().to_owned()
 }
 
-/// Makes a failing run small, in so many runs at most; `None` if it does not fail.
+/// Shrinks a failing run, in at most `runs_max` runs. Returns `None` if it does not fail.
 ///
-/// Its length becomes a time: without some of its faults, the cores do more steps until the others are due.
+/// The run's length is converted from steps to time, because with fewer faults the cores take more steps before the
+/// remaining ones are due.
 pub fn shrink(trial: &Trial, runs_max: u64, play: impl FnMut(&Trial) -> RunResult) -> Option<Shrunk> {
     let mut search = Search { play, runs: 0, runs_max };
     let run_result = search.run(trial)?;
@@ -111,7 +112,7 @@ pub fn shrink(trial: &Trial, runs_max: u64, play: impl FnMut(&Trial) -> RunResul
     Some(Shrunk { trial: best.trial, run_result: best.run_result, from, runs: search.runs, minimal })
 }
 
-/// The smallest run so far.
+/// The smallest failing run so far.
 struct Best {
     trial: Trial,
     run_result: RunResult,
@@ -119,7 +120,7 @@ struct Best {
 }
 
 impl Best {
-    /// Allows what came true, for as long as it took.
+    /// Restricts the trial to the faults that it injected, and to the time that it took.
     fn settle(&mut self) {
         self.trial.allowed = only(&self.run_result.injected);
         self.trial.until = self.run_result.faults_end;
@@ -137,7 +138,7 @@ struct Search<P> {
 }
 
 impl<P: FnMut(&Trial) -> RunResult> Search<P> {
-    /// `None` if there are no more runs to be had.
+    /// Returns `None` once the limit of runs is reached.
     fn run(&mut self, trial: &Trial) -> Option<RunResult> {
         (self.runs < self.runs_max).then(|| {
             self.runs += 1;
@@ -145,7 +146,7 @@ impl<P: FnMut(&Trial) -> RunResult> Search<P> {
         })
     }
 
-    /// Whether it fails in the same way with this allowed alone; if so it is the best so far.
+    /// Whether the run fails in the same way with only these faults. If so, it becomes the best one.
     fn fails(&mut self, best: &mut Best, allowed: Allowed, until: Micros) -> bool {
         let trial = Trial { allowed, until, ..best.trial.clone() };
         let run_result = self
@@ -158,7 +159,8 @@ impl<P: FnMut(&Trial) -> RunResult> Search<P> {
         true
     }
 
-    /// Leaves out every decision, or all of one kind: much of what goes wrong in a run is noise.
+    /// Tries to remove all faults, and then all faults of each kind. Most faults of a run are irrelevant to its
+    /// failure.
     fn drop_kinds(&mut self, best: &mut Best, until: Micros) {
         if self.fails(best, Allowed::Only(BTreeSet::new()), until) {
             return;
@@ -173,8 +175,7 @@ impl<P: FnMut(&Trial) -> RunResult> Search<P> {
         }
     }
 
-    /// Leaves out one part of the decisions after the other, in ever smaller parts; `true` if none is left that can be
-    /// left out alone.
+    /// Tries to remove ever smaller groups of faults. Returns `true` once no single fault can be removed.
     fn drop_parts(&mut self, best: &mut Best, until: Micros) -> bool {
         let mut parts = 2;
         while !best.run_result.injected.is_empty() {
@@ -202,10 +203,10 @@ impl<P: FnMut(&Trial) -> RunResult> Search<P> {
         true
     }
 
-    /// Ends the faults earlier.
+    /// Tries to end the faults earlier.
     fn shorten(&mut self, best: &mut Best) {
         let mut passes = 0;
-        // A shorter run may fail where a longer one does not, so this finds no least length: a few tries are enough.
+        // A shorter run may fail where a longer one passes, so bisection finds no minimum. A few attempts are enough.
         for _ in 0..6 {
             let until = passes + (best.trial.until - passes) / 2;
             let allowed = best.trial.allowed.clone();

@@ -40,7 +40,7 @@ impl World {
         self.mute(pid, silence, rng.random_range(MILLI..200 * MILLI));
     }
 
-    /// Inflicts a silent server, a silent ZooKeeper leader or the loss of a site, if a majority of the servers stays.
+    /// Injects a silent server, a silent ZooKeeper leader or the loss of a site, if a majority of the servers stays.
     pub fn inject_site_fault(&mut self, rng: &mut SimRng, fault: Fault, target: &FaultTarget) {
         if self.ensemble.down || !self.infrastructure.servers.is_empty() {
             return;

@@ -96,7 +96,7 @@ impl World {
 
     /// Handles a group that stops at a damaged object: the operator repairs the object and restarts the node.
     ///
-    /// The error must name such an object, and there must have been no fallback at some time in the process's life.
+    /// The error must name such an object, and there must have been no fallback at some time since the process started.
     pub fn exit_if_damaged(&mut self, pid: Pid, error: &GroupError) -> bool {
         let GroupError::ObjectUnreadable { object, .. } = error else { return false };
         let name = self.store.bucket.damaged().find(|name| *object == format!("{URL}/{name}"));

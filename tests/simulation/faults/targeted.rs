@@ -1,5 +1,7 @@
-//! Faults that wait for their moment: steps that pass quickly are struck as often as others, rare faults as often as
-//! frequent ones.
+//! Targeted faults, which wait until a replica is in a chosen protocol step.
+//!
+//! Faults at random times would mostly hit the long steps. These hit short steps as often as long ones, and make rare
+//! faults as likely as frequent ones.
 
 use crate::checkers::fault_coverage::FaultHit;
 use crate::checkers::protocol_steps::Step;
@@ -7,20 +9,20 @@ use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::world::{Pid, Place, World};
 use crate::faults::mix::{Fault, Micros, Mix, SECOND};
 
-/// A fault that strikes as soon as some replica is in a step.
+/// A fault that is injected as soon as some replica is in `step`.
 #[derive(Debug)]
 struct TargetedFault {
     fault_hit: FaultHit,
     step: Step,
-    // It is given up then.
+    // The fault is abandoned at this time.
     until: Micros,
     rng: SimRng,
 }
 
-// How long a fault waits for its moment.
+// How long a fault waits for its step.
 const TIMEOUT: Micros = 2 * SECOND;
 
-// What the steps are drawn from: everything, what passes quickly, and what is rare.
+// The sets from which steps are drawn: all steps, the short ones, and the rare ones.
 const STEPS: [&[Step]; 4] = [
     &Step::ALL,
     &[
@@ -36,7 +38,7 @@ const STEPS: [&[Step]; 4] = [
     &[Step::SteppingDown, Step::Restoring, Step::Probing, Step::Sealing, Step::Reading],
 ];
 
-// The last of them is for faults that seldom find what they need in steps that seldom come.
+// The last set is for faults whose preconditions seldom hold during a rare step.
 const RARE: usize = STEPS.len() - 1;
 const RARE_FAULTS: [Fault; 9] = [
     Fault::DiskWrite,
@@ -50,12 +52,12 @@ const RARE_FAULTS: [Fault; 9] = [
     Fault::SiteLoss,
 ];
 
-/// Those that wait.
+/// The pending targeted faults, one for each set of steps.
 #[derive(Debug, Default)]
 pub struct TargetedFaults([Option<TargetedFault>; STEPS.len()]);
 
 impl World {
-    /// Draws new ones for those that struck or were given up.
+    /// Draws replacements for the targeted faults that were injected or abandoned.
     pub fn draw_targeted_faults(&mut self) {
         let fault_hits = self.mix.fault_hits();
         for (place, steps) in STEPS.into_iter().enumerate() {
@@ -72,7 +74,7 @@ impl World {
         }
     }
 
-    /// What of these kinds waits for what a process is doing; it waits no more.
+    /// Removes and returns a pending fault that matches `kind` and targets a step that the process is in.
     fn take_targeted_fault(&mut self, pid: Pid, kind: impl Fn(FaultHit) -> bool) -> Option<(FaultHit, SimRng)> {
         let now = self.now;
         let waits = |wait: &TargetedFault| now < wait.until && kind(wait.fault_hit);
@@ -90,7 +92,7 @@ impl World {
         allowed.then_some((fault_hit, rng))
     }
 
-    /// A process has done a step of its core: a fault that waits for this strikes.
+    /// Injects a fault that targets the process's protocol step. Runs after each step of its core.
     pub fn inject_targeted(&mut self, pid: Pid) {
         let place = self.processes.get(&pid).map(|process| process.place);
         let synced = place.and_then(|place| self.disks.get(&place)).is_none_or(|disk| disk.unsynced() == 0);
@@ -120,7 +122,7 @@ impl World {
         self.inject(&mut rng, fault, target);
     }
 
-    /// A process writes to its disk: a fault that waits for this strikes.
+    /// Injects a targeted disk fault, if one is pending for a process that is about to write.
     pub fn inject_targeted_write(&mut self, pid: Pid, place: Place) {
         let kind = |fault_hit| matches!(fault_hit, FaultHit::Drawn(Fault::DiskWrite | Fault::DiskFull));
         match self.take_targeted_fault(pid, kind) {
@@ -133,7 +135,7 @@ impl World {
         }
     }
 
-    /// Whether this befalls a process now, by chance or because it waited for this.
+    /// Whether this fault hits the process now, either at random or because it was targeted at its step.
     pub fn draw_hit(&mut self, pid: Pid, rng: &mut SimRng, fault_hit: FaultHit, in_10_000: u32) -> bool {
         self.draw_fault(rng, fault_hit.word(), in_10_000)
             || self.take_targeted_fault(pid, |waits| waits == fault_hit).is_some()
@@ -141,7 +143,7 @@ impl World {
 }
 
 impl Mix {
-    /// Everything that may be aimed at a step.
+    /// The faults of this mix that can be targeted at a step.
     fn fault_hits(&self) -> Vec<FaultHit> {
         let drawn = self.weights.list().into_iter().filter(|(_, weight)| *weight > 0);
         let others = [

@@ -1,6 +1,7 @@
-//! Golden scripts: the order of effects, one rule per file in `tests/scripts`, to be reviewed as a diff.
+//! Golden scripts. Each file in `tests/scripts` records the exact effects of one protocol rule, so that a change shows
+//! as a diff.
 //!
-//! `BEQUEST_UPDATE_GOLDEN=1` writes down what happens as what is expected.
+//! `BEQUEST_UPDATE_GOLDEN=1` replaces the expected output with the actual one.
 
 mod decode;
 mod line;
@@ -11,10 +12,10 @@ pub mod transcript;
 
 use std::path::{Path, PathBuf};
 
-/// Lines that must go and lines that must come, in their places.
+/// Returns a line diff of two texts.
 fn difference(expected: &str, found: &str) -> String {
     let (old, new): (Vec<&str>, Vec<&str>) = (expected.lines().collect(), found.lines().collect());
-    // Length of the longest common part of what lies behind each pair of places.
+    // The length of the longest common subsequence for each pair of suffixes.
     let mut common = vec![vec![0_usize; new.len() + 1]; old.len() + 1];
     for one in (0..old.len()).rev() {
         for other in (0..new.len()).rev() {
@@ -42,7 +43,7 @@ fn difference(expected: &str, found: &str) -> String {
     text
 }
 
-/// Plays a script; what differs from what it expects, or is wrong with it, as text that names file and line.
+/// Plays a script. The error names the file, and has either a diff or the line that is invalid.
 pub fn check(path: &str, text: &str) -> Result<(), String> {
     let found = stage::play(text).map_err(|failure| format!("{path}:{failure}"))?;
     if found == text {
@@ -54,17 +55,17 @@ pub fn check(path: &str, text: &str) -> Result<(), String> {
     ))
 }
 
-/// Where the repository is.
+/// The repository's root directory.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(if cfg!(planted) { "../../.." } else { "." })
 }
 
-/// The golden scripts.
+/// The paths of the golden scripts.
 pub fn scripts() -> Vec<PathBuf> {
     texts(&root().join("tests/scripts"))
 }
 
-/// The texts in a folder, in order.
+/// The `.txt` files in a folder, sorted.
 pub fn texts(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).expect("the scripts are there");
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("readable").path()).collect();
@@ -73,12 +74,12 @@ pub fn texts(folder: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// A script's own name.
+/// A script's file name.
 pub fn name(path: &Path) -> String {
     path.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
 }
 
-/// Its text.
+/// Reads a script.
 pub fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
@@ -92,7 +93,7 @@ fn every_golden_script_happens_as_written() {
     for path in scripts {
         let text = read(&path);
         let name = name(&path);
-        // An invariant of the world that breaks must name its script too.
+        // A broken invariant panics, and that failure must name its script too.
         let played = std::panic::catch_unwind(|| {
             if update {
                 let found = stage::play(&text).map_err(|failure| format!("{name}:{failure}"))?;

@@ -1,9 +1,9 @@
-//! Runs of the model of succession (`tests/model`), played to the real core in a world without chance: both must end
-//! alike.
+//! Replays runs of the model (`tests/model`) against the real core, in a world without randomness. Both must reach the
+//! same state.
 //!
-//! A run is drawn in the model, chapter by chapter: whole stories (a leader dies, its last append lost), whose steps the
-//! model must allow, and for each the commands that bring the same about in the world. After every chapter the two are
-//! compared: who holds the ballot, what lies in ZooKeeper at each index, what was acknowledged, what each node applied.
+//! A run is a random sequence of episodes, such as a leader that dies while its last append is lost. Each episode has
+//! actions, which the model must allow, and commands that cause the same in the simulator. After each episode, the test
+//! compares the ballot, the log in ZooKeeper, the acknowledged writes and what each node has applied.
 
 use bequest::command::Command;
 use rand::rngs::StdRng;
@@ -32,15 +32,15 @@ const BOUNDS: Bounds = Bounds {
     snapshots: 0,
 };
 
-/// How an append of a leader that dies comes to nothing known. The other node has not heard of it: it is told of entries when
-/// the leader knows that ZooKeeper has them.
+/// What happens to the last append of a leader that dies. The other node does not have its entries, because a leader
+/// replicates only what it knows to be in ZooKeeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AppendOutcome {
-    /// ZooKeeper never sees it.
+    /// ZooKeeper never receives it.
     Lost,
-    /// It is in ZooKeeper; the answer is lost.
+    /// ZooKeeper applies it, but the response is lost.
     Unanswered,
-    /// It is served once its process is dead.
+    /// ZooKeeper applies it after the process has died.
     Adrift,
 }
 
@@ -48,19 +48,19 @@ enum AppendOutcome {
 enum Episode {
     /// A write is acknowledged.
     Write,
-    /// Everybody is dead, and one starts.
+    /// All nodes are dead, and this one starts.
     Restart(usize),
     /// The dead node starts beside the leader.
     Join,
-    /// The one that follows dies; its disk too?
+    /// The follower dies, and may lose its disk.
     FollowerDies { wiped: bool },
-    /// The leader dies; its disk too?
+    /// The leader dies, and may lose its disk.
     LeaderDies { wiped: bool },
-    /// Its append was under way.
+    /// The leader dies with an append in flight.
     LeaderDiesAppending(AppendOutcome),
-    /// An append is served from a broken connection's socket, before or after it is issued again.
+    /// An append is served from a broken connection's socket, before or after its retry.
     Late { first: bool },
-    /// The leader is stopped, replaced, asked for a write, and goes on.
+    /// The leader is paused and replaced, may receive a write, and resumes.
     Paused { asked: bool },
 }
 
@@ -94,7 +94,7 @@ impl Replay {
         replay
     }
 
-    /// A step of the model, which must allow it.
+    /// Takes a step in the model, which must allow it.
     fn act(&mut self, action: Action) {
         let mut allowed = Vec::new();
         self.model.actions(&self.state, &mut allowed);
@@ -107,7 +107,7 @@ impl Replay {
         }
     }
 
-    /// A command to the world.
+    /// Executes a command in the simulator.
     fn execute(&mut self, command: &str) {
         self.steps.push(command.to_owned());
         let command = command.parse().expect("a command");
@@ -129,7 +129,7 @@ impl Replay {
         self.state.answers.iter().filter(|answer| **answer != Answer::Unasked).count()
     }
 
-    /// A node seals, reads, stands, and has its first append acknowledged.
+    /// Lets a node of the model seal, read, campaign and commit its first append.
     fn succeed(&mut self, node: usize) {
         for action in [Action::Seal(node), Action::Serve(node), Action::Receive(node)] {
             self.act(action);
@@ -157,7 +157,7 @@ impl Replay {
         }
     }
 
-    /// Whoever follows learns everything; then both must be alike.
+    /// Lets the follower catch up, and compares the model with the simulator.
     fn sync(&mut self) {
         self.replicate();
         self.execute("until answered");
@@ -210,7 +210,7 @@ impl Replay {
         }
     }
 
-    /// The leader is gone: the other node, if it runs, takes over.
+    /// Lets the survivor take over from a dead leader, if it is running.
     fn fail_over(&mut self, survivor: usize) {
         if self.phase(survivor) != Phase::Dead {
             self.execute(&format!("until n{} leads", survivor + 1));
@@ -259,12 +259,12 @@ impl Replay {
     fn leader_dies_appending(&mut self, leader: usize, outcome: AppendOutcome) {
         let (one, other) = (leader + 1, 2 - leader);
         if outcome == AppendOutcome::Adrift {
-            // The other node is not to seal before it is served.
+            // The other node must not seal before the append is served.
             self.execute(&format!("cut n{one} n{other}"));
         }
         self.execute(&format!("mute n{one}{}", if outcome == AppendOutcome::Unanswered { " replies" } else { "" }));
         self.execute(&format!("propose n{one}"));
-        // Long enough for everything that is not held up, and too short for a doubt.
+        // Long enough for everything that is not blocked, and too short to suspect the leader.
         self.execute("pass 20ms");
         self.act(Action::Propose(leader));
         self.act(Action::Append(leader));
@@ -278,7 +278,7 @@ impl Replay {
             self.execute("pass 20ms");
             self.execute(&format!("heal n{one} n{other}"));
         } else {
-            // What lies in the socket is gone with the connection.
+            // Breaking the connection discards the request in its socket.
             self.execute(&format!("break n{one}"));
             self.kill(leader, false);
         }
@@ -323,7 +323,7 @@ impl Replay {
         self.sync();
     }
 
-    /// Model and world show the same.
+    /// Checks that the model and the simulator are in the same state.
     fn compare(&self) {
         let same = |what: &str, model: String, world: String| {
             assert_eq!(model, world, "{what}: the model (left), the world (right)\n{}", self.steps.join("\n"));

@@ -1,4 +1,4 @@
-//! As many lives as are asked for, on every processor there is, and what they met altogether.
+//! Runs many seeds in parallel and adds up their coverage. The nightly test uses every processor.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -7,12 +7,12 @@ use crate::checkers::coverage::Counts;
 use crate::faults::shrink::RunResult;
 use crate::{failure_message, of_seed, setting};
 
-// Enough for ten million faults and a million successions.
+// Enough for ten million faults and a million failovers.
 const SEEDS: u64 = 110_000;
-// A line each so many lives.
+// Progress is printed after this many runs.
 const REPORT_INTERVAL: u64 = 5_000;
 
-/// Lives so many seeds from the first on, on so many threads; what they met, and the seeds that failed, with why.
+/// Runs `seeds` seeds, starting at `first`. Returns their coverage, and each failed seed with its failure.
 pub fn run_seeds(first: u64, seeds: u64, threads: usize) -> (Counts, Vec<(u64, String)>) {
     let next = AtomicU64::new(first);
     let found = Mutex::new((Counts::default(), Vec::new()));
@@ -41,7 +41,7 @@ pub fn run_seeds(first: u64, seeds: u64, threads: usize) -> (Counts, Vec<(u64, S
     (counts, failed)
 }
 
-/// What the lives came to, in one line.
+/// Summarizes the coverage in one line.
 pub fn totals(counts: &Counts) -> String {
     format!(
         "{} faults, {} successions, {} acknowledged, {} s simulated without idle time",

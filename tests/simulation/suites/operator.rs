@@ -1,8 +1,9 @@
-//! Random operator actions on groups of up to three members, between divergences, corrupt states, crashes and lost disks.
+//! Random operator actions on groups of up to three members, between divergences, corrupt states, crashes and lost
+//! disks.
 //!
-//! I11 and I15 are checked after every step, and I12 is one of the actions. The operator knows which state is right, and never
-//! rebuilds a member that has it. Each round ends with the runbook's remedy, which must lead to `ok`. [`latent`] adds faults
-//! that are reported only after they have spread.
+//! I11 and I15 are checked after every step, and I12 is one of the actions. The operator knows which state is right,
+//! and never rebuilds a member that has it. Each round ends with the runbook's remedy, which must lead to `ok`.
+//! [`latent`] adds faults that are reported only after they have spread.
 //!
 //! `BEQUEST_FIRST_SEED` and `BEQUEST_SEEDS` select the runs, and `BEQUEST_TRACE=1` traces them.
 
@@ -473,8 +474,8 @@ fn is_ok(replica: &Replica) -> bool {
     replica.details.reason_code == Some(ReasonCode::Ok)
 }
 
-/// Plays the selected seeds, of which there are `default_seeds` unless the environment sets a number. A run of that many
-/// must reach each of the `outcomes`.
+/// Plays the selected seeds, of which there are `default_seeds` unless the environment sets a number. A run of that
+/// many must reach each of the `outcomes`.
 fn play(run: fn(&mut Operator), default_seeds: u64, outcomes: &[&str]) {
     let first = setting("BEQUEST_FIRST_SEED").unwrap_or(0);
     let seeds = setting("BEQUEST_SEEDS").unwrap_or(default_seeds);

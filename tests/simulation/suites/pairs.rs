@@ -1,9 +1,9 @@
-//! Every pair of failures: one scripted run, its effects numbered, and every two of them struck in every way.
+//! Systematic fault injection. One fixed scenario runs with every fault at every effect, and with pairs of such faults.
 //!
-//! The second effect is one of the run in which the first was struck: it may belong to the recovery from the first. So
-//! the pairs are found by running every single strike, and noting what there is behind it.
+//! The second fault hits an effect of the run that already has the first, so it may hit the recovery from it. The pairs
+//! are therefore found by running each single fault, and listing the effects that follow it.
 //!
-//! `BEQUEST_STRIKES="17:late 93:crash-before"` with the test `one_pair` replays a run, and `BEQUEST_TRACE=1` prints it.
+//! `BEQUEST_STRIKES="17:late 93:crash-before"` with the test `one_pair` replays a run, and `BEQUEST_TRACE=1` traces it.
 
 mod enumerate;
 mod scenario;

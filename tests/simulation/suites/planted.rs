@@ -22,24 +22,24 @@ const RUNS_MAX: u64 = mix::BASE_SEEDS;
 /// How a bug is found.
 #[derive(Clone, Copy, Debug)]
 enum By {
-    /// By one of the first lives of the suite.
+    /// By one of the first random runs.
     Runs,
-    /// By one of the first lives of this kind.
+    /// By one of the first random runs of this mix.
     RunsOf(&'static str),
     /// By one of the first runs in which faults spread before their report.
     LatentFaults,
-    /// By this schedule: an invariant breaks in it.
+    /// By this schedule, in which an invariant breaks.
     Schedule(&'static str),
-    /// By this golden script: something else happens in it than is written there.
+    /// By this golden script, whose transcript changes.
     Script(&'static str),
-    /// Not at all, for this reason: what these other bugs leave out covers the rule. Without any of them an invariant breaks
-    /// in this schedule.
+    /// It is masked, for the given reason, by the rules that these other bugs remove. With all of them injected too, an
+    /// invariant breaks in this schedule.
     Masked(&'static str, &'static [Bug], &'static str),
-    /// It is there to be planted beside another, which it covers.
+    /// It only removes a rule that masks another bug, and is injected together with that bug.
     Mask,
 }
 
-/// How each bug is found at the latest.
+/// The detector that must find each bug.
 fn by(bug: Bug) -> By {
     use Bug::*;
     match bug {
@@ -164,7 +164,7 @@ fn mix_named(name: &str) -> &'static Mix {
     mix::named(name).unwrap_or_else(|| panic!("no such mix: {name}"))
 }
 
-/// The first life that shows the bug, and what it showed.
+/// The first run that fails because of these bugs, and its failure.
 fn find_failing_run(bugs: &[Bug], kind: Option<&'static str>, most: u64) -> Option<FailingRun> {
     (0..most).find_map(|seed| {
         let trial = of_seed(seed);
@@ -193,7 +193,7 @@ fn failing_schedule(bugs: &[Bug], only: Option<&str>) -> Option<String> {
     selected.find_map(|(name, play)| with(bugs, play).err().map(|failure| format!("schedule {name}: {failure}")))
 }
 
-/// Does something with these bugs planted; what it said if it panicked.
+/// Runs `act` with these bugs injected. A panic is returned as its message.
 fn with<T>(bugs: &[Bug], act: impl FnOnce() -> T) -> Result<T, String> {
     choose(bugs);
     let result = quietly(|| catch_unwind(AssertUnwindSafe(act)));
@@ -201,7 +201,7 @@ fn with<T>(bugs: &[Bug], act: impl FnOnce() -> T) -> Result<T, String> {
     result.map_err(|payload| panic_message(&*payload))
 }
 
-/// In which kind of lives a bug is looked for, and in how many.
+/// The mix in which to search for a bug, and the number of runs.
 fn searched(bug: Bug) -> (Option<&'static str>, u64) {
     match by(bug) {
         By::Runs => (None, RUNS_MAX),

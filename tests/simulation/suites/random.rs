@@ -11,7 +11,7 @@ use crate::{failure_message, of_seed, setting, THREADS};
 
 const SPREAD_SEEDS: u64 = 16;
 const SPREAD_STEPS: u64 = 30_000;
-// So many failures, each of its own kind, are shrunk.
+// The most failures that are shrunk, each of another class.
 const SHRUNK_MAX: usize = 3;
 
 #[test]
@@ -72,7 +72,7 @@ fn the_same_seed_gives_the_same_run() {
     let sites = SEEDS - mix::SURGE_SEEDS - mix::CAP_SEEDS - mix::SITE_SEEDS;
     let last_blocks = (sites - 4..sites + 2).chain([SEEDS - mix::SURGE_SEEDS - 1, SEEDS - 1]);
     for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10).chain(last_blocks) {
-        // Whether its trace is kept makes no difference either.
+        // Keeping the trace must not change the run either.
         let (first, second) = (of_seed(seed).run(false), of_seed(seed).run(true));
         assert_eq!(first.hash, second.hash, "seed {seed}");
         assert_eq!(first.injected, second.injected, "seed {seed}");

@@ -1,4 +1,4 @@
-//! One fault at a time, and exactly what must come of it.
+//! Scenarios with one fault each, and the exact behaviour that must follow.
 
 use bequest::{GroupError, NodeError, Role};
 use bequest_recovery::path::GroupPaths;
@@ -17,12 +17,12 @@ mod rollback;
 
 const ROOMY: Mix = Mix { name: "roomy", wal_bytes: 4 << 20, wal_segments: 100_000, ..QUIET };
 
-/// A world in which somebody serves.
+/// Returns a world in which a leader serves.
 fn serving(mix: &'static Mix) -> World {
     serving_with_seed(1, mix)
 }
 
-/// The same, drawn by another seed.
+/// Like [`serving`], with another seed.
 fn serving_with_seed(seed: u64, mix: &'static Mix) -> World {
     let mut world = World::new(seed, mix, false);
     world.heal();
@@ -32,7 +32,7 @@ fn serving_with_seed(seed: u64, mix: &'static Mix) -> World {
 }
 
 impl World {
-    /// Lets time pass until something is so; it must be within this long.
+    /// Runs until `condition` holds, which must happen within `within`. Returns how long it took.
     fn until(&mut self, what: &str, within: Micros, mut condition: impl FnMut(&mut World) -> bool) -> Micros {
         let (began, until) = (self.now, self.now + within);
         let reached = self.run(u64::MAX, until, |world| condition(world));
@@ -40,12 +40,12 @@ impl World {
         self.now - began
     }
 
-    /// Lets time pass, writing now and then at whoever leads.
+    /// Runs for a while, and writes to every leader at regular intervals.
     fn write_for(&mut self, duration: Micros) {
         self.write_while_waiting(duration, |_| false);
     }
 
-    /// The same until something is so, and no longer than this.
+    /// Like [`Self::write_for`], but stops early once `condition` holds.
     fn write_while_waiting(&mut self, within: Micros, mut condition: impl FnMut(&mut World) -> bool) {
         let until = self.now + within;
         let mut next = self.now;
@@ -74,7 +74,7 @@ impl World {
         self.groups[0].mirror.ballot.0.term
     }
 
-    /// Time until a write is acknowledged that was made after now.
+    /// Keeps writing until a write is acknowledged, and returns how long that took.
     fn served_again(&mut self, within: Micros) -> Micros {
         let before = self.groups[0].clients.acknowledged;
         let mut next = self.now;
@@ -112,7 +112,7 @@ fn flipped(data: &Bytes) -> Bytes {
     bytes.into()
 }
 
-/// Kills everybody, disks and all.
+/// Kills all processes and deletes their disks.
 fn kill_and_wipe_all(world: &mut World) {
     for pid in world.pids() {
         world.kill_now(pid, true);
@@ -131,7 +131,7 @@ fn everybody_stops(world: &mut World, within: Micros) -> Vec<GroupError> {
 fn a_killed_leader_is_replaced_without_waiting_for_its_session() {
     for seed in 0..50 {
         let mut world = serving_with_seed(seed, &ROOMY);
-        // Both wanted the first ballot, and who lost that race leaves the next one to others for a while.
+        // Both nodes raced for the first ballot, and the loser backs off for a while.
         world.write_for(SECOND);
         let (leader, _) = world.leader_and_follower();
         world.kill(leader, Death::Process);
@@ -155,11 +155,11 @@ fn a_leader_whose_host_is_gone_is_replaced_in_well_under_a_second() {
 fn hosts_that_vanish_again_and_again_are_all_replaced_in_well_under_a_second() {
     let mut world = serving(&ROOMY);
     for round in 0..6 {
-        // A ballot that ends younger than this makes everybody more patient, as it should.
+        // A shorter term would count as flapping, and raise the timeouts.
         world.write_for(2 * SECOND);
         let (leader, follower) = world.leader_and_follower();
         let node = world.node(leader);
-        // Its cable is pulled: nobody is told, and its process goes on.
+        // Unplug the leader's cable. No connection is reset, and its process keeps running.
         for (from, to) in [(1, 2), (2, 1)] {
             world.block(from, to, Block::Silent);
         }
@@ -184,7 +184,7 @@ fn a_zookeeper_that_turns_slow_moves_leadership_a_few_times_at_most() {
             }
         }
         let term = world.term();
-        // Forty times slower from one moment to the next.
+        // The latency rises fortyfold at once.
         world.ensemble.dragged.extend([1, 2]);
         world.write_for(40 * SECOND);
         assert!(world.term() <= term + 6, "block={block}: {} terms; {}", world.term() - term, world.describe());
@@ -203,7 +203,7 @@ fn a_zookeeper_that_stands_still_again_and_again_moves_no_leadership() {
     let (term, acknowledged) = (world.term(), world.groups[0].clients.acknowledged);
     for pause in [160, 180, 200, 220, 250, 300, 450] {
         for round in 0..60 {
-            // As long as a collection of garbage may take, at every moment of a challenge.
+            // ZooKeeper pauses as for a garbage collection, at every phase of a liveness probe.
             world.ensemble.paused_until = world.now + pause * MILLI;
             world.write_for((pause + 10 + round * 7 % 250) * MILLI);
         }
@@ -216,7 +216,7 @@ fn a_zookeeper_that_stands_still_again_and_again_moves_no_leadership() {
 fn a_zookeeper_slower_than_the_election_timeout_makes_no_nodes_take_turns() {
     const SLOW: Mix = Mix { name: "slow and roomy", zookeeper: delay(200 * MILLI, 300 * MILLI), ..ROOMY };
     let mut world = serving(&SLOW);
-    // Nothing but ZooKeeper tells whether the leader lives.
+    // Only ZooKeeper can show whether the leader is alive.
     for (from, to) in [(1, 2), (2, 1)] {
         world.block(from, to, Block::Silent);
     }
@@ -367,7 +367,7 @@ fn a_damaged_newest_snapshot_is_replaced_by_the_one_before() {
     kill_and_wipe_all(&mut world);
     world.must_serve();
     world.must_converge();
-    // Of what the next snapshot leaves, both can be read.
+    // After the next snapshot, both snapshots that the pointer names must be readable.
     world.write_while_waiting(60 * SECOND, |world| snapshots(world).0.newest != pointer.newest);
     assert!(!world.groups[0].mirror.is_damaged, "there is another snapshot: {}", world.describe());
 }
@@ -468,7 +468,7 @@ fn a_paused_leader_answers_nothing_as_leader_after_it_was_replaced() {
     world.pause(leader);
     world.served_again(5 * SECOND);
     assert!(world.leaders(0).contains_key(&follower), "{}", world.describe());
-    // It is asked before it goes on: the history checks whatever it answers.
+    // These requests arrive before it resumes. The history checker verifies every reply.
     for _ in 0..5 {
         world.read(0, leader);
         world.write(0, leader);

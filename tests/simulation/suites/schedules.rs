@@ -1,8 +1,8 @@
-//! Schedules, step by step, in which one rule alone stands between the group and a broken promise.
+//! Fixed schedules, in which a single rule keeps an invariant from breaking.
 //!
-//! Each rule of the protocol that seeds do not tell apart from its absence, because it takes too many coincidences, has
-//! one here: the order of events in which leaving it out breaks an invariant. With the rule the same events come to
-//! nothing. `planted.rs` plays every one of them with every bug.
+//! Some rules matter only after so many coincidences that random runs do not notice their absence. Each such rule has a
+//! schedule here: an order of events that breaks an invariant without the rule, and is harmless with it. `planted.rs`
+//! plays these schedules with the injected bugs.
 
 mod anchors;
 mod append_failures;
@@ -43,7 +43,7 @@ use crate::setting;
 
 macro_rules! schedules {
     ($($file:ident::$name:ident,)*) => {
-        /// All of them, by name.
+        /// All schedules, by name.
         #[cfg(planted)]
         pub const ALL: &[(&str, fn())] = &[$((stringify!($name), $file::$name),)*];
 
@@ -230,7 +230,7 @@ fn stage(mix: &'static Mix, play: impl FnOnce(&mut Stage)) {
     play(&mut Stage::new(mix));
 }
 
-/// A world without chance or faults of its own, as golden scripts have it, in which a stop is a failure.
+/// A world without randomness or faults of its own, as for golden scripts. An unexpected stop fails the test.
 struct Stage(World);
 
 impl Drop for Stage {
@@ -246,7 +246,7 @@ impl Stage {
         Self(world)
     }
 
-    /// Does what these commands of golden scripts say.
+    /// Executes commands in the syntax of golden scripts, separated by semicolons.
     fn play(&mut self, commands: &str) {
         for command in commands.split(';').map(str::trim) {
             let parsed = command.parse().unwrap_or_else(|error| panic!("{error}"));
@@ -282,14 +282,14 @@ impl Stage {
         self.0.groups[0].mirror.ballot.0.term
     }
 
-    /// Term and index of the last entry on a node's disk.
+    /// The term and index of the last entry on a node's disk.
     fn on_disk(&self, node: u64) -> (u64, u64) {
         let log = self.0.disks[&Self::place(node)].group(0).log.expect("the group is born there");
         let last = log.entries.last();
         (last.term, last.index)
     }
 
-    /// Lets things happen, one after the other, until it is so.
+    /// Dispatches one event at a time until `condition` holds.
     fn until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
         const TIMEOUT: Micros = 60 * SECOND;
         let end = self.0.now + TIMEOUT;
@@ -300,7 +300,7 @@ impl Stage {
         }
     }
 
-    /// The faults are over: everybody must serve and catch up again (I8).
+    /// Ends all faults and holds. The group must then serve, and every replica must catch up (I8).
     fn must_recover(&mut self) {
         let held: Vec<_> = self.0.held.keys().copied().collect();
         for (pid, part) in held {

@@ -35,7 +35,7 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Records a `Put` that is on its way.
+    /// Records a `Put` that is in flight.
     pub fn expect(&mut self, name: ObjectName, pack: &Pack) {
         let first = self.originals.entry(name).or_insert_with(|| pack.clone());
         assert!(first == pack, "I10: a name is written with two contents: {name} has {first:?} and {pack:?}");

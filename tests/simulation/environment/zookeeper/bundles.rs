@@ -1,4 +1,4 @@
-//! What a process' client of ZooKeeper has sent as one transaction.
+//! Tracks the requests that a ZooKeeper client has combined into one transaction.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,15 @@ use bequest_recovery::bundle::Bundle;
 use bequest_recovery::keeper::{Op, Outcome, Request, RequestId};
 use bequest_recovery::queue::Parcel;
 
-/// Those whose outcomes are known.
+/// Requests with their outcomes.
 type Known = Vec<(RequestId, Outcome)>;
-/// Those of which nothing was done.
+/// Requests that had no effect and must be sent again.
 type Again = Vec<(RequestId, Vec<Op>)>;
 
-/// Shared transactions on their way, each by the first of its requests.
+/// The combined transactions in flight, each under the ID of its first request.
 #[derive(Debug)]
 pub struct Bundles {
-    /// How many may be on their way at once.
+    /// The most that may be in flight.
     max: usize,
     sent: BTreeMap<RequestId, Sent>,
 }
@@ -31,12 +31,12 @@ impl Bundles {
         Self { max, sent: BTreeMap::new() }
     }
 
-    /// Whether there is room for one more.
+    /// Whether another one may be sent.
     pub fn room(&self) -> bool {
         self.sent.len() < self.max
     }
 
-    /// Keeps in mind what is sent; returns its name.
+    /// Records a transaction that is being sent, and returns its ID.
     pub fn send(&mut self, parcel: &Parcel<RequestId>) -> RequestId {
         let name = *parcel.owners.first().expect("somebody waits for it");
         if let (Some(bundle), Request::Multi(ops)) = (&parcel.bundle, &parcel.request) {
@@ -46,17 +46,17 @@ impl Bundles {
         name
     }
 
-    /// Whether it is on its way with others, by another's name.
+    /// Whether a request is part of a combined transaction in flight.
     pub fn carries(&self, id: RequestId) -> bool {
         self.sent.values().any(|sent| sent.members.contains(&id))
     }
 
-    /// What was sent by this name is lost: all of this is unknown.
+    /// Forgets a lost transaction, and returns its requests. Their outcomes are unknown.
     pub fn lost(&mut self, name: RequestId) -> Vec<RequestId> {
         self.sent.remove(&name).map_or_else(|| vec![name], |sent| sent.members)
     }
 
-    /// What was sent by this name is answered: whose outcome is known by it, and what is to be sent again.
+    /// Splits a transaction's outcome into those of its requests, and returns the requests to send again.
     pub fn answered(&mut self, name: RequestId, outcome: Outcome) -> (Known, Again) {
         let Some(Sent { members, bundle, ops }) = self.sent.remove(&name) else {
             return (vec![(name, outcome)], Vec::new());

@@ -1,4 +1,4 @@
-//! How connections to ZooKeeper are lost and found again.
+//! The loss of a ZooKeeper connection, and reconnection.
 
 use bequest::replica::event::Event;
 use bequest_recovery::keeper::{KeeperEvent, SessionNumber};
@@ -11,7 +11,7 @@ use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::mix::{Micros, MILLI};
 
 impl World {
-    /// A connection ends and its client finds out. Up to `adrift` requests stay in the server's socket.
+    /// Breaks a connection, and the client notices at once. Up to `adrift` requests stay in the server's socket.
     pub fn break_connection(&mut self, pid: Pid, adrift: usize) {
         let now = self.now;
         let Some(client) = self.zk_client(pid) else { return };
@@ -62,7 +62,7 @@ impl World {
         self.after_connection_lost(pid);
     }
 
-    /// Has the client try for a connection soon.
+    /// Schedules an attempt to connect.
     pub fn after_connection_lost(&mut self, pid: Pid) {
         let Some(mut rng) = self.rng_of(pid, Component::Connection) else { return };
         let delay = rng.random_range(MILLI..50 * MILLI);
@@ -136,7 +136,7 @@ impl World {
         self.deliver_responses();
     }
 
-    /// A client finds its connection dead that has been so for a while.
+    /// Lets a client notice that its connection has been dead for a while.
     pub fn notice(&mut self, pid: Pid, connection: u64) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.paused {
@@ -152,7 +152,7 @@ impl World {
         }
     }
 
-    /// Takes a part of a connection's life away; the client notices after a while.
+    /// Silences a connection in one direction or both. The client notices after the delay `notice`.
     pub fn mute(&mut self, pid: Pid, mute: Silence, notice: Micros) {
         let now = self.now;
         let Some(client) = self.zk_client(pid) else { return };

@@ -1,4 +1,4 @@
-//! ZooKeeper sessions: how they fall silent, expire, and outlive their processes.
+//! ZooKeeper sessions: how they go silent, expire, and outlive their processes.
 
 use bequest::replica::event::Event;
 use bequest_recovery::keeper::{KeeperEvent, SessionNumber};
@@ -12,7 +12,7 @@ use crate::faults::crash::Death;
 use crate::faults::mix::MILLI;
 
 impl World {
-    /// The client learns, or decides, that its session is over; it goes for a new one.
+    /// Handles a client that learns or decides that its session has ended. It then opens a new one.
     pub fn session_over(&mut self, pid: Pid) {
         let Some(mut rng) = self.rng_of(pid, Component::Connection) else { return };
         let half = rng.random_bool(0.5);
@@ -31,7 +31,7 @@ impl World {
         self.after_connection_lost(pid);
     }
 
-    /// The ensemble ends a session.
+    /// Expires a session in the ensemble.
     pub fn expire_session(&mut self, session: SessionId) {
         if !self.zoo.alive(session) {
             return;
@@ -50,7 +50,7 @@ impl World {
         self.deliver_responses();
     }
 
-    /// Has the ensemble look at a session that fell silent, once its time is over.
+    /// Schedules the ensemble's check of a silent session for the end of its timeout.
     pub fn watch_session(&mut self, session: SessionId) {
         self.ensemble.silent.entry(session).or_insert(self.now);
         let slack = self.rng(StreamId::Session(session.0)).random_range(0..SESSION_TIMEOUT / 3);
@@ -71,7 +71,7 @@ impl World {
         }
     }
 
-    /// A paused process goes on, or a mute ends: the ensemble hears of the session again, if it still has it.
+    /// Lets the ensemble hear from a resumed process again, unless its connection is silent or its session has expired.
     pub fn end_silence(&mut self, pid: Pid) {
         let Some(client) = self.zk_client(pid) else { return };
         let (Some(connection), Some(session)) = (client.connection, client.session) else { return };
@@ -85,7 +85,7 @@ impl World {
         }
     }
 
-    /// How many of the requests in a broken connection's socket stay there, to be served late; the others are lost.
+    /// Draws how many requests in a broken connection's socket are served late. The others are lost.
     pub fn adrift(&mut self, rng: &mut SimRng, waiting: usize) -> usize {
         let adrift = rng.random_range(0..=waiting);
         if adrift > 0 && self.try_inject(rng, "adrift", || format!("{adrift} of {waiting} requests")) {
@@ -95,7 +95,8 @@ impl World {
         }
     }
 
-    /// What a dead process leaves at ZooKeeper: a session that lives on for a while, and requests in a socket.
+    /// Handles the session of a process that dies. The session may live on until it expires, with requests left in its
+    /// socket.
     pub fn abandon_session(&mut self, pid: Pid, death: Death) {
         let Some(client) = self.zk_client(pid) else { return };
         let Some(session) = client.session else { return };

@@ -1,8 +1,8 @@
-//! What can be drawn to hurt.
+//! The weighted faults. [`Weights`] describes each of them.
 
 use super::Weights;
 
-/// A fault by name.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fault {
     Kill,
@@ -87,7 +87,7 @@ impl Fault {
         Self::Surge,
     ];
 
-    /// In words.
+    /// Its name in the coverage table.
     pub fn name(self) -> &'static str {
         match self {
             Self::Kill => "killed",
@@ -131,7 +131,7 @@ impl Fault {
         }
     }
 
-    /// Its name in a script.
+    /// Its name in replay scripts.
     pub fn word(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -177,7 +177,7 @@ impl Fault {
 }
 
 impl Weights {
-    /// All of them by name, to be drawn from.
+    /// Every fault with its weight.
     pub fn list(&self) -> [(Fault, u32); 38] {
         use Fault::*;
         [

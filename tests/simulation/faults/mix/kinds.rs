@@ -1,4 +1,4 @@
-//! Every kind of run there is.
+//! The definitions of all mixes.
 
 use super::{delay, Administration, Forwarding, Machines, Micros, Mix, StoreMix, Weights, MILLI, SECOND};
 
@@ -139,7 +139,7 @@ const TWO: Mix = Mix {
     adjust: |_, _| {},
 };
 
-/// ZooKeeper goes back to an older state, after what is usual before it.
+/// The usual faults, followed by a rollback of ZooKeeper.
 const BACKWARDS: Mix = Mix {
     name: "backwards",
     share: 1,
@@ -166,7 +166,7 @@ pub const MIXES: &[Mix] = &[
     TWO,
     Mix { name: "embedded", share: 2, fast_timeout: None, ..TWO },
     Mix { name: "legacy", share: 2, ..TWO.legacy() },
-    // Deaths of whole machines and disks, one after the other, and little else.
+    // Frequent crashes and lost disks, and little else.
     Mix {
         name: "rebirth",
         share: 4,
@@ -176,7 +176,7 @@ pub const MIXES: &[Mix] = &[
         killed_in_step: 60,
         ..TWO
     },
-    // Nothing dies; only the connections to ZooKeeper do.
+    // No process crashes, but the connections to ZooKeeper fail.
     Mix {
         name: "connections",
         share: 3,
@@ -197,7 +197,8 @@ pub const MIXES: &[Mix] = &[
         killed_in_step: 0,
         ..TWO
     },
-    // One node's way to ZooKeeper is much slower than the other's: while one still reads, the other leads and trims.
+    // One node's path to ZooKeeper is much slower than the other's. While it still reads, the other one leads and
+    // trims.
     Mix {
         name: "dragged",
         share: 2,
@@ -220,7 +221,7 @@ pub const MIXES: &[Mix] = &[
         wal_segments: 12,
         ..TWO
     },
-    // The same node is started twice, again and again, while the first of the two is out of sight.
+    // Nodes are often started twice, while their first process is paused or unreachable.
     Mix {
         name: "twins",
         share: 1,
@@ -229,7 +230,7 @@ pub const MIXES: &[Mix] = &[
         killed_in_step: 0,
         ..TWO
     },
-    // One node alone, whose requests come late or are refused: nobody but itself can put it right.
+    // A single node, whose requests are late or refused. It must recover without a peer.
     Mix {
         name: "alone",
         share: 1,
@@ -241,7 +242,7 @@ pub const MIXES: &[Mix] = &[
         killed_in_step: 0,
         ..TWO
     },
-    // One server, so that a session never moves and what drifts in its sockets is always served, late.
+    // With one server a session never moves, so the requests that are left in its sockets are always served late.
     Mix {
         name: "late",
         share: 2,
@@ -254,7 +255,7 @@ pub const MIXES: &[Mix] = &[
         wal_segments: 16,
         ..TWO
     },
-    // Nothing dies; only the nodes cannot reach each other.
+    // No process crashes, but the links between the nodes fail.
     Mix {
         name: "partitions",
         share: 2,
@@ -266,7 +267,7 @@ pub const MIXES: &[Mix] = &[
         killed_in_step: 0,
         ..TWO
     },
-    // Disks fail, fill up, are damaged and put back to what they were.
+    // Disks fail, fill up, become corrupt and are restored from backups.
     Mix {
         name: "disks",
         share: 2,
@@ -289,7 +290,7 @@ pub const MIXES: &[Mix] = &[
         downtime: delay(MILLI, 150 * MILLI),
         ..TWO
     },
-    // Clocks leap, drift and stand still.
+    // Clocks jump, drift and stop.
     Mix {
         name: "clocks",
         share: 2,
@@ -307,7 +308,7 @@ pub const MIXES: &[Mix] = &[
         fault_interval: delay(100 * MILLI, 1_500 * MILLI),
         ..TWO
     },
-    // Hardly any fault: the paths without them, snapshots and trimming at full speed.
+    // Faults are rare, which exercises the normal paths, with snapshots and trimming at full speed.
     Mix {
         name: "calm",
         share: 1,
@@ -326,7 +327,7 @@ pub const MIXES: &[Mix] = &[
         wal_segments: 24,
         ..TWO
     },
-    // Room for one entry and one segment at a time.
+    // Each segment has one entry, and only one segment is in flight.
     Mix {
         name: "narrow",
         share: 1,
@@ -337,14 +338,14 @@ pub const MIXES: &[Mix] = &[
         wal_segments: 20,
         ..TWO
     },
-    // A log too long to be snapshotted within a run: long replays.
+    // The WAL is so large that no snapshot is taken, which makes replays long.
     Mix { name: "deep", share: 2, wal_bytes: 4 << 20, wal_segments: 100_000, early_snapshots: None, ..TWO },
     // Several groups share a session, a registration and the links.
     Mix { name: "groups", share: 3, groups: 3, clients: 2, ..TWO },
     Mix { name: "one", share: 2, nodes: 1, ..TWO },
     Mix { name: "three", share: 2, nodes: 3, ..TWO },
     Mix { name: "five", share: 1, nodes: 5, clients: 4, ..TWO },
-    // Much to write in several groups and few transactions at once: requests of different groups share them.
+    // Several busy groups have few transactions in flight, so requests of different groups are combined.
     Mix {
         name: "shared",
         share: 2,
@@ -475,7 +476,7 @@ const STORE: Mix = Mix {
 /// The runs with a snapshot store.
 pub const STORES: &[Mix] = &[
     Mix { share: 2, ..STORE },
-    // Leaders are deposed and paused while their requests and replies are on their way.
+    // Leaders are deposed and paused while their requests and replies are in flight.
     Mix {
         name: "store-late",
         store: Some(StoreMix { pack_bytes: 150, snapshot_slowdown: 4, late: 400, ..UNRELIABLE }),
@@ -632,7 +633,7 @@ pub const SPREADS: &[Mix] = &[
     Mix { name: "spread-mixed", nodes: 3, spreading_nodes: &[1, 3], lead_near_zookeeper: true, ..SPREAD },
 ];
 
-/// Two nodes, no fault and no client: what happens is what a scenario does.
+/// Two nodes without faults or clients, for scenarios that supply their own.
 pub const QUIET: Mix = Mix {
     name: "quiet",
     share: 0,
@@ -661,7 +662,7 @@ const OPERATOR: Mix = Mix {
     ..QUIET
 };
 
-/// The runs of `operator.rs`, which injects its own faults.
+/// The runs of `suites/operator.rs`, which injects its own faults.
 pub const OPERATED: &[Mix] = &[
     OPERATOR,
     Mix {

@@ -1,11 +1,11 @@
-//! Failures that are made up, by somebody who watches a real run, and what shrinking leaves of them.
+//! Tests of shrinking, with artificial failures that depend on the faults of a real run.
 
 use super::*;
 use crate::faults::decisions::InjectedFault;
 use crate::faults::shrink::RunResult;
 use crate::of_seed;
 
-/// Watches a run, and says that it failed if these came true in this order.
+/// Executes a run, and reports a failure if it injected these kinds of fault in this order.
 fn fails_after(trial: &Trial, kinds: &[&str]) -> RunResult {
     let mut run_result = trial.run(false);
     let mut wanted = kinds.iter().peekable();
@@ -25,7 +25,7 @@ fn a_failing_run_is_shrunk_to_what_it_takes_and_its_script_replays_it() {
     let shrunk = shrink(&trial, RUNS, play).expect("it fails");
     assert!(shrunk.minimal && shrunk.runs <= RUNS, "{} runs", shrunk.runs);
     let left = &shrunk.run_result.injected;
-    // What is aimed at a step takes what brings that about.
+    // A targeted fault also needs the faults that lead to its step.
     assert!(left.len() <= 2 * KINDS.len(), "of {} decisions: {left:?}", shrunk.from);
     assert!(shrunk.from > 20 * KINDS.len(), "many were drawn: {}", shrunk.from);
 
@@ -91,7 +91,8 @@ fn a_fault_that_is_ruled_out_moves_no_other_fault() {
         let allowed = Allowed::Without([out.1.clone()].into());
         let others = faults(&Trial { allowed, ..trial });
         let all: Vec<_> = all.into_iter().filter(|fault| *fault != out).collect();
-        // How many there are is for the run to say: without a fault as many steps may take longer, or less long.
+        // The number of faults may differ, because the same number of steps takes more or less time without one of
+        // them.
         let both = all.len().min(others.len());
         assert!(both > 3, "seed {seed}: {all:?}");
         assert_eq!(all[..both], others[..both], "seed {seed} without {out:?}");
@@ -108,7 +109,7 @@ fn no_script_that_is_kept_fails_any_more() {
         let Allowed::Only(names) = &script.trial.allowed else { panic!("{name}: a script says what is allowed") };
         println!("{name}: {} of {} decisions came true", run_result.injected.len(), names.len());
         assert_eq!(run_result.failure, None, "{name}");
-        // As code and world change, decisions get other names. One that nothing comes of shows nothing.
+        // Changes to the core or the simulator change the faults' names. A script that injects nothing tests nothing.
         assert!(
             names.is_empty() || !run_result.injected.is_empty(),
             "{name}: none of its decisions comes true any more"

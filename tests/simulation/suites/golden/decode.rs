@@ -1,7 +1,7 @@
-//! Requests, paths and records in the protocol's words.
+//! Describes ZooKeeper requests, paths and records in the protocol's terms.
 //!
-//! A transaction has a short name only where every one of its operations is as the protocol says; any other is listed
-//! operation by operation, so that a fence left out shows.
+//! A transaction gets a short name, such as `append`, only if all its operations are as the protocol requires. Any
+//! other is listed operation by operation, so that a missing fence shows in the transcript.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,9 @@ use crate::environment::bootstrap;
 /// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Reads.
+    /// A read without a watch.
     Read,
-    /// Reads what every node looks at again and again.
+    /// A read with a watch, which every node repeats regularly.
     Poll,
     /// A transaction that changes nothing.
     Check,
@@ -26,13 +26,13 @@ pub enum Kind {
     Write,
 }
 
-/// Short names of chunks, in the order in which they were seen.
+/// Describes requests. It numbers the chunks in the order in which it first sees them.
 #[derive(Debug, Default)]
 pub struct Decoder {
     chunks: BTreeMap<String, usize>,
 }
 
-/// A znode.
+/// A parsed znode path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Place {
     Ballot,
@@ -58,7 +58,7 @@ fn ballot(ballot: &Ballot) -> String {
     format!("b{}.n{}{vacant}", ballot.term, ballot.node)
 }
 
-/// Indexes from one to another.
+/// Formats an inclusive range of indexes.
 pub fn span(first: u64, last: u64) -> String {
     if first == last {
         first.to_string()
@@ -94,7 +94,7 @@ impl Place {
 }
 
 impl Decoder {
-    /// A znode's name.
+    /// Returns a znode's short name.
     pub fn path(&mut self, path: &str) -> String {
         match Place::of(path) {
             Place::Ballot => "ballot".to_owned(),
@@ -145,7 +145,7 @@ impl Decoder {
         }
     }
 
-    /// What is written there.
+    /// Describes the data that is written to a znode.
     pub fn content(&mut self, path: &str, data: &Bytes) -> String {
         let place = self.path(path);
         let said = match Place::of(path) {
@@ -226,7 +226,7 @@ impl Decoder {
             })
             .collect();
         let creates = creates?;
-        // A bucket comes before the first znode in it.
+        // A bucket is created just before its first segment.
         let fits = |bucket: &Place, inside: &Place| match (bucket, inside) {
             (Place::Bucket(wal, _), Place::Segment(same, _)) => wal == same,
             (Place::Segment(..), _) => true,
@@ -253,7 +253,7 @@ impl Decoder {
         Some(format!("append {} ({place})", span(*first, segment.prev_index + segment.entries.len() as u64)))
     }
 
-    /// A request, and what it does.
+    /// Describes and classifies a request.
     pub fn request(&mut self, request: &Request) -> (String, Kind) {
         match request {
             // Every transaction of a group checks the anchor. `Mirror` asserts that, so scripts omit it.
@@ -310,7 +310,7 @@ impl Decoder {
         (words, Kind::Write)
     }
 
-    /// What became of a transaction.
+    /// Describes a request's outcome.
     pub fn outcome(&mut self, request: &Request, outcome: &Outcome) -> String {
         match outcome {
             Outcome::Ok(_) => "done".to_owned(),
@@ -330,7 +330,7 @@ impl Decoder {
         }
     }
 
-    /// Paths in a text, replaced by their names.
+    /// Replaces the paths in a text with their short names.
     pub fn text(&mut self, text: &str) -> String {
         let word = |word: &str| match word.split_once("path=") {
             Some(("", path)) => self.path(path.trim_end_matches(';')),

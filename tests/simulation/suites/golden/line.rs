@@ -1,26 +1,26 @@
-//! Lines of a tale, and how they are put together.
+//! The lines of a transcript, and how they are condensed.
 
-/// How much a cause says.
+/// Decides when an input is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Importance {
-    /// Told only where there is no other cause for an effect.
+    /// Shown only if an effect has no other cause.
     Low,
-    /// Told where it has an effect.
+    /// Shown if the step has an effect.
     Normal,
-    /// Always told.
+    /// Always shown.
     High,
 }
 
-/// Something a core wants done.
+/// The description of one effect.
 #[derive(Debug)]
 pub struct EffectText {
     pub words: String,
     pub read: bool,
-    /// A look that showed nothing new.
+    /// The effect is a poll that found nothing new, and is not shown.
     pub dropped: bool,
 }
 
-/// One step of a core, or something that happened beside.
+/// One step of a core, or one event outside the cores.
 #[derive(Debug, Default)]
 pub struct Line {
     pub who: String,
@@ -29,14 +29,14 @@ pub struct Line {
     pub dropped: bool,
 }
 
-/// Adds a cause that is not there yet.
+/// Adds a cause unless it is already listed.
 pub fn push_once(list: &mut Vec<(Importance, String)>, cause: (Importance, String)) {
     if !list.contains(&cause) {
         list.push(cause);
     }
 }
 
-/// What a peer says, or is told, several times in a row is said once.
+/// Merges consecutive messages from or to the same peer.
 fn merged<'a>(all: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut list: Vec<String> = Vec::new();
     let mut before = "";
@@ -53,7 +53,7 @@ fn merged<'a>(all: impl Iterator<Item = &'a str>) -> Vec<String> {
     list
 }
 
-/// Lines that come again and again, in the same order, are told once.
+/// Replaces the repetitions of a sequence of lines with their number.
 fn folded(text: &[String]) -> Vec<String> {
     let mut list = Vec::new();
     let mut rest = text;
@@ -88,7 +88,7 @@ impl Line {
         }
     }
 
-    /// A step that does nothing but read.
+    /// Whether the step does nothing but read.
     pub fn only_reads(&self) -> bool {
         !self.dropped
             && self.shown().count() > 0
@@ -96,7 +96,7 @@ impl Line {
             && self.causes.iter().all(|(importance, _)| *importance != Importance::High)
     }
 
-    /// As text, if there is something to tell.
+    /// Formats the line, or returns `None` if it has nothing to show.
     pub fn text(&self) -> Option<String> {
         let least = self.least();
         let causes = self.causes.iter().filter(|(importance, _)| *importance >= least).map(|(_, words)| words.as_str());
@@ -121,7 +121,7 @@ impl Line {
     }
 }
 
-/// Lines as text.
+/// Formats a sequence of lines.
 pub fn render(lines: &[Line]) -> Vec<String> {
     let mut text: Vec<String> = Vec::new();
     let mut lines = lines.iter().peekable();
@@ -130,7 +130,7 @@ pub fn render(lines: &[Line]) -> Vec<String> {
             text.extend(line.text());
             continue;
         }
-        // Reads that follow each other are one line, whatever answers come between.
+        // Consecutive reads share one line, whatever responses arrive between them.
         let mut words: Vec<&str> = line.shown().map(|effect_text| effect_text.words.as_str()).collect();
         while let Some(next) =
             lines.next_if(|next| next.text().is_none() || (next.only_reads() && next.who == line.who))

@@ -1,5 +1,5 @@
-//! What nodes say to each other, in words. Bodies are read with a decoder of this file's own, so that a change of what
-//! is on the wire shows here.
+//! Describes the messages between nodes. This file has its own decoder, so that a change of the wire format shows in
+//! the scripts.
 
 use bequest::replica::event::NodeId;
 use bytes::Bytes;
@@ -79,7 +79,7 @@ struct RaftBytes {
     message: Vec<u8>,
 }
 
-/// A message, and whether it is only a sign of life.
+/// Describes a message, and returns whether it is only a heartbeat.
 pub fn message(bytes: &Bytes) -> (String, bool) {
     let Some(body) = Envelope::decode(bytes.clone()).ok().and_then(|envelope| envelope.body) else {
         return ("a message nobody understands".to_owned(), false);
@@ -100,7 +100,7 @@ pub fn message(bytes: &Bytes) -> (String, bool) {
     }
 }
 
-/// A heartbeat as if it were of another term; `None` if it is none.
+/// Returns a Raft heartbeat with its term replaced, or `None` for any other message.
 pub fn of_term(bytes: &Bytes, term: u64) -> Option<Bytes> {
     let mut envelope = Envelope::decode(bytes.clone()).ok()?;
     let Some(Body::Raft(raft)) = &mut envelope.body else { return None };

@@ -1,7 +1,8 @@
-//! Scripts: the rule, what is done to the world, and what must come of it.
+//! The syntax of golden scripts.
 //!
-//! A script is text. Lines that begin with `#` state the rule. Then come blocks, parted by empty lines: commands, `---`,
-//! and what happened. `given` before a command leaves out what comes of it: another script shows it.
+//! A script begins with lines that start with `#` and state its rule. Blocks follow, separated by empty lines. Each has
+//! commands, a line `---`, and the expected transcript. The prefix `given` omits a command's transcript, because
+//! another script shows it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +10,7 @@ use std::str::FromStr;
 use crate::faults::hold::HoldPoint;
 use crate::faults::mix::{Micros, MILLI, SECOND};
 
-/// Where a script is wrong, or its world.
+/// A syntax error, or a command that could not be executed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failure {
     /// Counted from 1.
@@ -23,16 +24,16 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What a script is made of.
+/// A parsed script.
 #[derive(Debug)]
 pub struct Script {
     pub blocks: Vec<Block>,
 }
 
-/// Commands, and what must come of them.
+/// Some commands and their expected transcript.
 #[derive(Debug)]
 pub struct Block {
-    /// Everything up to the line `---`, as it was written.
+    /// The original lines, up to and including `---`.
     pub head: Vec<String>,
     pub steps: Vec<Step>,
     pub expected: Vec<String>,
@@ -42,7 +43,7 @@ pub struct Block {
 #[derive(Debug)]
 pub struct Step {
     pub line: usize,
-    /// What comes of it is not told.
+    /// The command's transcript is omitted.
     pub given: bool,
     pub command: Command,
 }
@@ -54,95 +55,95 @@ pub enum End {
     ZooKeeper,
 }
 
-/// A znode, in words.
+/// A znode that a script can delete or corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Ballot,
     Genesis,
     Pointer,
-    /// The newest snapshot's.
+    /// The manifest of the newest snapshot.
     Manifest,
-    /// The one that holds this index.
+    /// The segment that holds this index.
     Segment(u64),
 }
 
-/// What can be done to a world.
+/// An action of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Before everything else: a bound of the group or of the core.
+    /// Sets a limit of the group or the core. It must precede all other commands.
     Set(String, u64),
     Start(Vec<u64>),
-    /// A second process of a node, on another host.
+    /// Starts a second process of a node, on another host.
     StartElsewhere(u64),
     Kill(Vec<u64>),
-    /// Deletes the disks of nodes that do not run.
+    /// Deletes the disks of nodes that are not running.
     Wipe(Vec<u64>),
     Pause(u64),
     Continue(u64),
     ShutDown(u64),
     HandOver(u64),
-    /// So many writes at once.
+    /// Proposes this many writes at once.
     Propose(u64, u64),
     OpenSession(u64),
     ProposeInSession(u64),
-    /// Once more, the oldest request that was not answered.
+    /// Retries the session's oldest unanswered request.
     Retry(u64),
     Read(u64),
     /// A write that works on any node.
     Submit(u64),
     /// A linearizable read that works on any node.
     Query(u64),
-    /// Packets vanish.
+    /// Drops all packets on a path.
     Cut(u64, End),
-    /// Connections are refused.
+    /// Refuses connections between two nodes.
     Refuse(u64, u64),
     Heal(u64, End),
-    /// Nothing goes through a connection to ZooKeeper any more, or no answer does.
+    /// Silences a ZooKeeper connection in both directions, or drops only the responses.
     Mute {
         node: u64,
         answers: bool,
     },
-    /// A connection to ZooKeeper ends; so many requests stay in its socket.
+    /// Breaks a ZooKeeper connection, and leaves this many requests in the server's socket.
     Break {
         node: u64,
         leaving: u64,
     },
     Expire(u64),
-    /// What is left in sockets is served by hand alone.
+    /// From now on, only [`Self::ServeSocket`] serves the requests that are left in sockets.
     KeepSockets,
-    /// One request of those that are left in sockets is served.
+    /// Serves one request that was left in a socket.
     ServeSocket,
     Hold(u64, HoldPoint),
-    /// Lets everything go on, or just so many of what waits.
+    /// Ends a hold, or releases only this many of its events.
     Release(u64, HoldPoint, Option<u64>),
     Delete(Target),
     Damage(Target),
-    /// ZooKeeper loses everything, and the group is founded once more.
+    /// Wipes ZooKeeper, and creates the group again with another uuid.
     FoundAnew,
     Pass(Micros),
     Until(Condition),
 }
 
-/// What can be waited for.
+/// A condition that a script can wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     Leads(u64),
     Follows(u64),
     Succeeds(u64),
-    /// It refuses the group, or to run at all.
+    /// The node has stopped the group, or itself, with an error.
     Stops(u64),
-    /// Its process ended.
+    /// The node's process has exited.
     Ends(u64),
     Applied(u64, u64),
     /// ZooKeeper has the group's log up to an index.
     Holds(u64),
-    /// The newest snapshot is of this index, or a later one.
+    /// The newest snapshot has at least this index.
     Snapshot(u64),
-    /// Its session is over, whether it knows or not.
+    /// The node's session has expired, whether or not the node knows.
     Expired(u64),
-    /// Every client was answered.
+    /// Every client request has been answered.
     Answered,
-    /// Nothing happened for a while that would be told.
+    /// The transcript has recorded no activity for a while.
     Quiet,
 }
 

@@ -1,4 +1,4 @@
-//! Where scripts are played: a world without chance, in which nothing happens but what a script does.
+//! Executes golden scripts in a simulation without randomness, whose only faults and requests are the script's.
 
 use bequest::replica::event::Event;
 use bequest::replica::status::Role;
@@ -18,7 +18,7 @@ use crate::environment::zookeeper::Silence;
 use crate::faults::crash::Death;
 use crate::faults::mix::{Delay, Micros, Mix, MILLI, QUIET, SECOND};
 
-/// Everything takes as long every time, and what is further away takes longer.
+/// All latencies are constant, and grow with the distance from the core.
 pub const CALM: Mix = Mix {
     name: "golden",
     clients: 1,
@@ -36,19 +36,19 @@ pub const CALM: Mix = Mix {
 /// Golden scripts and the model's traces cover the protocol alone, without reports and notes.
 const RECORDED: Mix = CALM.legacy();
 
-// A condition that does not hold after this long never will.
+// The longest wait for a condition.
 const TIMEOUT: Micros = 60 * SECOND;
-// Longer than three beats.
+// Longer than three heartbeat intervals.
 const QUIET_FOR: Micros = 100 * MILLI;
 
 const fn fixed(delay: Micros) -> Delay {
     Delay { min: delay, max: delay }
 }
 
-/// Plays a script: the script as it should be, with what happened behind the commands.
+/// Plays a script, and returns it with the actual transcript in place of the expected one.
 ///
 /// # Errors
-/// If it is no script, or the world does not allow a command.
+/// If the script is invalid, or a command cannot be executed.
 pub fn play(text: &str) -> Result<String, Failure> {
     let script: Script = text.parse()?;
     let mut stage = Stage { mix: RECORDED, world: None };
@@ -61,7 +61,8 @@ pub fn play(text: &str) -> Result<String, Failure> {
             stage.carry_out(step)?;
             spans.push((step.given, mark, stage.transcript().map_or(0, Transcript::mark)));
         }
-        // A look is found to have shown nothing only once it is answered: lines are written down at the end.
+        // Only a poll's response shows whether it found anything new, so the lines are formatted at the end of the
+        // block.
         for (given, from, to) in spans {
             if let (false, Some(transcript)) = (given, stage.transcript()) {
                 lines.extend(transcript.between(from, to));
@@ -87,7 +88,7 @@ impl Stage {
             Command::Set(what, value) => self.set(what, *value),
             command => {
                 let mix = self.mix;
-                // A script's bounds live as long as the test program.
+                // A world needs a static mix, so this one is leaked.
                 let world = self.world.get_or_insert_with(|| calm(Box::leak(Box::new(mix))));
                 world.execute(command)
             }
@@ -113,7 +114,7 @@ impl Stage {
     }
 }
 
-/// A world without chance, to be told what to do.
+/// Creates a world without randomness, which is driven by [`World::execute`].
 pub fn empty() -> World {
     calm(&RECORDED)
 }
@@ -121,7 +122,7 @@ pub fn empty() -> World {
 fn calm(mix: &'static Mix) -> World {
     let mut world = World::empty(RngStreams::even(), mix, false);
     world.is_manual = true;
-    // Stops are what some scripts are about; all others show that there are none.
+    // Some scripts are about stops. In all others, the transcript shows that there is none.
     world.expects_stops = true;
     world.transcript = Some(Transcript::behind(&world.zoo));
     world
@@ -136,10 +137,10 @@ impl World {
         self.at(own(node)).ok_or_else(|| format!("n{node} does not run"))
     }
 
-    /// Does what a command says.
+    /// Executes a command.
     ///
     /// # Errors
-    /// If the world does not allow it.
+    /// If the command is impossible in the current state, or its condition never holds.
     pub fn execute(&mut self, command: &Command) -> Result<(), String> {
         match command {
             Command::Set(..) => return Err("set comes before everything else".to_owned()),
@@ -171,7 +172,7 @@ impl World {
             Command::HandOver(node) => self.send_event(self.of(*node)?, Event::HandOver { group: number(0) }),
             Command::Pass(time) => {
                 let until = self.now + time;
-                // Something must happen at the end, or time would stand still.
+                // Time advances only with events, so schedule one at the end.
                 self.after(*time, SimEvent::Moment);
                 self.run(u64::MAX, until, |_| false);
             }
@@ -216,7 +217,7 @@ impl World {
             Command::Heal(node, End::Node(other)) => {
                 self.network.blocked.retain(|ends, _| *ends != (*node, *other) && *ends != (*other, *node));
             }
-            // Its client notices when the connection is broken by a command.
+            // The client notices nothing until a command breaks the connection.
             Command::Mute { node, answers } => {
                 let silence = if *answers { Silence::Answers } else { Silence::Both };
                 self.mute(self.of(*node)?, silence, TIMEOUT * 60);
@@ -313,7 +314,7 @@ impl World {
         if self.holds(condition) {
             return Ok(());
         }
-        // Where nothing happens at all, time passes all the same.
+        // These events make time pass even if nothing else happens.
         for tick in 1..=TIMEOUT / QUIET_FOR {
             self.after(tick * QUIET_FOR, SimEvent::Moment);
         }

@@ -1,9 +1,9 @@
-//! What happens in a world, told in the protocol's words: one line for each step of a core, as what it was told and,
-//! behind the arrow, what it wants done, in that order.
+//! The transcript of a run, in the protocol's terms. Each step of a core is one line: its inputs, an arrow, and its
+//! effects in order.
 //!
-//! Left out are beats, looks at znodes that show nothing new, and what of a cause says nothing. Never left out is what
-//! changes ZooKeeper, a disk or a machine, or what a client is told: what a transaction did whose answer never reaches
-//! the one who asked is told in a line of its own.
+//! The transcript omits heartbeats, polls that find nothing new, and unimportant inputs. It never omits a change to
+//! ZooKeeper, a disk or a state machine, or a reply to a client. A transaction whose response never reaches its sender
+//! gets a line of its own.
 
 use std::collections::BTreeMap;
 
@@ -30,46 +30,46 @@ struct PendingRequest {
     at: (usize, usize),
 }
 
-/// The story so far.
+/// The transcript so far.
 #[derive(Debug, Default)]
 pub struct Transcript {
     decoder: Decoder,
     lines: Vec<Line>,
-    /// When something was told last that is more than a look.
+    /// The time of the last line that is more than a read.
     pub last_at: Micros,
     now: Micros,
     current: Option<Pid>,
-    /// Names of processes, and the numbers by which they tell themselves from others.
+    /// Each process's name and nonce.
     names: BTreeMap<Pid, (String, u64)>,
     tokens: BTreeMap<Token, String>,
     reads: u64,
     asked: BTreeMap<(Pid, RequestId), PendingRequest>,
-    /// What each process saw when it looked last.
+    /// The last result of each process's polls.
     seen: BTreeMap<(Pid, String), String>,
     roles: BTreeMap<Pid, (Role, Mode)>,
-    /// Transactions whose answers have not arrived: the line that tells of each.
+    /// The transactions whose responses have not arrived, each with the index of its line.
     unanswered: Vec<(Pid, Vec<Op>, usize)>,
     followed: usize,
     generation: u64,
 }
 
 impl Transcript {
-    /// A tale of what is not there yet.
+    /// Creates a transcript that omits ZooKeeper's earlier transactions.
     pub fn behind(zoo: &ZooModel) -> Self {
         Self { followed: zoo.log().len(), generation: zoo.generation(), ..Self::default() }
     }
 
-    /// Lines told so far; what is told later begins there.
+    /// The current position, for [`Self::between`].
     pub fn mark(&self) -> usize {
         self.lines.len()
     }
 
-    /// What was told between two marks.
+    /// Formats the lines between two positions.
     pub fn between(&self, from: usize, to: usize) -> Vec<String> {
         render(&self.lines[from..to])
     }
 
-    /// A process has begun to live.
+    /// Registers a process that has started.
     pub fn process_started(&mut self, pid: Pid, place: Place, nonce: u64) {
         let name = format!("n{}{}", place.node, if place.host == 0 { "" } else { "'" });
         self.names.insert(pid, (name, nonce));
@@ -79,7 +79,7 @@ impl Transcript {
         self.names.get(&pid).map(|(name, _)| name.clone()).unwrap_or_else(|| format!("{pid:?}"))
     }
 
-    /// A client asks something.
+    /// Names a client's request.
     pub fn asked(&mut self, token: Token, purpose: &Purpose) {
         let name = match purpose {
             Purpose::Write { value } => format!("v{value}"),
@@ -104,7 +104,7 @@ impl Transcript {
         self.lines.push(Line { who, causes: vec![(Importance::High, words)], ..Line::default() });
     }
 
-    /// A core is told something.
+    /// Begins the line for a step of a core, with its inputs.
     pub fn record_inputs(&mut self, now: Micros, pid: Pid, inputs: &[Input]) {
         self.now = now;
         self.current = Some(pid);
@@ -117,7 +117,7 @@ impl Transcript {
         self.lines.push(Line { who: self.name(pid), causes, ..Line::default() });
     }
 
-    /// What the core wants done that was told something last.
+    /// Adds the effects to the step that was begun last.
     pub fn record_effects(&mut self, effects: &[Effect]) {
         let Some(pid) = self.current.take() else { return };
         for effect in effects {
@@ -133,8 +133,8 @@ impl Transcript {
                 other => self.effect(pid, other).map(|words| EffectText { words, read: false, dropped: false }),
             };
             if let (Some(effect_text), Some(line)) = (effect_text, self.lines.last_mut()) {
-                // Messages to a peer that follow each other and are all alike are one. Nothing else is: to do it twice
-                // is something else than to do it once.
+                // Equal consecutive messages to a peer are shown once. Other effects are never merged, because
+                // repeating one changes the outcome.
                 let is_message = matches!(effect, Effect::Send { .. });
                 if !is_message || line.effect_texts.last().is_none_or(|last| last.words != effect_text.words) {
                     line.effect_texts.push(effect_text);
@@ -241,7 +241,7 @@ impl Transcript {
         })
     }
 
-    /// A look at something; it is not told if it showed what the last one did. Whether it showed something new.
+    /// Hides a poll that has the same result as the previous one. Returns whether the result is new.
     fn record_poll(&mut self, pid: Pid, asked: &PendingRequest, reply: &Reply) -> bool {
         let seen = format!("{reply:?}");
         let before = self.seen.insert((pid, format!("{:?}", asked.request)), seen.clone());
@@ -250,7 +250,7 @@ impl Transcript {
         fresh
     }
 
-    /// Who asked learns that the transaction took effect: it needs no line of its own.
+    /// Hides a transaction's own line, because its sender has received the response.
     fn answered(&mut self, pid: Pid, request: &Request) {
         let Request::Multi(ops) = request else { return };
         let place = self.unanswered.iter().position(|(asker, open, _)| *asker == pid && open == ops);
@@ -288,7 +288,7 @@ impl Transcript {
             Effect::RefuseProposal(token, error) => format!("answer {}: {error}", self.token(*token)),
             Effect::RefuseRead(token, error) => format!("answer {}: {error}", self.token(*token)),
             Effect::Status(_, status) => return self.status(pid, status),
-            // Its words are the reason of the status that says so.
+            // The status line shows the error's text as its reason.
             Effect::StopGroup(_, error) => format!("STOP {}", variant(error)),
             Effect::StopNode(error) => format!("STOP NODE {}: {error}", variant(error)),
             Effect::Registered { incarnation, .. } => format!("is registered as incarnation {}", incarnation.0),
@@ -312,12 +312,12 @@ impl Transcript {
         }
     }
 
-    /// A write reached a disk.
+    /// Records that a write has reached the disk.
     pub fn wrote(&mut self, now: Micros, pid: Pid, number: u64) {
         self.line(now, self.name(pid), format!("disk has #{number}"));
     }
 
-    /// A state machine did a job.
+    /// Records a job of a state machine.
     pub fn machine_did(&mut self, now: Micros, pid: Pid, applied: (u64, u64), output: &[Output]) {
         let mut words = Vec::new();
         if output.iter().any(|output| matches!(output, Output::Restored)) {
@@ -343,7 +343,7 @@ impl Transcript {
         }
     }
 
-    /// A read was answered.
+    /// Records the reply to a read.
     pub fn read_answered(&mut self, now: Micros, pid: Pid, token: Token, applied: u64, list: &[u64]) {
         let values: Vec<String> = list.iter().map(|value| format!("v{value}")).collect();
         let words = format!("answer {}: [{}] in the state at {applied}", self.token(token), values.join(" "));
@@ -382,13 +382,13 @@ fn persisted(persist: &Persist) -> String {
     words.join(", ")
 }
 
-/// The name of an error.
+/// The name of an error's variant.
 fn variant(error: &impl std::fmt::Debug) -> String {
     format!("{error:?}").chars().take_while(|letter| letter.is_alphanumeric()).collect()
 }
 
 impl World {
-    /// Takes in what ZooKeeper committed since the last time.
+    /// Records the transactions that ZooKeeper has committed since the last call.
     pub fn transcribe_transactions(&mut self) {
         let Some(transcript) = &mut self.transcript else { return };
         if transcript.generation != self.zoo.generation() {

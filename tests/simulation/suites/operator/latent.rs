@@ -1,7 +1,7 @@
 //! Runs in which a fault spreads through snapshots before an application reports it.
 //!
-//! [`crate::checkers::corruption`] checks I16 and I17 after every event. The actions here check I18, the ways out of a full WAL, and the
-//! mark on a backup.
+//! [`crate::checkers::corruption`] checks I16 and I17 after every event. The actions here check I18, the remedies for a
+//! full WAL, and the mark on a backup.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -109,7 +109,7 @@ fn write_through_sound_member(operator: &mut Operator) {
     fill(operator, node, "although a sound member runs");
 }
 
-/// If every running member is reported, takes one of the ways out that the runbook names.
+/// If every running member is reported, applies one of the remedies that the runbook names.
 fn take_a_way_out(operator: &mut Operator) {
     operator.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
     operator.pass(SETTLES_WITHIN);

@@ -1,4 +1,4 @@
-//! Which runs there are, and what they come to.
+//! Enumerates the single faults and the pairs, and adds up their results.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,21 +11,22 @@ use crate::environment::world::World;
 use crate::faults::effects::{EffectFault, EffectFaults, Kind, Outcome};
 use crate::{panic_message, setting, THREADS};
 
-// Of the pairs, one of this many is run with every change. A prime: no kind of effect falls between.
+// The ordinary tests run one in this many pairs. It is prime, so that the sample skips no kind of effect.
 const STRIDE: u64 = 719;
-// Complaints printed.
+// The most failures that the summary prints.
 const FAILURES_PRINTED: usize = 20;
 
-/// What runs came to.
+/// The results of some runs.
 #[derive(Debug, Default)]
 struct Tally {
     singles: u64,
     pairs: u64,
-    /// Pairs there are, run or not.
+    /// The number of pairs, including those that were not run.
     possible: u64,
-    /// Runs in which all strikes came about: a first one may take away what the second would hit.
+    /// The runs in which all planned faults were injected. The first one may prevent the effect that the second would
+    /// hit.
     landed: u64,
-    /// By kind of effect and outcome: how often it was struck so.
+    /// The number of injected faults, by kind of effect and outcome.
     hit: BTreeMap<(Kind, Outcome), u64>,
     failure_messages: Vec<String>,
 }
@@ -42,7 +43,7 @@ impl Tally {
         self.failure_messages.extend(other.failure_messages);
     }
 
-    /// Kinds with outcomes that suit them and were never run.
+    /// The possible combinations of kind and outcome that were never injected.
     fn missing(&self) -> Vec<(Kind, Outcome)> {
         let all = Kind::ALL.into_iter().flat_map(|kind| Outcome::ALL.map(|outcome| (kind, outcome)));
         all.filter(|(kind, outcome)| outcome.suits(*kind) && !self.hit.contains_key(&(*kind, *outcome))).collect()
@@ -77,7 +78,7 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Plays the story with these strikes; the kinds of its effects, and what it came to.
+/// Plays the scenario with these faults, and adds the result to `tally`. Returns the kinds of its effects.
 fn run(effect_faults: &[EffectFault], tally: &mut Tally) -> Vec<Kind> {
     play(effect_faults, tally).kinds
 }
@@ -110,7 +111,7 @@ fn failure_message(effect_faults: &[EffectFault], what: &str) -> String {
     )
 }
 
-/// All strikes on effects of these kinds from one number on.
+/// All possible faults for the effects in `kinds`, except the first `from` effects.
 fn possible_faults(kinds: &[Kind], from: usize) -> impl Iterator<Item = EffectFault> + '_ {
     kinds.iter().enumerate().skip(from).flat_map(|(place, kind)| {
         let suiting = Outcome::ALL.into_iter().filter(|outcome| outcome.suits(*kind));
@@ -118,7 +119,7 @@ fn possible_faults(kinds: &[Kind], from: usize) -> impl Iterator<Item = EffectFa
     })
 }
 
-/// Runs every single strike, and of the pairs that are `wanted` each `stride`th.
+/// Runs every single fault, and one in `stride` of the `wanted` pairs.
 fn enumerate(stride: u64, wanted: impl Fn(EffectFault, EffectFault) -> bool + Sync) -> Tally {
     let mut all = Tally::default();
     let kinds = run(&[], &mut all);
@@ -134,7 +135,7 @@ fn enumerate(stride: u64, wanted: impl Fn(EffectFault, EffectFault) -> bool + Sy
                 let seconds = possible_faults(&kinds, first.effect as usize).filter(|second| wanted(first, *second));
                 let seconds: Vec<EffectFault> = seconds.collect();
                 tally.possible += seconds.len() as u64;
-                // Each first strike begins elsewhere, so that all of them together meet every second one.
+                // Each first fault has another offset, so that together they cover every second fault.
                 for second in seconds.into_iter().skip(place % stride as usize).step_by(stride as usize) {
                     run(&[first, second], &mut tally);
                 }
@@ -169,8 +170,8 @@ fn every_failure_and_some_pairs_are_survived() {
     assert_eq!(tally.missing(), [], "never struck so");
 }
 
-/// Of a transaction whose answer is lost nobody knows whether it was applied. It is issued again, and may be refused then for
-/// a reason that has nothing to do with it.
+/// A transaction whose response is lost may have been applied. Its retry may then be refused for an unrelated reason,
+/// which says nothing about the first attempt.
 #[test]
 fn a_refused_retry_may_have_been_applied_before() {
     let mut tally = Tally::default();

@@ -1,4 +1,5 @@
-//! The scripted run: everything that matters happens in it once, and hardly anything else does.
+//! The fixed scenario: writes, a failover, a transfer, snapshots, trimming and a rebirth, with as few other effects as
+//! possible.
 
 use bequest::Role;
 
@@ -8,7 +9,7 @@ use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::effects::EffectFault;
 use crate::faults::mix::{Delay, Machines, Micros, Mix, FAST_TIMEOUT, MILLI, QUIET, SECOND};
 
-/// Everything takes as long every time. The log is so short that three snapshots are taken, one of which is collected.
+/// All latencies are constant. The WAL is so short that three snapshots are taken, and one of them is collected.
 pub const MIX: Mix = Mix {
     name: "pairs",
     clients: 1,
@@ -26,18 +27,19 @@ pub const MIX: Mix = Mix {
     ..QUIET
 };
 
-// What is not done after this long never will be. A ballot's back-off doubles up to 30 seconds.
+// The longest wait for a condition. The back-off between seals doubles up to 30 seconds.
 const TIMEOUT: Micros = 120 * SECOND;
-// What so many writes do not bring about, no write ever will.
+// The most writes that a condition may need.
 const WRITES: u64 = 300;
-// A client that was refused tries again after this long.
+// The delay before a client retries a refused write.
 const RETRY: Micros = 5 * MILLI;
 
 const fn fixed(delay: Micros) -> Delay {
     Delay { min: delay, max: delay }
 }
 
-/// The run with these strikes, ascending. Panics where an invariant breaks or the group does not go on by itself.
+/// Plays the scenario with these faults, in ascending order. Panics if an invariant breaks or the group does not
+/// recover by itself.
 pub fn play(effect_faults: impl IntoIterator<Item = EffectFault>, keep_trace: bool, world: &mut Option<World>) {
     let world = world.insert(World::empty(RngStreams::even(), &MIX, keep_trace));
     world.effect_faults.planned = effect_faults.into_iter().collect();
@@ -47,17 +49,17 @@ pub fn play(effect_faults: impl IntoIterator<Item = EffectFault>, keep_trace: bo
     }
     world.write_until("two writes", |_| true);
     world.write_until("two writes", |_| true);
-    // The leader dies, its disk intact.
+    // The leader crashes and keeps its disk.
     world.leader_gone(|world, leader| world.kill_now(leader, false));
     world.write_until("two writes", |_| true);
-    // It is asked to hand over, once there is somebody to hand over to.
+    // The next leader shuts down, once it has a peer to transfer the leadership to.
     world.wait("both follow", |world| world.processes.len() == 2);
     world.leader_gone(|world, leader| world.shut_down(leader));
     world.write_until("snapshots, the oldest of them collected, and a log trimmed", |world| {
         let done = ["snapshot pointer moved", "trimmed segment", "chunk collected", "manifest collected"];
         done.iter().all(|what| world.counts.get(what) > 0)
     });
-    // Everybody dies, disks and all.
+    // All nodes crash and lose their disks.
     world.leader_gone(|world, _| world.pids().into_iter().for_each(|pid| world.kill_now(pid, true)));
     world.write_until("a write", |_| true);
     world.effect_faults.over = true;
@@ -74,7 +76,7 @@ impl World {
         assert!(reached, "I8: never came: {what}; {}", self.describe());
     }
 
-    /// Does something to the leader, and waits until there is another leadership.
+    /// Calls `goes` on the leader, and waits for a leader of a later term.
     fn leader_gone(&mut self, goes: impl FnOnce(&mut Self, Pid)) {
         self.wait("a leader", |world| world.leader().is_some());
         let Some(leader) = self.leader() else { return };
@@ -83,8 +85,8 @@ impl World {
         self.wait("another leader", |world| world.leader().is_some() && world.groups[0].mirror.ballot.0.term > term);
     }
 
-    /// Writes at the leader and the follower in turn, until something is so and one more write was acknowledged.
-    /// A write whose outcome is not known, or that was refused, is followed by another.
+    /// Writes through the leader and the follower in turn, until `condition` holds and at least one write is
+    /// acknowledged. A write that is refused, or whose outcome is unknown, is followed by a new one.
     fn write_until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
         let before = self.groups[0].clients.acknowledged;
         let mut next = self.now;

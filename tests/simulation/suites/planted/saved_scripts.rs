@@ -1,7 +1,7 @@
-//! Scripts that are kept of planted bugs: with the bug each fails as it is written, without it nothing fails.
+//! The saved replay scripts of injected bugs. Each must fail as recorded with its bug, and pass without it.
 //!
-//! Where the world or the core changed so much that one does not any more, `BEQUEST_UPDATE_GOLDEN=1` looks for a life that
-//! shows its bug and shrinks that; with `BEQUEST_BUG` one of another bug is added.
+//! A change to the simulator or the core can invalidate a script. `BEQUEST_UPDATE_GOLDEN=1` then searches for a run
+//! that shows the bug, and shrinks it. Set `BEQUEST_BUG` as well to add a script for another bug.
 
 use std::path::PathBuf;
 
@@ -14,14 +14,14 @@ fn named(name: &str) -> Bug {
     *Bug::ALL.iter().find(|bug| format!("{bug:?}") == name).unwrap_or_else(|| panic!("no such bug: {name}"))
 }
 
-/// The first life that shows a bug, in the mix of its script if it has one.
+/// The first run that shows a bug, in the mix of the bug's script if it has one.
 fn first_failing_run(bug: Bug) -> FailingRun {
     let recorded = replay_script::kept().into_iter().find(|(_, script)| script.bug == Some(format!("{bug:?}")));
     let kind = recorded.map(|(_, script)| script.trial.mix.name).or(searched(bug).0);
     find_failing_run(&[bug], kind, RUNS_MAX).unwrap_or_else(|| panic!("{bug:?} is shown by no run"))
 }
 
-/// The first life that shows a bug, made small.
+/// Shrinks the first run that shows a bug.
 fn shrink_failing_run(bug: Bug) -> Shrunk {
     let (trial, _) = first_failing_run(bug);
     with(&[bug], || replay_script::shrink_quietly(&trial))

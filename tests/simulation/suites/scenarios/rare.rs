@@ -1,4 +1,5 @@
-//! Faults that are seldom met alone: two of one name at once, nobody told anything, nothing to be created, no wish to lead.
+//! Scenarios that random runs rarely isolate, such as simultaneous duplicates, lost watches, exhausted quotas and
+//! unready nodes.
 
 use bequest::replica::event::{Event, MachineEvent};
 
@@ -19,7 +20,7 @@ fn one_of_two_duplicates_that_start_together_survives() {
         world.expects_stops = true;
         let first = world.at(Place { node: 1, host: 0 }).expect("it runs");
         world.terminate(first, Death::Process);
-        // Neither finds anybody to answer its probe.
+        // Neither process gets a reply to its probe.
         world.healing = false;
         world.start_process(Place { node: 1, host: 0 });
         world.start_twin_of(1);
@@ -59,7 +60,7 @@ fn without_any_watch_a_dead_leader_is_replaced_by_polling() {
     world.ensemble.drops_watches = true;
     for round in 0..4 {
         let (leader, follower) = world.leader_and_follower();
-        // Nothing but ZooKeeper tells of it: no link ends, no connection is refused.
+        // Only ZooKeeper can reveal the crash: no link ends, and no connection is refused.
         for (from, to) in [(1, 2), (2, 1)] {
             world.block(from, to, Block::Silent);
         }
@@ -82,12 +83,12 @@ fn a_node_that_is_not_ready_leaves_the_ballot_to_the_other() {
     let term = world.term();
     world.set_ready(follower, false);
     world.kill(leader, Death::Process);
-    // The survivor does not want to lead; who comes back does.
+    // The survivor is not ready to lead, but the restarted node is.
     world.served_again(20 * SECOND);
     let leads: Vec<u64> = world.leaders(0).into_keys().map(|pid| world.node(pid)).collect();
     assert_eq!(leads, [first], "{}", world.describe());
     assert!(world.term() > term);
-    // Ready again, it leads when it is needed.
+    // Once it is ready again, it takes over when needed.
     world.set_ready(follower, true);
     world.must_converge();
     let (leader, _) = world.leader_and_follower();
@@ -104,7 +105,7 @@ fn a_leader_killed_right_after_a_race_is_replaced_once_the_loser_has_waited() {
         let (leader, _) = world.leader_and_follower();
         world.kill(leader, Death::Process);
         let downtime = world.served_again(SECOND);
-        // It waits for five quarters of the election timeout at most.
+        // The loser backs off for at most five quarters of the election timeout.
         assert!(downtime < 300 * MILLI, "seed {seed}: {downtime} us");
     }
 }
@@ -116,7 +117,7 @@ fn a_leadership_outlives_elections_within_zookeeper_and_their_new_numbers() {
         let (leader, term) = (world.leader_and_follower().0, world.term());
         for round in 0..5 {
             let number = world.zoo.log().last().map_or(0, |transaction| transaction.zxid);
-            // Nothing is on its way: what is silent is ZooKeeper, and both nodes know it.
+            // Nothing is in flight. Both nodes know that it is ZooKeeper that is silent.
             let mut rng = world.rng(StreamId::Driver);
             world.servers_elect(&mut rng);
             assert!(world.ensemble.down, "seed {seed}: nobody is served");
@@ -163,7 +164,7 @@ fn frequent_writes_are_replicated_in_batches() {
     });
     let after = so_far(&world);
     let (acknowledged, messages) = (after.0 - before.0, after.1 - before.1);
-    // Each by itself would take more messages than there are writes.
+    // Without batching, there would be more messages than writes.
     assert!(acknowledged > 700 && messages < 500, "{acknowledged} writes, {messages} messages");
     world.must_converge();
 }
@@ -177,7 +178,7 @@ fn what_follows_a_lost_append_is_not_sent_before_it() {
         world.until("an append is on its way", SECOND, |world| world.in_socket(leader) > 0);
         let refused = world.counts.get("refused: no node");
         world.break_connection(leader, 0);
-        // Others come in while there is no connection.
+        // More writes arrive while there is no connection.
         world.served_again(5 * SECOND);
         assert_eq!(world.counts.get("refused: no node"), refused, "seed {seed}: sent behind what was not there");
     }
@@ -221,12 +222,12 @@ fn groups_take_turns_to_append_and_batch_their_waiting_writes() {
     });
     for (group, (before, after)) in before.into_iter().zip(so_far(&world)).enumerate() {
         let (acknowledged, segments) = (after.0 - before.0, after.1 - before.1);
-        // One group that is always first would have the others' writes refused.
+        // If one group always went first, the others' writes would be refused.
         assert!(acknowledged > WRITES * 9 / 10, "{group}: {acknowledged} writes");
-        // With three segments of each on their way at once, as without turns, nearly each write is one by itself.
+        // Without turns, each group would have three segments in flight, and nearly every write its own segment.
         assert!(segments * 4 < acknowledged * 3, "{group}: {acknowledged} writes, {segments} segments");
     }
-    // Nobody was forgotten in the line.
+    // No group is left waiting in the queue.
     world.until("all are answered", SECOND, |world| world.groups.iter().all(|group| group.clients.waiting() == 0));
     world.must_converge();
 }
@@ -295,7 +296,7 @@ fn an_unready_target_delays_a_transfer_only_briefly() {
     for seed in 0..10 {
         let mut world = serving_with_seed(seed, &THREE);
         let leader = *world.leaders(0).keys().next().expect("somebody leads");
-        // Of those that know as much, this one is asked.
+        // Among equally current followers, the leader chooses this one.
         let others = world.pids().into_iter().filter(|pid| *pid != leader);
         let asked = others.max_by_key(|pid| world.node(*pid)).expect("there are two");
         world.set_ready(asked, false);
@@ -315,7 +316,7 @@ fn leaderships_without_a_write_leave_no_trail() {
         world.send_event(leader, Event::HandOver { group: number(0) });
         world.until("the other one leads", 10 * SECOND, |world| world.leaders(0).contains_key(&follower));
         world.must_converge();
-        // Time to trim, where a snapshot was made.
+        // Leave time to trim after a snapshot.
         world.run(u64::MAX, world.now + 400 * MILLI, |_| false);
     }
     let parent = GroupPaths::new(&bootstrap::name(0)).wals();

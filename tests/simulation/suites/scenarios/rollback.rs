@@ -1,4 +1,4 @@
-//! A ZooKeeper that is older than what a node knows of it, or empty.
+//! Scenarios in which ZooKeeper is rolled back or wiped.
 
 use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::model::Backup;
@@ -7,7 +7,7 @@ use bequest_recovery::path::{self, NODES};
 use super::*;
 use crate::faults::mix::Machines;
 
-/// Everybody dies, ZooKeeper is put back, and everybody returns.
+/// Kills all nodes and rolls ZooKeeper back. Every node must detect that when it restarts.
 fn must_be_refused_when_they_return_to(world: &mut World, backup: &Backup) {
     for pid in world.pids() {
         world.kill(pid, Death::Process);
@@ -34,7 +34,7 @@ fn a_zookeeper_that_went_backwards_is_refused_and_local_data_is_kept() {
     let acknowledged = world.groups[0].clients.acknowledged;
     world.write(0, leader);
     let errors = everybody_stops(&mut world, 30 * SECOND);
-    // The leader misses its own last segment; who would succeed it misses what it knows to have been there.
+    // The leader finds its own last segment missing. The candidate misses entries that it knows to have been there.
     assert!(matches!(errors[0], GroupError::Damaged { .. } | GroupError::WentBackwards { .. }), "{}", errors[0]);
     assert!(matches!(errors[1], GroupError::WentBackwards { .. }), "{}", errors[1]);
     assert_eq!(world.groups[0].clients.acknowledged, acknowledged);
@@ -54,8 +54,8 @@ fn a_node_that_returns_to_an_older_zookeeper_refuses_it() {
     must_be_refused_when_they_return_to(&mut world, &backup);
 }
 
-/// All that the disk knows of what is missing is the term under which its node led last. A node that takes the ballot before it
-/// reads would cover that up.
+/// The disk's only evidence of the rollback is the term in which its node last led. A node that seals before it reads
+/// could hide that evidence.
 #[test]
 fn a_ballot_that_went_backwards_is_refused_by_a_node_that_could_take_it_before_reading() {
     const ALONE: Mix = Mix { name: "alone", nodes: 1, ..ROOMY };
@@ -99,7 +99,7 @@ fn what_was_read_in_zookeeper_is_not_replaced_by_a_leader_that_began_with_less()
     let (leader, follower) = world.leader_and_follower();
     let (place, node) = (world.processes[&follower].place, world.node(follower));
     let (backup, reached) = (world.zoo.backup(), world.groups[0].mirror.end().index);
-    // The follower keeps up through ZooKeeper, where it reads what it has not heard to be committed.
+    // The follower tails the WAL, where it reads entries that it does not know to be committed.
     for (from, to) in [(1, 2), (2, 1)] {
         world.block(from, to, Block::Silent);
     }
@@ -107,7 +107,7 @@ fn what_was_read_in_zookeeper_is_not_replaced_by_a_leader_that_began_with_less()
     let log = |world: &World| world.disks[&place].group(0).log.expect("a log is there");
     let (known, commit) = (log(&world).known.position, log(&world).commit);
     assert!(known.index > reached && known.index > commit, "read to {known:?}, committed {commit}, put back {reached}");
-    // It sees nothing of ZooKeeper while that goes back, and the other node, which lost its disk, leads and writes.
+    // The follower is cut off from ZooKeeper during the rollback. The other node loses its disk, leads and writes.
     world.ensemble.isolated.insert(node);
     world.kill_now(leader, true);
     world.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
@@ -123,8 +123,9 @@ fn what_was_read_in_zookeeper_is_not_replaced_by_a_leader_that_began_with_less()
     world.check_rollback_detected(false);
 }
 
-/// A follower sleeps while ZooKeeper goes back, and its leader, whose disk is lost, takes the same term once more, writes for so long, and
-/// goes on to another term. To whoever looks at index and term alone, both logs are the same up to there.
+/// Pauses a follower during a rollback. The leader loses its disk, wins the same term again, writes for the duration
+/// `written`, and moves to the next term. Up to there, the two logs have equal indexes and terms, but different
+/// entries.
 fn sleeps_while_a_term_is_taken_once_more(mix: &'static Mix, written: Micros) -> World {
     let mut world = serving(mix);
     world.expects_stops = true;
@@ -167,7 +168,7 @@ fn sleeps_while_a_term_is_taken_once_more(mix: &'static Mix, written: Micros) ->
 
 #[test]
 fn a_follower_notices_other_entries_of_the_same_index_and_term() {
-    // Fewer than the follower has, and more.
+    // The leader writes fewer entries than the follower has, and then more.
     for written in [0, SECOND, 4 * SECOND] {
         sleeps_while_a_term_is_taken_once_more(&ROOMY, written);
     }
@@ -179,8 +180,8 @@ fn a_follower_whose_log_begins_where_the_leader_s_has_not_come_yet_notices_that_
     sleeps_while_a_term_is_taken_once_more(&TIGHT, 0);
 }
 
-/// Its machine keeps nothing, so it begins with a snapshot, and the snapshot begins where what it knows ends: no entry that
-/// it reads is one it knew.
+/// The state machine is volatile, so the node starts from a snapshot. That snapshot is at the last index that the node
+/// knew, so the node reads no entry that it could compare with its own.
 #[test]
 fn a_snapshot_of_the_last_index_a_node_knew_must_hold_what_it_knew() {
     const TIGHT: Mix = Mix { name: "tight", machines: Machines::Volatile, wal_segments: 20, ..QUIET };
@@ -193,7 +194,8 @@ fn a_snapshot_of_the_last_index_a_node_knew_must_hold_what_it_knew() {
         let (backup, reached) = (world.zoo.backup(), world.groups[0].mirror.end().index);
         world.write_for(SECOND);
         world.must_converge();
-        // It is away while the other node, which lost its disk, leads with less and takes a snapshot.
+        // The follower is down while the other node, which has lost its disk, leads with a shorter log and takes a
+        // snapshot.
         world.kill_now(follower, false);
         world.ensemble.isolated.insert(node);
         world.kill_now(leader, true);
@@ -231,8 +233,8 @@ fn an_empty_zookeeper_is_never_founded_by_joining() {
     assert_eq!(world.zoo.head().iter().count(), 0, "nothing was created");
 }
 
-/// It finds no registration of its own, and no place for one: whether it lost a race or there is no cluster any more, only
-/// the check tells with which it began.
+/// The node finds neither its registration nor the parent for one. Only repeating its first check can tell whether it
+/// has lost a race or the cluster is gone.
 #[test]
 fn a_node_with_nowhere_to_register_says_that_there_is_no_cluster() {
     let mut without = 0;

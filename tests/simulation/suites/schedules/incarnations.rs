@@ -1,4 +1,4 @@
-//! What is said to, and by, a node's earlier lives.
+//! Messages from and to a node's earlier incarnations.
 
 use bequest::replica::event::{Event, LinkEvent, NodeId};
 use bequest::replica::input::Input;
@@ -13,12 +13,13 @@ use crate::suites::golden::peers::of_term;
 use crate::suites::golden::stage::CALM;
 
 impl Stage {
-    /// A life of n1 has acknowledged entries of n2, which leads; then the power fails, and takes along that they were
-    /// written. What its next life has instead, at the same indexes, are entries of its own from an earlier term, attached
-    /// to the WAL's end: n2's are on their way to ZooKeeper still. Now they land. Returns the life that ended; n2, which
-    /// has not heard of that, goes on sending to it.
+    /// Makes n1 lose entries that it has acknowledged.
     ///
-    /// `None`: n1 is told nothing that ZooKeeper does not have, so it never comes to this.
+    /// n1 acknowledges entries of the leader n2, and a power loss then undoes their write. Its next incarnation has its
+    /// own entries of an earlier term at those indexes. They continue the WAL's end, because n2's entries are still in
+    /// flight to ZooKeeper. Then those arrive. Returns the dead process, to which n2 keeps sending.
+    ///
+    /// Returns `None` if this cannot happen, because n1 is sent only entries that ZooKeeper has.
     fn a_suffix_comes_back(&mut self) -> Option<Pid> {
         self.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");
         let (term, place) = (self.term(), Self::place(1));
@@ -52,13 +53,13 @@ impl Stage {
     }
 }
 
-/// A heartbeat says up to where what was acknowledged is committed, and not what that is: heard by another life than the one
-/// that acknowledged it, it would commit what that life has there.
+/// A heartbeat commits the acknowledged entries by index, without identifying them. Another incarnation than the one
+/// that acknowledged them would commit whatever it has at those indexes.
 pub fn a_heartbeat_to_an_earlier_incarnation_commits_nothing() {
     stage(&CALM, |stage| {
         let Some(former) = stage.a_suffix_comes_back() else { return };
         stage.play("pass 130ms");
-        // A router kept copies, and delivers them to who has the address now.
+        // A router has kept copies, and delivers them to the process that has the address now.
         let sent = stage.0.held.remove(&(former, HoldPoint::Messages)).unwrap_or_default();
         assert!(!sent.is_empty(), "n2 sends nothing to the life that ended");
         for event in sent {
@@ -70,7 +71,7 @@ pub fn a_heartbeat_to_an_earlier_incarnation_commits_nothing() {
     });
 }
 
-/// The same heartbeat is due in the very step in which a leader's core meets the new life.
+/// The same heartbeat is due in the step in which the leader's core links to the new incarnation.
 pub fn a_heartbeat_due_as_a_new_incarnation_links_commits_nothing() {
     stage(&CALM, |stage| {
         if stage.a_suffix_comes_back().is_none() {
@@ -86,12 +87,12 @@ pub fn a_heartbeat_due_as_a_new_incarnation_links_commits_nothing() {
     });
 }
 
-/// A follower whose Raft believed a term from a message would ignore its leader from then on.
+/// A follower that adopted a term from a message would ignore its leader from then on.
 pub fn a_term_without_a_ballot_is_ignored() {
     stage(&CALM, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");
         let second = stage.pid(2);
-        // A follower whose answer is missing is sent heartbeats.
+        // The leader sends heartbeats to a follower whose response is missing.
         stage.play("hold n2 messages; propose n1; pass 130ms");
         let sent = stage.0.held.remove(&(second, HoldPoint::Messages)).unwrap_or_default();
         let mut forged = 0;
@@ -106,8 +107,8 @@ pub fn a_term_without_a_ballot_is_ignored() {
     });
 }
 
-/// What is lost on the way to a follower is repeated, and nothing else: raft-rs' heartbeats to a follower that has everything,
-/// and knows what of it is committed, would only cost.
+/// The leader repeats only what may have been lost. raft-rs's heartbeats would be wasted on a follower that has all
+/// entries and the commit index.
 pub fn a_leader_repeats_only_what_may_be_lost() {
     stage(&CALM, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");

@@ -1,4 +1,4 @@
-//! Read passes over what changes under the reader, or is shown by servers that are behind.
+//! Read passes over data that changes during the pass, or that comes from a lagging server.
 
 use bequest_recovery::path::GroupPaths;
 
@@ -7,26 +7,28 @@ use crate::environment::bootstrap;
 use crate::faults::mix::Mix;
 use crate::suites::golden::stage::CALM;
 
-/// Two servers, of which one can be left behind.
+/// Two servers, one of which can be made to lag.
 const SERVERS: Mix = Mix { name: "two servers, by hand", servers: 2, ..CALM };
 const SEGMENTS: usize = 40;
-/// A short log, so that a new leader soon trims what the one before it wrote.
+/// A short WAL, so that a new leader soon trims its predecessor's segments.
 const SHORT: Mix = Mix { name: "short log, by hand", wal_segments: 90, ..CALM };
 
-/// A session opened in the middle of a pass promises nothing about what the pass has seen. Its connection breaks before
-/// anything was answered, and the server it moves to has not even applied its opening: what the pass found listed before
-/// is missing there, and that would be believed, since the check that closes the pass is a transaction.
+/// A session that is opened during a pass guarantees nothing about what the pass has seen.
+///
+/// The new session's connection breaks before any response, and it moves to a server that has not even applied its
+/// creation. Segments that the pass has listed are missing there. The reader would believe that, because the check that
+/// closes the pass is a transaction, and so succeeds.
 pub fn a_pass_ends_with_its_session() {
     stage(&SERVERS, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");
-        // From here on one server applies nothing.
+        // From here on, one server applies no transactions.
         stage.0.ensemble.closed.insert(0);
         stage.0.ensemble.lagging.insert(0);
-        // More than n2 was told of: it must ask for some of it once it has seen what there is.
+        // n2 does not receive these entries, so it must read them after it has listed the WAL.
         stage.play("cut n1 n2; propose n1; until answered; propose n1; until answered; propose n1; until answered");
         stage.play("kill n1; heal n1 n2; until n2 succeeds");
         stage.until("it has sealed", |stage| stage.0.groups[0].mirror.ballot.0.node == 2);
-        // Its core is slow to take the answers.
+        // Its core is slow to handle the responses.
         stage.play("hold n2 core; pass 3ms");
         stage.another_session_moves_to_the_server_behind();
         stage.play("release n2 core; pass 10ms");
@@ -35,8 +37,8 @@ pub fn a_pass_ends_with_its_session() {
 }
 
 impl Stage {
-    /// n2's session expires while its core is held up; the next one is opened on the server that is not behind, and moves to
-    /// the other before anything was asked on it.
+    /// Expires n2's session while its core is held. The next session is opened on the current server, and moves to the
+    /// lagging one before its first request.
     fn another_session_moves_to_the_server_behind(&mut self) {
         let session = self.process(2).zk_client.session;
         self.play("break n2; expire n2");
@@ -50,15 +52,16 @@ impl Stage {
         assert!(self.0.zoo.lag(0) > 0, "the server has not applied the opening");
     }
 
-    /// How many WALs there are.
+    /// The number of WALs.
     fn wals(&self) -> usize {
         let wals = format!("{}/", GroupPaths::new(&bootstrap::name(0)).wals());
         self.0.zoo.head().below(&wals).filter(|(path, _)| !path[wals.len()..].contains('/')).count()
     }
 }
 
-/// A seal whose answer was lost is known to be won by a look at the ballot; by then there is another session, on a server that is
-/// behind. Read there without a transaction first, a WAL is missing that was written after what this server has applied.
+/// A seal's response is lost, and a read of the ballot shows that it succeeded. By then the node has another session,
+/// on a lagging server. Unless the pass begins with a transaction, it misses a WAL that this server has not applied
+/// yet.
 pub fn a_pass_is_opened_on_its_own_session() {
     stage(&SERVERS, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; until quiet");
@@ -76,8 +79,8 @@ pub fn a_pass_is_opened_on_its_own_session() {
     });
 }
 
-/// What was listed is gone, one WAL after the other, because the next leader trimmed it: nothing is damaged, the reader was
-/// deposed. Its own look at the ballot would say so, and waits behind the pass in a window that is full.
+/// The listed WALs vanish one by one, because the next leader trims them. Nothing is corrupt: the reader was deposed.
+/// Its own read of the ballot would show that, but waits behind the pass in a full window.
 pub fn a_gap_is_not_corruption_once_the_ballot_has_moved() {
     stage(&SHORT, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows");
@@ -89,7 +92,7 @@ pub fn a_gap_is_not_corruption_once_the_ballot_has_moved() {
         stage.0.zk_client(second).expect("it lives").window = 4;
         let listed = stage.wals();
         assert!(listed > 6, "{listed} WALs");
-        // More segments than a pass reads at once, of which n2 was not told.
+        // More segments than a pass reads at once, none of which n2 receives.
         stage.play("cut n1 n2");
         for _ in 0..SEGMENTS {
             stage.play("propose n1; until answered");
@@ -97,7 +100,7 @@ pub fn a_gap_is_not_corruption_once_the_ballot_has_moved() {
         let term = stage.term();
         stage.play("pause n1");
         stage.until("n2 has sealed", |stage| stage.term() > term);
-        // They are listed, and not all of them are read yet, when its core is held up for long.
+        // n2 has listed them and read only some, when its core is held for a long time.
         stage.play("pass 4500us; hold n2 core; continue n1; until n1 leads");
         while stage.wals() > 1 {
             stage.play("propose n1; until answered; pass 20ms");

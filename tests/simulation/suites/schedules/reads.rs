@@ -1,4 +1,4 @@
-//! Answers of a leader that has only just come to lead, or does not know yet that it leads no more.
+//! Replies of a leader that has just taken over, or that does not know yet that it was deposed.
 
 use bequest::Role;
 
@@ -6,9 +6,9 @@ use super::stage;
 use crate::faults::hold::HoldPoint;
 use crate::suites::golden::stage::CALM;
 
-/// A successor replays an acknowledged write it had not heard of, and stands. Its first append is in ZooKeeper, but nobody
-/// told it so: the same one issued again must be looked up, and a read that came meanwhile is fenced by a check that takes
-/// no look.
+/// A candidate replays an acknowledged write that it had not received, and campaigns. Its first append reaches
+/// ZooKeeper, but the response is lost. The retry needs an additional read to learn its outcome, whereas the fence
+/// check of a client's read does not, and so completes first.
 pub fn a_read_sees_what_was_replayed() {
     stage(&CALM, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");
@@ -28,8 +28,8 @@ pub fn a_read_sees_what_was_replayed() {
     });
 }
 
-/// An append is in ZooKeeper and its answer on the way. Before it arrives another node leads and acknowledges a write, and a
-/// read comes to the old leader: the answer says that it led before the read came.
+/// An append is in ZooKeeper, and its response is in flight. Meanwhile another node takes over and acknowledges a
+/// write, and the old leader receives a read. The response proves only that it led before that read arrived.
 pub fn a_read_is_not_confirmed_by_an_earlier_request() {
     stage(&CALM, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");
@@ -39,7 +39,7 @@ pub fn a_read_is_not_confirmed_by_an_earlier_request() {
     });
 }
 
-/// An append lies in its socket until another node leads, and has something else at its indexes.
+/// An append stays in its socket until another node leads and has other entries at its indexes.
 pub fn a_deposed_leader_answers_nothing_as_done() {
     stage(&CALM, |stage| {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");

@@ -1,4 +1,4 @@
-//! Seals of which nobody knows what became of them.
+//! Seals whose outcome is unknown.
 
 use bequest::Role;
 use bequest_recovery::path::GroupPaths;
@@ -8,7 +8,7 @@ use crate::environment::bootstrap;
 use crate::faults::mix::Mix;
 use crate::suites::golden::stage::CALM;
 
-/// One node, so that nobody else puts right what it does not.
+/// A single node, so that no peer hides its failure to recover.
 const ALONE: Mix = Mix { name: "alone, by hand", nodes: 1, ..CALM };
 
 impl Stage {
@@ -18,8 +18,8 @@ impl Stage {
     }
 }
 
-/// A refusal speaks for one attempt. A seal lies in the socket of a broken connection, the same one issued again is refused
-/// by a quota, and when there is room again the first attempt wins the ballot for a process that has given up.
+/// A refusal applies to only one attempt. A seal stays in the socket of a broken connection, and a quota refuses its
+/// retry. Once the quota is lifted, the first attempt wins the ballot for a process that has given up.
 pub fn a_seal_that_lands_late_is_given_back() {
     stage(&ALONE, |stage| {
         stage.play("start n1; until n1 leads; propose n1; until answered");
@@ -27,7 +27,7 @@ pub fn a_seal_that_lands_late_is_given_back() {
         stage.quota(true);
         stage.play("propose n1; until n1 follows; until n1 succeeds; hold n1 requests; pass 2ms; release n1 requests");
         assert!(stage.0.groups[0].mirror.ballot.0.vacant, "the seal was not served");
-        // What is left in the socket lies there until its client is connected again and has asked once more.
+        // The seal stays in the socket until its client has reconnected and retried it.
         stage.0.effect_faults.scripted = true;
         let asked = stage.0.in_socket(stage.pid(1));
         stage.play(&format!("break n1 leaving {asked}"));

@@ -57,8 +57,8 @@ pub fn an_odd_group_stays_where_it_is() {
     }
 }
 
-/// Node 2 asks while node 1 still lists all its ballots. When the request arrives, node 1 knows that it has lost half of
-/// them, and node 2's heartbeats have listed none for over a second.
+/// Node 2 asks while node 1 still lists all its ballots. When the request arrives, node 1 knows that it has lost half
+/// of them, and node 2's heartbeats have listed none for over a second.
 pub fn slow_seals_cause_no_further_round() {
     const PATIENT: Mix = Mix { adjust: |config, _| config.election_timeout = Duration::from_secs(2), ..SPREAD };
     stage(&PATIENT, |stage| {

@@ -172,7 +172,8 @@ pub fn a_rebirth_waits_for_the_store() {
     });
 }
 
-/// The request is served only after the next leader has published several manifests, and the old one then gets its reply.
+/// The request is served only after the next leader has published several manifests, and the old one then gets its
+/// reply.
 pub fn a_deposed_leaders_late_request_is_harmless() {
     let kinds: [fn(&Request) -> bool; 3] = [
         |request| matches!(request, Request::Put(..)),
