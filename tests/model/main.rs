@@ -1,9 +1,10 @@
-//! The protocol of succession, explored completely within bounds; and what each of its rules is there for.
+//! Model checking of the failover protocol. Stateright explores every state within some bounds, and `rules.rs` shows
+//! why each rule is needed.
 //!
-//! The bounds of the ordinary tests are small. `cargo test --release --no-default-features --test model -- --ignored
-//! --nocapture` explores the large ones, as `scripts/nightly` does; `docs/internals/testing.md` has the numbers.
+//! The ordinary tests use small bounds. `cargo test --release --no-default-features --test model -- --ignored
+//! --nocapture` explores the large ones, as `scripts/nightly` does. `docs/internals/testing.md` has the numbers.
 
-// Nothing of a test program is exported; `pub` says what other files of it use.
+// A test program exports nothing. `pub` marks what its other files use.
 #![allow(unreachable_pub)]
 
 mod failover;
@@ -16,7 +17,7 @@ use stateright::{Checker, HasDiscoveries, Model, Path};
 
 const THREADS: usize = 2;
 
-/// Nothing happens but leaderships that follow each other.
+/// Two terms, without crashes or broken connections.
 const CALM: Bounds = Bounds {
     terms: 2,
     proposals: 2,
@@ -30,7 +31,7 @@ const CALM: Bounds = Bounds {
     snapshots: 0,
 };
 
-/// The steps of a path, one per line.
+/// Formats a path, with one action per line and the final state.
 fn describe_path(path: Path<State, Action>) -> String {
     let mut text = String::new();
     for (state, action) in path.into_vec() {
@@ -42,7 +43,7 @@ fn describe_path(path: Path<State, Action>) -> String {
     text
 }
 
-/// Explores everything within bounds: nothing is violated. Adds up what was reached.
+/// Checks the invariants in every state within `bounds`, and adds the coverage to `reached`.
 fn explore(name: &str, bounds: Bounds, reached: &mut [u64]) {
     let model = FailoverModel::new(bounds, &[]);
     let occurrences = model.occurrences.clone();
@@ -52,7 +53,7 @@ fn explore(name: &str, bounds: Bounds, reached: &mut [u64]) {
         panic!("{name}: {property} is violated:\n{}", describe_path(path));
     }
     assert!(checker.is_done(), "{name}: not explored to the end");
-    // Only what held to the end is told as a number.
+    // Print the figures only for a complete search without a violation.
     println!(
         "{name}: {} states, {} steps between them, depth {}, {:.1} s\n  {bounds:?}",
         checker.unique_state_count(),
@@ -65,7 +66,7 @@ fn explore(name: &str, bounds: Bounds, reached: &mut [u64]) {
     }
 }
 
-/// Explores several bounds; together they reach everything worth to be reached.
+/// Explores several bounds, which together must reach every [`Occurrence`].
 fn explore_all(runs: &[(&str, Bounds)]) {
     let mut reached = vec![0; Occurrence::ALL.len()];
     for (name, bounds) in runs {
@@ -94,7 +95,7 @@ fn every_short_run_keeps_the_invariants() {
     ]);
 }
 
-/// Three terms, three proposals, two lost disks; and, with a little less of that, everything else at once.
+/// Three terms, three proposals and two lost disks. The other faults are explored with smaller bounds.
 #[test]
 #[ignore = "minutes, and gigabytes of memory"]
 fn every_long_run_keeps_the_invariants() {

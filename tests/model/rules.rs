@@ -1,11 +1,12 @@
-//! The model is sharp: without any one of the protocol's rules something promised is broken, and the checker finds it.
+//! Tests the model itself: removing any one rule of the protocol must break an invariant, and the checker must find
+//! that.
 
 use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::failover::{Bounds, Broken, FailoverModel};
 use crate::{describe_path, CALM};
 
-/// A rule, how far to look, and what breaks without it.
+/// A removed rule, the bounds to search, and the invariant that breaks.
 const TABLE: &[(Broken, Bounds, &str)] = &[
     (Broken::NoFence, CALM, "I2"),
     (Broken::NoFence, CALM, "I1"),
@@ -38,7 +39,7 @@ fn without_any_one_rule_a_promise_is_broken() {
     }
 }
 
-/// The table says nothing if these bounds break anything by themselves.
+/// The table would prove nothing if its bounds broke an invariant with all rules in place.
 #[test]
 fn with_all_rules_the_same_runs_break_nothing() {
     for (broken, bounds, _) in TABLE {
@@ -48,7 +49,8 @@ fn with_all_rules_the_same_runs_break_nothing() {
     }
 }
 
-/// The mark catches who read a WAL short, and nobody does while the other rules hold: a second line of defence.
+/// The end marker catches a leader that has missed the end of a WAL. The other rules prevent that, so it is only a
+/// second line of defence.
 #[test]
 fn without_the_end_marker_alone_nothing_is_broken() {
     let bounds = Bounds { wipes: 1, breaks: 1, lags: 1, ..CALM };

@@ -1,51 +1,52 @@
-//! What can happen next.
+//! The model's actions, and the states in which each is enabled.
 
 use super::rules::{Broken, Rules};
 use super::state::{Answer, Phase, Process, State, LATE, PROCESSES, TWIN};
 use super::step::merged;
 use super::zookeeper::Reply;
 
-/// One step. Processes are counted as in [`State::processes`].
+/// One transition. Processes are indexes into [`State::processes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// A dead node starts, registers, and reads as an observer.
     Start(usize),
-    /// A node is started a second time, on another host; the first process goes on.
+    /// A node is started again on another host, while its first process keeps running.
     StartTwin(usize),
-    /// A process dies and leaves its disk; perhaps its last entry was not synced.
+    /// A process crashes and keeps its disk. With `torn`, its last entry was not synced and is lost.
     Kill {
         process: usize,
         torn: bool,
         late: bool,
     },
-    /// A process dies, its disk with it.
+    /// A process crashes and loses its disk.
     Wipe {
         process: usize,
         late: bool,
     },
-    /// A process' connection breaks, what was on it may be served late, and its new session may be on a server that is
-    /// behind.
+    /// A process's connection breaks. Its requests may be served late, and its new session may be on a lagging server.
     Break {
         process: usize,
         late: bool,
         lagging: bool,
     },
-    /// A server falls behind.
+    /// A server starts to lag.
     Lag,
     Seal(usize),
-    /// ZooKeeper serves the oldest request of a process that it has not served.
+    /// ZooKeeper serves a process's oldest unserved request.
     Serve(usize),
-    /// The oldest answer reaches a process.
+    /// A process receives its oldest response.
     Receive(usize),
-    /// A request nobody waits for is served.
+    /// ZooKeeper serves a request of a dead process or a broken connection.
     Late(usize),
-    /// A reader opens its pass by a transaction.
+    /// A reader opens its pass with a transaction.
     Open(usize),
     /// A reader takes its next step.
     Read(usize),
-    /// A reader misses something and closes its pass by a transaction: only then is that to be believed.
+    /// A reader has found a gap, and closes its pass with a transaction. The gap counts as corruption only if that
+    /// succeeds.
     Close(usize),
-    /// Replays what was read, and becomes leader: of a term that may be over already, as its first append will tell.
+    /// A candidate replays what it has read, and becomes the leader. Its term may already be over, which its first
+    /// append will reveal.
     Campaign(usize),
     Propose(usize),
     Append(usize),
@@ -56,12 +57,12 @@ pub enum Action {
         from: usize,
         to: usize,
     },
-    /// A leader sees the ballot of another one.
+    /// A leader sees a later ballot.
     StepDown(usize),
 }
 
 impl Action {
-    /// Whose step it is.
+    /// The process that this action starts, hits with a fault or makes seal.
     pub fn process(self) -> Option<usize> {
         match self {
             Self::Start(process)
@@ -76,7 +77,7 @@ impl Action {
 }
 
 impl State {
-    /// Everything that can happen next.
+    /// Adds all enabled actions to `actions`.
     pub fn actions(&self, rules: &Rules, actions: &mut Vec<Action>) {
         for process in 0..PROCESSES {
             self.faults(process, rules, actions);
@@ -87,7 +88,8 @@ impl State {
         }
         actions.extend((0..LATE).filter(|place| self.late[*place].is_some()).map(Action::Late));
         if self.budget.calm {
-            // Both nodes are alike until something happens to one: it is the first one, without loss.
+            // The nodes are symmetric until something happens to one. Without loss of generality, that is the first
+            // node.
             actions.retain(|action| action.process().is_none_or(|process| process == 0));
         }
     }

@@ -1,10 +1,10 @@
-//! What must come about in a complete run, or the run proves little.
+//! Coverage: the situations that a complete search must reach for its result to be meaningful.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! occurrences {
     ($($name:ident $text:literal),* $(,)?) => {
-        /// Something worth to be reached.
+        /// A situation that the search must reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Occurrence { $($name),* }
 
@@ -52,7 +52,7 @@ occurrences! {
     LastTermServes "the leader of the last term acknowledges the last proposal",
 }
 
-/// How often each was reached.
+/// How often each situation was reached.
 #[derive(Debug, Default)]
 pub struct Occurrences([AtomicU64; Occurrence::ALL.len()]);
 

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-/// Highest index there is.
+/// The highest possible index.
 pub const INDEX_MAX: u8 = 6;
 const BITS: u32 = 5;
 const MASK: u32 = (1 << BITS) - 1;
 
-/// An entry: the term it was made in, and the proposal it holds, or none for the first entry of a leadership.
+/// A log entry: its term and its proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Entry {
     pub term: u8,
@@ -15,7 +15,7 @@ pub struct Entry {
     pub proposal: u8,
 }
 
-/// Entries by index, counted from 1. A WAL may have holes; the log of a node never has.
+/// Entries by index, counted from 1. A WAL may have gaps, but a node's log never does.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Log(pub u32);
 
@@ -48,7 +48,7 @@ impl Log {
         Self(self.0 & ((1_u64 << (u32::from(last) * BITS)) - 1) as u32)
     }
 
-    /// The entries above an index, up to another one.
+    /// The entries from `first` to `last`, inclusive.
     pub fn part(self, first: u8, last: u8) -> Self {
         Self(self.prefix(last).0 & !self.prefix(first - 1).0)
     }
@@ -61,7 +61,7 @@ impl Log {
         (1..=INDEX_MAX).filter_map(move |index| Some((index, self.get(index)?)))
     }
 
-    /// Whether every entry here is there too.
+    /// Whether `other` contains every entry of this log.
     pub fn is_within(self, other: Self) -> bool {
         self.entries().all(|(index, entry)| other.get(index) == Some(entry))
     }

@@ -1,8 +1,12 @@
-//! A model of succession: two nodes and ZooKeeper, step by step, as the protocol has it.
+//! A model of the failover protocol, with two nodes and ZooKeeper.
 //!
-//! What is left out is what safety does not rest on: time, links, challenges, vacating. What is coarser than the code: a
-//! segment holds one entry, the first of a leadership everything it begins with; birth is one step; the entries of a
-//! leader reach the other node all at once; the pieces of a snapshot are one with the pointer that names them.
+//! It omits what safety does not depend on: time, links, liveness probes and vacating the ballot. It is coarser than
+//! the code in four ways:
+//!
+//! - A segment has one entry, except that a term's first segment has all entries that the leader begins with.
+//! - Startup recovery is one step.
+//! - A leader's entries reach the other node all at once.
+//! - A snapshot is published in one step with its pointer.
 
 mod action;
 mod events;
@@ -23,12 +27,12 @@ pub use rules::{Bounds, Broken};
 pub use state::{Answer, State};
 use step::Step;
 
-/// What is explored, and what was reached.
+/// The model, with its rules and its coverage counters.
 #[derive(Clone, Debug)]
 pub struct FailoverModel {
     pub rules: Rules,
     pub occurrences: Arc<Occurrences>,
-    /// The one occurrence that a path is looked for to.
+    /// If set, the checker also searches for a path to this occurrence.
     pub wanted: Option<Occurrence>,
 }
 

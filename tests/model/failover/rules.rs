@@ -1,64 +1,64 @@
-//! What is explored: how far, and under which rules.
+//! The bounds of a search, and the rules that it may remove.
 
-/// A rule of the protocol that can be taken away, to see what it is there for.
+/// The removal of one rule of the protocol, to show why that rule is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Broken {
     /// Appends do not check the ballot.
     NoFence,
     /// Appends do not check the segment before them.
     NoPredecessor,
-    /// The WALs are read first, the ballot is won afterwards.
+    /// A candidate reads the WALs before it seals.
     ReadBeforeSeal,
-    /// Trimmed is what the leader has applied, not what the previous snapshot covers.
+    /// The leader trims up to its applied index, instead of the previous snapshot.
     TrimByApplied,
-    /// A proposal is answered once it is in the leader's own log.
+    /// A proposal is acknowledged once it is in the leader's own log.
     AcknowledgeEarly,
-    /// An append is let in if nothing lies at its place; nothing else is checked.
+    /// An append checks only that its segment does not exist yet.
     CreateIfAbsent,
-    /// The ballot's holder stands on the log it happens to have.
+    /// The ballot's holder campaigns with its local log, without replaying the WALs.
     NoReplay,
     /// A read pass is not opened by a transaction on its own session.
     BelieveAnyServer,
-    /// What a read pass misses is believed without another look at the ballot.
+    /// A gap in a read pass counts as corruption without another check of the ballot.
     NoClosingCheck,
-    /// A proposal whose outcome is not known is answered as failed.
+    /// A proposal with an unknown outcome is reported as failed.
     UnknownIsFailed,
-    /// A proposal whose outcome is not known is answered as done.
+    /// A proposal with an unknown outcome is reported as successful.
     UnknownIsDone,
-    /// A ballot that names this node is taken for this incarnation's.
+    /// A process takes any ballot of its node for its own, regardless of the incarnation.
     BallotByNode,
-    /// Segments are skipped as far as the local log goes, committed or not.
+    /// A reader skips segments up to the end of its local log, whether or not that is committed.
     SkipByIndex,
-    /// The first append of a leadership leaves no mark at the end of the WAL before it.
+    /// A term's first append puts no end marker into the previous WAL.
     NoMark,
 }
 
-/// How much of everything there is in a run.
+/// The limits of a search.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bounds {
-    /// Leaderships, at most three.
+    /// Terms, at most three.
     pub terms: u8,
     /// Proposals, at most three.
     pub proposals: u8,
-    /// Requests of one process that ZooKeeper has not answered.
+    /// Requests of one process that may be in flight.
     pub window: u8,
-    /// Processes that die and leave their disk, whole or without its last entry.
+    /// Crashes that keep the disk, with or without its last entry.
     pub kills: u8,
-    /// Processes that die, their disk with them.
+    /// Crashes that lose the disk.
     pub wipes: u8,
     /// Connections to ZooKeeper that break.
     pub breaks: u8,
     /// Requests of dead processes and broken connections that are served late.
     pub late: u8,
-    /// Nodes started a second time while the first process goes on.
+    /// Nodes that are started again while their first process keeps running.
     pub twins: u8,
     /// Times that a ZooKeeper server falls behind.
     pub lags: u8,
-    /// Snapshots published.
+    /// Published snapshots.
     pub snapshots: u8,
 }
 
-/// What is explored.
+/// The bounds and the removed rules of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
     pub bounds: Bounds,

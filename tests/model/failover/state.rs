@@ -1,31 +1,31 @@
-//! One state of everything, and what a process can be doing.
+//! The model's state.
 
 use super::log::{Entry, Log};
 use super::rules::Bounds;
 use super::zookeeper::{Operation, Reply, Request, Tree, ZooKeeper};
 
-/// Requests of one process that may be under way at once.
+/// The most requests that one process can have in flight.
 pub const WINDOW: usize = 2;
-/// Requests nobody waits for that may be under way at once.
+/// The most requests of dead processes and broken connections that can be pending.
 pub const LATE: usize = 2;
 /// Two nodes, and the first process of a node that was started a second time.
 pub const PROCESSES: usize = 3;
-/// Where that first process is.
+/// The index of that first process.
 pub const TWIN: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// No process. Of a node's, the disk is left.
+    /// No process runs. The node's disk remains.
     Dead,
     Follower,
-    /// Its seal is under way.
+    /// Its seal is in flight.
     Sealing,
     /// Holds the ballot and reads: the snapshot first, then the WALs of lower terms.
     Reading,
     Leader,
 }
 
-/// A process, or what it left on its disk.
+/// A process, or the disk that it has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Process {
     pub phase: Phase,
@@ -34,22 +34,23 @@ pub struct Process {
     /// The local Raft term.
     pub term: u8,
     pub log: Log,
-    /// What it knows to be committed, and has applied.
+    /// The index up to which it has committed and applied.
     pub commit: u8,
-    /// Its connection leads to the server that is behind.
+    /// It is connected to the lagging server.
     pub lagging: bool,
-    /// As a reader: the pass was opened on this session; something was missing; next step; what was read.
+    /// For a reader: whether the pass was opened on this session, whether it has found a gap, its next step, and the
+    /// entries that it has read.
     pub open: bool,
     pub gap: bool,
     pub step: u8,
     pub got: Log,
-    /// As a leader: where its WAL begins, and what is sent and acknowledged of it.
+    /// For a leader: the index after which its WAL begins, and the last indexes that were sent and acknowledged.
     pub begin: u8,
     pub sent: u8,
     pub acknowledged: u8,
     /// The WAL before its own.
     pub before: u8,
-    /// Requests under way, oldest first.
+    /// The requests in flight, oldest first.
     pub queue: [Option<(Request, Reply)>; WINDOW],
 }
 
@@ -79,7 +80,7 @@ impl Process {
         self.queue.iter().flatten().count()
     }
 
-    /// Sends a request under the term it leads.
+    /// Sends a request under the process's term.
     pub fn send(&mut self, operation: Operation) {
         let request = Request { term: self.term, node: self.node, nonce: self.nonce, operation };
         let free = self.queue.iter_mut().find(|place| place.is_none()).expect("the window was looked at");
@@ -93,7 +94,7 @@ impl Process {
         taken
     }
 
-    /// Nothing of what it was doing is left; its disk and its name are.
+    /// Enters `phase` and drops all work in progress. The disk and the identity stay.
     pub fn rest(&mut self, phase: Phase) {
         *self = Self {
             phase,
@@ -107,7 +108,7 @@ impl Process {
         };
     }
 
-    /// Whether the archive's work of a leader is under way.
+    /// Whether a request to publish a snapshot or to trim is in flight.
     pub fn has_snapshot_work(&self) -> bool {
         self.queue.iter().flatten().any(|(request, _)| {
             matches!(request.operation, Operation::Publish { .. } | Operation::Trim { .. } | Operation::Forget { .. })
@@ -115,7 +116,7 @@ impl Process {
     }
 }
 
-/// What the client of a proposal was told.
+/// The reply that a proposal's client has received.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Answer {
     #[default]
@@ -126,14 +127,14 @@ pub enum Answer {
     Failed,
 }
 
-/// What must never be true, and is.
+/// The violations that have occurred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Verdict {
-    /// I1: a later leader stood without something acknowledged, and holds the ballot.
+    /// I1: the ballot's holder campaigned without an acknowledged entry.
     pub forgotten: bool,
-    /// I3: a reader found damage where nothing was damaged by hand, or somebody had read a WAL short.
+    /// I3: a reader found corruption although the model injects none, or a leader missed the end of a WAL.
     pub damaged: bool,
-    /// I3: two writers met.
+    /// I3: two writers wrote different segments at the same index.
     pub conflict: bool,
     /// I4: two nodes applied different entries at an index.
     pub diverged: bool,
@@ -142,23 +143,23 @@ pub struct Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     pub zookeeper: ZooKeeper,
-    /// What the server that is behind shows, if one is.
+    /// The data on the lagging server, if there is one.
     pub behind: Option<Tree>,
     pub processes: [Process; PROCESSES],
     /// Requests of dead processes and broken connections that may still be served.
     pub late: [Option<Request>; LATE],
     pub answers: [Answer; 3],
-    /// What was acknowledged to clients, by index, and what anybody applied first.
+    /// The entries that were acknowledged to clients, and the first entry that was applied at each index.
     pub acknowledged: Log,
     pub applied: Log,
     pub verdict: Verdict,
-    /// What is left of everything that is bounded.
+    /// The faults and snapshots that may still occur.
     pub budget: Budget,
-    /// The one occurrence was seen that is looked for.
+    /// The occurrence that is being searched for has been reached.
     pub seen: bool,
 }
 
-/// What is left of [`Bounds`].
+/// The unused part of the [`Bounds`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Budget {
     pub kills: u8,
@@ -167,7 +168,7 @@ pub struct Budget {
     pub twins: u8,
     pub lags: u8,
     pub snapshots: u8,
-    /// Nothing happened yet.
+    /// Nothing has distinguished the two nodes yet.
     pub calm: bool,
 }
 
@@ -199,16 +200,16 @@ impl State {
         state
     }
 
-    /// A process of a node begins a new incarnation.
+    /// Registers a new incarnation of a node.
     pub fn register(&mut self, node: usize) {
-        // An incarnation is known by its node and this number.
+        // The node and this number identify an incarnation.
         self.zookeeper.registered[node] += 1;
         let process = &mut self.processes[node];
         process.nonce = self.zookeeper.registered[node];
         process.phase = Phase::Follower;
     }
 
-    /// A process commits and applies everything up to an index of its log.
+    /// Commits and applies a process's log up to an index, and checks I4.
     pub fn commit(&mut self, process: usize, index: u8) {
         let Process { log, commit, .. } = self.processes[process];
         for index in commit + 1..=index {
@@ -221,7 +222,7 @@ impl State {
         self.processes[process].commit = commit.max(index);
     }
 
-    /// A client is told that its proposal is done.
+    /// Acknowledges a proposal to its client.
     pub fn acknowledge(&mut self, index: u8, entry: Entry) {
         if let Some(answer) = self.answer(entry) {
             *answer = Answer::Done;

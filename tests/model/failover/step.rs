@@ -1,4 +1,4 @@
-//! What each step does.
+//! The effect of each action on the state.
 
 use super::action::Action;
 use super::events::Occurrence;
@@ -7,7 +7,7 @@ use super::rules::{Broken, Rules};
 use super::state::{Answer, Phase, Process, State, TWIN};
 use super::zookeeper::{Operation, Reply, Request};
 
-/// One step at work.
+/// A transition in progress.
 pub struct Step<'a> {
     pub state: State,
     pub rules: &'a Rules,
@@ -32,7 +32,7 @@ impl Step<'_> {
         &mut self.state.processes[process]
     }
 
-    /// Takes the step; `None` if it leads nowhere.
+    /// Returns the next state, or `None` if the action has no successor.
     pub fn take(mut self, action: Action) -> Option<State> {
         self.state.budget.calm &= action.process().is_none();
         match action {
@@ -81,7 +81,7 @@ impl Step<'_> {
                 if index == read.last() + 1 {
                     read.push(entry);
                 } else if index > read.last() || read.get(index) != Some(entry) {
-                    // A living leader trims; here nothing happens in the middle of it, so this is no way on.
+                    // A real start can race with a trim. Here it is atomic, so a gap ends this path.
                     return None;
                 }
             }
@@ -105,7 +105,8 @@ impl Step<'_> {
         self.start(process)
     }
 
-    /// What an ended connection had not been served yet stays in a socket somewhere, or is gone.
+    /// Handles the unserved requests of a connection that ends. With `late`, they may still be served; otherwise they
+    /// are lost.
     fn drift(&mut self, process: usize, late: bool) {
         let queue = self.one(process).queue;
         for (request, _) in queue.into_iter().flatten().filter(|(_, reply)| late && *reply == Reply::None) {
@@ -116,7 +117,7 @@ impl Step<'_> {
         }
     }
 
-    /// Who waits for a process learns nothing from its end.
+    /// Gives `answer` to the clients that wait for a leader whose term ends.
     fn answer_waiting_clients(&mut self, process: usize, answer: Answer) {
         let one = *self.one(process);
         if one.phase != Phase::Leader {
@@ -162,7 +163,7 @@ impl Step<'_> {
         self.drift(process, late);
         let one = self.one(process);
         one.lagging = lagging;
-        // What is unknown is issued again; a read pass starts over.
+        // Requests with an unknown outcome are retried, and a read pass starts over.
         one.queue.iter_mut().flatten().for_each(|(_, reply)| *reply = Reply::None);
         if one.phase == Phase::Reading && !self.rules.broken(Broken::ReadBeforeSeal) {
             let one = self.one(process);
@@ -177,7 +178,7 @@ impl Step<'_> {
         }
         let term = ballot.term + 1;
         if self.rules.broken(Broken::ReadBeforeSeal) {
-            // The whole pass, before the ballot is asked for.
+            // The whole pass precedes the seal.
             let saved = *self.one(process);
             self.one(process).term = term;
             (0..term).for_each(|_| self.read(process));
@@ -191,7 +192,7 @@ impl Step<'_> {
         one.term = before;
     }
 
-    /// A server that answers a transaction has everything up to it.
+    /// Lets the lagging server catch up, as it must before it answers a transaction. Returns whether it was behind.
     fn caught_up(&mut self, process: usize) -> bool {
         if !self.one(process).lagging {
             return false;
@@ -271,7 +272,7 @@ impl Step<'_> {
         let one = self.one(process);
         (one.phase, one.term) = (Phase::Reading, request.term);
         if !read_already {
-            // A refused seal that turns out to have been won opens no read pass.
+            // A seal that was refused, and then turns out to have succeeded earlier, opens no read pass.
             (one.open, one.gap, one.step, one.got) = (reply == Reply::Done, false, 0, Log::default());
         }
     }
@@ -309,7 +310,7 @@ impl Step<'_> {
                     gap = true;
                 }
             }
-            // A mark says where its WAL ended, even if the segments are gone.
+            // An end marker shows where its WAL ended, even if the segments are gone.
             gap |= wal.mark > got.last() + 1;
         }
         let before = tree.wal_before(one.step + 1);
@@ -345,7 +346,7 @@ impl Step<'_> {
         }
         let fenced_in = |entry: &Entry| entry.term < one.term;
         let acknowledged = self.state.acknowledged;
-        // Whoever stands in a term that is over may lack what a later leader trimmed, and will never lead.
+        // A candidate whose term is over may lack what a later leader has trimmed, but it can never commit.
         let holds = self.state.zookeeper.ballot.term == one.term;
         if !holds {
             self.note(Occurrence::CampaignedInVain);
@@ -360,7 +361,7 @@ impl Step<'_> {
             }
         }
         let begin = read.last();
-        // A snapshot that is restored replaces what was applied; the log below it is what the snapshot says.
+        // A restored snapshot replaces the applied state, so it must agree with the entries that were applied.
         self.state.verdict.diverged |= log.prefix(one.commit.min(begin)) != one.log.prefix(one.commit.min(begin));
         let one = self.one(process);
         let before = one.before;

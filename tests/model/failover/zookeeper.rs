@@ -1,24 +1,24 @@
-//! ZooKeeper's part of the model: what lies there, and what becomes of a request when it is served.
+//! The model of ZooKeeper: its data, and how it serves each request.
 
 use super::log::{Entry, Log, INDEX_MAX};
 use super::rules::{Broken, Rules};
 
-/// The ballot's version is its term here: nobody gives a ballot back.
+/// The ballot. Its term doubles as its version, because the model never vacates a ballot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ballot {
     pub term: u8,
     pub node: u8,
-    /// Tells the incarnation.
+    /// Identifies the incarnation.
     pub nonce: u8,
 }
 
-/// Whether the znode of a WAL is there.
+/// The state of a WAL's header znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Header {
     #[default]
     Absent,
     Made,
-    /// Its first segment was trimmed, so its version moved on.
+    /// The WAL's first segment was trimmed, which changed the header's version.
     Trimmed,
 }
 
@@ -27,9 +27,9 @@ pub enum Header {
 pub struct Wal {
     pub header: Header,
     pub log: Log,
-    /// Entries in the first segment; every other segment has one.
+    /// The number of entries in the first segment. Every other segment has one.
     pub first_entries: u8,
-    /// Where the next WAL begins, once it does: the place of the mark. 0 is none.
+    /// The index of the end marker, where the next WAL begins, or 0 if there is none.
     pub mark: u8,
 }
 
@@ -43,15 +43,15 @@ impl Wal {
     }
 }
 
-/// What can be read.
+/// The WALs and snapshots, as a reader sees them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Tree {
-    /// By term; 0 is the root WAL of genesis, which holds nothing.
+    /// By term. Term 0 has the empty WAL with which the group was created.
     pub wals: [Wal; 4],
-    /// Last index of the newest and the previous snapshot; 0 is none.
+    /// The last indexes of the newest and the previous snapshot, or 0 if there is none.
     pub newest: u8,
     pub previous: u8,
-    /// What the newest one holds.
+    /// The contents of the newest snapshot.
     pub snapshot: Log,
 }
 
@@ -62,12 +62,12 @@ impl Tree {
         Self { wals, newest: 0, previous: 0, snapshot: Log::default() }
     }
 
-    /// The last WAL below a term with segments or a mark: the one a new leadership continues.
+    /// The last WAL before `term` that has segments or an end marker. The leader of `term` continues it.
     pub fn wal_before(&self, term: u8) -> u8 {
         (0..term).rev().find(|term| !self.wals[usize::from(*term)].is_empty()).unwrap_or(0)
     }
 
-    /// What somebody with an empty disk would find, if all of it is there.
+    /// The log that a node with an empty disk would recover, or `None` if it has a gap or a conflict.
     pub fn recoverable(&self) -> Option<Log> {
         let mut log = self.snapshot.prefix(self.newest);
         for wal in &self.wals {
@@ -83,20 +83,20 @@ impl Tree {
     }
 }
 
-/// A request that changes something, or that asks whether the ballot is still this process'.
+/// A transaction. Plain reads are modelled by [`super::Action::Read`] instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
     Seal,
-    /// A check of the ballot: opens or closes a read pass.
+    /// Checks the ballot, to open or close a read pass.
     Check,
-    /// The segment that holds these entries, the first one at this index. `before` is the WAL that the first segment of
-    /// a leadership marks as closed.
+    /// Creates a segment with these entries, starting at the index `first`. A term's first segment also puts the end
+    /// marker into the WAL `before`.
     Append {
         first: u8,
         entries: Log,
         before: Option<u8>,
     },
-    /// Moves the pointer from one index to another.
+    /// Moves the snapshot pointer from one index to another.
     Publish {
         from: u8,
         to: u8,
@@ -107,13 +107,13 @@ pub enum Operation {
         wal: u8,
         to: u8,
     },
-    /// Deletes a WAL's mark and its header.
+    /// Deletes a WAL's end marker and its header.
     Forget {
         wal: u8,
     },
 }
 
-/// A request and who makes it.
+/// An operation, with its sender's ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Request {
     pub term: u8,
@@ -122,34 +122,34 @@ pub struct Request {
     pub operation: Operation,
 }
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
     /// Not served yet.
     None,
     Done,
-    /// Refused by the ballot, or, for a seal, by the registration.
+    /// Refused by the check of the ballot or, for a seal, of the registration.
     Fenced,
-    /// The segment is there with the same bytes.
+    /// The segment exists with the same contents.
     Exists,
-    /// The segment is there with other bytes.
+    /// The segment exists with other contents.
     Conflict,
-    /// The segment before it is not there.
+    /// The previous segment does not exist.
     NoPredecessor,
-    /// The mark's place is taken, or its WAL is gone.
+    /// The end marker's index is taken, or its WAL is gone.
     NoMark,
-    /// Somebody moved or deleted that already.
+    /// Another request has already moved the pointer or deleted the znode.
     Moved,
 }
 
-/// ZooKeeper.
+/// The state of the ensemble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ZooKeeper {
     pub ballot: Ballot,
-    /// Nonce of the latest incarnation of each node.
+    /// The nonce of each node's latest incarnation.
     pub registered: [u8; 2],
     pub tree: Tree,
-    /// A request of a lower term changed something: I2.
+    /// A request changed something without holding the ballot, which violates I2.
     pub fence_broken: bool,
 }
 
@@ -158,8 +158,8 @@ impl ZooKeeper {
         Self { ballot: Ballot::default(), registered: [0; 2], tree: Tree::genesis(), fence_broken: false }
     }
 
-    /// Whether a check of the ballot's version passes. Every version has its own term and nonce; who takes another
-    /// incarnation's ballot for its own checks that one's version.
+    /// Whether the request's check of the ballot's version passes. Each version has its own term and nonce. A process
+    /// that mistakes another incarnation's ballot for its own checks that ballot's version.
     fn holds(&self, request: &Request, rules: &Rules) -> bool {
         let same = self.ballot.nonce == request.nonce || rules.broken(Broken::BallotByNode);
         self.ballot.term == request.term && self.ballot.node == request.node && same
@@ -263,7 +263,7 @@ impl ZooKeeper {
         Reply::Done
     }
 
-    /// What the holder of a term may delete next, given the index it may delete up to.
+    /// The next deletion for the leader of the term `own`, which may trim up to the index `covered`.
     pub fn trimmable(&self, own: u8, covered: u8) -> Option<Operation> {
         if covered == 0 {
             return None;
