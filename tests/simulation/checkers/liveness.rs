@@ -8,7 +8,7 @@ use rand::Rng;
 use crate::environment::forwarding::LONG_TIMEOUT;
 use crate::environment::rng::StreamId;
 use crate::environment::world::{Group, Pid, World};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::mix::{Micros, MILLI, SECOND};
 
 // Some node serves again within this simulated time. The back-off between seals doubles up to 30 seconds.
@@ -94,8 +94,9 @@ impl World {
         if !has_standby {
             return;
         }
-        let death = if self.rng(StreamId::Driver).random_bool(0.5) { Death::Process } else { Death::Power };
-        self.terminate(leader, death);
+        let termination =
+            if self.rng(StreamId::Driver).random_bool(0.5) { Termination::Process } else { Termination::Power };
+        self.terminate(leader, termination);
         let first = self.groups[0].history.writes.keys().next_back().map_or(0, |value| value + 1);
         let is_acknowledged = self.run(u64::MAX, self.now + FAILS_OVER_WITHIN, |world| {
             let Group { clients, history, .. } = &world.groups[0];

@@ -140,7 +140,7 @@ fn kind_of(request: &Request) -> Option<(Option<usize>, RequestKind)> {
 
 impl PendingRequests {
     /// Records a submitted request.
-    pub fn asks(&mut self, id: RequestId, request: &Request, now: Micros) {
+    pub fn record(&mut self, id: RequestId, request: &Request, now: Micros) {
         let Some((group, kind)) = kind_of(request) else { return };
         if kind == RequestKind::Probe {
             self.probed_at = Some(now);
@@ -180,20 +180,20 @@ impl Process {
     /// The step that the replica of a group is in, or `None` once it has stopped.
     pub fn step_of(&self, group: usize, now: Micros) -> Option<Step> {
         let replica = &self.replicas[group];
-        let asks = |what| self.asked.has(group, what);
-        let restores = replica.machine.restoring() || asks(RequestKind::Download);
+        let has_pending = |what| self.asked.has(group, what);
+        let restores = replica.machine.restoring() || has_pending(RequestKind::Download);
         Some(match replica.role() {
             Role::Birth | Role::Successor if restores => Step::Restoring,
             Role::Birth => Step::Starting,
             Role::Follower if self.asked.probed_at.is_some_and(|at| at + PROBE_WINDOW > now) => Step::Probing,
             Role::Follower => Step::Following,
-            Role::Successor if asks(RequestKind::Append) => Step::Campaigning,
-            Role::Successor if asks(RequestKind::Seal) => Step::Sealing,
-            Role::Successor if asks(RequestKind::Read) => Step::Reading,
-            Role::Successor if asks(RequestKind::Ballot) => Step::Sealing,
+            Role::Successor if has_pending(RequestKind::Append) => Step::Campaigning,
+            Role::Successor if has_pending(RequestKind::Seal) => Step::Sealing,
+            Role::Successor if has_pending(RequestKind::Read) => Step::Reading,
+            Role::Successor if has_pending(RequestKind::Ballot) => Step::Sealing,
             Role::Successor => Step::Campaigning,
-            Role::Leader if asks(RequestKind::Deletion) => Step::Trimming,
-            Role::Leader if asks(RequestKind::Archive) || replica.machine.uploading() => Step::Snapshotting,
+            Role::Leader if has_pending(RequestKind::Deletion) => Step::Trimming,
+            Role::Leader if has_pending(RequestKind::Archive) || replica.machine.uploading() => Step::Snapshotting,
             Role::Leader => Step::Leading,
             Role::Resigning => Step::SteppingDown,
             Role::Stopped => return None,

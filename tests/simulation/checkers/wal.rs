@@ -151,7 +151,7 @@ impl Mirror {
 
     /// The key and value that the entry at an index writes. Returns `None` if there is no entry, and `Some(None)` if it
     /// writes nothing.
-    pub fn does(&self, index: u64) -> Option<Option<(u64, u64)>> {
+    pub fn write_at(&self, index: u64) -> Option<Option<(u64, u64)>> {
         let data = &self.entry(index)?.data;
         if data.is_empty() {
             // The first entry of a term.

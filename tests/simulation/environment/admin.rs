@@ -18,7 +18,7 @@ use crate::environment::bootstrap;
 use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::store;
 use crate::environment::world::{Group, Pid, SimEvent, World};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::mix::{Administration, Micros, MILLI, SECOND};
 use call::{Call, Mailbox};
 
@@ -108,7 +108,7 @@ impl World {
         if !self.try_inject(rng, "change", || format!("{change:?}")) {
             return None;
         }
-        let (id, server, copy) = (self.next_serial(), self.some_server(rng)?, change.clone());
+        let (id, server, copy) = (self.next_serial(), self.pick_server(rng)?, change.clone());
         let call = Call::new(async move |zk| apply(zk, copy, id, has_store).await);
         Some(Operation { change, id, revision, session: self.zoo.connect(server), call })
     }
@@ -178,7 +178,7 @@ impl World {
             _ => return false,
         };
         self.counts.one(reason);
-        self.kill(pid, Death::Exit);
+        self.kill(pid, Termination::Exit);
         true
     }
 

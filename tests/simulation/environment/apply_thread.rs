@@ -160,12 +160,12 @@ impl ApplyThread {
 
     /// The list of a key.
     pub fn list(&self, key: u64) -> Vec<u64> {
-        machine::listed(&self.applier.query(&key.to_le_bytes()).expect("the machine answers"))
+        machine::decode_list(&self.applier.query(&key.to_le_bytes()).expect("the machine answers"))
     }
 
     /// All accounts and lists, from one state.
     pub fn scan(&self) -> (Accounts, Vec<Vec<u64>>) {
-        machine::scanned(&self.applier.query(&machine::scan()).expect("the machine answers"))
+        machine::decode_scan(&self.applier.query(&machine::scan()).expect("the machine answers"))
     }
 
     /// Sets whether the state machine is ready to lead.

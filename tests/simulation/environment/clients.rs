@@ -266,7 +266,7 @@ impl World {
     }
 
     /// The group to which a token's request was sent.
-    fn asked_of(&self, token: Token) -> usize {
+    fn group_of_token(&self, token: Token) -> usize {
         let asked = self.groups.iter().position(|group| group.clients.tokens.contains_key(&token));
         asked.unwrap_or_else(|| panic!("{token:?} was answered twice, or never asked"))
     }
@@ -295,7 +295,7 @@ impl World {
     }
 
     pub fn proposal_refused(&mut self, pid: Pid, token: Token, error: &ProposeError) {
-        let group = self.asked_of(token);
+        let group = self.group_of_token(token);
         let purpose = self.answered(group, pid, token);
         let unknown = matches!(error, ProposeError::Unknown);
         self.counts.one(match error {
@@ -320,7 +320,7 @@ impl World {
     }
 
     pub fn read_refused(&mut self, pid: Pid, token: Token, error: &ReadError) {
-        let purpose = self.answered(self.asked_of(token), pid, token);
+        let purpose = self.answered(self.group_of_token(token), pid, token);
         let reads = matches!(purpose, Purpose::Read { .. } | Purpose::Scan { .. });
         assert!(reads, "{token:?} is a proposal and was refused as a read: {error}");
         self.counts.one("read refused");
@@ -352,7 +352,7 @@ impl World {
         let no_view = snapshots && output.iter().any(failed);
         let after = machine.applied();
         if let Some(transcript) = &mut self.transcript {
-            transcript.machine_did(self.now, pid, (before, after), &output);
+            transcript.record_job(self.now, pid, (before, after), &output);
         }
         if output.iter().any(failed) {
             self.counts.one("snapshot failed in the machine");

@@ -180,7 +180,7 @@ impl Disk {
     }
 
     /// Replaces the directory with a backup.
-    pub fn put_back(&mut self, copy: usize) {
+    pub fn restore_backup(&mut self, copy: usize) {
         self.written = self.copies[copy].clone();
         self.flush();
     }

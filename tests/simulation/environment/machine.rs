@@ -118,8 +118,8 @@ pub fn scan() -> [u8; 8] {
 }
 
 /// Decodes the reply to [`scan`]: the accounts, and the lists in the order of their keys.
-pub fn scanned(answer: &[u8]) -> (Accounts, Vec<Vec<u64>>) {
-    let mut numbers = listed(answer).into_iter();
+pub fn decode_scan(answer: &[u8]) -> (Accounts, Vec<Vec<u64>>) {
+    let mut numbers = decode_list(answer).into_iter();
     let accounts = std::array::from_fn(|_| numbers.next().expect("every account is told") as i64);
     let mut lists = Vec::new();
     while let Some(length) = numbers.next() {
@@ -129,7 +129,7 @@ pub fn scanned(answer: &[u8]) -> (Accounts, Vec<Vec<u64>>) {
 }
 
 /// Decodes the reply to a query for one list.
-pub fn listed(answer: &[u8]) -> Vec<u64> {
+pub fn decode_list(answer: &[u8]) -> Vec<u64> {
     answer.chunks_exact(8).filter_map(|chunk| number(chunk, 0)).collect()
 }
 
@@ -342,11 +342,12 @@ impl Restore for Incoming<'_> {
             return Ok(());
         }
         if key == LEASES {
-            self.leases = listed(&chunk[16..]).chunks(2).map(|pair| (pair[0], Duration::from_nanos(pair[1]))).collect();
+            self.leases =
+                decode_list(&chunk[16..]).chunks(2).map(|pair| (pair[0], Duration::from_nanos(pair[1]))).collect();
             return Ok(());
         }
         if key == EVERYTHING {
-            let changes: Result<[u64; ACCOUNTS], _> = listed(&chunk[16..]).try_into();
+            let changes: Result<[u64; ACCOUNTS], _> = decode_list(&chunk[16..]).try_into();
             let changes = changes.map_err(|_| MachineError::new("not all accounts"))?;
             self.accounts = Accounts(changes.map(|change| change as i64));
             return Ok(());
@@ -355,7 +356,7 @@ impl Restore for Incoming<'_> {
         if list.len() as u64 != from {
             return Err(MachineError::new(format!("chunk out of order: from={from} length={}", list.len())));
         }
-        list.extend(listed(&chunk[16..]));
+        list.extend(decode_list(&chunk[16..]));
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use rand::Rng;
 use crate::checkers::fault_coverage::FaultHit;
 use crate::environment::rng::{Component, StreamId};
 use crate::environment::world::{Pid, Place, SimEvent, World};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::mix::{Micros, MILLI, SECOND};
 use crate::suites::golden::peers::without_features;
 
@@ -328,16 +328,17 @@ impl World {
     }
 
     /// Ends the links of a process that dies. Its peers notice quickly only if a reset reaches them.
-    pub fn hang_up(&mut self, pid: Pid, death: Death) {
+    pub fn close_links(&mut self, pid: Pid, termination: Termination) {
         let Some(process) = self.processes.get(&pid) else { return };
         let (place, node, instance) = (process.place, process.place.node, process.instance);
         let ends: Vec<(NodeId, LinkEnd)> = process.ends.up.iter().map(|(peer, end)| (*peer, *end)).collect();
-        if death == Death::Power {
-            let until = self.now + self.rng(StreamId::Process(instance, Component::Death)).random_range(0..SECOND);
+        if termination == Termination::Power {
+            let until =
+                self.now + self.rng(StreamId::Process(instance, Component::Termination)).random_range(0..SECOND);
             self.network.powered_off.insert(place, until);
         }
         for (peer, end) in ends {
-            let told = death != Death::Power && self.blocked(node, peer.0).is_none();
+            let told = termination != Termination::Power && self.blocked(node, peer.0).is_none();
             let mut rng = self.rng(StreamId::Process(instance, Component::Link(peer.0)));
             let delay = match told {
                 true => self.draw_latency(&mut rng, self.mix.network),

@@ -24,7 +24,7 @@ use crate::environment::network::Links;
 use crate::environment::rng::{Component, ProcessInstance, SimRng, StreamId};
 use crate::environment::world::{Group, Pid, Place, SimEvent, World};
 use crate::environment::zookeeper::Client;
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::effects::Verdict;
 use crate::faults::lifecycle::{renumber, Lifecycle};
 use crate::faults::mix::{Micros, MILLI, SECOND};
@@ -304,7 +304,7 @@ impl World {
         if self.trace.keeps() {
             for input in &inputs {
                 let text = crate::environment::trace_format::input(input);
-                self.trace.say(self.now, || format!("{pid:?} <- {text}"));
+                self.trace.add_line(self.now, || format!("{pid:?} <- {text}"));
             }
         }
         if let Some(transcript) = &mut self.transcript {
@@ -356,7 +356,7 @@ impl World {
             }
             if self.trace.keeps() {
                 let text = crate::environment::trace_format::effect(&effect);
-                self.trace.say(self.now, || format!("{pid:?} -> {text}"));
+                self.trace.add_line(self.now, || format!("{pid:?} -> {text}"));
             }
             self.carry_out(pid, effect);
         }
@@ -364,7 +364,7 @@ impl World {
         rebuilds.into_iter().for_each(|(token, result)| self.rebuild_ended(pid, token, result));
         self.send_store_calls(pid, store_calls, killed.then_some(&mut rng));
         if killed_at.is_some() {
-            self.terminate(pid, Death::Process);
+            self.terminate(pid, Termination::Process);
             self.schedule_restart(pid);
         }
         self.inject_targeted(pid);
@@ -382,7 +382,7 @@ impl World {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         match effect {
             Effect::Keeper { id, urgency, request } => {
-                process.asked.asks(id, &request, self.now);
+                process.asked.record(id, &request, self.now);
                 self.submit(pid, id, urgency, request);
             }
             Effect::Dial { peer, incarnation, address } => self.order_link(pid, peer, incarnation, address),
@@ -428,7 +428,7 @@ impl World {
             Effect::ShutDown => {
                 assert!(process.shutting_down, "{pid:?} shuts down unasked");
                 self.counts.one("shut down cleanly");
-                self.terminate(pid, Death::Exit);
+                self.terminate(pid, Termination::Exit);
                 self.schedule_restart(pid);
             }
         }

@@ -6,7 +6,7 @@ use bequest::replica::input::{Input, MachineReport};
 
 use crate::environment::process::number;
 use crate::environment::world::{Pid, World};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::mix::{Micros, MILLI};
 
 /// The highest version of any release.
@@ -51,7 +51,7 @@ impl World {
         let is_outdated = (own + 1..=reported).any(|version| self.service.rises.contains_key(&(group, version)));
         if is_outdated {
             self.counts.one("stopped: outdated release");
-            self.kill(pid, Death::Exit);
+            self.kill(pid, Termination::Exit);
         }
         is_outdated
     }

@@ -49,7 +49,7 @@ pub enum Component {
     /// Attempts to connect to a node.
     Dial(u64),
     /// What a crash leaves behind.
-    Death,
+    Termination,
     /// Calls to the snapshot store.
     Store,
 }
@@ -109,7 +109,7 @@ impl fmt::Display for Component {
             Self::Connection => f.write_str("connection"),
             Self::Link(node) => write!(f, "link-n{node}"),
             Self::Dial(node) => write!(f, "dial-n{node}"),
-            Self::Death => f.write_str("death"),
+            Self::Termination => f.write_str("death"),
             Self::Store => f.write_str("store"),
         }
     }

@@ -107,7 +107,7 @@ impl World {
         let (Some(mut rng), Some(mix)) = (self.rng_of(pid, Component::Store), self.mix.store) else { return };
         assert_eq!(url, URL, "a call goes to another store");
         let group = self.check_store_request(&request);
-        self.trace.say(self.now, || {
+        self.trace.add_line(self.now, || {
             format!("{pid:?} -> store call {id}: {}", crate::environment::trace_format::store_request(&request))
         });
         let process = self.processes.get_mut(&pid).expect("it has just drawn");

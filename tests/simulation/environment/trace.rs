@@ -43,11 +43,11 @@ impl Trace {
         now.hash(&mut hasher);
         key.hash(&mut hasher);
         self.hash = hasher.finish();
-        self.say(now, text);
+        self.add_line(now, text);
     }
 
     /// Adds a line if lines are kept. This does not change the hash.
-    pub fn say(&mut self, now: Micros, text: impl FnOnce() -> String) {
+    pub fn add_line(&mut self, now: Micros, text: impl FnOnce() -> String) {
         if self.keep {
             if self.lines.len() == LINES {
                 self.lines.pop_front();

@@ -9,7 +9,7 @@ use crate::environment::world::{Pid, Place, SimEvent, World};
 
 /// How a process dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Death {
+pub enum Termination {
     /// It is killed. The kernel closes its connections, and keeps its writes to the Raft logs.
     Process,
     /// Its host loses power. No connection is reset, and unsynced writes may be lost.
@@ -22,7 +22,7 @@ impl World {
     pub fn node_stops(&mut self, pid: Pid, error: &bequest::NodeError) {
         if self.expects_stops {
             self.node_stops.push((pid, error.clone()));
-            self.terminate(pid, Death::Exit);
+            self.terminate(pid, Termination::Exit);
             return;
         }
         if matches!(error, bequest::NodeError::Denied { .. }) && self.was_denied(pid) {
@@ -42,19 +42,19 @@ impl World {
             bequest::NodeError::Superseded { .. } => "twin superseded",
             _ => "twin refused to start",
         });
-        self.terminate(pid, Death::Exit);
+        self.terminate(pid, Termination::Exit);
         // The operator notices the duplicate, and restarts the node on its own host.
         self.schedule_restart(pid);
     }
 
     /// Ends a process, without scheduling a restart.
-    pub fn terminate(&mut self, pid: Pid, death: Death) {
+    pub fn terminate(&mut self, pid: Pid, termination: Termination) {
         let Some(process) = self.processes.get(&pid) else { return };
         let (place, instance) = (process.place, process.instance);
         let roles: Vec<Role> = process.replicas.iter().map(Replica::role).collect();
-        for role in roles.iter().filter(|_| death != Death::Exit) {
-            self.counts.one(match death {
-                Death::Power => "dead: power",
+        for role in roles.iter().filter(|_| termination != Termination::Exit) {
+            self.counts.one(match termination {
+                Termination::Power => "dead: power",
                 _ => "dead: process",
             });
             self.counts.one(match role {
@@ -65,19 +65,21 @@ impl World {
                 Role::Follower | Role::Stopped => "dead: while following",
             });
         }
-        self.note(("death", pid.0, death), || format!("{pid:?} at {place:?} dies ({death:?}) as {roles:?}"));
-        self.abandon_session(pid, death);
-        self.hang_up(pid, death);
-        if death != Death::Exit {
-            self.write_in_part(pid, death);
+        self.note(("death", pid.0, termination), || {
+            format!("{pid:?} at {place:?} dies ({termination:?}) as {roles:?}")
+        });
+        self.abandon_session(pid, termination);
+        self.close_links(pid, termination);
+        if termination != Termination::Exit {
+            self.tear_next_writes(pid, termination);
         }
         self.processes.remove(&pid);
         self.forget_tokens(pid);
         self.last_places.insert(pid, place);
-        match death {
-            Death::Process => self.disks.entry(place).or_default().lose_process(),
-            Death::Power => {
-                let mut rng = self.rng(StreamId::Process(instance, Component::Death));
+        match termination {
+            Termination::Process => self.disks.entry(place).or_default().lose_process(),
+            Termination::Power => {
+                let mut rng = self.rng(StreamId::Process(instance, Component::Termination));
                 let unsynced = self.disks.entry(place).or_default().unsynced();
                 let kept = rng.random_range(0..=unsynced);
                 let lost =
@@ -85,7 +87,7 @@ impl World {
                 self.disks.entry(place).or_default().lose_power(if lost { kept } else { unsynced });
             }
             // An exit closes the local store, which flushes the state machines.
-            Death::Exit => self.disks.entry(place).or_default().flush_machines(),
+            Termination::Exit => self.disks.entry(place).or_default().flush_machines(),
         }
         if self.processes.is_empty() {
             self.counts.one("all dead at once");
@@ -94,7 +96,7 @@ impl World {
 
     /// Models a crash during each group's next log write. A prefix of that write may reach the disk, and the writes
     /// queued behind it are lost.
-    pub fn write_in_part(&mut self, pid: Pid, death: Death) {
+    pub fn tear_next_writes(&mut self, pid: Pid, termination: Termination) {
         if self.is_manual || self.disk_broken(pid) {
             return;
         }
@@ -112,7 +114,7 @@ impl World {
                 let disk = self.disks.entry(place).or_default();
                 parts.into_iter().for_each(|part| disk.write_log(group, part));
                 // A power loss may still undo the write.
-                if death == Death::Process {
+                if termination == Termination::Process {
                     self.counts.one(if done < all { "dead: within a write" } else { "dead: right after a write" });
                 }
             }

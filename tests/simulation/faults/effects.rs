@@ -11,7 +11,7 @@ use bequest_recovery::model::SessionId;
 use bytes::Bytes;
 
 use crate::environment::world::{Pid, SimEvent, World};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::hold::HoldPoint;
 use crate::faults::mix::{Micros, MILLI};
 
@@ -167,7 +167,7 @@ impl Outcome {
     /// - The disk thread dies only with its process, so a lost response is a crash after the write. A refused write
     ///   stops the node, like a crash before the write.
     /// - The same holds for the apply thread, where only a view can fail.
-    pub fn suits(self, kind: Kind) -> bool {
+    pub fn applies_to(self, kind: Kind) -> bool {
         use Outcome::*;
         match kind {
             Kind::Write => true,
@@ -295,7 +295,7 @@ impl World {
 
     /// Records that a fault is injected.
     fn record_effect_fault(&mut self, outcome: Outcome, kind: Kind) {
-        assert!(outcome.suits(kind), "{outcome} does not suit a {kind}");
+        assert!(outcome.applies_to(kind), "{outcome} does not suit a {kind}");
         self.effect_faults.landed.push((kind, outcome));
         self.note(("strike", outcome), || format!("strike: {kind}: {outcome}"));
     }
@@ -378,9 +378,9 @@ impl World {
             DelayedFault::Send(peer, bytes) => self.send(pid, peer, bytes),
             DelayedFault::PowerLoss => {
                 let Some(place) = self.processes.get(&pid).map(|process| process.place) else { return };
-                self.write_in_part(pid, Death::Power);
+                self.tear_next_writes(pid, Termination::Power);
                 self.disks.entry(place).or_default().lose_power(0);
-                self.kill(pid, Death::Power);
+                self.kill(pid, Termination::Power);
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::environment::bootstrap;
 use crate::environment::process::Process;
 use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::world::{Pid, Place, SimEvent, World};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::inject::{FaultTarget, LastingFault};
 use crate::faults::mix::{Fault, Micros, MILLI, SECOND};
 
@@ -120,14 +120,14 @@ impl World {
         if let Some(kept) = kept {
             disk.lose_power(kept.min(disk.unsynced()));
         }
-        self.terminate(pid, Death::Process);
+        self.terminate(pid, Termination::Process);
         self.schedule_restart(pid);
     }
 
     /// Opens the disk for a starting process. Returns `false` if the disk is too full to start.
     pub fn open_disk(&mut self, place: Place) -> bool {
         if self.infrastructure.disks.get(&place) == Some(&DiskFault::Read) {
-            self.move_aside(place);
+            self.quarantine(place);
         }
         if self.infrastructure.full.get(&place) != Some(&0) {
             return true;
@@ -143,7 +143,7 @@ impl World {
     }
 
     /// Quarantines a corrupt data directory. The node then recovers from ZooKeeper.
-    fn move_aside(&mut self, place: Place) {
+    fn quarantine(&mut self, place: Place) {
         self.infrastructure.disks.remove(&place);
         self.disks.remove(&place);
         self.counts.one("disk: damaged and moved aside");
@@ -163,14 +163,14 @@ impl World {
             return;
         }
         if kind == 2 {
-            self.write_in_part(pid, Death::Power);
+            self.tear_next_writes(pid, Termination::Power);
             let disk = self.disks.entry(place).or_default();
             let kept = rng.random_range(0..=disk.logged());
             disk.cut_log(kept);
         }
-        self.terminate(pid, Death::Process);
+        self.terminate(pid, Termination::Process);
         match kind {
-            1 => self.move_aside(place),
+            1 => self.quarantine(place),
             2 => self.counts.one("disk: log damaged"),
             _ => {
                 let group = rng.random_range(0..self.groups.len());
@@ -260,7 +260,7 @@ impl World {
     // ---- zookeeper ------------------------------------------------------------------------------------------------
 
     /// Takes a ZooKeeper server down, if a majority stays.
-    pub fn server_dies(&mut self, rng: &mut SimRng, target: &FaultTarget) {
+    pub fn crash_server(&mut self, rng: &mut SimRng, target: &FaultTarget) {
         let server = target.server;
         if (self.infrastructure.servers.len() + 1) * 2 >= self.zoo.servers() || self.ensemble.down {
             return;
@@ -280,7 +280,7 @@ impl World {
     }
 
     /// Makes the ensemble elect a new leader. It serves no client for a moment, but the sessions survive.
-    pub fn servers_elect(&mut self, rng: &mut SimRng) {
+    pub fn elect_zookeeper_leader(&mut self, rng: &mut SimRng) {
         if self.ensemble.down {
             return;
         }
@@ -297,7 +297,7 @@ impl World {
     }
 
     /// Picks a server that accepts connections.
-    pub fn some_server(&self, rng: &mut SimRng) -> Option<usize> {
+    pub fn pick_server(&self, rng: &mut SimRng) -> Option<usize> {
         let takes =
             |server: &usize| !self.infrastructure.servers.contains(server) && !self.ensemble.closed.contains(server);
         let open: Vec<usize> = (0..self.zoo.servers()).filter(takes).collect();
@@ -343,7 +343,7 @@ impl World {
     /// Restarts a process that has stopped because of a denial, as an operator would.
     pub fn restart_after_denial(&mut self, pid: Pid) {
         self.counts.one("stopped: denied");
-        self.terminate(pid, Death::Exit);
+        self.terminate(pid, Termination::Exit);
         self.schedule_restart(pid);
     }
 

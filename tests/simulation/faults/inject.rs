@@ -11,7 +11,7 @@ use crate::environment::process::number;
 use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::environment::zookeeper::Silence;
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::mix::{self, Micros, MILLI, SECOND};
 
 /// A fault that lasts until its [`SimEvent::End`].
@@ -144,8 +144,8 @@ impl World {
                 }
                 self.start_twin_of(target.from);
             }
-            (Member, _) => self.server_dies(rng, &target),
-            (Election, _) => self.servers_elect(rng),
+            (Member, _) => self.crash_server(rng, &target),
+            (Election, _) => self.elect_zookeeper_leader(rng),
             (SilentServer | SilentLeader | SiteLoss, _) => self.inject_site_fault(rng, fault, &target),
             (Deny, _) => self.deny(rng, &target),
             (Surge, _) => {
@@ -157,7 +157,7 @@ impl World {
                 self.inject_disk_fault(rng, fault, (place, pid), fault_duration);
             }
             (Leap | Drift | Suspend, Some((_, pid))) => self.inject_clock_fault(rng, fault, pid, fault_duration),
-            (Older, Some((_, pid))) => self.kill_and_put_back(rng, pid),
+            (Older, Some((_, pid))) => self.kill_and_restore_backup(rng, pid),
             (HandOver, Some((_, pid))) => self.hand_over(pid, group),
             (_, Some((place, pid))) => {
                 self.record_hit(fault_hit, pid);
@@ -176,8 +176,8 @@ impl World {
     ) {
         use mix::Fault::*;
         match (fault, Some(victim)) {
-            (Kill, Some((_, pid))) => self.kill(pid, Death::Process),
-            (Power, Some((_, pid))) => self.kill(pid, Death::Power),
+            (Kill, Some((_, pid))) => self.kill(pid, Termination::Process),
+            (Power, Some((_, pid))) => self.kill(pid, Termination::Power),
             (Wipe, Some((_, pid))) => self.kill_and_wipe(pid),
             (Pause, Some((_, pid))) => {
                 self.pause(pid);
@@ -239,32 +239,32 @@ impl World {
         if wipe {
             self.kill_and_wipe(pid);
         } else {
-            self.kill(pid, Death::Process);
+            self.kill(pid, Termination::Process);
         }
     }
 
-    pub fn kill(&mut self, pid: Pid, death: Death) {
-        self.terminate(pid, death);
+    pub fn kill(&mut self, pid: Pid, termination: Termination) {
+        self.terminate(pid, termination);
         self.schedule_restart(pid);
     }
 
     fn kill_and_wipe(&mut self, pid: Pid) {
         let Some(place) = self.processes.get(&pid).map(|process| process.place) else { return };
-        self.kill(pid, Death::Process);
+        self.kill(pid, Termination::Process);
         self.counts.one("disk: wiped");
         self.disks.remove(&place);
     }
 
-    fn kill_and_put_back(&mut self, rng: &mut SimRng, pid: Pid) {
+    fn kill_and_restore_backup(&mut self, rng: &mut SimRng, pid: Pid) {
         let Some(place) = self.processes.get(&pid).map(|process| process.place) else { return };
         let copies = self.disks.entry(place).or_default().copies();
         if copies == 0 {
             return;
         }
         self.record_hit(FaultHit::Drawn(mix::Fault::Older), pid);
-        self.kill(pid, Death::Process);
+        self.kill(pid, Termination::Process);
         let copy = rng.random_range(0..copies);
-        self.disks.entry(place).or_default().put_back(copy);
+        self.disks.entry(place).or_default().restore_backup(copy);
         self.counts.one("disk: older");
     }
 
@@ -274,8 +274,8 @@ impl World {
             if wipe {
                 self.kill_and_wipe(pid);
             } else {
-                let death = if rng.random_bool(0.5) { Death::Process } else { Death::Power };
-                self.kill(pid, death);
+                let termination = if rng.random_bool(0.5) { Termination::Process } else { Termination::Power };
+                self.kill(pid, termination);
             }
         }
     }
@@ -361,7 +361,7 @@ impl World {
             process.paused || process.zk_client.connection.is_none(),
             "liveness: {pid:?} was asked to shut down ten seconds ago and has not"
         );
-        self.kill(pid, Death::Exit);
+        self.kill(pid, Termination::Exit);
     }
 
     pub fn end(&mut self, fault: LastingFault) {
@@ -416,7 +416,7 @@ impl World {
         for pid in self.pids() {
             let Some(process) = self.processes.get(&pid) else { continue };
             if process.place.host != 0 || process.shutting_down {
-                self.terminate(pid, Death::Process);
+                self.terminate(pid, Termination::Process);
                 continue;
             }
             self.resume(pid);

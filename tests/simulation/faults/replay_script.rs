@@ -81,14 +81,14 @@ impl FromStr for Script {
 }
 
 /// Formats a shrunk run as a script.
-pub struct Written<'a> {
+pub struct ScriptText<'a> {
     pub shrunk: &'a Shrunk,
     pub bug: Option<String>,
     /// The script's path, for the command that replays it.
     pub path: &'a Path,
 }
 
-impl fmt::Display for Written<'_> {
+impl fmt::Display for ScriptText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { shrunk, bug, path } = self;
         let Shrunk { trial, run_result, from, runs, minimal } = shrunk;
@@ -135,7 +135,7 @@ pub fn shrink_quietly(trial: &Trial) -> Option<Shrunk> {
 pub fn shrink_and_save(trial: &Trial) -> Option<PathBuf> {
     let shrunk = crate::quietly(|| shrink_quietly(trial))?;
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("seed-{}.txt", trial.seed));
-    let text = Written { shrunk: &shrunk, bug: None, path: &path }.to_string();
+    let text = ScriptText { shrunk: &shrunk, bug: None, path: &path }.to_string();
     println!(
         "seed {} shrunk to {} ({} decisions):\n{text}",
         trial.seed,
@@ -161,7 +161,7 @@ pub fn kept() -> Vec<(PathBuf, Script)> {
 }
 
 /// The script that `BEQUEST_KEEP` names.
-pub fn asked_for() -> Option<Script> {
+pub fn requested_script() -> Option<Script> {
     let path = golden::root().join(std::env::var_os("BEQUEST_KEEP")?);
     Some(golden::read(&path).parse().unwrap_or_else(|error| panic!("{}: {error}", path.display())))
 }

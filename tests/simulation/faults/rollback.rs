@@ -65,8 +65,8 @@ impl World {
         if self.is_unaware_of_rollback(pid, group) {
             return false;
         }
-        match self.groups[group].mirror.does(took.index) {
-            Some(does) if does == Some((took.key, took.value)) => true,
+        match self.groups[group].mirror.write_at(took.index) {
+            Some(write_at) if write_at == Some((took.key, took.value)) => true,
             None if self.rollback.is_none() || self.is_whole_again(group) => true,
             _ => !self.follows_new_history(pid, group, took.index),
         }
@@ -112,11 +112,11 @@ impl World {
         let Some(rollback) = &self.rollback else { return false };
         let knows = !self.is_unaware_of_rollback(pid, group);
         let after = token >= rollback.token;
-        let amiss = !read && knows && after;
-        if amiss && self.is_whole_again(group) {
+        let is_violation = !read && knows && after;
+        if is_violation && self.is_whole_again(group) {
             return true;
         }
-        assert!(!amiss, "I6: {pid:?} knows that zookeeper went back, and acknowledges {token}");
+        assert!(!is_violation, "I6: {pid:?} knows that zookeeper went back, and acknowledges {token}");
         self.counts.one(match knows {
             true => "answered before it was found that zookeeper went back",
             false => "served by who could not know that zookeeper went back",

@@ -9,7 +9,7 @@ use crate::environment::process::Process;
 use crate::environment::rng::SimRng;
 use crate::environment::world::{Pid, SimEvent, World};
 use crate::environment::zookeeper::{Silence, SESSION_TIMEOUT};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::inject::{FaultTarget, LastingFault};
 use crate::faults::mix::{Fault, Micros, MILLI, SECOND};
 
@@ -92,7 +92,7 @@ impl World {
         for pid in self.pids() {
             match (inside.contains(&self.processes[&pid].place.node), has_power) {
                 (true, true) => self.mute(pid, Silence::Both, SESSION_TIMEOUT * 2 / 5),
-                (true, false) => self.kill(pid, Death::Power),
+                (true, false) => self.kill(pid, Termination::Power),
                 (false, _) => {}
             }
         }

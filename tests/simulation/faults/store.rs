@@ -9,7 +9,7 @@ use crate::checkers::store::has_route;
 use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::store::{is_probe, Damage, URL};
 use crate::environment::world::{Pid, SimEvent, World};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::inject::LastingFault;
 use crate::faults::mix::SECOND;
 
@@ -106,7 +106,7 @@ impl World {
         self.counts.one("stopped: damaged object");
         self.store.bucket.repair(name);
         self.note_recoverability();
-        self.kill(pid, Death::Exit);
+        self.kill(pid, Termination::Exit);
         true
     }
 }

@@ -31,7 +31,7 @@ use crate::environment::process::Replica;
 use crate::environment::rng::RngStreams;
 use crate::environment::store;
 use crate::environment::world::{Pid, Place, SimEvent, World};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::mix::{Micros, MILLI, OPERATED, SECOND};
 use crate::{panic_message, quietly, setting};
 
@@ -419,8 +419,8 @@ impl Operator {
 
     fn kill(&mut self, node: u64) {
         let Some(pid) = self.pid(node) else { return };
-        let death = self.pick(&[Death::Process, Death::Power, Death::Exit]);
-        self.world.terminate(pid, death);
+        let termination = self.pick(&[Termination::Process, Termination::Power, Termination::Exit]);
+        self.world.terminate(pid, termination);
     }
 
     fn write(&mut self, node: u64) {

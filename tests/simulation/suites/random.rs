@@ -82,7 +82,7 @@ fn the_same_seed_gives_the_same_run() {
 #[test]
 #[ignore = "replays the script that BEQUEST_KEEP names"]
 fn one_script() {
-    if let Some(script) = replay_script::asked_for() {
+    if let Some(script) = replay_script::requested_script() {
         replay_script::replay(&script);
     }
 }

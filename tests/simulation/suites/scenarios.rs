@@ -9,7 +9,7 @@ use crate::environment::bootstrap;
 use crate::environment::network::Block;
 use crate::environment::rng::StreamId;
 use crate::environment::world::{Pid, Place, World};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::mix::{delay, Micros, Mix, MILLI, QUIET, SECOND};
 
 mod rare;
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// Keeps writing until a write is acknowledged, and returns how long that took.
-    fn served_again(&mut self, within: Micros) -> Micros {
+    fn time_until_served(&mut self, within: Micros) -> Micros {
         let before = self.groups[0].clients.acknowledged;
         let mut next = self.now;
         self.until("somebody serves", within, |world| {
@@ -119,7 +119,7 @@ fn kill_and_wipe_all(world: &mut World) {
     }
 }
 
-fn everybody_stops(world: &mut World, within: Micros) -> Vec<GroupError> {
+fn wait_for_stops(world: &mut World, within: Micros) -> Vec<GroupError> {
     world.until("both nodes stop the group", within, |world| {
         let nodes: std::collections::BTreeSet<Pid> = world.stops.iter().map(|(pid, _)| *pid).collect();
         nodes.len() >= 2
@@ -134,8 +134,8 @@ fn a_killed_leader_is_replaced_without_waiting_for_its_session() {
         // Both nodes raced for the first ballot, and the loser backs off for a while.
         world.write_for(SECOND);
         let (leader, _) = world.leader_and_follower();
-        world.kill(leader, Death::Process);
-        let downtime = world.served_again(SECOND);
+        world.kill(leader, Termination::Process);
+        let downtime = world.time_until_served(SECOND);
         assert!(downtime < 100 * MILLI, "seed {seed}: {downtime} us");
     }
 }
@@ -145,9 +145,9 @@ fn a_leader_whose_host_is_gone_is_replaced_in_well_under_a_second() {
     let mut world = serving(&ROOMY);
     let (leader, _) = world.leader_and_follower();
     let place = world.processes[&leader].place;
-    world.terminate(leader, Death::Power);
+    world.terminate(leader, Termination::Power);
     world.network.powered_off.insert(place, Micros::MAX);
-    let downtime = world.served_again(2 * SECOND);
+    let downtime = world.time_until_served(2 * SECOND);
     assert!(downtime < 700 * MILLI, "{downtime} us");
 }
 
@@ -256,7 +256,7 @@ fn a_partitioned_leader_that_dies_is_replaced() {
         }
         world.write_for(5 * SECOND);
         let (leader, follower) = world.leader_and_follower();
-        world.terminate(leader, Death::Power);
+        world.terminate(leader, Termination::Power);
         let downtime = world.until("the other leads", 5 * SECOND, |world| world.leaders(0).contains_key(&follower));
         assert!(downtime < 2 * SECOND, "{block:?}: {downtime} us");
     }
@@ -283,7 +283,7 @@ fn a_leader_cut_from_zookeeper_is_replaced() {
     let node = world.node(leader);
     world.ensemble.isolated.insert(node);
     world.mute(leader, crate::environment::zookeeper::Silence::Both, 400 * MILLI);
-    let downtime = world.served_again(10 * SECOND);
+    let downtime = world.time_until_served(10 * SECOND);
     assert!(downtime < 3 * SECOND, "{downtime} us");
     assert!(world.leaders(0).contains_key(&follower), "{}", world.describe());
 }
@@ -313,7 +313,7 @@ fn a_segment_deleted_by_hand_is_named_and_never_skipped() {
     let path = path.clone();
     world.zoo.tamper(&path, None);
     kill_and_wipe_all(&mut world);
-    for error in everybody_stops(&mut world, 30 * SECOND) {
+    for error in wait_for_stops(&mut world, 30 * SECOND) {
         assert!(matches!(error, GroupError::Damaged { index, .. } if index == gone), "{error}");
     }
 }
@@ -341,7 +341,7 @@ fn a_flipped_bit_in_a_segment_is_found_and_never_served() {
     let (path, data) = all[all.len() / 2].clone();
     world.zoo.tamper(&path, Some(flipped(&data)));
     kill_and_wipe_all(&mut world);
-    for error in everybody_stops(&mut world, 30 * SECOND) {
+    for error in wait_for_stops(&mut world, 30 * SECOND) {
         assert!(matches!(&error, GroupError::Damaged { path: found, .. } if *found == path), "{error}");
     }
 }
@@ -382,7 +382,7 @@ fn two_damaged_snapshots_are_refused() {
         world.zoo.tamper(&manifest, Some(flipped(&data)));
     }
     kill_and_wipe_all(&mut world);
-    for error in everybody_stops(&mut world, 30 * SECOND) {
+    for error in wait_for_stops(&mut world, 30 * SECOND) {
         assert!(matches!(&error, GroupError::Damaged { path, .. } if path.contains("/snapshots/")), "{error}");
     }
 }
@@ -411,7 +411,7 @@ fn a_deleted_ballot_is_never_made_anew() {
     let ballot = GroupPaths::new(&bootstrap::name(0)).ballot();
     world.zoo.tamper(&ballot, None);
     world.write(0, leader);
-    everybody_stops(&mut world, 30 * SECOND);
+    wait_for_stops(&mut world, 30 * SECOND);
     assert!(world.zoo.head().get(&ballot).is_none());
 }
 
@@ -447,7 +447,7 @@ fn a_second_process_of_a_node_refuses_to_start_while_the_first_answers() {
     assert_eq!(*stopped, twin);
     assert!(matches!(error, NodeError::NodeAlreadyRunning { id: 1, .. }), "{error}");
     assert_eq!(world.term(), term, "nothing moved");
-    world.served_again(SECOND);
+    world.time_until_served(SECOND);
 }
 
 #[test]
@@ -456,7 +456,7 @@ fn a_leader_that_shuts_down_hands_over_at_once() {
     let (leader, follower) = world.leader_and_follower();
     world.shut_down(leader);
     world.until("the leader is gone", 5 * SECOND, |world| !world.processes.contains_key(&leader));
-    let downtime = world.served_again(SECOND);
+    let downtime = world.time_until_served(SECOND);
     assert!(downtime < 100 * MILLI, "{downtime} us");
     assert!(world.leaders(0).contains_key(&follower), "{}", world.describe());
 }
@@ -466,7 +466,7 @@ fn a_paused_leader_answers_nothing_as_leader_after_it_was_replaced() {
     let mut world = serving(&ROOMY);
     let (leader, follower) = world.leader_and_follower();
     world.pause(leader);
-    world.served_again(5 * SECOND);
+    world.time_until_served(5 * SECOND);
     assert!(world.leaders(0).contains_key(&follower), "{}", world.describe());
     // These requests arrive before it resumes. The history checker verifies every reply.
     for _ in 0..5 {

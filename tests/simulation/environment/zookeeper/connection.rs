@@ -95,7 +95,7 @@ impl World {
             return;
         }
         let Some(mut rng) = self.rng_of(pid, Component::Connection) else { return };
-        let Some(server) = self.some_server(&mut rng) else {
+        let Some(server) = self.pick_server(&mut rng) else {
             self.after_connection_lost(pid);
             return;
         };

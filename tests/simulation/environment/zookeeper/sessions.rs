@@ -8,7 +8,7 @@ use rand::Rng;
 use crate::environment::rng::{Component, SimRng, StreamId};
 use crate::environment::world::{Pid, SimEvent, World};
 use crate::environment::zookeeper::{Silence, SESSION_TIMEOUT};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::mix::MILLI;
 
 impl World {
@@ -97,11 +97,11 @@ impl World {
 
     /// Handles the session of a process that dies. The session may live on until it expires, with requests left in its
     /// socket.
-    pub fn abandon_session(&mut self, pid: Pid, death: Death) {
+    pub fn abandon_session(&mut self, pid: Pid, termination: Termination) {
         let Some(client) = self.zk_client(pid) else { return };
         let Some(session) = client.session else { return };
-        let Some(mut rng) = self.rng_of(pid, Component::Death) else { return };
-        if death == Death::Exit && rng.random_bool(0.5) {
+        let Some(mut rng) = self.rng_of(pid, Component::Termination) else { return };
+        if termination == Termination::Exit && rng.random_bool(0.5) {
             self.zoo.expire(session);
             self.deliver_responses();
             return;

@@ -30,7 +30,7 @@ fn a_failing_run_is_shrunk_to_what_it_takes_and_its_script_replays_it() {
     assert!(shrunk.from > 20 * KINDS.len(), "many were drawn: {}", shrunk.from);
 
     let path = Path::new("seed.txt");
-    let text = Written { shrunk: &shrunk, bug: None, path }.to_string();
+    let text = ScriptText { shrunk: &shrunk, bug: None, path }.to_string();
     let script: Script = text.parse().unwrap_or_else(|error| panic!("{error}\n{text}"));
     assert_eq!(script.fails, "I0: Pid(#) saw it");
     assert_eq!((script.trial.seed, script.trial.until), (trial.seed, shrunk.trial.until));

@@ -322,10 +322,10 @@ impl Decoder {
                     {
                         "refused: fenced".to_owned()
                     }
-                    Some(op) => format!("refused: {} at {}", reason_words(*reason), self.path(op.path())),
-                    None => format!("refused: {}", reason_words(*reason)),
+                    Some(op) => format!("refused: {} at {}", reason_text(*reason), self.path(op.path())),
+                    None => format!("refused: {}", reason_text(*reason)),
                 },
-                _ => format!("refused: {}", reason_words(*reason)),
+                _ => format!("refused: {}", reason_text(*reason)),
             },
         }
     }
@@ -340,7 +340,7 @@ impl Decoder {
     }
 }
 
-fn reason_words(reason: Reason) -> &'static str {
+fn reason_text(reason: Reason) -> &'static str {
     match reason {
         Reason::NoNode => "missing",
         Reason::NodeExists => "exists",

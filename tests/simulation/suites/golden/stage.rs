@@ -15,7 +15,7 @@ use crate::environment::process::number;
 use crate::environment::rng::RngStreams;
 use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::environment::zookeeper::Silence;
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::mix::{Delay, Micros, Mix, MILLI, QUIET, SECOND};
 
 /// All latencies are constant, and grow with the distance from the core.
@@ -155,7 +155,7 @@ impl World {
             Command::StartElsewhere(node) => self.start_twin_of(*node),
             Command::Kill(nodes) => {
                 for node in nodes {
-                    self.terminate(self.of(*node)?, Death::Process);
+                    self.terminate(self.of(*node)?, Termination::Process);
                 }
             }
             Command::Wipe(nodes) => {

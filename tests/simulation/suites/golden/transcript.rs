@@ -318,7 +318,7 @@ impl Transcript {
     }
 
     /// Records a job of a state machine.
-    pub fn machine_did(&mut self, now: Micros, pid: Pid, applied: (u64, u64), output: &[Output]) {
+    pub fn record_job(&mut self, now: Micros, pid: Pid, applied: (u64, u64), output: &[Output]) {
         let mut words = Vec::new();
         if output.iter().any(|output| matches!(output, Output::Restored)) {
             words.push(format!("machine is restored at {}", applied.1));

@@ -41,7 +41,7 @@ pub(super) fn run(operator: &mut Operator) {
             match operator.random.random_range(0..12) {
                 0 | 1 => scan(operator, node),
                 2 => write_through_sound_member(operator),
-                3 => take_a_way_out(operator),
+                3 => apply_a_remedy(operator),
                 4 => back_up(operator),
                 5 => operator.act(Action::Start, node),
                 _ => {
@@ -110,7 +110,7 @@ fn write_through_sound_member(operator: &mut Operator) {
 }
 
 /// If every running member is reported, applies one of the remedies that the runbook names.
-fn take_a_way_out(operator: &mut Operator) {
+fn apply_a_remedy(operator: &mut Operator) {
     operator.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
     operator.pass(SETTLES_WITHIN);
     let running = running(operator);

@@ -46,7 +46,7 @@ impl Tally {
     /// The possible combinations of kind and outcome that were never injected.
     fn missing(&self) -> Vec<(Kind, Outcome)> {
         let all = Kind::ALL.into_iter().flat_map(|kind| Outcome::ALL.map(|outcome| (kind, outcome)));
-        all.filter(|(kind, outcome)| outcome.suits(*kind) && !self.hit.contains_key(&(*kind, *outcome))).collect()
+        all.filter(|(kind, outcome)| outcome.applies_to(*kind) && !self.hit.contains_key(&(*kind, *outcome))).collect()
     }
 }
 
@@ -68,7 +68,7 @@ impl fmt::Display for Tally {
             write!(f, "{:<26}", kind.to_string())?;
             for outcome in Outcome::ALL {
                 match self.hit.get(&(kind, outcome)) {
-                    _ if !outcome.suits(kind) => write!(f, "{:>14}", "-")?,
+                    _ if !outcome.applies_to(kind) => write!(f, "{:>14}", "-")?,
                     count => write!(f, "{:>14}", count.copied().unwrap_or(0))?,
                 }
             }
@@ -114,8 +114,8 @@ fn failure_message(effect_faults: &[EffectFault], what: &str) -> String {
 /// All possible faults for the effects in `kinds`, except the first `from` effects.
 fn possible_faults(kinds: &[Kind], from: usize) -> impl Iterator<Item = EffectFault> + '_ {
     kinds.iter().enumerate().skip(from).flat_map(|(place, kind)| {
-        let suiting = Outcome::ALL.into_iter().filter(|outcome| outcome.suits(*kind));
-        suiting.map(move |outcome| EffectFault { effect: place as u64 + 1, outcome })
+        let applicable = Outcome::ALL.into_iter().filter(|outcome| outcome.applies_to(*kind));
+        applicable.map(move |outcome| EffectFault { effect: place as u64 + 1, outcome })
     })
 }
 

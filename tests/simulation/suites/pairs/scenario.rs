@@ -50,17 +50,17 @@ pub fn play(effect_faults: impl IntoIterator<Item = EffectFault>, keep_trace: bo
     world.write_until("two writes", |_| true);
     world.write_until("two writes", |_| true);
     // The leader crashes and keeps its disk.
-    world.leader_gone(|world, leader| world.kill_now(leader, false));
+    world.replace_leader(|world, leader| world.kill_now(leader, false));
     world.write_until("two writes", |_| true);
     // The next leader shuts down, once it has a peer to transfer the leadership to.
     world.wait("both follow", |world| world.processes.len() == 2);
-    world.leader_gone(|world, leader| world.shut_down(leader));
+    world.replace_leader(|world, leader| world.shut_down(leader));
     world.write_until("snapshots, the oldest of them collected, and a log trimmed", |world| {
         let done = ["snapshot pointer moved", "trimmed segment", "chunk collected", "manifest collected"];
         done.iter().all(|what| world.counts.get(what) > 0)
     });
     // All nodes crash and lose their disks.
-    world.leader_gone(|world, _| world.pids().into_iter().for_each(|pid| world.kill_now(pid, true)));
+    world.replace_leader(|world, _| world.pids().into_iter().for_each(|pid| world.kill_now(pid, true)));
     world.write_until("a write", |_| true);
     world.effect_faults.over = true;
     world.heal();
@@ -76,12 +76,12 @@ impl World {
         assert!(reached, "I8: never came: {what}; {}", self.describe());
     }
 
-    /// Calls `goes` on the leader, and waits for a leader of a later term.
-    fn leader_gone(&mut self, goes: impl FnOnce(&mut Self, Pid)) {
+    /// Calls `remove` on the leader, and waits for a leader of a later term.
+    fn replace_leader(&mut self, remove: impl FnOnce(&mut Self, Pid)) {
         self.wait("a leader", |world| world.leader().is_some());
         let Some(leader) = self.leader() else { return };
         let term = self.groups[0].mirror.ballot.0.term;
-        goes(self, leader);
+        remove(self, leader);
         self.wait("another leader", |world| world.leader().is_some() && world.groups[0].mirror.ballot.0.term > term);
     }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use super::*;
 use crate::faults::decisions::Allowed;
-use crate::faults::replay_script::{self, Script, Written};
+use crate::faults::replay_script::{self, Script, ScriptText};
 use crate::faults::shrink::{class, Shrunk};
 
 fn named(name: &str) -> Bug {
@@ -47,7 +47,7 @@ fn record_again() {
         let bug = named(&bug);
         let name = format!("{}.txt", snake(bug));
         let path = PathBuf::from("tests/scripts/shrunk").join(&name);
-        let written = Written { shrunk: &shrink_failing_run(bug), bug: Some(format!("{bug:?}")), path: &path };
+        let written = ScriptText { shrunk: &shrink_failing_run(bug), bug: Some(format!("{bug:?}")), path: &path };
         std::fs::write(replay_script::folder().join(name), written.to_string()).expect("the folder can be written to");
     }
 }
@@ -78,7 +78,7 @@ fn a_failing_run_is_shrunk_to_a_few_necessary_faults() {
     let left = shrunk.run_result.injected.len();
     assert!(shrunk.minimal && left > 0 && left <= 10 && shrunk.from >= left * 5, "{left} of {}", shrunk.from);
     let path = PathBuf::from("bug.txt");
-    let text = Written { shrunk: &shrunk, bug: Some(format!("{bug:?}")), path: &path }.to_string();
+    let text = ScriptText { shrunk: &shrunk, bug: Some(format!("{bug:?}")), path: &path }.to_string();
     let script: Script = text.parse().unwrap_or_else(|error| panic!("{error}\n{text}"));
     let again = with(&[bug], || script.trial.run(false)).expect("a run does not panic");
     assert_eq!(again.failure, shrunk.run_result.failure);
@@ -109,7 +109,7 @@ fn a_seed_that_fails_is_written_down_as_a_script_that_fails_in_the_same_way() {
 #[test]
 #[ignore = "replays the script that BEQUEST_KEEP names"]
 fn one_script() {
-    if let Some(script) = replay_script::asked_for() {
+    if let Some(script) = replay_script::requested_script() {
         choose(script.bug.as_deref().map(named).as_slice());
         replay_script::replay(&script);
     }

@@ -19,7 +19,7 @@ fn one_of_two_duplicates_that_start_together_survives() {
         world.must_converge();
         world.expects_stops = true;
         let first = world.at(Place { node: 1, host: 0 }).expect("it runs");
-        world.terminate(first, Death::Process);
+        world.terminate(first, Termination::Process);
         // Neither process gets a reply to its probe.
         world.healing = false;
         world.start_process(Place { node: 1, host: 0 });
@@ -31,7 +31,7 @@ fn one_of_two_duplicates_that_start_together_survives() {
         assert!(twins.contains(&stopped), "{stopped:?} of {twins:?}");
         let named = matches!(error, NodeError::Superseded { .. } | NodeError::NodeAlreadyRunning { id: 1, .. });
         assert!(named, "seed {seed}: {error}");
-        world.served_again(5 * SECOND);
+        world.time_until_served(5 * SECOND);
         assert_eq!(world.node_stops.len(), 1, "seed {seed}: the other one stays: {:?}", world.node_stops);
     }
 }
@@ -65,8 +65,8 @@ fn without_any_watch_a_dead_leader_is_replaced_by_polling() {
             world.block(from, to, Block::Silent);
         }
         let place = world.processes[&leader].place;
-        world.terminate(leader, Death::Power);
-        world.served_again(20 * SECOND);
+        world.terminate(leader, Termination::Power);
+        world.time_until_served(20 * SECOND);
         assert!(world.leaders(0).contains_key(&follower), "round {round}: {}", world.describe());
         world.network.blocked.clear();
         world.start_process(place);
@@ -82,9 +82,9 @@ fn a_node_that_is_not_ready_leaves_the_ballot_to_the_other() {
     let (first, second) = (world.node(leader), world.node(follower));
     let term = world.term();
     world.set_ready(follower, false);
-    world.kill(leader, Death::Process);
+    world.kill(leader, Termination::Process);
     // The survivor is not ready to lead, but the restarted node is.
-    world.served_again(20 * SECOND);
+    world.time_until_served(20 * SECOND);
     let leads: Vec<u64> = world.leaders(0).into_keys().map(|pid| world.node(pid)).collect();
     assert_eq!(leads, [first], "{}", world.describe());
     assert!(world.term() > term);
@@ -92,8 +92,8 @@ fn a_node_that_is_not_ready_leaves_the_ballot_to_the_other() {
     world.set_ready(follower, true);
     world.must_converge();
     let (leader, _) = world.leader_and_follower();
-    world.kill(leader, Death::Process);
-    world.served_again(5 * SECOND);
+    world.kill(leader, Termination::Process);
+    world.time_until_served(5 * SECOND);
     let leads: Vec<u64> = world.leaders(0).into_keys().map(|pid| world.node(pid)).collect();
     assert_eq!(leads, [second], "{}", world.describe());
 }
@@ -103,8 +103,8 @@ fn a_leader_killed_right_after_a_race_is_replaced_once_the_loser_has_waited() {
     for seed in 0..50 {
         let mut world = serving_with_seed(seed, &ROOMY);
         let (leader, _) = world.leader_and_follower();
-        world.kill(leader, Death::Process);
-        let downtime = world.served_again(SECOND);
+        world.kill(leader, Termination::Process);
+        let downtime = world.time_until_served(SECOND);
         // The loser backs off for at most five quarters of the election timeout.
         assert!(downtime < 300 * MILLI, "seed {seed}: {downtime} us");
     }
@@ -119,10 +119,10 @@ fn a_leadership_outlives_elections_within_zookeeper_and_their_new_numbers() {
             let number = world.zoo.log().last().map_or(0, |transaction| transaction.zxid);
             // Nothing is in flight. Both nodes know that it is ZooKeeper that is silent.
             let mut rng = world.rng(StreamId::Driver);
-            world.servers_elect(&mut rng);
+            world.elect_zookeeper_leader(&mut rng);
             assert!(world.ensemble.down, "seed {seed}: nobody is served");
             world.until("an end of the election", SECOND, |world| !world.ensemble.down);
-            world.served_again(5 * SECOND);
+            world.time_until_served(5 * SECOND);
             let now = world.zoo.log().last().map_or(0, |transaction| transaction.zxid);
             assert_eq!(now >> 32, (number >> 32) + 1, "seed {seed}: transactions are counted in a new epoch");
             let leads: Vec<Pid> = world.leaders(0).into_keys().collect();
@@ -179,7 +179,7 @@ fn what_follows_a_lost_append_is_not_sent_before_it() {
         let refused = world.counts.get("refused: no node");
         world.break_connection(leader, 0);
         // More writes arrive while there is no connection.
-        world.served_again(5 * SECOND);
+        world.time_until_served(5 * SECOND);
         assert_eq!(world.counts.get("refused: no node"), refused, "seed {seed}: sent behind what was not there");
     }
 }
@@ -194,7 +194,7 @@ fn one_break_of_a_connection_ends_no_leadership_however_much_was_on_its_way() {
         }
         world.until("appends are on their way", SECOND, |world| world.in_socket(leader) > 0);
         world.break_connection(leader, 0);
-        world.served_again(5 * SECOND);
+        world.time_until_served(5 * SECOND);
         world.must_converge();
         let leads: Vec<Pid> = world.leaders(0).into_keys().collect();
         assert_eq!((leads, world.term()), (vec![leader], term), "seed {seed}: {}", world.describe());
@@ -334,7 +334,7 @@ fn a_follower_that_had_no_zookeeper_when_its_leader_died_takes_over_when_it_has_
         world.ensemble.isolated.insert(node);
         world.break_connection(follower, 0);
         world.run(u64::MAX, world.now + 100 * MILLI, |_| false);
-        world.terminate(leader, Death::Process);
+        world.terminate(leader, Termination::Process);
         world.run(u64::MAX, world.now + 300 * MILLI, |_| false);
         world.ensemble.isolated.clear();
         let downtime =

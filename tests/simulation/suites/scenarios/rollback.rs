@@ -10,10 +10,10 @@ use crate::faults::mix::Machines;
 /// Kills all nodes and rolls ZooKeeper back. Every node must detect that when it restarts.
 fn must_be_refused_when_they_return_to(world: &mut World, backup: &Backup) {
     for pid in world.pids() {
-        world.kill(pid, Death::Process);
+        world.kill(pid, Termination::Process);
     }
     world.zoo.roll_back(backup);
-    for error in everybody_stops(world, 30 * SECOND) {
+    for error in wait_for_stops(world, 30 * SECOND) {
         assert!(matches!(error, GroupError::WentBackwards { .. }), "{error}");
     }
 }
@@ -33,7 +33,7 @@ fn a_zookeeper_that_went_backwards_is_refused_and_local_data_is_kept() {
     let (leader, _) = world.leader_and_follower();
     let acknowledged = world.groups[0].clients.acknowledged;
     world.write(0, leader);
-    let errors = everybody_stops(&mut world, 30 * SECOND);
+    let errors = wait_for_stops(&mut world, 30 * SECOND);
     // The leader finds its own last segment missing. The candidate misses entries that it knows to have been there.
     assert!(matches!(errors[0], GroupError::Damaged { .. } | GroupError::WentBackwards { .. }), "{}", errors[0]);
     assert!(matches!(errors[1], GroupError::WentBackwards { .. }), "{}", errors[1]);
@@ -126,7 +126,7 @@ fn what_was_read_in_zookeeper_is_not_replaced_by_a_leader_that_began_with_less()
 /// Pauses a follower during a rollback. The leader loses its disk, wins the same term again, writes for the duration
 /// `written`, and moves to the next term. Up to there, the two logs have equal indexes and terms, but different
 /// entries.
-fn sleeps_while_a_term_is_taken_once_more(mix: &'static Mix, written: Micros) -> World {
+fn pause_follower_while_a_term_is_reused(mix: &'static Mix, written: Micros) -> World {
     let mut world = serving(mix);
     world.expects_stops = true;
     let (leader, follower) = world.leader_and_follower();
@@ -170,14 +170,14 @@ fn sleeps_while_a_term_is_taken_once_more(mix: &'static Mix, written: Micros) ->
 fn a_follower_notices_other_entries_of_the_same_index_and_term() {
     // The leader writes fewer entries than the follower has, and then more.
     for written in [0, SECOND, 4 * SECOND] {
-        sleeps_while_a_term_is_taken_once_more(&ROOMY, written);
+        pause_follower_while_a_term_is_reused(&ROOMY, written);
     }
 }
 
 #[test]
 fn a_follower_whose_log_begins_where_the_leader_s_has_not_come_yet_notices_that_it_has_more() {
     const TIGHT: Mix = Mix { name: "tight", wal_segments: 20, ..QUIET };
-    sleeps_while_a_term_is_taken_once_more(&TIGHT, 0);
+    pause_follower_while_a_term_is_reused(&TIGHT, 0);
 }
 
 /// The state machine is volatile, so the node starts from a snapshot. That snapshot is at the last index that the node

@@ -7,7 +7,7 @@ use bequest_recovery::planted;
 use super::{stage, Stage};
 use crate::environment::network::Block;
 use crate::environment::world::{Pid, SimEvent};
-use crate::faults::crash::Death;
+use crate::faults::crash::Termination;
 use crate::faults::hold::HoldPoint;
 use crate::suites::golden::peers::of_term;
 use crate::suites::golden::stage::CALM;
@@ -20,7 +20,7 @@ impl Stage {
     /// flight to ZooKeeper. Then those arrive. Returns the dead process, to which n2 keeps sending.
     ///
     /// Returns `None` if this cannot happen, because n1 is sent only entries that ZooKeeper has.
-    fn a_suffix_comes_back(&mut self) -> Option<Pid> {
+    fn lose_acknowledged_entries(&mut self) -> Option<Pid> {
         self.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; until quiet");
         let (term, place) = (self.term(), Self::place(1));
         self.play("cut n1 n2; hold n1 requests; propose n1 x2; pass 5ms");
@@ -40,9 +40,9 @@ impl Stage {
         let former = self.pid(1);
         self.0.hold(former, HoldPoint::Messages);
         self.0.block(1, 2, Block::Silent);
-        self.0.terminate(former, Death::Power);
+        self.0.terminate(former, Termination::Power);
         let disk = self.0.disks.get_mut(&place).expect("a disk");
-        disk.put_back(disk.copies() - 1);
+        disk.restore_backup(disk.copies() - 1);
         self.play("start n1; until n1 follows; hold n1 requests");
         assert_eq!(self.on_disk(1), suffix, "the suffix is kept");
         while self.0.groups[0].mirror.end().index < suffix.1 {
@@ -57,7 +57,7 @@ impl Stage {
 /// that acknowledged them would commit whatever it has at those indexes.
 pub fn a_heartbeat_to_an_earlier_incarnation_commits_nothing() {
     stage(&CALM, |stage| {
-        let Some(former) = stage.a_suffix_comes_back() else { return };
+        let Some(former) = stage.lose_acknowledged_entries() else { return };
         stage.play("pass 130ms");
         // A router has kept copies, and delivers them to the process that has the address now.
         let sent = stage.0.held.remove(&(former, HoldPoint::Messages)).unwrap_or_default();
@@ -74,7 +74,7 @@ pub fn a_heartbeat_to_an_earlier_incarnation_commits_nothing() {
 /// The same heartbeat is due in the step in which the leader's core links to the new incarnation.
 pub fn a_heartbeat_due_as_a_new_incarnation_links_commits_nothing() {
     stage(&CALM, |stage| {
-        if stage.a_suffix_comes_back().is_none() {
+        if stage.lose_acknowledged_entries().is_none() {
             return;
         }
         stage.play("pass 5ms; hold n2 core; heal n1 n2");

@@ -30,7 +30,7 @@ pub fn a_pass_ends_with_its_session() {
         stage.until("it has sealed", |stage| stage.0.groups[0].mirror.ballot.0.node == 2);
         // Its core is slow to handle the responses.
         stage.play("hold n2 core; pass 3ms");
-        stage.another_session_moves_to_the_server_behind();
+        stage.move_a_new_session_to_the_lagging_server();
         stage.play("release n2 core; pass 10ms");
         stage.must_recover();
     });
@@ -39,7 +39,7 @@ pub fn a_pass_ends_with_its_session() {
 impl Stage {
     /// Expires n2's session while its core is held. The next session is opened on the current server, and moves to the
     /// lagging one before its first request.
-    fn another_session_moves_to_the_server_behind(&mut self) {
+    fn move_a_new_session_to_the_lagging_server(&mut self) {
         let session = self.process(2).zk_client.session;
         self.play("break n2; expire n2");
         self.until("it has another session", |stage| {
@@ -73,7 +73,7 @@ pub fn a_pass_is_opened_on_its_own_session() {
         assert_eq!(stage.0.groups[0].mirror.ballot.0.node, 2, "it has sealed");
         stage.until("it is connected", |stage| stage.process(2).zk_client.connection.is_some());
         stage.play("pass 1ms; hold n2 core; pass 3ms");
-        stage.another_session_moves_to_the_server_behind();
+        stage.move_a_new_session_to_the_lagging_server();
         stage.play("release n2 core; pass 10ms");
         stage.must_recover();
     });
@@ -90,8 +90,8 @@ pub fn a_gap_is_not_corruption_once_the_ballot_has_moved() {
         }
         let second = stage.pid(2);
         stage.0.zk_client(second).expect("it lives").window = 4;
-        let listed = stage.wals();
-        assert!(listed > 6, "{listed} WALs");
+        let decode_list = stage.wals();
+        assert!(decode_list > 6, "{decode_list} WALs");
         // More segments than a pass reads at once, none of which n2 receives.
         stage.play("cut n1 n2");
         for _ in 0..SEGMENTS {

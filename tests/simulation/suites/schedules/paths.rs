@@ -193,12 +193,12 @@ impl Name {
             previous: false,
             certain: false,
         };
-        let (mut reader, asks) = Reader::new(pass, None);
-        let mut asks = VecDeque::from(asks);
+        let (mut reader, has_pending) = Reader::new(pass, None);
+        let mut has_pending = VecDeque::from(has_pending);
         loop {
-            let ask = asks.pop_front().expect("a pass ends");
+            let ask = has_pending.pop_front().expect("a pass ends");
             match reader.take(ask.tag, SessionNumber(1), self.execute(&ask.request)) {
-                (more, None) => asks.extend(more),
+                (more, None) => has_pending.extend(more),
                 (_, Some(End::Done(tail))) => return *tail,
                 (_, Some(end)) => panic!("the log cannot be read: {end:?}"),
             }
