@@ -1,88 +1,92 @@
-//! A simulated world around the real core: one seed, one run, the same every time.
+//! A deterministic simulator for the protocol core. It runs the real core in a simulated environment, injects faults,
+//! and checks the invariants of `design.md`. A seed determines the whole run.
 //!
-//! `BEQUEST_SEEDS` and `BEQUEST_STEPS` say how many runs and how long; `BEQUEST_SEED` with the test `one_seed` replays
-//! one of them, and `BEQUEST_TRACE=1` prints what happened last in it. `BEQUEST_MIX` forces one kind of run on every seed.
-//! `BEQUEST_WITHOUT` names decisions that do not come true in it.
+//! | Folder | Contents |
+//! |---|---|
+//! | [`environment`] | The event loop, processes, clocks, disks, the network, ZooKeeper, the store and clients |
+//! | [`faults`] | The kinds of run (*mixes*), fault injection, and the shrinking of failed runs |
+//! | [`checkers`] | The checks of the invariants, and coverage counters |
+//! | [`suites`] | The tests: random runs, fault pairs, fixed schedules, golden scripts and injected bugs |
 //!
-//! A seed that fails is shrunk and printed as a script, in `BEQUEST_SHRINK` runs at most; `BEQUEST_KEEP` with the test
-//! `one_script` replays that (`shrunk.rs`).
+//! Start reading at `World::run` in `environment/world.rs`, which dispatches each event and then calls the checkers.
+//!
+//! # Where each invariant is checked
+//!
+//! A checker panics when its invariant breaks, usually with the invariant's name at the start of the message.
+//!
+//! | | Invariant | File | Checked by |
+//! |---|---|---|---|
+//! | I1 | No acknowledged write is lost | `checkers/history.rs` | `acknowledged`, `leads` |
+//! | | | `checkers/liveness.rs` | `must_converge` |
+//! | I2 | A seal fences lower ballots | `checkers/wal.rs` | `take_request`, `appended` |
+//! | I3 | A WAL is a verified prefix without gaps | `checkers/wal.rs` | `appended`, `closed`, `trimmed` |
+//! | I4 | All nodes apply the same entries | `checkers/history.rs` | `record_applied`, `check_state` |
+//! | I5 | Linearizability; a retry takes effect once | `checkers/history.rs` | `read`, `scan`, `record_applied` |
+//! | | | `checkers/accounts.rs` | `check` |
+//! | I6 | Corrupt data is never served | `checkers/history.rs` | `read`, `check_state` |
+//! | | | `checkers/store.rs` | `must_repair` |
+//! | | | `faults/rollback.rs` | `answers_in_new_history` |
+//! | I7 | An unknown outcome is reported as unknown | `checkers/history.rs` | `check_refused`, `acknowledged` |
+//! | I8 | Some node serves after the last fault | `checkers/liveness.rs` | `must_serve`, `must_converge` |
+//! | I9 | Group time never decreases or runs ahead | `checkers/group_time.rs` | `advanced` |
+//! | I10 | Published objects are stored and kept | `checkers/store.rs` | `check_publications`, `check_store_request` |
+//! | I11 | No member reports `ok` during a divergence | `suites/operator.rs` | `check` |
+//! | I12 | A ready standby can take over | `checkers/liveness.rs` | `must_fail_over` |
+//! | I13 | A failing node reports itself unhealthy | `suites/schedules/readiness.rs` | `healthy_nodes_serve` |
+//! | I14 | Some node keeps the balancer's clients | `checkers/balancer.rs` | `check_balancer` |
+//! | | | `suites/schedules/readiness.rs` | `some_node_is_ready_while_every_group_commits` |
+//! | I15 | A reported state is not published | `suites/operator.rs` | `check_reports` |
+//! | I16 | No sound state is replaced without a copy | `checkers/corruption.rs` | `replace`, `check_status` |
+//! | I17 | An unreported snapshot counts as sound | `checkers/corruption.rs` | `check_status` |
+//! | I18 | Writes resume while a sound member runs | `suites/operator/latent.rs` | `write_through_sound_member` |
+//! | W1 | Witnesses acknowledge only what ZooKeeper has | `checkers/history.rs` | `acknowledged` |
+//! | | | `environment/clients.rs` | `check_applied` |
+//! | W2 | Only the ballot's holder leads, with a full log | `checkers/history.rs` | `leads` |
+//! | | | `checkers/wal.rs` | `appended` |
+//!
+//! The witnesses are internal to the core, so W1 and W2 are checked by their consequences: nothing is applied or
+//! acknowledged beyond the log in ZooKeeper, a term has one leader, and its first segment continues that log.
+//!
+//! I11 and I15 to I18 need an operator or a corrupt state, and I13 needs a lasting fault, so the random runs do not
+//! check them. Their own suites do.
+//!
+//! # Selecting and replaying runs
+//!
+//! | Variable | Effect |
+//! |---|---|
+//! | `BEQUEST_SEEDS`, `BEQUEST_FIRST_SEED` | The number of runs, and the first seed |
+//! | `BEQUEST_STEPS` | The number of core steps before the faults end |
+//! | `BEQUEST_MIX` | Uses this mix for every seed |
+//! | `BEQUEST_SEED` | The run that the test `one_seed` replays |
+//! | `BEQUEST_TRACE=1` | Prints the end of the replayed run's trace |
+//! | `BEQUEST_WITHOUT` | The names of faults that `one_seed` leaves out |
+//! | `BEQUEST_SHRINK` | The most runs that are spent on shrinking a failure to a replay script |
+//! | `BEQUEST_KEEP` | The replay script for the test `one_script` (see `faults/replay_script.rs`) |
 
-// Nothing of a test program is exported; `pub` says what other files of it use.
+// A test program exports nothing. `pub` marks what its other files use.
 #![allow(unreachable_pub)]
 
 // The ordinary tests run this file in `tools/planted/core`, which is optimized and can also inject bugs.
 #[cfg(planted)]
 extern crate bequest_planted as bequest;
 
-mod admin;
-mod aim;
-mod backwards;
-mod balancer;
-mod blows;
-mod clients;
-mod clock;
-mod compat;
-mod counts;
-mod death;
-mod decisions;
-mod dice;
-mod disk;
-mod faults;
-mod forwarding;
-mod genesis;
-mod golden;
-mod healing;
-mod history;
-mod host;
-mod keeper;
-mod ledger;
-mod lifecycle;
-mod machine;
-mod meter;
-mod mix;
-mod network;
-mod nightly;
-mod operator;
-mod pairs;
-#[cfg(planted)]
-mod planted;
-mod process;
-mod replayed;
-mod scenarios;
-mod schedules;
-mod service;
-mod sessions;
-mod shrink;
-mod shrunk;
-mod sites;
-mod spread;
-mod steps;
-mod store;
-#[path = "../model/succession/mod.rs"]
+mod checkers;
+mod environment;
+#[path = "../model/failover/mod.rs"]
 #[allow(dead_code)]
-mod succession;
-mod timeline;
-mod trace;
-mod trouble;
-mod truth;
-mod wal;
-mod words;
-mod world;
+mod failover;
+mod faults;
+mod suites;
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::sync::Once;
 
-use decisions::Allowed;
-use mix::SEEDS;
-use shrink::{class, Ended, Trial};
+use faults::decisions::Allowed;
+use faults::mix;
+use faults::shrink::Trial;
 
 const STEPS: u64 = 5_000;
-const SPREAD_SEEDS: u64 = 16;
-const SPREAD_STEPS: u64 = 30_000;
 const THREADS: usize = 2;
-// So many failures, each of its own kind, are shrunk.
-const SHRUNK_MAX: usize = 3;
 
 fn setting(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
@@ -93,8 +97,8 @@ fn steps() -> u64 {
     setting("BEQUEST_STEPS").unwrap_or(STEPS)
 }
 
-/// The words of a panic.
-fn said(payload: &(dyn std::any::Any + Send)) -> String {
+/// The message of a panic.
+fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
     let text = payload.downcast_ref::<String>().cloned();
     text.or_else(|| payload.downcast_ref::<&str>().map(ToString::to_string)).unwrap_or_default()
 }
@@ -103,7 +107,7 @@ thread_local! {
     static QUIET: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Does something whose panics are expected, and told in another way.
+/// Runs `act` without printing its panics, which the caller reports in another way.
 fn quietly<T>(act: impl FnOnce() -> T) -> T {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -120,12 +124,12 @@ fn quietly<T>(act: impl FnOnce() -> T) -> T {
     done
 }
 
-/// The run of a seed.
+/// The trial that a seed selects.
 fn of_seed(seed: u64) -> Trial {
     Trial { seed, mix: mix::of_seed(seed), steps: steps(), until: mix::Micros::MAX, allowed: Allowed::All }
 }
 
-fn complaint(seed: u64, what: &str) -> String {
+fn failure_message(seed: u64, what: &str) -> String {
     let mix = mix::of_seed(seed).name;
     let settings: String = ["BEQUEST_STEPS", "BEQUEST_MIX", "BEQUEST_WITHOUT"]
         .iter()
@@ -135,77 +139,4 @@ fn complaint(seed: u64, what: &str) -> String {
         "seed {seed} (mix {mix}): {what}\n  replay: {settings}BEQUEST_TRACE=1 BEQUEST_SEED={seed} \
          cargo test --no-default-features --test simulation one_seed -- --ignored --nocapture"
     )
-}
-
-#[test]
-fn every_seed_keeps_the_invariants() {
-    let seeds = setting("BEQUEST_SEEDS").unwrap_or(SEEDS);
-    let first = setting("BEQUEST_FIRST_SEED").unwrap_or(0);
-    let (counts, failed) = nightly::survey(first, seeds, THREADS);
-    println!("{counts}\n{}\n{}", counts.blows, nightly::totals(&counts));
-    for (seed, what) in failed.iter().take(20) {
-        println!("{}", complaint(*seed, what));
-    }
-    let mut classes = BTreeSet::new();
-    let each = failed.iter().filter(|(_, what)| classes.insert(class(what)));
-    each.take(SHRUNK_MAX).for_each(|(seed, _)| drop(shrunk::tell(&of_seed(*seed))));
-    let first = failed.first().map(|(seed, what)| complaint(*seed, what));
-    assert!(first.is_none(), "{} of {seeds} seeds failed; the first: {}", failed.len(), first.unwrap_or_default());
-    let missing = counts.missing();
-    assert!(seeds < SEEDS || missing.is_empty(), "never reached: {missing:?}");
-    let missing = counts.blows.missing();
-    assert!(seeds < SEEDS || missing.is_empty(), "faults that never struck in a step: {missing:?}");
-    let impossible = counts.blows.impossible();
-    assert!(impossible.is_empty(), "faults that cannot strike in a step, and did: {impossible:?}");
-}
-
-#[test]
-fn leaders_spread_after_random_faults() {
-    let seeds = 0..setting("BEQUEST_SEEDS").unwrap_or(SPREAD_SEEDS);
-    for (seed, mix) in seeds.zip(mix::SPREADS.iter().cycle()) {
-        let Ended { failure, .. } = Trial { mix, steps: SPREAD_STEPS, ..of_seed(seed) }.run(false);
-        let name = mix.name;
-        assert_eq!(
-            failure, None,
-            "replay one_seed with BEQUEST_MIX={name} BEQUEST_STEPS={SPREAD_STEPS} BEQUEST_SEED={seed}"
-        );
-    }
-}
-
-#[test]
-#[ignore = "replays the life that BEQUEST_SEED names"]
-fn one_seed() {
-    let Some(seed) = setting("BEQUEST_SEED") else { return };
-    let names = std::env::var("BEQUEST_WITHOUT").unwrap_or_default();
-    let without = names.split_whitespace().map(str::to_owned).collect();
-    let trial = Trial { allowed: Allowed::Without(without), ..of_seed(seed) };
-    let Ended { counts, hash, failure, lines, came, .. } = trial.run(setting("BEQUEST_TRACE") == Some(1));
-    lines.iter().for_each(|line| eprintln!("{line}"));
-    println!("{counts}seed {seed}: {} decisions to hurt, trace hash {hash:016x}", came.len());
-    if let Some(what) = failure {
-        if setting("BEQUEST_SHRINK").is_some() {
-            shrunk::tell(&trial);
-        }
-        panic!("{}", complaint(seed, &what));
-    }
-}
-
-#[test]
-fn the_same_seed_gives_the_same_run() {
-    let sites = SEEDS - mix::SURGE_SEEDS - mix::CAP_SEEDS - mix::SITE_SEEDS;
-    let last_blocks = (sites - 4..sites + 2).chain([SEEDS - mix::SURGE_SEEDS - 1, SEEDS - 1]);
-    for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10).chain(last_blocks) {
-        // Whether its trace is kept makes no difference either.
-        let (first, second) = (of_seed(seed).run(false), of_seed(seed).run(true));
-        assert_eq!(first.hash, second.hash, "seed {seed}");
-        assert_eq!(first.came, second.came, "seed {seed}");
-    }
-}
-
-#[test]
-#[ignore = "replays the script that BEQUEST_KEEP names"]
-fn one_script() {
-    if let Some(script) = shrunk::asked_for() {
-        shrunk::replay(&script);
-    }
 }
