@@ -29,7 +29,13 @@ const RANDOM_ODDS_MIN: usize = 64;
 
 /// Returns the compressed form of `plain`, or `None` if it should be stored as it is.
 pub fn compress(plain: &[u8]) -> Option<Bytes> {
-    if !(PLAIN_BYTES_MIN..=PLAIN_BYTES_MAX).contains(&plain.len()) || looks_random(plain) {
+    compress_from(plain, None)
+}
+
+/// Like [`compress`]. A simulation, whose data is small, replaces the size from which data is compressed.
+pub fn compress_from(plain: &[u8], bytes_min: Option<usize>) -> Option<Bytes> {
+    let bytes_min = bytes_min.unwrap_or(PLAIN_BYTES_MIN).max(RUN_BYTES);
+    if !(bytes_min..=PLAIN_BYTES_MAX).contains(&plain.len()) || looks_random(plain) {
         return None;
     }
     // The plain form is always valid, so a failure loses nothing.

@@ -111,7 +111,7 @@ pub(crate) fn with_entries(
         assert!(entry.index == last + 1, "segment with a gap: prev={last} index={}", entry.index);
         last = entry.index;
     }
-    assert!(last == end.index, "segment that ends elsewhere: last={last} end={end:?}");
+    assert!(last == end.index, "segment does not end at the given position: last={last} end={end:?}");
     let empty = without_entries(uuid, term, ordinal, prev);
     Segment { hash: end.hash.to_bytes(), entries, ..empty }
 }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::format::compression::compress;
+use crate::format::compression::compress_from;
 use crate::format::entry::{Entry, Position};
 use crate::format::level::StoredBallot;
 use crate::format::path::{GroupPaths, WalName, BUCKET_SEGMENTS};
@@ -120,6 +120,7 @@ pub struct Writer {
     tags: u64,
     fences: u64,
     is_compressed: bool,
+    compression_bytes_min: Option<usize>,
     /// The bytes that compression has saved in this WAL.
     saved: u64,
 }
@@ -156,15 +157,16 @@ impl Writer {
             tags: 0,
             fences: 0,
             is_compressed: false,
+            compression_bytes_min: None,
             saved: 0,
         }
     }
 
-    /// Compresses the segments that gain from it, if the ballot allows that.
+    /// Compresses the segments that gain from it, if the ballot allows that. Only tests give a smallest size.
     #[doc(hidden)]
     #[must_use]
-    pub fn under(self, ballot: &StoredBallot) -> Self {
-        Self { is_compressed: ballot.is_compressed() || planted!(CompressesUnasked), ..self }
+    pub fn under(self, ballot: &StoredBallot, compression_bytes_min: Option<usize>) -> Self {
+        Self { is_compressed: ballot.is_compressed() || planted!(CompressesUnasked), compression_bytes_min, ..self }
     }
 
     /// The position that the next append will follow.
@@ -223,7 +225,8 @@ impl Writer {
         let segment = segment::with_entries(self.uuid, self.wal.term, self.ordinal, self.end, entries, end);
         let plain = segment::seal(&segment, self.saved);
         // The flight keeps the stored form, so every attempt sends the same bytes.
-        let record = self.is_compressed.then(|| compress(&plain)).flatten().unwrap_or_else(|| plain.clone());
+        let compressed = self.is_compressed.then(|| compress_from(&plain, self.compression_bytes_min));
+        let record = compressed.flatten().unwrap_or_else(|| plain.clone());
         self.saved += (plain.len() - record.len()) as u64;
         let flight = Flight {
             ordinal: self.ordinal,

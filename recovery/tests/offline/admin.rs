@@ -1,5 +1,7 @@
 //! Level-2 formats, and administration under lost replies, races and crashes, on the ZooKeeper model.
 
+mod compression;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -177,7 +179,7 @@ fn an_invalid_or_newer_ballot_is_refused() {
     }
     let bare = |format| StoredBallot::decode(&record::seal(&Ballot { format, ..ballot(&[1], &[]).record }), None);
     assert_eq!(bare(2), malformed("configuration"));
-    assert_eq!(bare(4), Err(RecordError::UnsupportedFormat { kind: "ballot", found: 4, max: 3 }));
+    assert_eq!(bare(5), Err(RecordError::UnsupportedFormat { kind: "ballot", found: 5, max: 4 }));
 }
 
 /// Returns a fixture with three random bytes and a valid checksum.

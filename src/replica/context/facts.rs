@@ -106,6 +106,7 @@ pub(crate) struct Facts {
     pub(crate) takeover_bound: Option<Duration>,
     pub(crate) fast: FastTimers,
     pub(crate) sizes: Sizes,
+    pub(crate) compression_bytes_min: Option<usize>,
     pub(crate) store: StoreSettings,
     /// When the current connection to ZooKeeper was established.
     connected_at: Now,

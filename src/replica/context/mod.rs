@@ -84,6 +84,7 @@ impl Environment {
             calls.cap = Cap::new(options.rate_cap);
         }
         facts.sizes = options.entry_bytes_max.map_or(facts.sizes, Sizes::new);
+        facts.compression_bytes_min = options.compression_bytes_min.or(facts.compression_bytes_min);
         facts.sends_reports |= options.replica_reports;
         facts.applies_ahead_of_disk |= options.applies_ahead_of_disk;
         facts.spreads_leaders |= options.spread_leaders;

@@ -53,7 +53,7 @@ impl Archive {
     /// # Panics
     /// Unless the archive is idle.
     pub fn begin(&mut self, base: Position, voters: Vec<u64>) {
-        assert!(self.idle(), "upload begun while something else is under way");
+        assert!(self.idle(), "an upload needs an idle archive");
         self.upload = Some(Upload {
             base,
             voters,

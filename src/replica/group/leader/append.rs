@@ -49,7 +49,7 @@ impl Appender {
         Self {
             group: info.number(),
             version,
-            writer: writer.under(ballot),
+            writer: writer.under(ballot, cx.facts.compression_bytes_min),
             confirmed: 0,
             retry_at: None,
             progressed_at: cx.now,

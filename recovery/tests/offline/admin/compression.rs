@@ -1,0 +1,150 @@
+//! The formats of a compressed group, who may get one, and its two sizes.
+
+use bequest_recovery::ballot::seal_stored;
+use bequest_recovery::entry::Entry;
+use bequest_recovery::reader::Place;
+use bequest_recovery::record::ChunkName;
+use bequest_recovery::segment::{self, Body};
+use bequest_recovery::unstable::{
+    compress, encode_own_registration, members_read_compressed, open_chunk, plain_record,
+};
+use bequest_recovery::writer::Writer;
+
+use super::*;
+
+const WAL: WalName = WalName { term: 1, node: 1 };
+
+fn text(index: u64) -> Bytes {
+    format!("entry {index} compresses well. ").repeat(100).into()
+}
+
+fn entry(index: u64, data: Bytes) -> Entry {
+    Entry { index, term: WAL.term, data, ..Entry::default() }
+}
+
+/// Returns a compressed group whose leader has appended one segment for each of these commands, and their paths.
+fn with_segments(commands: impl IntoIterator<Item = Bytes>) -> (Zoo, Vec<String>) {
+    let (zoo, paths) = (Zoo::at_level(2), GroupPaths::new("g"));
+    assert_eq!(zoo.change(Change::Compress), Ok(true));
+    let view = zoo.view();
+    let record = Ballot { term: WAL.term, node: WAL.node, vacant: false, ..view.ballot.record.clone() };
+    let ballot = StoredBallot::new(record, view.ballot.config.clone());
+    zoo.write(seal_stored(&paths, &ballot, view.version, 0));
+    let previous = Place { wal: WalName::ROOT, ordinal: 0, index: 1 };
+    let writer = Writer::new(paths.clone(), UUID, WAL, view.version + 1, previous, Position::START);
+    let (mut writer, mut segments) = (writer.under(&ballot, None), Vec::new());
+    for (index, data) in (1..).zip(commands) {
+        let entry = entry(index, data);
+        let ask = writer.append(vec![entry.clone()], writer.end().next(&entry));
+        // The reply is lost, so the second attempt finds the first one's segment.
+        zoo.write(ask.request.clone());
+        writer.take(ask.tag, Outcome::Unknown("lost".into()));
+        let mut asks = writer.reissue();
+        assert_eq!(asks[0].request, ask.request);
+        while let Some(ask) = asks.pop() {
+            asks = writer.take(ask.tag, zoo.execute(&ask.request)).0;
+        }
+        assert_eq!(writer.acknowledged().index, index);
+        segments.push(paths.segment(WAL, index - 1, index));
+    }
+    (zoo, segments)
+}
+
+fn stored(zoo: &Zoo, path: &str) -> Bytes {
+    zoo.model.borrow().head().get(path).expect("a znode").data.clone()
+}
+
+#[test]
+fn ballots_and_registrations_match_their_fixtures() {
+    for (name, store) in [("compressed ballot", ""), ("compressed store ballot", STORE)] {
+        let StoredBallot { record, config, .. } = ballot(&[3, 4], &[OTHER]);
+        let mut config = config.expect("level 2");
+        (config.is_compressed, config.snapshot_store) = (true, store.to_owned());
+        let mut ballot = StoredBallot::new(record, Some(config));
+        assert_eq!((ballot.format, ballot.level(), ballot.encode()), (4, 2, fixture(name)));
+        assert_eq!(StoredBallot::decode(&fixture(name), Some(UUID)).as_ref(), Ok(&ballot));
+        ballot.record.format = 3;
+        let refusal = RecordError::Field { kind: "ballot", field: "is_compressed" };
+        assert_eq!(StoredBallot::decode(&ballot.encode(), None), Err(refusal));
+    }
+    assert_eq!(encode_own_registration(&registration(), true), fixture("compression registration"));
+    assert_eq!(decode_registration(&fixture("compression registration")), Ok((registration(), 2)));
+    assert!(has_store_client(&fixture("compression registration")));
+}
+
+/// Another version of zstd may write other frames, so only the plain bytes are compared.
+#[test]
+fn a_segment_and_a_chunk_open_from_their_fixtures() {
+    let segment = segment::decode(&fixture("compressed segment"), UUID, WAL.term, 2).expect("a segment");
+    assert!(matches!(&segment.body, Body::Entries(entries) if entries.len() == 1 && entries[0].0 == entry(2, text(2))));
+    assert_eq!(segment.prev, Position::START.next(&entry(1, text(1))));
+    let name = ChunkName { hash: blake3::hash(&text(1)).as_bytes().to_vec().into(), length: text(1).len() as u32 };
+    for chunk in [fixture("compressed chunk"), compress(&text(1)).expect("text compresses"), text(1)] {
+        assert_eq!(open_chunk(&chunk, &name), Some(text(1)));
+    }
+    let (zoo, segments) = with_segments([text(1), text(2)]);
+    zoo.put(segments[1].clone(), fixture("compressed segment"));
+    let usage = ready(admin::wal_usage(&zoo, &zoo.view())).expect("usage");
+    assert!((2 * text(1).len()..2 * text(1).len() + 500).contains(&(usage.bytes as usize)), "{usage:?}");
+}
+
+#[test]
+fn a_corrupt_segment_is_refused_or_yields_the_right_entries() {
+    let sound = fixture("compressed segment");
+    let decode = |bytes: &Bytes| segment::decode(bytes, UUID, WAL.term, 2);
+    for bit in 0..sound.len() * 8 {
+        let mut corrupt = sound.to_vec();
+        corrupt[bit / 8] ^= 1 << (bit % 8);
+        let found = decode(&corrupt.into());
+        assert!(
+            found == decode(&sound) || !matches!(found, Ok(_) | Err(RecordError::UnsupportedFormat { .. })),
+            "{bit}"
+        );
+    }
+    assert_eq!(
+        decode(&sound.slice(..sound.len() - 1)),
+        Err(RecordError::Field { kind: "segment", field: "compression" })
+    );
+}
+
+#[test]
+fn the_plain_size_of_a_wal_is_exact_in_any_mix_of_forms_and_after_any_trim() {
+    let mut random = StdRng::seed_from_u64(1);
+    let command = |index| match random.random_range(0..3) {
+        0 => Bytes::from_static(b"small"),
+        1 => (0..2000).map(|_| random.random::<u8>()).collect(),
+        _ => text(index),
+    };
+    let (zoo, mut segments) = with_segments((1..=30).map(command));
+    segments.insert(0, GroupPaths::new("g").segment(WalName::ROOT, 0, 1));
+    for kept in (1..=segments.len()).rev().map(|count| &segments[segments.len() - count..]) {
+        let data = || kept.iter().map(|path| stored(&zoo, path));
+        let plain = data().map(|data| plain_record(&data).expect("a record").len() as u64).sum();
+        let usage = ready(admin::wal_usage(&zoo, &zoo.view())).expect("usage");
+        assert_eq!((usage.bytes, usage.stored_bytes), (plain, data().map(|data| data.len() as u64).sum()));
+        assert!(kept.len() < 20 || usage.stored_bytes < usage.bytes * 3 / 4, "{usage:?}");
+        zoo.write(Request::Multi(vec![Op::Delete { path: kept[0].clone(), version: None }]));
+    }
+}
+
+#[test]
+fn an_older_release_blocks_compression_and_its_addition_even_if_it_registers_meanwhile() {
+    assert_eq!(Zoo::at_level(1).change(Change::Compress), Err(AdminError::UpgradeRequired { name: "g".into() }));
+    let zoo = Zoo::with_store();
+    for (change, node) in [(Change::Compress, 2), (Change::Add(3), 3)] {
+        let version = zoo.view().version;
+        let refused = zoo.change_with(change.clone(), |request| {
+            zoo.put(path::node(node), encode_registration_with(&registration(), true));
+            zoo.execute(request)
+        });
+        assert!(matches!(refused, Err(AdminError::NoCompression { node: found, .. }) if found == node), "{refused:?}");
+        assert_eq!(zoo.view().version, version);
+        assert_eq!(ready(members_read_compressed(&zoo, &[1, node])), Ok(false));
+        zoo.put(path::node(node), encode_own_registration(&registration(), true));
+        assert_eq!(ready(members_read_compressed(&zoo, &[1, node, 9])), Ok(true));
+        assert_eq!([zoo.change(change.clone()), zoo.change(change)], [Ok(true), Ok(false)]);
+        assert_eq!((zoo.view().ballot.format, zoo.view().snapshot_store()), (4, Some(STORE)));
+    }
+    zoo.put(path::node(2), Bytes::from_static(b"unreadable"));
+    assert_eq!(ready(members_read_compressed(&zoo, &[1, 2])), Ok(false));
+}
