@@ -41,6 +41,7 @@ impl Configurations {
         assert!(self.all.iter().all(|old| old.change_id != new.change_id), "a change took effect twice: {new:?}");
         let store = &self.current().snapshot_store;
         assert!(store.is_empty() || *store == new.snapshot_store, "a change replaced the snapshot store: {new:?}");
+        assert!(new.is_compressed || !self.current().is_compressed, "a change turned compression off: {new:?}");
         self.all.push(new.clone());
         self.stored = Some(new);
         true
@@ -61,6 +62,7 @@ impl Configurations {
             (members, limits)
         };
         assert!(self.since(revision).any(|config| apply(config) == settings(config)), "a change was lost: {change:?}");
+        assert!(self.current().is_compressed || *change != Change::Compress, "the compression was lost");
         if let Change::MoveToStore(location) = change {
             assert_eq!(self.current().snapshot_store, location.to_string(), "a move was lost");
         }

@@ -14,12 +14,16 @@ use bequest_recovery::model::{Change, Transaction, ZooModel};
 use bequest_recovery::path::{chunk_hash, number, GroupPaths, WalName, GROUPS, NODES};
 use bequest_recovery::record::{self, Ballot, Genesis, Manifest, Pointer, Registration, Segment, SnapshotName, Uuid};
 use bequest_recovery::segment::{decode, Body};
+use bequest_recovery::unstable::plain_record;
 use bytes::Bytes;
 
 use crate::checkers::configurations::Configurations;
 use crate::checkers::coverage::Counts;
 use crate::environment::bootstrap;
 use crate::environment::machine::key_and_value;
+
+/// The newest ballot that a release without compression can read, and therefore seal.
+const PLAIN_BALLOT_FORMAT_MAX: u32 = 3;
 
 /// A copy of the group's data in ZooKeeper, built from the committed transactions.
 #[derive(Debug)]
@@ -55,6 +59,8 @@ pub struct Mirror {
     pub is_reused: bool,
     // Each node's latest registered incarnation.
     registered: BTreeMap<u64, u64>,
+    // Whether any segment or chunk has been stored compressed.
+    has_compressed_data: bool,
 }
 
 /// A move of the pointer to a manifest with a catalog.
@@ -101,6 +107,7 @@ impl Mirror {
             is_deleted: false,
             is_reused: false,
             registered: BTreeMap::new(),
+            has_compressed_data: false,
         };
         // A group that reuses a name begins with a segment.
         for (path, znode) in zoo.head().below(&mirror.paths.wals()) {
@@ -141,7 +148,7 @@ impl Mirror {
     /// The chunks of a published snapshot that is stored in ZooKeeper.
     pub fn chunks(&self, name: SnapshotName, zoo: &ZooModel) -> Vec<Bytes> {
         let paths = self.manifests[&(name.index, name.term)].chunks.iter().map(|chunk| self.paths.chunk(&chunk.hash));
-        paths.map(|path| zoo.head().get(&path).expect("the chunk exists").data.clone()).collect()
+        paths.map(|path| plain(&zoo.head().get(&path).expect("the chunk exists").data)).collect()
     }
 
     /// The catalogs that the pointer names, newest first.
@@ -305,6 +312,10 @@ impl Mirror {
                 Op::Delete { .. } => self.deleted(path, ops, counts),
                 Op::Set { .. } | Op::Check { .. } => {}
             }
+            assert!(
+                !self.has_compressed_data || self.ballot.0.format > PLAIN_BALLOT_FORMAT_MAX,
+                "I6: an older release can seal a group whose data it cannot read: {path}"
+            );
         }
     }
 
@@ -348,7 +359,7 @@ impl Mirror {
 
     fn segment_of(&self, path: &str, data: &Bytes) -> Option<(WalName, u64, Segment)> {
         let (wal, first) = self.segment_name(path)?;
-        Some((wal, first, record::open(data, Some(self.uuid)).expect("segments are well-formed")))
+        Some((wal, first, record::open(&plain(data), Some(self.uuid)).expect("segments are well-formed")))
     }
 
     fn segment_name(&self, path: &str) -> Option<(WalName, u64)> {
@@ -365,12 +376,18 @@ impl Mirror {
 
     fn created(&mut self, path: &str, data: &Bytes, first: Option<u64>, counts: &mut Counts) {
         if let Some((wal, index, segment)) = self.segment_of(path, data) {
+            let is_first = !self.has_compressed_data && self.configurations.current().revision > 0;
+            if self.note_form(data) {
+                counts.one(if is_first { "segment compressed after plain ones" } else { "segment compressed" });
+            }
             if segment.closed_by == 0 {
                 self.appended(wal, index, &segment, counts);
             } else {
                 self.closed(wal, index, &segment, first);
             }
         } else if let Some(hash) = self.chunk_of(path) {
+            assert_eq!(*blake3::hash(&plain(data)).as_bytes(), hash, "I6: a chunk does not match its name");
+            counts.add("chunk compressed", self.note_form(data).into());
             self.chunks.insert(hash);
             counts.one("chunk uploaded");
         } else if let Some(name) = path.strip_prefix(&self.paths.manifests()).and_then(|rest| rest.strip_prefix('/')) {
@@ -382,6 +399,13 @@ impl Mirror {
             self.catalogs.extend(catalog.map(|catalog| ((manifest.index, manifest.term), catalog)));
             self.manifests.insert((manifest.index, manifest.term), manifest);
         }
+    }
+
+    /// Returns whether a new segment or chunk is compressed.
+    fn note_form(&mut self, data: &Bytes) -> bool {
+        let is_compressed = plain(data).len() != data.len();
+        self.has_compressed_data |= is_compressed;
+        is_compressed
     }
 
     fn appended(&mut self, wal: WalName, index: u64, segment: &Segment, counts: &mut Counts) {
@@ -474,8 +498,9 @@ impl Mirror {
             }
         } else if let Some(hash) = self.chunk_of(path) {
             self.chunks.remove(&hash);
-            // A leader rewrites a corrupt chunk in one transaction.
+            // A leader rewrites a chunk in one transaction, if it is corrupt or could be compressed.
             if ops.iter().any(|op| matches!(op, Op::Create { path: created, .. } if created == path)) {
+                counts.add("chunk compressed later", u64::from(self.configurations.current().revision > 0));
                 return counts.one("chunk rewritten");
             }
             for name in [&self.pointer.newest, &self.pointer.previous].into_iter().flatten() {
@@ -530,6 +555,11 @@ pub fn checks_a_ballot(op: &Op) -> bool {
 /// Whether this checks a group's anchor or the anchor's parent.
 pub fn checks_an_anchor(op: &Op) -> bool {
     matches!(op, Op::Check { path, .. } if path.starts_with(GROUPS) && path.split('/').nth(3) == Some("id"))
+}
+
+/// The plain form of a segment or a chunk. No chunk of the simulated state machine looks compressed by itself.
+pub fn plain(stored: &Bytes) -> Bytes {
+    plain_record(stored).expect("I6: compressed data expands")
 }
 
 fn last_part(path: &str) -> &str {

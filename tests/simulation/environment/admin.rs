@@ -33,6 +33,8 @@ const ROUND: Micros = 300 * MILLI;
 const STEPS_BEFORE_DELETION: u64 = 2_500;
 /// The same for the move to a snapshot store. By then the group has snapshots in ZooKeeper.
 const STEPS_BEFORE_MOVE: u64 = 1_200;
+/// The same for turning compression on. By then the group has plain segments and chunks.
+const STEPS_BEFORE_COMPRESSION: u64 = 900;
 
 /// The calls in progress, by administrator.
 pub type Operations = BTreeMap<usize, Operation>;
@@ -97,10 +99,12 @@ impl World {
         let deletes = self.mix.administration == Administration::Deletion && self.steps >= STEPS_BEFORE_DELETION;
         let has_store = self.mix.store.is_some();
         let moves = has_store && configurations.current().snapshot_store.is_empty() && self.steps >= STEPS_BEFORE_MOVE;
+        let compresses = !configurations.current().is_compressed && self.steps >= STEPS_BEFORE_COMPRESSION;
         let change = match rng.random_range(0..12) {
             _ if !configurations.is_upgraded() => Change::Upgrade,
             _ if moves => Change::MoveToStore(store::location()),
             _ if deletes => Change::Delete(bootstrap::uuid(0)),
+            1..9 if compresses && !self.mix.is_legacy => Change::Compress,
             0 => Change::SetLimits(Limits { wal_bytes: 64 << 10, wal_segments: 100, state_bytes: node << 20 }),
             1..7 => Change::Add(node),
             _ => Change::Remove(node),

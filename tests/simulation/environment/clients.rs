@@ -8,7 +8,10 @@ use bequest::apply::Answer;
 use bequest::command::{Command, SessionRequest};
 use bequest::replica::event::{Event, MachineEvent, Token};
 use bequest::replica::input::GroupInput;
+use bequest::replica::input::MachineReport;
 use bequest::{ProposeError, ReadError};
+use bequest_recovery::unstable::compress_from;
+use bytes::Bytes;
 use rand::Rng;
 
 use crate::checkers::accounts::{between, transfer, ACCOUNTS};
@@ -16,7 +19,7 @@ use crate::checkers::fault_coverage::FaultHit;
 use crate::checkers::history::Known;
 use crate::checkers::protocol_steps::Step;
 use crate::environment::apply_thread::Output;
-use crate::environment::machine::{answered_index, command, KEYS};
+use crate::environment::machine::{answered_index, command, COMPRESSION_BYTES_MIN, KEYS};
 use crate::environment::process::{number, Process};
 use crate::environment::rng::{Component, SimRng, StreamId};
 use crate::environment::world::{Group, Pid, SimEvent, World};
@@ -146,7 +149,7 @@ impl World {
     }
 
     /// Records a write in the history, and returns its token and command.
-    pub fn new_write(&mut self, group: usize, pid: Pid) -> (Token, bytes::Bytes) {
+    pub fn new_write(&mut self, group: usize, pid: Pid) -> (Token, Bytes) {
         let (key, value) = self.new_value(group);
         self.groups[group].history.attempt(key, value);
         let data = Command::Plain(self.padded(key, value)).encode();
@@ -154,7 +157,7 @@ impl World {
     }
 
     /// Like [`Self::new_write`], with a command of about this size.
-    pub fn new_write_of_size(&mut self, group: usize, pid: Pid, bytes: usize) -> (Token, bytes::Bytes) {
+    pub fn new_write_of_size(&mut self, group: usize, pid: Pid, bytes: usize) -> (Token, Bytes) {
         let (key, value) = self.new_value(group);
         self.groups[group].history.attempt(key, value);
         (self.ask(group, pid, Purpose::Write { value }), Command::Plain(command(key, value, bytes)).encode())
@@ -186,7 +189,7 @@ impl World {
     }
 
     // The padding depends only on the value, so that a retry is the same command.
-    fn padded(&self, key: u64, value: u64) -> bytes::Bytes {
+    fn padded(&self, key: u64, value: u64) -> Bytes {
         let padding = match value % 40 {
             place if self.mix.entry_bytes_max.is_some() && place % 3 == 2 => 150 + place as usize * 20,
             0 => 600,
@@ -341,7 +344,7 @@ impl World {
             || effect_fault == Some(Outcome::Refused);
         if self.mix.corrupt_states > 0 && self.draw_fault(&mut rng, "state-corrupt", self.mix.corrupt_states) {
             self.counts.one("state found corrupt");
-            self.report_machine(pid, group, bequest::replica::input::MachineReport::Corrupt("bad page".to_owned()));
+            self.report_machine(pid, group, MachineReport::Corrupt("bad page".to_owned()));
         }
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let machine = &mut process.replicas[group].machine;
@@ -431,6 +434,9 @@ impl World {
     pub fn machine_output(&mut self, pid: Pid, group: usize, output: Vec<Output>) {
         for output in output {
             match output {
+                Output::Event(MachineEvent::SnapshotChunk { upload, chunk }) => {
+                    self.send_chunk(pid, group, upload, chunk);
+                }
                 Output::Event(event) => {
                     if let MachineEvent::SnapshotTaken { applied, .. } = event {
                         self.replica_mut(pid, group).lifecycle.taken.push(applied);
@@ -462,6 +468,17 @@ impl World {
                 Output::Answer(token, answer) => self.proposal_answered(pid, group, token, &answer),
                 Output::Query(token) => self.query(pid, group, token),
             }
+        }
+    }
+
+    /// Compresses a chunk if the core has asked for that, as the thread of a snapshot does.
+    fn send_chunk(&mut self, pid: Pid, group: usize, upload: u64, chunk: Bytes) {
+        let is_wanted = self.processes.get(&pid).is_some_and(|it| it.replicas[group].details.compresses_chunks);
+        match is_wanted.then(|| compress_from(&chunk, Some(COMPRESSION_BYTES_MIN))).flatten() {
+            Some(compressed) => {
+                self.report_machine(pid, group, MachineReport::CompressedChunk { upload, chunk, compressed });
+            }
+            None => self.send_event(pid, Event::Machine(number(group), MachineEvent::SnapshotChunk { upload, chunk })),
         }
     }
 

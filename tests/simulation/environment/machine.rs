@@ -14,6 +14,8 @@ use crate::checkers::group_time::{ttl, Advance};
 
 /// The number of lists.
 pub const KEYS: u64 = 7;
+/// Commands and chunks are small, so compression begins at this size. Smaller ones stay plain, as in production.
+pub const COMPRESSION_BYTES_MIN: usize = 64;
 
 // A reserved key: all lists and accounts in a query, and the accounts in a snapshot.
 const EVERYTHING: u64 = u64::MAX;

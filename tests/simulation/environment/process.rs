@@ -20,6 +20,7 @@ use crate::environment::apply_thread::{ApplyThread, Job};
 use crate::environment::bootstrap;
 use crate::environment::clock::Clock;
 use crate::environment::forwarding::CallChecker;
+use crate::environment::machine::COMPRESSION_BYTES_MIN;
 use crate::environment::network::Links;
 use crate::environment::rng::{Component, ProcessInstance, SimRng, StreamId};
 use crate::environment::world::{Group, Pid, Place, SimEvent, World};
@@ -202,6 +203,7 @@ impl World {
         options.log_memory = self.mix.log_memory.or(options.log_memory);
         (options.rate_cap.bytes_per_second, options.rate_cap.transactions_per_second) = self.mix.rate_cap.unzip();
         options.has_store_client = self.mix.store.is_some();
+        options.compression_bytes_min = Some(COMPRESSION_BYTES_MIN);
         options.entry_bytes_max = self.mix.entry_bytes_max;
         options.pack_bytes = self.mix.store.map(|store| store.pack_bytes);
         options

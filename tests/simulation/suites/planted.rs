@@ -61,7 +61,7 @@ fn by(bug: Bug) -> By {
             "a_heartbeat_due_as_a_new_incarnation_links_commits_nothing",
         ),
         ReadBeforeOwnTerm => By::Masked(
-            "A leader stands once everything in the sealed WALs is in its machine's queue (`Replica::stand`), and \
+            "A leader stands once everything in the sealed WALs is in its machine's queue (`Failover::campaign`), and \
                   what it acknowledged itself it has applied: a query behind that in the queue sees both.",
             &[SuccessorKnowsNoCommit],
             "a_read_sees_what_was_replayed",
@@ -88,6 +88,7 @@ fn by(bug: Bug) -> By {
         ParentsDeleted | TermsRestart => By::RunsOf("deletion"),
         RegistrationDeleted => By::Schedule("all_members_are_replaced_without_failing_a_call"),
         LostWalIgnored => By::Schedule("a_rebirth_refuses_a_server_that_has_lost_the_last_wal"),
+        CompressesUnasked => By::RunsOf("deletion"),
         LevelInFormatOne => By::Schedule("an_older_release_cannot_erase_the_configuration"),
         TickSampledEarly | ClockRunsBeforeTheTerm | SnapshotWithoutTime => By::RunsOf("time"),
         SnapshotWithoutVersion => By::RunsOf("releases"),

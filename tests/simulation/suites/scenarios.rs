@@ -99,7 +99,8 @@ fn segments(world: &World) -> Vec<(String, Bytes)> {
         .below(&wals)
         .filter(|(path, _)| path[wals.len()..].split('/').count() == 3)
         .filter(|(_, znode)| {
-            record::open::<record::Segment>(&znode.data, Some(bootstrap::uuid(0))).is_ok_and(|s| s.closed_by == 0)
+            record::open::<record::Segment>(&crate::checkers::wal::plain(&znode.data), Some(bootstrap::uuid(0)))
+                .is_ok_and(|s| s.closed_by == 0)
         })
         .map(|(path, znode)| (path.to_owned(), znode.data.clone()))
         .collect()
@@ -309,7 +310,8 @@ fn a_segment_deleted_by_hand_is_named_and_never_skipped() {
     world.must_converge();
     let all = segments(&world);
     let (path, data) = &all[all.len() / 2];
-    let gone = record::open::<record::Segment>(data, None).expect("a segment").prev_index + 1;
+    let gone =
+        record::open::<record::Segment>(&crate::checkers::wal::plain(data), None).expect("a segment").prev_index + 1;
     let path = path.clone();
     world.zoo.tamper(&path, None);
     kill_and_wipe_all(&mut world);
