@@ -5,6 +5,7 @@ mod admin;
 mod all_groups;
 mod backup;
 mod busy;
+mod compression;
 mod conditional;
 mod dev;
 mod differential;

@@ -272,7 +272,10 @@ impl Client {
             register.requests += 1;
             (format!("{REGISTERS}{slot}/{}", register.generation), register.belief.clone())
         };
-        let value = Some(self.shared.value().to_string());
+        let number = self.shared.value();
+        // Only a segment with a large value is compressed.
+        let width = if number.is_multiple_of(4) { SURGE_VALUE_BYTES } else { 0 };
+        let value = Some(format!("{number:.<width$}"));
         let request = match self.random.random_range(0..100) {
             0..40 => Request::Read,
             40..70 => Request::Write(value),

@@ -30,7 +30,7 @@ impl Written {
     }
 
     async fn put(&mut self, nodes: &[Member], key: String, bytes: usize) {
-        // Text that does not compress, so that limits by bytes mean the same in memory and in ZooKeeper.
+        // Random hexadecimal digits, which compress to half their size.
         let mut value = format!("{key}=");
         let mut state = self.count as u64;
         while value.len() < bytes {

@@ -5,6 +5,7 @@
 
 pub mod backups;
 pub mod commands;
+pub mod compression;
 #[cfg(feature = "node")]
 pub mod etcd_calls;
 #[cfg(feature = "node")]

@@ -24,6 +24,11 @@ fn zookeeper_s_replies_to_the_doctor_are_judged_without_a_panic() {
 }
 
 #[test]
+fn compressed_data_expands_without_a_panic() {
+    replay("compression", compression::compression, &compression::compression_seeds());
+}
+
+#[test]
 fn backups_are_parsed_without_a_panic() {
     replay("backups", backups::backups, &backups::backup_seeds());
 }
