@@ -21,7 +21,7 @@ use crate::deployment::nodes::Nodes;
 use crate::deployment::sites::{self, Network, NODE_SITES, SITES, THIRD_SITE};
 use crate::deployment::{etcd_addresses, zookeeper, Deployment, Topology};
 use crate::load::balanced::{self, Balancer};
-use crate::load::values::Values;
+use crate::load::values::{Corpus, Values};
 use crate::options::{chosen, name, seconds, size_in_words, within, Common, Program};
 use crate::report::Report;
 use crate::run::Run;
@@ -38,6 +38,8 @@ pub(crate) struct Options {
     pub(super) common: Common,
     #[command(flatten)]
     fill: Fill,
+    #[command(flatten)]
+    corpus: Corpus,
     /// Only these rows, separated by commas. Those that stall disks need root, and run only if named.
     #[arg(long, value_name = "ROWS", value_delimiter = ',')]
     rows: Vec<Row>,
@@ -140,6 +142,7 @@ impl Contender {
 
 pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Result<()> {
     options.fill.check()?;
+    report.about(options.corpus.describe());
     run.namespaces.clone().map_err(anyhow::Error::msg).context("cannot create the sites")?;
     let _network = Network::create().await.context("cannot create the sites")?;
     let defaults = Row::value_variants().iter().copied().filter(|row| !row.stalls_disks() && *row != Row::Throughput);
@@ -152,7 +155,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
         rows,
         repeat: options.repeat.unwrap_or(run.quick_or(1, 3)),
         rest,
-        values: Values::new(run.seed),
+        values: options.corpus.values(run.seed)?,
         balancer: options.balanced.balancer(run, rest, report),
         samples: Samples::default(),
     };

@@ -12,7 +12,7 @@ use crate::counters::Counters;
 use crate::deployment::{etcd_addresses, etcd_settings, Deployment};
 use crate::load::grpc::{self, Connection};
 use crate::load::scheduled::{Caller, Transport, TIMEOUT};
-use crate::load::values::Values;
+use crate::load::values::{Corpus, Values};
 use crate::load::{self, micros};
 use crate::node;
 use crate::options::{seconds, selects, size, size_in_words, within, Common, Program, VALUE_BYTES_MAX};
@@ -61,6 +61,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     seconds: Option<Duration>,
     #[command(flatten)]
+    corpus: Corpus,
+    #[command(flatten)]
     program: Program,
 }
 
@@ -93,11 +95,12 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     report.about(format!("load: {} puts of {} bytes per second for {length:?}", options.rate, options.bytes));
     report.about("the keys are scattered, and no client compacts the history");
     report.about(format!("latency runs from the scheduled time, and includes puts that time out after {TIMEOUT:?}"));
-    let mut rows = Vec::new();
+    report.about(options.corpus.describe());
+    let (values, mut rows) = (options.corpus.values(run.seed)?, Vec::new());
     let ended = async {
         for contender in CONTENDERS.into_iter().filter(|name| selects(&options.only, &name.to_string())) {
             let default = run.quick_or(1 << 20, if contender == "embedded" { STATE_BYTES_MAX } else { 200 << 20 });
-            let trial = Trial { options, contender, state: options.state.unwrap_or(default), length };
+            let trial = Trial { options, contender, state: options.state.unwrap_or(default), length, values: &values };
             rows.push(Deployment::part(run, contender, async |deployment| trial.deploy(&deployment).await).await?);
         }
         Ok(())
@@ -112,23 +115,23 @@ struct Trial<'a> {
     contender: &'static str,
     state: u64,
     length: Duration,
+    values: &'a Values,
 }
 
 impl Trial<'_> {
     /// Starts, measures and stops the system.
     async fn deploy(&self, deployment: &Deployment<'_>) -> Result<Row> {
-        let seed = deployment.run.seed;
         if self.contender == "etcd" {
             let etcd = deployment.etcd("etcd", etcd_settings(self.options.bytes)).await?;
             let addresses = etcd_addresses(&etcd);
             let leader = Connection::open(addresses[grpc::leader(&addresses).await?]).await?;
-            return self.measure(Transport::Grpc(leader), seed, async || Ok(None)).await;
+            return self.measure(Transport::Grpc(leader), async || Ok(None)).await;
         }
         let ensemble = deployment.zookeeper(3, WARM_UP_MAX).await?;
         if self.contender == "embedded" {
             let nodes = node::embed(&format!("zk://{}/steady", ensemble.addresses()), &deployment.dir, &["kv"]).await?;
             let (monitor, client) = (nodes[0].0.monitor(), nodes[0].1[0].client());
-            return self.measure(Transport::Embedded(client), seed, async || Ok(Some(monitor.metrics().into()))).await;
+            return self.measure(Transport::Embedded(client), async || Ok(Some(monitor.metrics().into()))).await;
         }
         let mut nodes = deployment.nodes("steady", &ensemble, &self.options.program.find()?)?;
         let (store, mut arguments) = (deployment.dir.join("store"), vec!["--api=etcd".to_owned()]);
@@ -139,19 +142,14 @@ impl Trial<'_> {
         let leader = nodes.launch(default_limits(), &arguments.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         let address = nodes.cluster.nodes[leader].http;
         let metrics = async || Counters::of_node(address).await.map(Some);
-        self.measure(Transport::Grpc(Connection::open(address).await?), seed, metrics).await
+        self.measure(Transport::Grpc(Connection::open(address).await?), metrics).await
     }
 
     /// `metrics` reads the leader's, unless the system is etcd.
-    async fn measure(
-        &self,
-        transport: Transport,
-        seed: u64,
-        metrics: impl AsyncFn() -> Result<Option<Counters>>,
-    ) -> Result<Row> {
+    async fn measure(&self, transport: Transport, metrics: impl AsyncFn() -> Result<Option<Counters>>) -> Result<Row> {
         let Options { bytes, rate, .. } = *self.options;
         let keys = (self.state / bytes as u64).max(1);
-        let caller = Arc::new(Caller { transport, values: Values::new(seed), scattered_keys: Some(keys) });
+        let caller = Arc::new(Caller { transport, values: self.values.clone(), scattered_keys: Some(keys) });
         let began = Instant::now();
         load::fill(&caller, FILL_FIRST..FILL_FIRST + keys, bytes, FILL_IN_FLIGHT).await?;
         let fill_mib_per_second = (keys * bytes as u64) as f64 / MIB / began.elapsed().as_secs_f64();

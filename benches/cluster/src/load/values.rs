@@ -1,16 +1,51 @@
-//! Keys, and values that do not compress.
+//! Keys, and values that are random or come from a file.
 
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
+
+use anyhow::{ensure, Context, Result};
 use bytes::Bytes;
+use clap::Args;
 use rand::{rngs::StdRng, RngCore, SeedableRng};
 
 /// The size of values that are read, and of those whose size does not matter.
 pub(crate) const SMALL_BYTES: usize = 100;
 /// Values are slices of a random pool, which is longer than any compressor's window.
 const POOL_BYTES: usize = 16 << 20;
+/// A smaller corpus would repeat within one chunk or segment, and compress better than real data.
+const CORPUS_BYTES_MIN: usize = 4 << 20;
+const CORPUS_BYTES_MAX: u64 = 256 << 20;
 /// Keys are overwritten, so that the state stays near this size.
 const STATE_BYTES: usize = 32 << 20;
 const KEYS_MIN: u64 = 512;
 const KEYS_MAX: u64 = 4096;
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Corpus {
+    /// Takes the values from this file of at least 4MiB, instead of random bytes, which do not compress.
+    #[arg(long, value_name = "FILE")]
+    corpus: Option<PathBuf>,
+}
+
+impl Corpus {
+    pub(crate) fn values(&self, seed: u64) -> Result<Values> {
+        let Some(path) = &self.corpus else { return Ok(Values::new(seed)) };
+        let mut pool = Vec::new();
+        let read = File::open(path).and_then(|file| file.take(CORPUS_BYTES_MAX).read_to_end(&mut pool));
+        let bytes = read.with_context(|| format!("cannot read the --corpus {}", path.display()))?;
+        ensure!(
+            bytes >= CORPUS_BYTES_MIN,
+            "the --corpus is too small: bytes={bytes} min={CORPUS_BYTES_MIN}; use a larger file"
+        );
+        Ok(Values { pool: pool.into() })
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        let name = self.corpus.as_ref().and_then(|path| path.file_name());
+        name.map_or("values: random bytes".to_owned(), |name| format!("values: slices of the file {}", name.display()))
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Values {
@@ -38,7 +73,7 @@ impl Values {
 
     /// The value of request `number`. Consecutive values are adjacent, so they are cached like a value just computed.
     pub(crate) fn value(&self, number: u64, bytes: usize) -> Bytes {
-        let from = (number.wrapping_mul(bytes as u64 | 1) % (POOL_BYTES - bytes) as u64) as usize;
+        let from = (number.wrapping_mul(bytes as u64 | 1) % (self.pool.len() - bytes) as u64) as usize;
         self.pool.slice(from..from + bytes)
     }
 
@@ -79,6 +114,15 @@ mod tests {
             let several: BTreeSet<Bytes> = (0..500).map(|number| Values::key(number, bytes)).collect();
             assert_eq!(several.len(), 500);
         }
+    }
+
+    #[test]
+    fn a_corpus_supplies_the_values_unless_it_is_too_small() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let corpus = Corpus { corpus: Some(file.path().to_owned()) };
+        assert!(corpus.values(1).is_err_and(|error| error.to_string().contains("bytes=0 min=4194304")));
+        std::fs::write(file.path(), vec![b'x'; CORPUS_BYTES_MIN]).expect("written");
+        assert_eq!(corpus.values(1).expect("large enough").value(u64::MAX, 3), "xxx");
     }
 
     #[test]
