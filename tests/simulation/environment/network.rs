@@ -254,7 +254,7 @@ impl World {
         }
         match self.network.link_faults.get(&(from.0, peer.0)) {
             Some(LinkFault::Slow(per_byte)) => {
-                end.arrive_at = end.arrive_at.max(now) + per_byte * bytes.len() as Micros
+                end.arrive_at = end.arrive_at.max(now) + per_byte * bytes.len() as Micros;
             }
             Some(LinkFault::DropsLarge) if bytes.len() > LARGE_BYTES => return,
             Some(fault) if bytes.len() > LARGE_BYTES => {

@@ -58,10 +58,10 @@ impl World {
         };
         match choice {
             0 if self.try_inject(&rng, "leave", || place.to_string()) => {
-                self.leave(pid, target.group, GroupInput::Leave)
+                self.leave(pid, target.group, GroupInput::Leave);
             }
             1 if self.try_inject(&rng, "abort", || place.to_string()) => {
-                self.leave(pid, target.group, GroupInput::Abort)
+                self.leave(pid, target.group, GroupInput::Abort);
             }
             2..14 if self.try_inject(&rng, "rebuild", || place.to_string()) => self.rebuild(pid, target.group),
             _ => {}
