@@ -99,7 +99,7 @@ async fn a_group_with_both_forms_is_backed_up_rescued_restored_and_moved() {
 
     for (input, option) in [("whole", ""), ("whole", " --no-compression"), ("rescued", "")] {
         let (mut copy, is_compressed) = (ProcessCluster::new(ZooKeeper::shared().await), option.is_empty());
-        let restore = run(&copy.zk, &format!("restore --input {input} --epoch 1{option}"));
+        let restore = run(&copy.zk, &format!("restore --input {input} --epoch 1 --voters 1,2{option}"));
         check(restore, 0, &format!("compressed={is_compressed}")).await;
         let [plain, compressed] = forms(&copy.operator().await, "/chunks").await;
         assert_eq!((plain > 0, compressed > 0), (!is_compressed, is_compressed), "{input}{option}");
