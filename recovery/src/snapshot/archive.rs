@@ -34,7 +34,7 @@ use crate::zk::ask::Ask;
 use crate::zk::keeper::{Op, Outcome, Reason, Reply, Request, SessionNumber};
 
 /// The delay before a request is retried.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The number of checks that begin a deleting transaction: the ballot, the znode `chunks` and the pointer.
 const DELETION_CHECKS: usize = 3;
@@ -76,7 +76,7 @@ enum Kind {
     /// Reads the pointer, to see whether an abandoned upload has moved it.
     FindPointer,
     /// Reads the version of the znode `chunks`.
-    Epoch,
+    ChunksVersion,
     Delete,
     /// Raises the version of the znode `chunks`, which ends a sweep.
     Close,
@@ -96,7 +96,7 @@ pub struct Archive {
     /// The chunks in ZooKeeper. This set and `manifests` stay exact once listed, because only the leader changes them.
     chunks: Option<BTreeSet<[u8; 32]>>,
     /// The chunks that this leader has read back. A chunk's name does not prove that its content is intact.
-    sound: BTreeSet<[u8; 32]>,
+    verified_chunks: BTreeSet<[u8; 32]>,
     manifests: Option<BTreeSet<(u64, u64)>>,
     /// Each node's pin: the snapshot, the `mzxid` of the pin's last write, and when this leader first saw that write.
     pins: BTreeMap<u64, (SnapshotName, i64, Duration)>,
@@ -105,7 +105,7 @@ pub struct Archive {
     /// Queued listings of WALs and buckets, with their paths. They count towards `listing`.
     unlisted: VecDeque<(Kind, String)>,
     /// The version of the znode `chunks`, as of the last listing.
-    epoch: i32,
+    chunks_version: i32,
     /// Whether the current sweep deletes chunks or manifests, whose names a later upload may reuse.
     collected: bool,
     contents: BTreeMap<(u64, u64), BTreeSet<[u8; 32]>>,
@@ -119,11 +119,11 @@ pub struct Archive {
     sweep: Option<VecDeque<Vec<Op>>>,
     sweep_due: bool,
     /// Whether a deletion was refused permanently. This leader then deletes nothing more.
-    swept_out: bool,
+    deletion_disabled: bool,
     jobs: BTreeMap<u64, (Kind, Request)>,
-    again: Vec<(Kind, Request)>,
-    /// The earliest time at which the requests in `again` are retried.
-    again_at: Duration,
+    retries: Vec<(Kind, Request)>,
+    /// The earliest time at which the `retries` are sent.
+    retry_at: Duration,
     tags: u64,
     out: Vec<Ask>,
     events: Vec<ArchiveEvent>,
@@ -142,12 +142,12 @@ impl Archive {
             version,
             session: None,
             chunks: None,
-            sound: BTreeSet::new(),
+            verified_chunks: BTreeSet::new(),
             manifests: None,
             pins: BTreeMap::new(),
             listing: 0,
             unlisted: VecDeque::new(),
-            epoch: 0,
+            chunks_version: 0,
             collected: false,
             contents: BTreeMap::new(),
             catalogs: BTreeMap::new(),
@@ -156,10 +156,10 @@ impl Archive {
             attempts: Vec::new(),
             sweep: None,
             sweep_due: true,
-            swept_out: false,
+            deletion_disabled: false,
             jobs: BTreeMap::new(),
-            again: Vec::new(),
-            again_at: Duration::ZERO,
+            retries: Vec::new(),
+            retry_at: Duration::ZERO,
             tags: 0,
             out: Vec::new(),
             events: Vec::new(),
@@ -197,7 +197,7 @@ impl Archive {
     /// Makes the next upload read back every chunk that it reuses, and rewrite the corrupt ones.
     #[doc(hidden)]
     pub fn verify_chunks_again(&mut self) {
-        self.sound.clear();
+        self.verified_chunks.clear();
     }
 
     /// Whether the previous snapshot is not known to be in an object store.
@@ -234,7 +234,7 @@ impl Archive {
 
     /// Whether this leader still deletes obsolete data. If not, that is left to the next leader.
     pub fn deletes(&self) -> bool {
-        !self.swept_out
+        !self.deletion_disabled
     }
 
     /// The number of segments and end markers in all WALs.
@@ -278,8 +278,8 @@ impl Archive {
     /// Advances the monotonic time to `now`, retries the requests that are due, and starts a listing if one is due.
     pub fn advance(&mut self, now: Duration) -> (Vec<Ask>, Vec<ArchiveEvent>) {
         self.now = now;
-        if now >= self.again_at {
-            for (kind, request) in std::mem::take(&mut self.again) {
+        if now >= self.retry_at {
+            for (kind, request) in std::mem::take(&mut self.retries) {
                 self.issue(kind, request);
             }
         }
@@ -318,8 +318,8 @@ impl Archive {
         let fenced = matches!(&request, Request::Multi(_));
         match outcome {
             Outcome::Unknown(_) => {
-                self.again_at = self.now + AGAIN;
-                self.again.push((kind, request));
+                self.retry_at = self.now + RETRY_DELAY;
+                self.retries.push((kind, request));
             }
             Outcome::Refused(refusal) if fenced && refusal.op == 0 && refusal.reason == Reason::BadVersion => {
                 self.events.push(ArchiveEvent::Fenced);
@@ -378,31 +378,31 @@ impl Archive {
             // its limit, and this leader would reject all writes.
             (Kind::Delete, Reason::QuotaExceeded | Reason::NoAuth) => {
                 self.events.push(ArchiveEvent::Failed(format!("deletion refused: reason={reason:?}")));
-                self.again_at = self.now + AGAIN;
-                self.again.push((kind, request));
+                self.retry_at = self.now + RETRY_DELAY;
+                self.retries.push((kind, request));
             }
             (Kind::Delete, reason) => {
                 // Drop the rest of the plan, because deleting later segments would leave a hole. The next leader lists
                 // everything again.
                 self.sweep = Some(VecDeque::new());
-                self.swept_out = true;
+                self.deletion_disabled = true;
                 self.events.push(ArchiveEvent::Failed(format!("deletion refused: reason={reason:?}")));
                 self.delete_next();
             }
             // No upload may reuse a deleted name until this has succeeded.
             (Kind::Close, _) => {
-                self.again_at = self.now + AGAIN;
-                self.again.push((kind, request));
+                self.retry_at = self.now + RETRY_DELAY;
+                self.retries.push((kind, request));
             }
             (_, reason) => {
                 self.listing = 0;
-                self.give_up(format!("refused by zookeeper: {kind:?} reason={reason:?}"));
+                self.abort(format!("refused by zookeeper: {kind:?} reason={reason:?}"));
             }
         }
     }
 
-    fn give_up(&mut self, why: String) {
-        let unsealed = self.upload.take().is_some_and(|upload| !upload.sealing);
+    fn abort(&mut self, why: String) {
+        let has_no_manifest = self.upload.take().is_some_and(|upload| !upload.is_manifest_sent);
         if self.sweep.is_some() {
             // A sweep must run to its end, where it raises the version of `chunks`.
             self.events.push(ArchiveEvent::Failed(why));
@@ -410,9 +410,9 @@ impl Archive {
         }
         // Sweep what was uploaded, or ZooKeeper would keep a part of every failed snapshot. That is not safe if a
         // request with an unknown outcome may still create the manifest or move the pointer.
-        self.sweep_due = unsealed && self.attempts.is_empty();
+        self.sweep_due = has_no_manifest && self.attempts.is_empty();
         self.jobs.clear();
-        self.again.clear();
+        self.retries.clear();
         self.listing = 0;
         self.unlisted.clear();
         // It is unknown which of the upload's writes were applied, so the next activity lists again.
@@ -432,7 +432,7 @@ impl Archive {
                 | Kind::Manifest(_)
                 | Kind::Buckets(_)
                 | Kind::Names(..)
-                | Kind::Epoch),
+                | Kind::ChunksVersion),
                 reply,
             ) => self.list_read(kind, session, reply),
             (Kind::CreateChunk(hash), Reply::Done) => {
@@ -457,7 +457,7 @@ impl Archive {
     }
 
     fn answered_wrongly(&mut self, kind: &Kind, reply: &Reply) {
-        self.give_up(format!("answer of the wrong kind: {kind:?} {reply:?}"));
+        self.abort(format!("answer of the wrong kind: {kind:?} {reply:?}"));
     }
 }
 

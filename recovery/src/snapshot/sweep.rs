@@ -90,14 +90,14 @@ impl Inventory {
     }
 
     /// Records the buckets of an unlisted WAL. They stay accurate, because only the leader changes that WAL.
-    pub(crate) fn has_buckets(&mut self, name: WalName, buckets: BTreeSet<u64>) {
+    pub(crate) fn record_buckets(&mut self, name: WalName, buckets: BTreeSet<u64>) {
         if let Some(wal) = self.sealed.iter_mut().find(|wal| wal.name == name && wal.unlisted == Unlisted::All) {
             wal.unlisted = Unlisted::Buckets(buckets);
         }
     }
 
     /// Records the first indexes of the segments in an unlisted bucket.
-    pub(crate) fn has_names(&mut self, name: WalName, bucket: u64, firsts: impl IntoIterator<Item = u64>) {
+    pub(crate) fn record_names(&mut self, name: WalName, bucket: u64, firsts: impl IntoIterator<Item = u64>) {
         let Some(wal) = self.sealed.iter_mut().find(|wal| wal.name == name) else { return };
         let Unlisted::Buckets(buckets) = &mut wal.unlisted else { return };
         if buckets.remove(&bucket) {

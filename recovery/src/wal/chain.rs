@@ -31,7 +31,7 @@ pub(crate) struct Chain {
     /// The WAL of the last item.
     wal: Option<WalName>,
     /// If the last item was an end marker, the term of the WAL that must follow.
-    successor: Option<u64>,
+    next_term: Option<u64>,
 }
 
 /// The verified log after the base.
@@ -60,7 +60,7 @@ impl Chain {
             last: Place { wal: WalName::ROOT, ordinal: 0, index: 1 },
             anchored: base == Position::START,
             wal: None,
-            successor: None,
+            next_term: None,
         }
     }
 
@@ -95,7 +95,7 @@ impl Chain {
             return Err(at(item.first, "not read"));
         };
         let prev = decoded.prev;
-        let closed_by = self.successor.take();
+        let closed_by = self.next_term.take();
         match (self.wal, closed_by) {
             (Some(wal), Some(_)) if wal == item.wal => return Err(at(item.first, "segment behind a mark")),
             (Some(wal), None) if wal != item.wal => return Err(at(item.first, "the WAL before it has no mark")),
@@ -134,7 +134,7 @@ impl Chain {
                 }
             }
             Body::Closed { .. } if !item.last => return Err(at(item.first, "mark before the end of its WAL")),
-            Body::Closed { by } => self.successor = Some(by),
+            Body::Closed { by } => self.next_term = Some(by),
         }
         self.wal = Some(item.wal);
         self.last = Place { wal: item.wal, ordinal: decoded.ordinal + 1, index: end.index + 1 };
@@ -152,7 +152,7 @@ impl Chain {
 
     /// Returns the verified log. The whole plan must have been added.
     pub(crate) fn finish(self) -> Result<Verified, Break> {
-        if let (Some(by), Some(wal)) = (self.successor, self.wal) {
+        if let (Some(by), Some(wal)) = (self.next_term, self.wal) {
             // One transaction creates the end marker and the first segment of the next WAL, so that segment must exist.
             let what = format!("closed by term {by}, whose WAL is missing");
             return Err(Break::At { wal, bucket: 0, first: self.last.index, index: self.last.index, what });

@@ -149,7 +149,7 @@ impl Reader {
     /// Lets the pass read small segments with the free part of the session's window. By default it uses only a small
     /// share. `outstanding` counts all of the session's requests in flight, including those of this pass.
     pub fn widen(&mut self, outstanding: usize) {
-        self.window.beside(outstanding.saturating_sub(self.waiting.len()));
+        self.window.set_other_requests(outstanding.saturating_sub(self.waiting.len()));
     }
 
     /// Handles the outcome of one of the pass's requests. Returns further requests, or the end of the pass.
@@ -302,12 +302,14 @@ impl Reader {
         match (query, reply) {
             (Query::Open, Reply::Done) => self.queue.extend([Query::Pointer, Query::Wals]),
             (Query::Close, Reply::Done) => return self.verdict.take(),
-            (Query::Pointer, Reply::Data(data)) => self.took_pointer(data.map(|(bytes, stat)| (bytes, stat.version))),
-            (Query::Wals, Reply::Children(names)) => self.took_wals(names),
-            (Query::Buckets(wal), Reply::Children(names)) => self.took_buckets(wal, names),
-            (Query::Names(wal, bucket), Reply::Children(names)) => self.took_names(wal, bucket, names),
-            (Query::Manifest, Reply::Data(data)) => self.took_manifest(data.map(|(bytes, _)| bytes)),
-            (Query::Segment(at), Reply::Data(data)) => self.took_segment(at, data.map(|(bytes, _)| bytes)),
+            (Query::Pointer, Reply::Data(data)) => {
+                self.on_pointer_read(data.map(|(bytes, stat)| (bytes, stat.version)))
+            }
+            (Query::Wals, Reply::Children(names)) => self.on_wals_read(names),
+            (Query::Buckets(wal), Reply::Children(names)) => self.on_buckets_read(wal, names),
+            (Query::Names(wal, bucket), Reply::Children(names)) => self.on_names_read(wal, bucket, names),
+            (Query::Manifest, Reply::Data(data)) => self.on_manifest_read(data.map(|(bytes, _)| bytes)),
+            (Query::Segment(at), Reply::Data(data)) => self.on_segment_read(at, data.map(|(bytes, _)| bytes)),
             (query, reply) => return Some(End::Again(format!("answer of the wrong kind: {query:?} {reply:?}"))),
         }
         self.found.take().map(End::Done)
@@ -329,7 +331,7 @@ impl Reader {
         }
     }
 
-    fn took_pointer(&mut self, data: Option<(Bytes, i32)>) {
+    fn on_pointer_read(&mut self, data: Option<(Bytes, i32)>) {
         let path = self.pass.paths.pointer();
         match data {
             None => self.damaged(path, 0, "pointer missing", true),
@@ -343,7 +345,7 @@ impl Reader {
         }
     }
 
-    fn took_wals(&mut self, names: Option<Vec<String>>) {
+    fn on_wals_read(&mut self, names: Option<Vec<String>>) {
         let path = self.pass.paths.wals();
         let Some(names) = names else { return self.damaged(path, 0, "missing", false) };
         let mut wals = Vec::new();
@@ -366,7 +368,7 @@ impl Reader {
         self.listed();
     }
 
-    fn took_buckets(&mut self, wal: WalName, names: Option<Vec<String>>) {
+    fn on_buckets_read(&mut self, wal: WalName, names: Option<Vec<String>>) {
         let path = self.pass.paths.wal(wal);
         let (Some(names), Some(listing)) = (names, &mut self.listing) else {
             return self.damaged(path, 0, "missing", false);
@@ -383,7 +385,7 @@ impl Reader {
         self.listed();
     }
 
-    fn took_names(&mut self, wal: WalName, bucket: u64, names: Option<Vec<String>>) {
+    fn on_names_read(&mut self, wal: WalName, bucket: u64, names: Option<Vec<String>>) {
         let path = self.pass.paths.bucket(wal, bucket * path::BUCKET_SEGMENTS);
         let (Some(names), Some(listing)) = (names, &mut self.listing) else {
             return self.damaged(path, 0, "missing", false);
@@ -412,7 +414,7 @@ impl Reader {
             || self.pass.committed.index + 1 < first
             || (self.pass.committed.index == 0 && newest.is_some());
         match (needed, newest) {
-            (false, _) => self.choose(),
+            (false, _) => self.plan_reads(),
             (true, Some(_)) => self.queue.push_back(Query::Manifest),
             (true, None) => {
                 let what = format!("no snapshot, but the WALs begin at index {first}");
@@ -421,7 +423,7 @@ impl Reader {
         }
     }
 
-    fn took_manifest(&mut self, data: Option<Bytes>) {
+    fn on_manifest_read(&mut self, data: Option<Bytes>) {
         let name = self.snapshot_name().unwrap_or_default();
         let path = self.pass.paths.manifest(name.index, name.term);
         let Some(bytes) = data else { return self.damaged(path, name.index, "manifest missing", true) };
@@ -433,14 +435,14 @@ impl Reader {
             Some(hash) if (manifest.index, manifest.term) == (name.index, name.term) => {
                 self.base = Position { index: name.index, term: name.term, hash };
                 (self.snapshot, self.catalog) = (Some(manifest), catalog);
-                self.choose();
+                self.plan_reads();
             }
             _ => self.damaged(path, name.index, "manifest does not fit its name", true),
         }
     }
 
     /// Plans the reads: every segment that extends beyond the base, and the last item of each listed WAL.
-    fn choose(&mut self) {
+    fn plan_reads(&mut self) {
         let wals: Vec<_> = self.listing.iter().flat_map(Listing::items).collect();
         let skipped = if planted!(OlderWalSkipped) { wals.len().saturating_sub(2) } else { 0 };
         for (wal, items) in wals.into_iter().skip(skipped) {
@@ -460,17 +462,17 @@ impl Reader {
         match self.unread {
             0 => self.finish(),
             // ZooKeeper serves requests in order, so the check need not wait for the responses to the reads.
-            _ if self.must_close() => self.queue.push_back(Query::Close),
+            _ if self.needs_closing_check() => self.queue.push_back(Query::Close),
             _ => {}
         }
     }
 
     /// Whether the pass needs a closing check even if it finds nothing missing.
-    fn must_close(&self) -> bool {
+    fn needs_closing_check(&self) -> bool {
         self.pass.sealed.is_none() || self.pass.certain || self.snapshot.is_some()
     }
 
-    fn took_segment(&mut self, at: usize, data: Option<Bytes>) {
+    fn on_segment_read(&mut self, at: usize, data: Option<Bytes>) {
         let path = |this: &Self| this.item_path(&this.plan[at]);
         let item = &mut self.plan[at];
         let index = item.first;

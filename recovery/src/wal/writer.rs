@@ -29,7 +29,7 @@ enum Purpose {
     Predecessor,
     Bucket,
     Segment,
-    Mark,
+    EndMarker,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ enum State {
     /// The append is in flight.
     Sent,
     /// The append must be sent again.
-    Again,
+    Resend,
     /// The append was refused because the segment exists. A read is in flight, to compare its bytes with ours.
     Reading,
     /// ZooKeeper has the segment.
@@ -235,7 +235,7 @@ impl Writer {
             record,
             tag: 0,
             fence: 0,
-            state: State::Again,
+            state: State::Resend,
         };
         self.ordinal += 1;
         self.end = end;
@@ -245,7 +245,7 @@ impl Writer {
 
     /// Whether an append must be resent. Until it is, ZooKeeper may refuse any append that follows it.
     pub fn is_interrupted(&self) -> bool {
-        self.flights.iter().any(|flight| flight.state == State::Again)
+        self.flights.iter().any(|flight| flight.state == State::Resend)
     }
 
     /// Whether an append must be resent, and no request is in flight that it would have to wait for.
@@ -256,7 +256,7 @@ impl Writer {
     /// Resends, in order, the appends that were interrupted.
     pub fn reissue(&mut self) -> Vec<Ask> {
         (0..self.flights.len())
-            .filter(|at| self.flights[*at].state == State::Again)
+            .filter(|at| self.flights[*at].state == State::Resend)
             .collect::<Vec<_>>()
             .into_iter()
             .map(|at| self.issue(at))
@@ -276,7 +276,7 @@ impl Writer {
                 events.extend(self.advance());
                 (Vec::new(), events)
             }
-            (State::Reading, Outcome::Ok(Reply::Data(data))) => self.took_segment(at, data.map(|(bytes, _)| bytes)),
+            (State::Reading, Outcome::Ok(Reply::Data(data))) => self.on_segment_read(at, data.map(|(bytes, _)| bytes)),
             (State::Sent, Outcome::Refused(refusal)) => {
                 let (purposes, ops) = self.ops(at);
                 match (purposes.get(refusal.op), ops.get(refusal.op)) {
@@ -292,10 +292,10 @@ impl Writer {
                 (Vec::new(), self.advance())
             }
             (_, Outcome::Unknown(_) | Outcome::Ok(_)) => {
-                self.flights[at].state = State::Again;
+                self.flights[at].state = State::Resend;
                 (Vec::new(), Vec::new())
             }
-            (State::Again | State::Done, Outcome::Refused(_)) => (Vec::new(), Vec::new()),
+            (State::Resend | State::Done, Outcome::Refused(_)) => (Vec::new(), Vec::new()),
         }
     }
 
@@ -306,7 +306,7 @@ impl Writer {
             (Purpose::Ballot, Reason::NoNode) => WriterEvent::BallotMissing,
             (Purpose::Predecessor, Reason::NoNode) if at > 0 => {
                 // The preceding append has not been applied, or not yet. Both are resent in order.
-                self.flights[at].state = State::Again;
+                self.flights[at].state = State::Resend;
                 return (Vec::new(), Vec::new());
             }
             (Purpose::Predecessor, Reason::NoNode | Reason::BadVersion)
@@ -321,13 +321,13 @@ impl Writer {
                 let request = Request::Get { path: self.path(at), watch: false };
                 return (vec![Ask { tag: self.tags, request }], Vec::new());
             }
-            (Purpose::Mark, Reason::NodeExists | Reason::NoNode) => WriterEvent::ReadShort { path },
+            (Purpose::EndMarker, Reason::NodeExists | Reason::NoNode) => WriterEvent::ReadShort { path },
             (_, reason) => WriterEvent::Refused { path, reason },
         };
         (Vec::new(), vec![event])
     }
 
-    fn took_segment(&mut self, at: usize, found: Option<Bytes>) -> (Vec<Ask>, Vec<WriterEvent>) {
+    fn on_segment_read(&mut self, at: usize, found: Option<Bytes>) -> (Vec<Ask>, Vec<WriterEvent>) {
         let path = self.path(at);
         match found {
             // An earlier attempt was applied.
@@ -338,7 +338,7 @@ impl Writer {
             Some(_) => (Vec::new(), vec![WriterEvent::Conflict { path }]),
             // The read ran on a session that lags, or the segment was deleted. The next attempt shows which.
             None => {
-                self.flights[at].state = State::Again;
+                self.flights[at].state = State::Resend;
                 (Vec::new(), Vec::new())
             }
         }
@@ -413,11 +413,11 @@ impl Writer {
             // append then fails before anything is acknowledged.
             let place = self.previous;
             if place.ordinal.is_multiple_of(BUCKET_SEGMENTS) {
-                ops.push((Purpose::Mark, create(self.paths.bucket(place.wal, place.ordinal), &Bytes::new())));
+                ops.push((Purpose::EndMarker, create(self.paths.bucket(place.wal, place.ordinal), &Bytes::new())));
             }
             let term = place.wal.term;
             let mark = segment::encode_closed(self.uuid, term, place.ordinal, self.begin, self.wal.term);
-            ops.push((Purpose::Mark, create(self.paths.segment(place.wal, place.ordinal, place.index), &mark)));
+            ops.push((Purpose::EndMarker, create(self.paths.segment(place.wal, place.ordinal, place.index), &mark)));
         }
         ops.into_iter().unzip()
     }

@@ -12,18 +12,19 @@ impl Archive {
     pub(super) fn begin_sweep(&mut self) {
         self.sweep_due = false;
         let mut batches = match self.pointer.0.previous {
-            _ if self.swept_out => Vec::new(),
+            _ if self.deletion_disabled => Vec::new(),
             Some(previous) => self.inventory.trim(&self.paths, previous),
             None => Vec::new(),
         };
         let kept = self.kept();
         self.contents.retain(|name, _| kept.contains(name));
         self.catalogs.retain(|name, _| kept.contains(name));
-        if let (Some(manifests), Some(chunks), false) = (&mut self.manifests, &mut self.chunks, self.swept_out) {
+        if let (Some(manifests), Some(chunks), false) = (&mut self.manifests, &mut self.chunks, self.deletion_disabled)
+        {
             let superfluous = sweep::collect(&self.paths, manifests, chunks, &self.contents);
             self.collected = !superfluous.is_empty();
             batches.extend(superfluous);
-            self.sound.retain(|hash| chunks.contains(hash));
+            self.verified_chunks.retain(|hash| chunks.contains(hash));
         }
         self.sweep = Some(batches.into());
         self.delete_next();
@@ -35,7 +36,7 @@ impl Archive {
                 // The pointer determines what is obsolete. After a rollback of ZooKeeper, it could name the data that
                 // is about to be deleted.
                 let pointer = Op::Check { path: self.paths.pointer(), version: self.pointer.1 };
-                let mut all = vec![Op::Check { path: self.paths.chunks(), version: self.epoch }, pointer];
+                let mut all = vec![Op::Check { path: self.paths.chunks(), version: self.chunks_version }, pointer];
                 all.extend(ops);
                 self.fenced(Kind::Delete, all);
             }
@@ -43,7 +44,7 @@ impl Archive {
             None if !self.collected => self.sweep = None,
             None => {
                 self.collected = false;
-                let close = Op::Set { path: self.paths.chunks(), data: Bytes::new(), version: self.epoch };
+                let close = Op::Set { path: self.paths.chunks(), data: Bytes::new(), version: self.chunks_version };
                 self.fenced(Kind::Close, vec![close]);
             }
         }

@@ -16,7 +16,7 @@ use crate::zk::keeper::{Reply, Request, SessionNumber};
 /// The maximum number of WAL and bucket listings in flight.
 const LISTINGS_MAX: usize = 16;
 /// How long a pin protects its snapshot from deletion, unless it is renewed.
-const PIN_HOLDS: Duration = Duration::from_secs(120);
+const PIN_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Archive {
     pub(super) fn list(&mut self) {
@@ -34,7 +34,7 @@ impl Archive {
                 self.issue(Kind::Manifests, children(self.paths.manifests()));
                 self.issue(Kind::Pins, children(self.paths.pins()));
                 let path = self.paths.chunks();
-                self.get(Kind::Epoch, path);
+                self.get(Kind::ChunksVersion, path);
                 self.listing = 4;
                 for (wal, unlisted) in self.inventory.unlisted() {
                     match unlisted {
@@ -52,14 +52,14 @@ impl Archive {
                 self.listing = 0;
                 self.unlisted.clear();
                 self.jobs.retain(|_, (kind, _)| !of_listing(kind));
-                self.again.retain(|(kind, _)| !of_listing(kind));
+                self.retries.retain(|(kind, _)| !of_listing(kind));
                 self.list();
             }
             // Names that bequest would not have written are ignored.
             (Kind::Buckets(wal), Reply::Children(names)) => {
                 let buckets: BTreeSet<_> =
                     names.unwrap_or_default().iter().filter_map(|name| path::number(name, 10)).collect();
-                self.inventory.has_buckets(wal, buckets.clone());
+                self.inventory.record_buckets(wal, buckets.clone());
                 self.list_names(wal, buckets);
                 self.list_more();
                 self.listed();
@@ -67,12 +67,12 @@ impl Archive {
             (Kind::Names(wal, bucket), Reply::Children(names)) => {
                 let names = names.unwrap_or_default();
                 let firsts = names.iter().filter_map(|name| path::number(name, 20)).filter(|first| *first > 0);
-                self.inventory.has_names(wal, bucket, firsts);
+                self.inventory.record_names(wal, bucket, firsts);
                 self.list_more();
                 self.listed();
             }
-            (Kind::Epoch, Reply::Data(data)) => {
-                self.epoch = data.map_or(0, |(_, stat)| stat.version);
+            (Kind::ChunksVersion, Reply::Data(data)) => {
+                self.chunks_version = data.map_or(0, |(_, stat)| stat.version);
                 self.listed();
             }
             (Kind::Chunks, Reply::Children(names)) => {
@@ -120,7 +120,7 @@ impl Archive {
                         self.listing = 0;
                         self.sweep_due = false;
                         self.jobs.retain(|_, (kind, _)| !matches!(kind, Kind::Manifest(_)));
-                        self.again.retain(|(kind, _)| !matches!(kind, Kind::Manifest(_)));
+                        self.retries.retain(|(kind, _)| !matches!(kind, Kind::Manifest(_)));
                     }
                 }
             }
@@ -138,7 +138,7 @@ impl Archive {
 
     /// Sends queued WAL and bucket listings. Only a few are in flight, because all groups share one session.
     fn list_more(&mut self) {
-        let outstanding = self.jobs.values().chain(&self.again).filter(|(kind, _)| of_a_wal(kind)).count();
+        let outstanding = self.jobs.values().chain(&self.retries).filter(|(kind, _)| of_a_wal(kind)).count();
         for _ in outstanding..LISTINGS_MAX {
             let Some((kind, path)) = self.unlisted.pop_front() else { return };
             self.issue(kind, Request::Children { path, watch: false });
@@ -192,7 +192,7 @@ impl Archive {
         let pinned = self
             .pins
             .values()
-            .filter(|(_, _, since)| self.now.saturating_sub(*since) < PIN_HOLDS && !planted!(PinsIgnored))
+            .filter(|(_, _, since)| self.now.saturating_sub(*since) < PIN_TIMEOUT && !planted!(PinsIgnored))
             .map(|(name, ..)| (name.index, name.term))
             .filter(|name| self.manifests.as_ref().is_some_and(|manifests| manifests.contains(name)));
         named.chain(pinned).collect()
@@ -201,7 +201,10 @@ impl Archive {
 
 fn of_listing(kind: &Kind) -> bool {
     of_a_wal(kind)
-        || matches!(kind, Kind::Chunks | Kind::Manifests | Kind::Manifest(_) | Kind::Pins | Kind::Pin(_) | Kind::Epoch)
+        || matches!(
+            kind,
+            Kind::Chunks | Kind::Manifests | Kind::Manifest(_) | Kind::Pins | Kind::Pin(_) | Kind::ChunksVersion
+        )
 }
 
 fn of_a_wal(kind: &Kind) -> bool {

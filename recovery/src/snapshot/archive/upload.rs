@@ -28,7 +28,7 @@ pub(super) struct Upload {
     catalog: Option<Catalog>,
     ended: bool,
     /// Whether the request that creates the manifest has been sent.
-    pub(super) sealing: bool,
+    pub(super) is_manifest_sent: bool,
 }
 
 /// A chunk that has not been verified in ZooKeeper yet.
@@ -62,7 +62,7 @@ impl Archive {
             pending: BTreeMap::new(),
             catalog: None,
             ended: false,
-            sealing: false,
+            is_manifest_sent: false,
         });
     }
 
@@ -92,13 +92,15 @@ impl Archive {
         upload.names.push(ChunkName { hash: Bytes::copy_from_slice(&hash), length: chunk.len() as u32 });
         upload.bytes += chunk.len() as u64;
         if upload.names.len() > CHUNKS_MAX {
-            self.give_up(format!("snapshot too large: chunks > {CHUNKS_MAX}; make the state smaller"));
+            self.abort(format!("snapshot too large: chunks > {CHUNKS_MAX}; make the state smaller"));
             return self.flush();
         }
         let there = self.chunks.as_ref().is_some_and(|chunks| chunks.contains(&hash));
         match upload.pending.entry(hash) {
             Entry::Occupied(_) => self.events.push(ArchiveEvent::Credit(1)),
-            Entry::Vacant(_) if there && self.sound.contains(&hash) => self.events.push(ArchiveEvent::Credit(1)),
+            Entry::Vacant(_) if there && self.verified_chunks.contains(&hash) => {
+                self.events.push(ArchiveEvent::Credit(1))
+            }
             Entry::Vacant(place) if there => {
                 // This leader has not verified the chunk, and a snapshot must not depend on it until it has.
                 place.insert(Chunk { plain: chunk, stored });
@@ -119,13 +121,13 @@ impl Archive {
         if let Some(upload) = &mut self.upload {
             upload.ended = true;
         }
-        self.seal_manifest();
+        self.write_manifest();
         self.flush()
     }
 
     /// Abandons the upload, because the state machine cannot continue it.
     pub fn abandon(&mut self, why: String) -> (Vec<Ask>, Vec<ArchiveEvent>) {
-        self.give_up(why);
+        self.abort(why);
         self.flush()
     }
 
@@ -139,9 +141,9 @@ impl Archive {
                 if let Some(chunks) = &mut self.chunks {
                     chunks.insert(hash);
                 }
-                self.sound.insert(hash);
+                self.verified_chunks.insert(hash);
                 self.events.push(ArchiveEvent::Credit(1));
-                self.seal_manifest();
+                self.write_manifest();
             }
             // The content does not match the name, so another client has corrupted it. Replace it.
             Some(_) => {
@@ -159,13 +161,13 @@ impl Archive {
         }
     }
 
-    fn seal_manifest(&mut self) {
+    fn write_manifest(&mut self) {
         let Some(upload) = &mut self.upload else { return };
         let complete = upload.pending.is_empty() || planted!(PointerBeforeChunks);
-        if !upload.ended || !complete || upload.sealing {
+        if !upload.ended || !complete || upload.is_manifest_sent {
             return;
         }
-        upload.sealing = true;
+        upload.is_manifest_sent = true;
         let manifest = Manifest {
             format: FORMAT,
             uuid: self.uuid.to_bytes(),
@@ -192,7 +194,7 @@ impl Archive {
         self.fenced(kind, all);
     }
 
-    fn moved(&self) -> Option<Pointer> {
+    fn next_pointer(&self) -> Option<Pointer> {
         let base = self.upload.as_ref()?.base;
         Some(Pointer {
             format: FORMAT,
@@ -203,7 +205,7 @@ impl Archive {
     }
 
     pub(super) fn move_pointer(&mut self) {
-        let Some(pointer) = self.moved() else { return };
+        let Some(pointer) = self.next_pointer() else { return };
         if !self.attempts.contains(&pointer) {
             self.attempts.push(pointer.clone());
         }
@@ -212,7 +214,7 @@ impl Archive {
     }
 
     pub(super) fn published(&mut self) {
-        let (Some(pointer), Some(upload)) = (self.moved(), self.upload.take()) else { return };
+        let (Some(pointer), Some(upload)) = (self.next_pointer(), self.upload.take()) else { return };
         self.pointer = (pointer.clone(), self.pointer.1 + 1);
         self.attempts.clear();
         self.newest_bytes = upload.catalog.as_ref().map_or(upload.bytes, Catalog::bytes);
@@ -228,7 +230,7 @@ impl Archive {
 
     /// Handles the read of the pointer after a refused move. An earlier attempt or another client has changed it.
     pub(super) fn pointer_read(&mut self, found: Option<(Pointer, i32)>) {
-        match (found, self.moved()) {
+        match (found, self.next_pointer()) {
             (Some((found, version)), Some(wanted)) if found == wanted => {
                 self.pointer.1 = version - 1;
                 self.published();
@@ -248,15 +250,15 @@ impl Archive {
     pub(super) fn pointer_found(&mut self, found: Option<(Pointer, i32)>) {
         match found {
             Some((found, version)) if version > self.pointer.1 && self.attempts.contains(&found) => {
-                self.give_up("an earlier upload moved the pointer".to_owned());
+                self.abort("an earlier upload moved the pointer".to_owned());
                 self.pointer = (found.clone(), version);
                 self.attempts.clear();
                 self.sweep_due = true;
                 self.events.push(ArchiveEvent::Published(found));
             }
             // The session that read it lags. The next upload checks again.
-            Some((_, version)) if version <= self.pointer.1 => self.give_up("the pointer is read as it was".to_owned()),
-            found => self.give_up(format!("pointer changed by another client: {found:?}")),
+            Some((_, version)) if version <= self.pointer.1 => self.abort("the pointer is read as it was".to_owned()),
+            found => self.abort(format!("pointer changed by another client: {found:?}")),
         }
     }
 

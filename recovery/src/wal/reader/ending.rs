@@ -22,13 +22,13 @@ impl Reader {
         let rest = std::mem::take(&mut self.plan).into_iter().skip(self.joined);
         let pushed = self.broken.take().map_or(Ok(()), Err);
         let pushed = pushed.and_then(|()| rest.into_iter().try_for_each(|mut item| chain.push(&mut item)));
-        let must_close = self.must_close();
+        let needs_closing_check = self.needs_closing_check();
         let verdict = match pushed.and_then(|()| chain.finish()) {
             Ok(chain) => {
                 let tail = Box::new(self.tail(chain));
                 match self.pass.sealed.and_then(|term| tail.lost_wal(term.saturating_sub(1))) {
                     Some(what) => return self.damaged(self.pass.paths.wals(), tail.end.index + 1, what, false),
-                    None if must_close => End::Done(tail),
+                    None if needs_closing_check => End::Done(tail),
                     None => {
                         self.found = Some(tail);
                         return;

@@ -88,7 +88,7 @@ impl Listing {
     pub(super) fn new(names: Vec<WalName>, covered: Option<u64>) -> (Self, Vec<Query>) {
         let first = if covered.is_some() { 0 } else { names.len() };
         let mut listing = Self { wals: BTreeMap::new(), older: names, covered, step: 1 };
-        let mut queries = listing.look(first);
+        let mut queries = listing.list_older(first);
         queries.extend(listing.next());
         (listing, queries)
     }
@@ -128,12 +128,12 @@ impl Listing {
         if !self.is_complete() || self.wals.values().any(|wal| wal.reaches(self.covered)) {
             return Vec::new();
         }
-        let queries = self.look(self.step);
+        let queries = self.list_older(self.step);
         self.step *= 2;
         queries
     }
 
-    fn look(&mut self, count: usize) -> Vec<Query> {
+    fn list_older(&mut self, count: usize) -> Vec<Query> {
         let newest = self.older.split_off(self.older.len().saturating_sub(count));
         let wal = |name| (name, Wal { inventory: WalInventory::unknown(name), outstanding: 1, step: 1 });
         self.wals.extend(newest.iter().copied().map(wal));

@@ -14,10 +14,10 @@ const SMALL_BYTES_MAX: usize = 4096;
 /// A wide window is refilled only when `1 / PARTS` of it is free. Refilling it after each response would keep the
 /// bundles small.
 const PARTS: usize = 2;
-/// If a segment that follows small ones is estimated to exceed this size, it is read with at most [`WARY`] requests in
+/// If a segment that follows small ones is estimated to exceed this size, it is read with at most [`LARGE_WINDOW`] requests in
 /// flight. Otherwise the client would bundle many large reads, and their response would block the whole session.
 const LARGE_BYTES: u64 = 32 << 10;
-const WARY: usize = 8;
+const LARGE_WINDOW: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Window {
@@ -31,7 +31,7 @@ pub(super) struct Window {
 
 impl Window {
     /// Records how many requests the node has in flight apart from those of this pass.
-    pub(super) fn beside(&mut self, others: usize) {
+    pub(super) fn set_other_requests(&mut self, others: usize) {
         self.spare = WIDE.saturating_sub(others);
     }
 
@@ -43,7 +43,7 @@ impl Window {
 
     /// Whether the read of a segment with this many `entries` must wait, although the window has room.
     pub(super) fn holds_back(&self, entries: u64, outstanding: usize) -> bool {
-        self.small > 0 && outstanding >= WARY && entries.saturating_mul(self.entry_bytes) > LARGE_BYTES
+        self.small > 0 && outstanding >= LARGE_WINDOW && entries.saturating_mul(self.entry_bytes) > LARGE_BYTES
     }
 
     /// The number of requests that may be in flight now, given that `outstanding` already are.
@@ -70,7 +70,7 @@ mod tests {
         (0..NARROW).for_each(|_| window.note(100, 1));
         assert_eq!(window.fill_to(0), NARROW, "nobody said that there is room");
         for (others, size) in [(5000, NARROW), (40, WIDE - 40), (0, WIDE)] {
-            window.beside(others);
+            window.set_other_requests(others);
             assert_eq!(window.fill_to(0), size);
         }
         window.note(SMALL_BYTES_MAX + 1, 1);
