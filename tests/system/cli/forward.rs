@@ -68,6 +68,8 @@ async fn a_forwarding_follower_without_a_link_redirects() {
 async fn with_the_shipped_settings_a_write_that_is_not_stored_fails() {
     let settings = include_str!("../../../deploy/bequest.env");
     assert!(settings.contains("\nBEQUEST_FORWARD=true\n") && settings.contains("\nBEQUEST_REDIRECT=false\n"));
+    let manifest = include_str!("../../../deploy/kubernetes.yaml");
+    assert!(manifest.contains(" - --forward\n") && manifest.contains(" - --redirect=false\n"));
     let (response, _) = put_without_a_link(&["--forward", "--redirect=false"]).await;
     assert_eq!((response.status, response.header("location")), (503, None), "{}", response.text());
     assert_eq!(response.json()["error"], "no_leader");
