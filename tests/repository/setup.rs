@@ -64,6 +64,13 @@ fn a_host_is_empty_until_its_server_has_been_in_a_quorum_or_its_node_has_run() {
 }
 
 #[test]
+fn a_link_to_a_missing_disk_is_not_an_empty_disk() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (status, output) = run(dir.path(), "check_disks; ln -s unmounted/log log; check_disks", &[]);
+    assert!(status == 1 && output.contains("./log is a link to unmounted/log"), "{output}");
+}
+
+#[test]
 fn an_empty_server_votes_only_if_every_host_says_that_it_is_empty() {
     let commands = format!(
         r#"{NEW}
@@ -114,6 +121,8 @@ fn a_group_is_created_only_by_a_host_that_saw_a_new_cluster() {
     for (setup, status, output) in [
         ("touch permit", "no such cluster", "init --voters 2,3 --api kv --zk-heap 8G\n"),
         (":", "no such cluster", ""),
+        ("touch permit; mkdir -p node/rocksdb", "no such cluster", ""),
+        ("touch permit; number=1", "no such cluster", ""),
         ("touch permit; is_new=", "no such cluster", ""),
         ("touch permit", "no such group", ""),
         ("touch permit", "no answer from zookeeper", ""),
