@@ -25,7 +25,8 @@ use crate::{ProposeError, ReadError, TypedError};
 /// The response is the message as one line of plain text. It has `Retry-After` for `Busy` and for an empty slot. For
 /// another format, build your own from [`status`](Self::status) and `to_string`.
 ///
-/// The status describes one call. A handler that makes several writes must not report a refusal once one has succeeded.
+/// The status describes one call, and says nothing about an earlier attempt of the same request. A handler that makes
+/// several writes must not report a refusal once one has succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 #[non_exhaustive]

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use anyhow::{ensure, Result};
 use bequest_security::unstable::dial;
-use tokio::net::{lookup_host, TcpStream};
+use dns_lookup::{getaddrinfo, AddrInfoHints, LookupError, LookupErrorKind, SockType};
+use tokio::net::TcpStream;
 use tokio::sync::{watch, Notify};
 use tokio::time::{sleep, timeout};
 
@@ -16,7 +17,7 @@ use tokio::time::{sleep, timeout};
 const LOOKUP_WAIT: Duration = Duration::from_millis(20);
 const OWN_ADDRESS: &str = "it is this gateway's own address; name the nodes instead";
 
-/// The addresses of the last lookup that succeeded, or else why there are none.
+/// The addresses of the name server's last answer, or else why there are none.
 type Resolved = Result<Vec<SocketAddr>, String>;
 
 /// A `HOST:PORT`. Clones share one lookup at a time, so a dead name server blocks only one thread.
@@ -43,7 +44,7 @@ impl Address {
 
     /// The host, without the brackets of an IPv6 address.
     pub(super) fn host(&self) -> &str {
-        self.text.rsplit_once(':').map_or(&*self.text, |(host, _)| host).trim_matches(['[', ']'])
+        split(&self.text).0
     }
 
     /// Resolves the name and connects. The caller sets the time limit.
@@ -70,17 +71,33 @@ impl fmt::Display for Address {
 async fn resolve(name: String, own: SocketAddr, wanted: Arc<Notify>, results: watch::Sender<Resolved>) {
     loop {
         wanted.notified().await;
-        let found = match lookup_host(&name).await.map(Vec::from_iter) {
-            Ok(all) if all.iter().any(|address| reaches(*address, own)) => Err(OWN_ADDRESS.to_owned()),
-            found => found.map_err(|error| error.to_string()),
-        };
-        results.send_modify(|known| {
-            // An outage of the name server must not become one of the group.
-            if found.is_ok() || known.is_err() {
-                *known = found;
-            }
-        });
+        let name = name.clone();
+        let Ok(found) = tokio::task::spawn_blocking(move || look_up(&name)).await else { return };
+        results.send_modify(|known| update(known, found, own));
     }
+}
+
+fn split(text: &str) -> (&str, &str) {
+    let (host, port) = text.rsplit_once(':').unwrap_or((text, ""));
+    (host.trim_matches(['[', ']']), port)
+}
+
+/// Unlike the standard library's lookup, this tells a name that does not exist from a name server that does not answer.
+fn look_up(name: &str) -> Result<Vec<SocketAddr>, LookupError> {
+    let ((host, port), hints) =
+        (split(name), AddrInfoHints { socktype: SockType::Stream.into(), ..Default::default() });
+    Ok(getaddrinfo(Some(host), Some(port), Some(hints))?.flatten().map(|found| found.sockaddr).collect())
+}
+
+/// An outage of the name server must not become one of the group. The address of a name that no longer exists, however,
+/// may already belong to a node of another cluster.
+fn update(known: &mut Resolved, found: Result<Vec<SocketAddr>, LookupError>, own: SocketAddr) {
+    let is_answer = |error: &LookupError| matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData);
+    *known = match found {
+        Ok(all) if all.iter().any(|address| reaches(*address, own)) => Err(OWN_ADDRESS.to_owned()),
+        Err(error) if known.is_ok() && !is_answer(&error) => return,
+        found => found.map_err(|error| error.to_string()),
+    };
 }
 
 /// Whether a connection to `address` would arrive at the socket that listens on `own`.
@@ -95,6 +112,19 @@ fn reaches(address: SocketAddr, own: SocketAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_outlives_the_name_server_but_not_its_name() {
+        let [node, own] = [8101, 2379].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let mut known = Err(String::new());
+        update(&mut known, look_up("127.0.0.1:8101"), own);
+        update(&mut known, Err(io::Error::other("no answer").into()), own);
+        assert_eq!(known, Ok(vec![node]));
+        // With this flag, AI_NUMERICHOST, a name is unknown without a question to any server.
+        let hints = AddrInfoHints { flags: 4, ..Default::default() };
+        update(&mut known, getaddrinfo(Some("name"), None, Some(hints)).map(|_| Vec::new()), own);
+        assert!(known.is_err(), "{known:?}");
+    }
 
     #[test]
     fn only_the_gateways_own_socket_counts_as_its_address() {

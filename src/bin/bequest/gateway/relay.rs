@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
@@ -10,16 +10,20 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use tokio::time::{sleep, Instant};
 
 /// For each direction. A side that does not read therefore stops the other's writes.
 const BUFFER_BYTES: usize = 16 << 10;
 /// Frees the place of an idle connection whose other end has vanished.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(60));
+/// After a node has announced its shutdown, its kernel may still deliver a response when the process has long gone.
+/// Such a connection is reset only once it has also waited this long for a byte.
+const DRAIN_SILENCE: Duration = Duration::from_secs(2);
 
 /// A client's connection to a node.
 pub(super) struct Upstream {
     pub(super) node: TcpStream,
-    /// The connection must close when the sender is dropped.
+    /// Changes when the node announces its shutdown. The connection must close when the sender is dropped.
     pub(super) closing: watch::Receiver<()>,
     /// Set whenever the node sends bytes.
     pub(super) has_sent: Arc<AtomicBool>,
@@ -33,21 +37,55 @@ enum End {
     WriteFailed,
 }
 
+/// What one direction is doing.
+#[derive(Clone, Copy)]
+enum Phase {
+    /// It has been waiting for bytes since then.
+    Reading(Instant),
+    Writing,
+    /// It has copied everything up to an orderly close.
+    Done,
+}
+
 /// Runs until both sides have closed, one fails, or the gateway closes the node's connections.
 pub(super) async fn relay(mut client: TcpStream, upstream: Upstream) {
-    let Upstream { mut node, mut closing, has_sent } = upstream;
+    let Upstream { mut node, closing, has_sent } = upstream;
     for stream in [&client, &node] {
         // These fail only on a broken connection, which the first read reports.
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
     }
+    let responses = Mutex::new(Phase::Reading(Instant::now()));
+    let phase = || responses.lock().unwrap_or_else(PoisonError::into_inner);
+    let entered = |next| {
+        *phase() = next;
+        if matches!(next, Phase::Writing) {
+            has_sent.store(true, Ordering::Relaxed);
+        }
+    };
     let is_complete = tokio::select! {
-        is_complete = copy_both(&mut client, &mut node, &has_sent) => is_complete,
-        _ = closing.changed() => false,
+        is_complete = copy_both(&mut client, &mut node, entered) => is_complete,
+        is_complete = closed_by_gateway(closing, || *phase()) => is_complete,
     };
     if !is_complete {
         reset(client);
         reset(node);
+    }
+}
+
+/// Waits until the connection must close. Returns whether the responses are complete, so that no reset may discard them.
+async fn closed_by_gateway(mut closing: watch::Receiver<()>, responses: impl Fn() -> Phase) -> bool {
+    let mut is_draining = false;
+    while closing.changed().await.is_ok() {
+        is_draining = true;
+    }
+    loop {
+        match responses() {
+            Phase::Done => return true,
+            Phase::Reading(since) if since.elapsed() >= DRAIN_SILENCE => return false,
+            _ if !is_draining => return false,
+            _ => sleep(DRAIN_SILENCE / 4).await,
+        }
     }
 }
 
@@ -56,11 +94,11 @@ pub(super) fn reset(stream: TcpStream) {
     let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
 }
 
-/// Returns whether both directions ended in order.
-async fn copy_both(client: &mut TcpStream, node: &mut TcpStream, has_sent: &AtomicBool) -> bool {
+/// Returns whether both directions ended in order. `entered` follows the responses.
+async fn copy_both(client: &mut TcpStream, node: &mut TcpStream, entered: impl Fn(Phase)) -> bool {
     let ((mut from_client, mut to_client), (mut from_node, mut to_node)) = (client.split(), node.split());
     let mut requests = pin!(async {
-        let end = copy(&mut from_client, &mut to_node, || {}).await;
+        let end = copy(&mut from_client, &mut to_node, |_| {}).await;
         if end == End::Closed {
             let _ = to_node.shutdown().await;
         }
@@ -68,7 +106,7 @@ async fn copy_both(client: &mut TcpStream, node: &mut TcpStream, has_sent: &Atom
     });
     let mut requests_end = None;
     {
-        let mut responses = pin!(copy(&mut from_node, &mut to_client, || has_sent.store(true, Ordering::Relaxed)));
+        let mut responses = pin!(copy(&mut from_node, &mut to_client, &entered));
         loop {
             tokio::select! {
                 end = &mut requests, if requests_end.is_none() => match end {
@@ -84,19 +122,23 @@ async fn copy_both(client: &mut TcpStream, node: &mut TcpStream, has_sent: &Atom
             }
         }
     }
+    entered(Phase::Done);
     let _ = to_client.shutdown().await;
     requests_end.is_some() || requests.await == End::Closed
 }
 
-async fn copy(from: &mut ReadHalf<'_>, to: &mut WriteHalf<'_>, copied: impl Fn()) -> End {
+async fn copy(from: &mut ReadHalf<'_>, to: &mut WriteHalf<'_>, entered: impl Fn(Phase)) -> End {
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     loop {
         buffer.clear();
         match from.read_buf(&mut buffer).await {
             Ok(0) => return End::Closed,
-            Ok(_) if to.write_all(&buffer).await.is_ok() => copied(),
-            Ok(_) => return End::WriteFailed,
+            Ok(_) => entered(Phase::Writing),
             Err(_) => return End::ReadFailed,
         }
+        if to.write_all(&buffer).await.is_err() {
+            return End::WriteFailed;
+        }
+        entered(Phase::Reading(Instant::now()));
     }
 }

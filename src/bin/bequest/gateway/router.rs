@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::address::Address;
 use super::decision::{decide, Observations, Standing};
 use super::relay::Upstream;
-use super::report::Report;
+use super::report::{Check, Report};
 
 /// How long a node is dialled alone, before the next one is dialled too.
 const HEAD_START: Duration = Duration::from_millis(500);
@@ -25,7 +25,7 @@ pub(super) struct Router {
 
 struct Target {
     address: Address,
-    /// Each connection holds a receiver, and closes when this sender is dropped.
+    /// Each connection holds a receiver. A change announces a shutdown, and dropping the sender closes them.
     connections: Mutex<watch::Sender<()>>,
     /// Whether it has sent bytes to a client since the last decision.
     has_sent: Arc<AtomicBool>,
@@ -46,6 +46,9 @@ impl Router {
     pub(super) async fn follow(&self, mut polls: mpsc::Receiver<(usize, Option<Report>)>) {
         let (mut observations, mut announced) = (Observations::new(self.targets.len()), None);
         while let Some((node, report)) = polls.recv().await {
+            if report.as_ref().is_some_and(|report| report.check == Check::ShuttingDown) {
+                self.targets[node].connections().send_replace(());
+            }
             observations.record(node, report);
             for (node, target) in self.targets.iter().enumerate() {
                 if target.has_sent.swap(false, Ordering::Relaxed) {
@@ -95,10 +98,11 @@ impl Target {
     }
 
     async fn dial(&self) -> Option<Upstream> {
-        let mut closing = self.connections().subscribe();
+        let closing = self.connections().subscribe();
+        let mut watched = closing.clone();
         let dialled = tokio::select! {
             biased;
-            _ = closing.changed() => return None,
+            _ = watched.wait_for(|()| false) => return None,
             dialled = timeout(DIAL_TIMEOUT, self.address.connect()) => dialled,
         };
         match dialled.unwrap_or_else(|elapsed| Err(elapsed.into())) {

@@ -6,8 +6,9 @@ use bequest::Node;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{assert_is_reset, list, Gateway};
+use super::{assert_is_reset, list, Gateway, CLOSING, PATIENT};
 use crate::support::embedded::{leads, within, Cluster, ELECTION_TIMEOUT, GROUP};
+use crate::support::processes::ProcessCluster;
 use crate::support::program::address;
 use crate::support::sum::Sum;
 use crate::support::wait::{eventually, TIMEOUT};
@@ -43,6 +44,25 @@ async fn each_group_of_an_embedded_service_is_reached_at_its_leaders_own_port() 
     }
     let undecided = Gateway::start(cluster.scratch.path(), &ports, &[]).await?;
     Ok(undecided.process.wait_for_log("choose one with --group", TIMEOUT).await?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_client_gets_the_whole_response_of_a_node_that_has_shut_down() -> TestResult {
+    let mut cluster = ProcessCluster::pair(&[], &PATIENT).await;
+    let (leader, services) = (cluster.leader().await, [listener().await?, listener().await?]);
+    let targets = list(&[services[0].local_addr()?, services[1].local_addr()?]);
+    let gateway = Gateway::start(cluster.dir(), &cluster.addresses(), &["--targets", &targets]).await?;
+    gateway.process.wait_for_log("it leads", TIMEOUT).await?;
+    let (mut slow, mut server) = connect(&gateway, &services[leader]).await?;
+    let (mut idle, _idle_server) = connect(&gateway, &services[leader]).await?;
+    // It exceeds the sockets' buffers, so the gateway has not seen its end when the node is gone.
+    const RESPONSE_BYTES: usize = 64 << 20;
+    let writer = tokio::spawn(async move { server.write_all(&vec![7; RESPONSE_BYTES]).await });
+    cluster.nodes[leader].shut_down().await?;
+    gateway.process.wait_for_log(CLOSING, TIMEOUT).await?;
+    assert_is_reset(&mut idle).await;
+    assert_eq!(within(tokio::io::copy(&mut slow, &mut tokio::io::sink())).await?, RESPONSE_BYTES as u64);
+    Ok(writer.await??)
 }
 
 #[tokio::test(flavor = "multi_thread")]
