@@ -93,6 +93,16 @@ pub enum RestoreError {
         /// The name.
         name: String,
     },
+    /// Compression was declined, but an earlier run of this restore has created a compressed group. Nothing was changed.
+    #[error(
+        "an earlier run has created the group with compression, which cannot be undone: name={name}; delete it with \
+         `bequest group delete` and restore with a higher epoch, or choose another name or ZooKeeper path"
+    )]
+    #[non_exhaustive]
+    Compressed {
+        /// The name.
+        name: String,
+    },
     /// The file could not be read again.
     #[error(transparent)]
     File(#[from] FileError),
@@ -146,7 +156,7 @@ pub struct Plan {
     epoch: u64,
     store: Option<String>,
     pack_bytes: u64,
-    wants_compression: bool,
+    wants_compression: Option<bool>,
     /// Follows the ID in the ballot. Empty unless the file was written from a state machine.
     state: Bytes,
 }
@@ -187,7 +197,7 @@ impl Plan {
             epoch,
             store,
             pack_bytes: PACK_BYTES,
-            wants_compression: false,
+            wants_compression: None,
             state: Bytes::new(),
         })
     }
@@ -233,7 +243,7 @@ impl Plan {
     #[doc(hidden)]
     #[must_use]
     pub fn compression(self, wants_compression: bool) -> Self {
-        Self { wants_compression, ..self }
+        Self { wants_compression: Some(wants_compression), ..self }
     }
 
     /// Makes packs small, for tests.
@@ -269,6 +279,10 @@ impl Plan {
         random: Random,
     ) -> Result<Restored, RestoreError> {
         let claimed = self.claim(zk, random.uuid).await?;
+        // After a later change, an operator may have compressed the group on purpose.
+        if self.wants_compression == Some(false) && claimed.ballot.is_compressed() && claimed.ballot.revision() == 0 {
+            return Err(RestoreError::Compressed { name: claimed.name });
+        }
         let was_complete = !claimed.ballot.is_restoring();
         if !was_complete {
             match self.upload(zk, store, &claimed, input, random.nonce).await {
@@ -314,7 +328,7 @@ impl Plan {
 
     /// Returns the group of this restore, which it creates if necessary.
     async fn claim(&self, zk: &impl Transport, uuid: Uuid) -> Result<GroupView, RestoreError> {
-        let is_compressed = self.wants_compression && members_read_compressed(zk, &self.members).await?;
+        let is_compressed = self.wants_compression == Some(true) && members_read_compressed(zk, &self.members).await?;
         let config = Configuration { is_compressed, ..self.configuration() };
         let (metadata, name) = (&self.file.metadata, || self.name.clone());
         let genesis = genesis_record(uuid, &self.members, metadata.initial_limits.clone(), metadata.api.as_deref());

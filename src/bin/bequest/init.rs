@@ -27,7 +27,9 @@ pub(crate) async fn init(options: Init) -> Result<()> {
                 print(&format!("Only a service with the API label {api} can join it. `bequest serve` runs kv or etcd."));
             }
             let GroupInfo { limits, is_compressed, .. } = admin.group(group).await?;
-            if !is_compressed && matches!(options.level, Level::Two) && !options.no_compression {
+            if is_compressed {
+                print("It is compressed, so nodes and tools of release 0.1.5 and earlier cannot read it.");
+            } else if matches!(options.level, Level::Two) && !options.no_compression {
                 print("It is not compressed, because a member may run an older release. After upgrading, run `bequest group compress`.");
             }
             store::report_settings(store, &limits);

@@ -97,6 +97,14 @@ async fn a_group_with_both_forms_is_backed_up_rescued_restored_and_moved() {
     let rescue = bequest().args(["backup", "--output", "rescued", "--data-dir"]).arg(&cluster.nodes[0].data_dir);
     check(rescue.dir(&dir), 0, "rescued: ").await;
 
+    let other = ZooKeeper::shared().await;
+    let restore = |epoch, option| run(&other.url(), &format!("restore --input whole --epoch {epoch}{option}"));
+    check(restore(1, ""), 0, "compressed=true").await;
+    check(restore(1, " --no-compression"), 1, "restore with a higher epoch").await;
+    let uuid = group(&other.url()).await["uuid"].as_str().expect("a UUID").to_owned();
+    check(run(&other.url(), &format!("group delete kv --confirm {uuid}")), 0, "deleted").await;
+    check(restore(2, " --no-compression"), 0, "compressed=false").await;
+
     for (input, option) in [("whole", ""), ("whole", " --no-compression"), ("rescued", "")] {
         let (mut copy, is_compressed) = (ProcessCluster::new(ZooKeeper::shared().await), option.is_empty());
         let restore = run(&copy.zk, &format!("restore --input {input} --epoch 1 --voters 1,2{option}"));
