@@ -4,6 +4,7 @@ pub(crate) mod counter;
 pub(crate) mod embedded;
 pub(crate) mod http;
 pub(crate) mod leader;
+pub(crate) mod noise;
 pub(crate) mod processes;
 pub(crate) mod program;
 pub(crate) mod stalls;

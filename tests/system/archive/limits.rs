@@ -7,11 +7,12 @@ use bequest::limits::default_limits;
 use bequest::{Limits, ProposeError, ReplicaRole, Status};
 use bequest_storage::{kv_response, KvCommand};
 
-use crate::archive::workload::{apply, noise, put};
+use crate::archive::workload::{apply, put};
 use crate::archive::{start, start_with_heap};
 use crate::support::counter::Counter;
 use crate::support::embedded::{await_status, caught_up, leads, Cluster, Replica};
 use crate::support::leader::get;
+use crate::support::noise::noise;
 use crate::support::stalls::block_commits;
 use crate::support::TestResult;
 

@@ -10,10 +10,10 @@ use bequest::{Client, Limits, MachineError, Restore, Snapshot, StateMachine};
 use bytes::Bytes;
 
 use crate::archive::start;
-use crate::archive::workload::noise;
 use crate::archive::znodes::Znodes;
 use crate::support::embedded::{caught_up, leads, Replica};
 use crate::support::leader::propose_when_ready;
+use crate::support::noise::noise;
 use crate::support::wait::{eventually, require, TIMEOUT};
 use crate::support::TestResult;
 

@@ -5,11 +5,12 @@ use bequest::{Limits, ProposeError};
 use bequest_storage::KvCommand;
 use prost::Message;
 
-use crate::archive::workload::{apply, contents, noise, put, Load};
+use crate::archive::workload::{apply, contents, put, Load};
 use crate::archive::znodes::Znodes;
 use crate::archive::{start, start_with_heap};
 use crate::support::embedded::{await_status, caught_up, leads};
 use crate::support::leader::get;
+use crate::support::noise::noise;
 use crate::support::TestResult;
 
 fn small() -> Limits {

@@ -10,6 +10,7 @@ use prost::Message;
 use tokio::task::JoinHandle;
 
 use crate::support::leader::propose_when_ready;
+use crate::support::noise::noise;
 use crate::support::TestResult;
 
 /// How long a client of a [`Load`] pauses when the leader is busy.
@@ -47,13 +48,6 @@ pub(crate) async fn contents(client: &Client) -> TestResult<(u64, blake3::Hash)>
             return Ok((pairs, hash.finalize()));
         }
     }
-}
-
-/// Bytes that differ for every number and do not compress.
-pub(crate) fn noise(number: u64, length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
 }
 
 /// Clients that overwrite `keys` keys at full speed until they are stopped.

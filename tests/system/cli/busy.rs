@@ -2,6 +2,7 @@
 
 use axum::body::{Body, Bytes};
 use axum::http::Request;
+use base64::prelude::{Engine, BASE64_STANDARD};
 use futures::future::{join_all, select_all};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -9,6 +10,7 @@ use serde_json::json;
 
 use crate::support::embedded::within;
 use crate::support::http::{get_until, send};
+use crate::support::noise::noise;
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{address, run};
 
@@ -18,7 +20,7 @@ async fn a_follower_shows_its_overload_until_it_ends_and_stays_ready() {
         ProcessCluster::pair(&["--api", "etcd"], &["--zk-bytes-per-second=16KiB", "--election-timeout=2s"]).await;
     let (_, follower) = pair.settled().await;
     let http = pair.nodes[follower].http;
-    let put = json!({ "key": "AAAA", "value": "A".repeat(200_000) }).to_string();
+    let put = json!({ "key": "AAAA", "value": BASE64_STANDARD.encode(noise(0, 150_000)) }).to_string();
     let puts = join_all((0..4).map(|_| send(http, "POST", "/v3/kv/put", &[], put.as_bytes())));
     let (answers, status) =
         tokio::join!(puts, get_until(http, "/status", |it| it.json()["reason_code"] == "overloaded"));

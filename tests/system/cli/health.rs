@@ -5,6 +5,7 @@ mod port;
 use serde_json::json;
 
 use crate::support::http::{ask, get_until, send};
+use crate::support::noise::noise;
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::wait::TIMEOUT;
 use crate::support::zookeeper::ZooKeeper;
@@ -60,7 +61,7 @@ async fn a_leader_whose_appends_fail_passes_neither_check() {
     get_until(http, "/leader", |response| response.status == 200).await;
     let writer = tokio::spawn(async move {
         loop {
-            ask(http, "PUT", "/kv/x", &vec![0; 100_000]).await;
+            ask(http, "PUT", "/kv/x", &noise(0, 100_000)).await;
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
     });

@@ -8,6 +8,7 @@ use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 use crate::cli::monitoring::doctor::Findings;
 use crate::support::http::{get_until, put_on_any};
+use crate::support::noise::noise;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{check, command};
 use crate::support::zookeeper::ZooKeeper;
@@ -176,6 +177,7 @@ async fn fitted_limits_hold_under_each_kind_of_quota() {
 /// Rewrites a full state in each round, so that snapshots share no chunks, and kills the leader meanwhile.
 async fn holds(bytes: i64, count: i64, has_store: bool, rounds: u8) {
     const VALUE_BYTES: usize = 16_000;
+    let value = |key: usize, pass: u8| noise((key as u64) << 8 | u64::from(pass), VALUE_BYTES);
     let (mut operator, store) = (Operator::start().await, tempfile::tempdir().expect("a directory"));
     let (zk, root) = (operator.cluster.zk.clone(), &operator.cluster.zookeeper.chroot().to_owned());
     operator.set_quota(root, bytes, count).await;
@@ -189,7 +191,7 @@ async fn holds(bytes: i64, count: i64, has_store: bool, rounds: u8) {
         let leader = cluster.leader().await;
         let large = join_all((0..8).map(|first| async move {
             for (pass, key) in (0..4).rev().flat_map(|pass| (first..keys).step_by(8).map(move |key| (pass, key))) {
-                put_on_any(&nodes, &format!("/kv/{key}"), &vec![round * 4 + pass; VALUE_BYTES]).await;
+                put_on_any(&nodes, &format!("/kv/{key}"), &value(key, round * 4 + pass)).await;
             }
         }));
         let small = async {
@@ -209,7 +211,7 @@ async fn holds(bytes: i64, count: i64, has_store: bool, rounds: u8) {
     cluster.nodes[0].start();
     for key in 0..keys {
         let read = get_until(nodes[0], &format!("/kv/{key}"), |read| read.status == 200).await;
-        assert!(read.body == vec![rounds * 4; VALUE_BYTES], "key {key} is stale");
+        assert!(read.body == value(key, rounds * 4), "key {key} is stale");
     }
     Findings::of(&zk, 0).await.has("ok", "quota", &[root]);
 

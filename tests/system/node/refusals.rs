@@ -10,6 +10,7 @@ use prost::Message;
 
 use crate::support::embedded::{await_status, group_of, leads, Cluster};
 use crate::support::leader::{get, put};
+use crate::support::noise::noise;
 use crate::support::wait::TIMEOUT;
 use crate::support::zookeeper::ZooKeeper;
 use crate::support::TestResult;
@@ -33,10 +34,10 @@ async fn a_proposal_too_large_for_zookeeper_is_refused_and_the_largest_passes() 
         assert_eq!(error, ProposeError::ProposalTooLarge { size, limit: PROPOSAL_BYTES_MAX });
     }
     // No command of the machine, and answered so: what counts is that it could be replicated.
-    client.group().propose(vec![0; PROPOSAL_BYTES_MAX]).await?;
+    client.group().propose(noise(0, PROPOSAL_BYTES_MAX)).await?;
     let session = client.open_session().await?;
-    session.propose(vec![0; PROPOSAL_BYTES_MAX]).await?;
-    let value = vec![b'x'; PROPOSAL_BYTES_MAX - 100];
+    session.propose(noise(0, PROPOSAL_BYTES_MAX)).await?;
+    let value = noise(0, PROPOSAL_BYTES_MAX - 100);
     client.group().propose(KvCommand::put("k", value.clone()).encode_to_vec()).await?;
     assert_eq!(get(&client, "k").await?.map(|found| found.len()), Some(value.len()));
     one.shutdown().await?;

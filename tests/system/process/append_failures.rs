@@ -2,6 +2,7 @@
 
 use bequest_harness::ZooKeeperServer;
 
+use crate::support::noise::noise;
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::wait::eventually;
 use crate::support::zookeeper::ZooKeeper;
@@ -41,7 +42,7 @@ async fn reports(node: &Member, code: &str, cause: &str) {
 
 async fn large_write_fails(cluster: &mut ProcessCluster, cause: &str) {
     cluster.write(1, 10).await;
-    let write = cluster.nodes[0].ask("PUT", "/kv/large", &vec![b'x'; LARGE]).await;
+    let write = cluster.nodes[0].ask("PUT", "/kv/large", &noise(0, LARGE)).await;
     assert!(write.as_ref().is_none_or(|answer| answer.status >= 500), "{write:?}");
     reports(&cluster.nodes[0], "appends_failing", cause).await;
 }

@@ -7,6 +7,7 @@ use bequest_harness::{Process, ZooKeeperServer};
 use tokio::task::JoinSet;
 
 use crate::support::http::ask;
+use crate::support::noise::noise;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::probe_failure;
 use crate::support::skipped;
@@ -56,7 +57,7 @@ async fn a_zookeeper_with_a_slow_disk_makes_writers_wait_or_come_again_and_loses
     })
     .await;
     // More than a leader holds for a ZooKeeper that does not keep up, all at once.
-    let value = vec![b'x'; 400 * 1024];
+    let value = noise(0, 400 * 1024);
     let mut writes = JoinSet::new();
     for number in 0..120 {
         for node in &cluster.nodes {

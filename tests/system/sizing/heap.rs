@@ -10,6 +10,7 @@ use futures::{stream, StreamExt, TryStreamExt};
 
 use crate::sizing::{put_key, recover, recover_key};
 use crate::support::embedded::{group_of, Cluster, Replica};
+use crate::support::noise::noise;
 use crate::support::TestResult;
 
 /// With their keys and framing, two such values fill a snapshot chunk exactly, which makes it a humongous object.
@@ -134,13 +135,18 @@ async fn fill_rewrite_and_recover(url: &str, limits: Limits, lengths: &'static [
     assert!(replica.client.status().snapshot_index > u64::from(keys), "no snapshot of the full state");
 
     drop(replica);
-    assert!(recover_key(&cluster, 0).await? == Some(vec![round; lengths[0]].into()), "the last write was lost");
+    assert!(recover_key(&cluster, 0).await? == Some(value(0, round, lengths[0]).into()), "the last write was lost");
     Ok(())
 }
 
+fn value(key: u32, round: u8, length: usize) -> Vec<u8> {
+    noise(u64::from(key) << 8 | u64::from(round), length)
+}
+
 /// Writes the keys concurrently and returns how many were refused with `StateFull`.
-async fn write(replica: &Replica, keys: impl Iterator<Item = u32>, lengths: &[usize], byte: u8) -> TestResult<u32> {
+async fn write(replica: &Replica, keys: impl Iterator<Item = u32>, lengths: &[usize], round: u8) -> TestResult<u32> {
     let in_flight_max = ((4 << 20) / lengths[0]).min(4096);
-    let puts = stream::iter(keys).map(|key| put_key(replica, key, vec![byte; lengths[key as usize % lengths.len()]]));
+    let puts =
+        stream::iter(keys).map(|key| put_key(replica, key, value(key, round, lengths[key as usize % lengths.len()])));
     puts.buffer_unordered(in_flight_max).try_fold(0, async |refused, stored| Ok(refused + u32::from(!stored))).await
 }

@@ -15,6 +15,7 @@ use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 use super::{write_until_two_snapshots, SMALL_LIMITS};
 use crate::support::http::{get_until, send};
+use crate::support::noise::noise;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{check, command, json_of};
 use crate::support::wait::{eventually, require};
@@ -390,7 +391,7 @@ async fn the_data_of_others_counts_for_the_heap_and_for_elections() {
     let single = ProcessCluster::single_on(ZooKeeper::configured(server).await, &["--zk-heap", "1GiB"]).await;
     let (zk, client) = (&single.zk, connect(single.zookeeper.server()).await);
     for _ in 0..5 {
-        assert_eq!(send(single.http(), "PUT", "/kv/x", &[], &vec![0; 500_000]).await.status, 200);
+        assert_eq!(send(single.http(), "PUT", "/kv/x", &[], &noise(0, 500_000)).await.status, 200);
     }
     Findings::of(zk, 0).await.has("ok", "heap", &[]).has(
         "ok",

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use base64::prelude::{Engine, BASE64_STANDARD};
 use bequest::admin::Admin;
 use bequest::security::{ClientTls, ZooKeeperSecurity};
 use bequest::Address;
@@ -12,6 +13,7 @@ use zookeeper_client::{Acl, AuthId, Client, Error, Permission, SaslOptions};
 
 use super::raw::assert_has;
 use super::setup::{assert_no_secret_is_logged, open_cluster};
+use crate::support::noise::noise;
 use crate::support::processes::Member;
 use crate::support::program::{check, command, run_until};
 use crate::support::zookeeper::ZooKeeper;
@@ -104,7 +106,7 @@ async fn tls_and_sasl(installation: Installation) {
 
     // Large segments span many TLS records, and the new leader must read them back.
     let node = &cluster.nodes[leader];
-    node.client().put(node.http, "large", "x".repeat(400_000)).await.expect("the leader writes");
+    node.client().put(node.http, "large", BASE64_STANDARD.encode(noise(0, 380_000))).await.expect("the leader writes");
     cluster.lose_both_disks().await;
     cluster.start_at_once().await;
     assert_eq!(cluster.keys().await, ["before", "large"]);
