@@ -192,7 +192,7 @@ async fn restore_all(options: &Restore) -> Result<()> {
 fn restore_job(options: &Restore, input: &Path, group: Option<&str>) -> RestoreJob {
     let Restore { epoch, to_index, voters, snapshot_store, cap, .. } = options;
     let mut job = RestoreJob::new(input, *epoch)
-        .compression(!options.no_compression)
+        .compression(options.compression)
         .zk_bytes_per_second(cap.zk_bytes_per_second)
         .zk_transactions_per_second(cap.zk_transactions_per_second)
         .on_progress(log_progress());

@@ -29,7 +29,7 @@ pub(crate) async fn init(options: Init) -> Result<()> {
             let GroupInfo { limits, is_compressed, .. } = admin.group(group).await?;
             if is_compressed {
                 print("It is compressed, so nodes and tools of release 0.1.5 and earlier cannot read it.");
-            } else if matches!(options.level, Level::Two) && !options.no_compression {
+            } else if matches!(options.level, Level::Two) && options.compression {
                 print("It is not compressed, because a member may run an older release. After upgrading, run `bequest group compress`.");
             }
             store::report_settings(store, &limits);
@@ -88,7 +88,7 @@ fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
         builder = builder.snapshot_store(url);
     }
     Ok(builder
-        .compression(!options.no_compression)
+        .compression(options.compression)
         .limits_between(limits::given_or(&options.limits, &Limits::default()), limits))
 }
 
@@ -98,7 +98,7 @@ async fn existing_snapshots(admin: &Admin, group: &str) -> Snapshots {
 }
 
 /// Prints the settings, which may have changed since the group was created. Returns the heap that they need, in MiB.
-async fn report_existing(admin: &Admin, Init { place, level: wanted, no_compression, .. }: &Init) -> Result<u64> {
+async fn report_existing(admin: &Admin, Init { place, level: wanted, compression, .. }: &Init) -> Result<u64> {
     let GroupInfo { name, members, level, limits, snapshot_store, is_compressed, .. } =
         admin.group(&place.group).await?;
     print(&format!("group {name} is there already, with nodes {members:?}; nothing changed"));
@@ -107,7 +107,7 @@ async fn report_existing(admin: &Admin, Init { place, level: wanted, no_compress
         (Level::One, 2..) => print(&format!("It stays at level {level}. Nodes that only support level 1 cannot join.")),
         _ => {}
     }
-    if is_compressed && *no_compression {
+    if is_compressed && !compression {
         print("It stays compressed. Release 0.1.5 and earlier cannot read it.");
     }
     store::report(admin, &name, snapshot_store.as_deref(), &limits).await;

@@ -11,7 +11,7 @@ use crate::support::zookeeper::ZooKeeper;
 
 const VALUE_BYTES: usize = 8_000;
 /// No snapshot is due before a few hundred kilobytes have been written.
-const PLAIN: &[&str] = &["--wal-bytes", "1MiB", "--no-compression"];
+const PLAIN: &[&str] = &["--wal-bytes", "1MiB", "--compression=false"];
 
 async fn group(zk: &str) -> Value {
     json_of(zk, "status").await["groups"][0].clone()
@@ -100,12 +100,12 @@ async fn a_group_with_both_forms_is_backed_up_rescued_restored_and_moved() {
     let other = ZooKeeper::shared().await;
     let restore = |epoch, option| run(&other.url(), &format!("restore --input whole --epoch {epoch}{option}"));
     check(restore(1, ""), 0, "compressed=true").await;
-    check(restore(1, " --no-compression"), 1, "restore with a higher epoch").await;
+    check(restore(1, " --compression=false"), 1, "restore with a higher epoch").await;
     let uuid = group(&other.url()).await["uuid"].as_str().expect("a UUID").to_owned();
     check(run(&other.url(), &format!("group delete kv --confirm {uuid}")), 0, "deleted").await;
-    check(restore(2, " --no-compression"), 0, "compressed=false").await;
+    check(restore(2, " --compression=false"), 0, "compressed=false").await;
 
-    for (input, option) in [("whole", ""), ("whole", " --no-compression"), ("rescued", "")] {
+    for (input, option) in [("whole", ""), ("whole", " --compression=false"), ("rescued", "")] {
         let (mut copy, is_compressed) = (ProcessCluster::new(ZooKeeper::shared().await), option.is_empty());
         let restore = run(&copy.zk, &format!("restore --input {input} --epoch 1 --voters 1,2{option}"));
         check(restore, 0, &format!("compressed={is_compressed}")).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{Arg, Args, Subcommand};
+use clap::{Arg, ArgAction, Args, Subcommand};
 
 use super::place::{Cluster, Place};
 use super::time::duration;
@@ -29,9 +29,11 @@ pub(crate) struct Init {
     /// 1TiB, and cannot change. Credentials come from the AWS_* variables [default: ZooKeeper holds everything]
     #[arg(long, value_name = "URL", value_parser = values::store_url, env = "BEQUEST_SNAPSHOT_STORE")]
     pub(crate) snapshot_store: Option<String>,
-    /// Do not compress a new group's data in ZooKeeper, so that release 0.1.5 and earlier can read it.
-    #[arg(long)]
-    pub(crate) no_compression: bool,
+    /// Compress a new group's data in ZooKeeper, unless a member was last started with release 0.1.5 or earlier. Those
+    /// releases cannot read a compressed group.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_COMPRESSION")]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
+    pub(crate) compression: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bequest::backup::EPOCH_MAX;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::{Arg, Args};
+use clap::{Arg, ArgAction, Args};
 
 use super::admin::{Format, LimitOptions};
 use super::cap::RateCap;
@@ -87,9 +87,11 @@ pub(crate) struct Restore {
     // No environment variable: the one for `init` names the source's store, which may be what was lost.
     #[arg(long, value_name = "URL", value_parser = values::store_url)]
     pub(crate) snapshot_store: Option<String>,
-    /// Do not compress the new group's data in ZooKeeper, so that release 0.1.5 and earlier can read it.
-    #[arg(long)]
-    pub(crate) no_compression: bool,
+    /// Compress the new group's data in ZooKeeper, unless a member was last started with release 0.1.5 or earlier. Those
+    /// releases cannot read a compressed group.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_COMPRESSION")]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
+    pub(crate) compression: bool,
     #[command(flatten)]
     pub(crate) cap: RateCap,
     #[command(flatten)]
