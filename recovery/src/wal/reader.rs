@@ -303,7 +303,7 @@ impl Reader {
             (Query::Open, Reply::Done) => self.queue.extend([Query::Pointer, Query::Wals]),
             (Query::Close, Reply::Done) => return self.verdict.take(),
             (Query::Pointer, Reply::Data(data)) => {
-                self.on_pointer_read(data.map(|(bytes, stat)| (bytes, stat.version)))
+                self.on_pointer_read(data.map(|(bytes, stat)| (bytes, stat.version)));
             }
             (Query::Wals, Reply::Children(names)) => self.on_wals_read(names),
             (Query::Buckets(wal), Reply::Children(names)) => self.on_buckets_read(wal, names),

@@ -99,7 +99,7 @@ impl Archive {
         match upload.pending.entry(hash) {
             Entry::Occupied(_) => self.events.push(ArchiveEvent::Credit(1)),
             Entry::Vacant(_) if there && self.verified_chunks.contains(&hash) => {
-                self.events.push(ArchiveEvent::Credit(1))
+                self.events.push(ArchiveEvent::Credit(1));
             }
             Entry::Vacant(place) if there => {
                 // This leader has not verified the chunk, and a snapshot must not depend on it until it has.
