@@ -157,7 +157,7 @@ async fn a_zookeeper_with_a_full_disk_ends_acknowledges_nothing_and_loses_nothin
     // What fits into the rest of a block may still be taken.
     eventually("the server to end", async || {
         for node in &cluster.nodes {
-            let answer = node.ask("PUT", "/kv/large", &[b'x'; 100_000]).await;
+            let answer = node.ask("PUT", "/kv/large", &noise(0, 100_000)).await;
             assert!(answer.as_ref().is_none_or(|answer| answer.status != 200), "{answer:?}");
         }
         cluster.zookeeper.server().info().await.err().map(drop).ok_or_else(|| cluster.zookeeper.server().log_tail())
