@@ -110,6 +110,10 @@ pub fn prefix(prefix: &str) -> Value {
 }
 
 fn parse(body: &[u8]) -> Result<Value, RequestError> {
+    // A closing port that stays open for load balancers refuses every call in plain text, before any handler runs.
+    if body.trim_ascii_end() == b"shutting_down" {
+        return Err(RequestError::Unavailable);
+    }
     serde_json::from_slice(body).map_err(|_| RequestError::Unexpected(String::from_utf8_lossy(body).into_owned()))
 }
 
