@@ -1,7 +1,7 @@
 //! Starts the servers of every benchmark: ZooKeeper, bequest's nodes and etcd. Dropping a server kills it.
 
 pub(crate) mod disks;
-mod gateway;
+pub(crate) mod gateway;
 pub(crate) mod haproxy;
 pub(crate) mod nodes;
 pub(crate) mod sites;
@@ -129,12 +129,8 @@ impl<'a> Deployment<'a> {
                 authority.issue(&format!("node-{}", node.id), &names);
             }
         }
-        Ok(Nodes::new(cluster, place, self.run.seed))
-    }
-
-    /// Starts `bequest gateway` in front of running nodes.
-    pub(crate) async fn gateway(&self, nodes: &Nodes) -> Result<gateway::Gateway> {
-        gateway::Gateway::start(&nodes.cluster, self.authority.as_ref(), &self.dir).await
+        let gateway = gateway::Launcher::new(&cluster, self.authority.as_ref(), &dir);
+        Ok(Nodes::new(cluster, gateway, place, self.run.seed))
     }
 
     /// The options of an embedded node, whose cluster and directory are called `name`.

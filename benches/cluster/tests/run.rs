@@ -151,6 +151,7 @@ async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts(
         assert!(row["median_ms"].as_f64().is_some_and(|millis| millis > 0.0), "{row}");
         let is_balanced = row["contender"] != "zookeeper" && !output.contains("HAProxy is missing");
         assert_eq!(row["haproxy_downtimes_ms"][0].is_number(), is_balanced, "{row}");
+        assert_eq!(row["gateway_downtimes_ms"][0].is_number(), row["contender"] == "bequest", "{row}");
         let told = row["parts_ms"].as_array().expect("parts").iter().any(|parts| parts.is_array());
         assert!(!told || row["contender"] == "bequest", "{row}");
     }
@@ -194,6 +195,8 @@ async fn sites_are_apart_and_each_row_loses_the_leaders_that_it_names() {
         }
         let is_balanced = !name.starts_with("latency") && !output.contains("HAProxy is missing");
         assert_eq!(first("haproxy_downtime_ms").is_some(), is_balanced, "{row}");
+        let has_gateway = !name.starts_with("latency") && row["contender"] == "bequest";
+        assert_eq!(first("gateway_downtime_ms").is_some(), has_gateway, "{row}");
         if name.starts_with("leader-site") {
             assert_eq!(first("failovers"), Some(1.0), "{row}");
         }

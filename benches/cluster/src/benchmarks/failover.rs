@@ -25,7 +25,7 @@ const SERVERS_MIN: u32 = 3;
 const WARM_UP_FAULTS: usize = 5;
 const BRIEF_KINDS: [Fault; 3] = [Fault::Kill, Fault::Stop, Fault::Host];
 const BRIEF_ROUNDS: usize = 3;
-/// Timers decide the downtime behind HAProxy, so it varies little.
+/// Timers decide the downtime behind a proxy, so it varies little.
 const BALANCED_ROUNDS_MAX: usize = 10;
 const BRIEF_WARM_UP: Duration = Duration::from_secs(20);
 
@@ -36,7 +36,7 @@ pub(crate) struct Options {
     /// Compares with etcd in a few minutes: a shorter warm-up, then three faults each of the kinds kill, stop and host.
     #[arg(long, conflicts_with = "quick")]
     brief: bool,
-    /// Faults per kind and system; 100 by default. As many more, but at most ten, measure clients behind HAProxy.
+    /// Faults per kind and system; 100 by default. As many more, but at most ten, measure clients behind proxies.
     #[arg(long, value_name = "DEATHS", value_parser = within(100_000))]
     deaths: Option<usize>,
     /// Only these kinds of fault, separated by commas.
@@ -171,10 +171,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     let mut ended = take_turns(&mut systems, &mut all, rounds, run).await;
     if let (Ok(()), Some(balancer)) = (&ended, balancer) {
         let rounds = if options.brief { 1 } else { rounds.min(BALANCED_ROUNDS_MAX) };
-        report.about(format!(
-            "{}: {rounds} more faults of each kind; bequest then runs with --forward",
-            balanced::MEASURE
-        ));
+        report.about(format!("behind proxies: {rounds} more faults of each kind; bequest then runs with --forward"));
         ended = take_balanced_turns(&mut systems, &mut all, balancer, rounds, run).await;
     }
     all.retain(|series| !series.outages.is_empty());
@@ -252,10 +249,12 @@ async fn take_balanced_turns(
     for round in 0..rounds {
         for turn in run.turns(all.len(), round) {
             let Series { fault, contender, balanced, .. } = &mut *all[turn];
-            let what = format!("{} ({}) {}, round {}", fault.title(), name(*contender), balanced::MEASURE, round + 1);
-            let downtime = systems.measure(*fault, *contender).await.context(what.clone())?.downtime;
-            println!("{what}: {downtime:.1} ms");
-            balanced.push(downtime);
+            let what = format!("{} ({})", fault.title(), name(*contender));
+            let downtimes = systems.measure(*fault, *contender).await.map(|outage| outage.balanced);
+            for (proxy, downtime) in downtimes.with_context(|| format!("{what} behind proxies, round {}", round + 1))? {
+                println!("{what} {}, round {}: {downtime:.1} ms", proxy.measure(), round + 1);
+                balanced.push((proxy, downtime));
+            }
         }
     }
     Ok(())

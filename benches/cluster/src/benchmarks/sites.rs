@@ -210,7 +210,7 @@ impl Sweep<'_> {
         self.fill(&members).await?;
         let rows: Vec<Row> = self.rows.iter().filter_map(|row| row.for_etcd()).collect();
         for row in chosen(&rows, &[]).repeat(self.repeat) {
-            let trial = self.trial(row, &members).await?;
+            let trial = self.trial(row, &members, None).await?;
             let leader = trial.leader(None).await?;
             let figures = self.measure(row, trial, [leader, (leader + 1) % SITES.len()], None).await;
             self.samples.add(row, contender, figures.with_context(|| name(row))?);
@@ -272,7 +272,7 @@ impl Sweep<'_> {
         };
         let servers = placement::start_nodes(nodes, first, contender.arguments()).await?;
         for &silent in &NODE_SITES[..if row == Row::SilentFollower { 2 } else { 1 }] {
-            let trial = self.trial(row, &servers).await?;
+            let trial = self.trial(row, &servers, Some(nodes)).await?;
             let leader = trial.leader((!row.is_far()).then_some(zookeeper_site)).await;
             if ensemble.wait_until_settled().await? != zookeeper_site {
                 return Ok(false);
@@ -286,9 +286,10 @@ impl Sweep<'_> {
         Ok(true)
     }
 
-    async fn trial(&self, row: Row, servers: &[(usize, SocketAddr)]) -> Result<Trial> {
+    async fn trial(&self, row: Row, servers: &[(usize, SocketAddr)], nodes: Option<&Nodes>) -> Result<Trial> {
         let has_fault = !matches!(row, Row::LatencyNear | Row::LatencyFar | Row::Throughput);
-        Trial::start(servers, &self.values, self.rest, self.balancer.as_ref().filter(|_| has_fault)).await
+        let balancer = self.balancer.as_ref().filter(|_| has_fault);
+        Trial::start(servers, &self.values, self.rest, balancer, nodes.map(|nodes| &nodes.gateway)).await
     }
 
     /// `other` is the site of a follower, or of the ZooKeeper server to pause.
@@ -321,7 +322,7 @@ impl Sweep<'_> {
             return Ok(());
         }
         sites::bypass_delay(true)?;
-        let trial = Trial::start(servers, &self.values, Duration::ZERO, None).await?;
+        let trial = Trial::start(servers, &self.values, Duration::ZERO, None, None).await?;
         let leader = trial.leader(None).await?;
         self.options.fill.write(trial.into_address(leader)?, &self.values).await?;
         sites::bypass_delay(false)

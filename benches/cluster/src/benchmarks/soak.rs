@@ -90,7 +90,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     for (quota, node) in quotas.iter().zip(&nodes.cluster.nodes) {
         quota.add(node.process()?.pid()).map_err(anyhow::Error::msg)?;
     }
-    let gateway = deployment.gateway(&nodes).await?;
+    let gateway = nodes.gateway.start().await?;
     let client = nodes.client_through(gateway.address, state / bytes as u64).await?;
     let (servers, credentials) = (nodes.cluster.addresses(), &nodes.cluster.nodes[0].credentials);
     let balancer = match haproxy::program() {

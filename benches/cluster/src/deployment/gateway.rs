@@ -1,5 +1,6 @@
 //! `bequest gateway` in front of the nodes.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -8,28 +9,49 @@ use bequest_harness::{free_address, Authority, Cluster, Process};
 
 use crate::wait::SETTLE_TIMEOUT;
 
+/// What is needed to start a gateway for one cluster.
+pub(crate) struct Launcher {
+    program: PathBuf,
+    options: Vec<OsString>,
+    log: PathBuf,
+}
+
+impl Launcher {
+    pub(super) fn new(cluster: &Cluster, authority: Option<&Authority>, dir: &Path) -> Self {
+        let mut options = vec![format!("--endpoints={}", cluster.endpoints()).into()];
+        if let Some(authority) = authority {
+            let issued = authority.issue("gateway", &["bequest-read-only"]);
+            options.extend(["--cacert".into(), authority.ca().into()]);
+            options.extend(["--cert".into(), issued.certificate.into(), "--key".into(), issued.key.into()]);
+        }
+        Self { program: cluster.nodes[0].program.clone(), options, log: dir.join("gateway.log") }
+    }
+
+    /// Whether the program has the subcommand. `--program` may name a release that predates it.
+    pub(crate) async fn is_available(&self) -> Result<bool> {
+        let (status, _) = Process::builder(&self.program).args(["gateway", "--help"]).run(SETTLE_TIMEOUT).await?;
+        Ok(status.success())
+    }
+
+    /// Returns once the gateway has found the leader.
+    pub(crate) async fn start(&self) -> Result<Gateway> {
+        // The previous gateway's log would end the wait at once.
+        std::fs::write(&self.log, "")?;
+        let address = free_address()?;
+        let command = Process::builder(&self.program).arg("gateway").arg(format!("--listen={address}"));
+        let process = command.args(&self.options).env("BEQUEST_LOG", "info").log(&self.log).spawn()?;
+        process.wait_for_log("it leads", SETTLE_TIMEOUT).await?;
+        Ok(Gateway { address, log: self.log.clone(), process })
+    }
+}
+
 pub(crate) struct Gateway {
     pub(crate) address: SocketAddr,
+    pub(crate) process: Process,
     log: PathBuf,
-    _process: Process,
 }
 
 impl Gateway {
-    /// Returns once it has found the leader.
-    pub(super) async fn start(cluster: &Cluster, authority: Option<&Authority>, dir: &Path) -> Result<Self> {
-        let (address, log) = (free_address()?, dir.join("gateway.log"));
-        let options = [format!("--listen={address}"), format!("--endpoints={}", cluster.endpoints())];
-        let mut command = Process::builder(&cluster.nodes[0].program).arg("gateway").args(options);
-        if let Some(authority) = authority {
-            let issued = authority.issue("gateway", &["bequest-read-only"]);
-            command = command.arg("--cacert").arg(authority.ca());
-            command = command.arg("--cert").arg(issued.certificate).arg("--key").arg(issued.key);
-        }
-        let process = command.env("BEQUEST_LOG", "info").log(&log).spawn()?;
-        process.wait_for_log("it leads", SETTLE_TIMEOUT).await?;
-        Ok(Self { address, log, _process: process })
-    }
-
     /// How often it has closed a node's connections.
     pub(crate) fn closings(&self) -> Result<usize> {
         Ok(std::fs::read_to_string(&self.log)?.matches("closing connections").count())

@@ -9,6 +9,7 @@ use bequest::Limits;
 use bequest_harness::client::{Client, Status};
 use bequest_harness::{Cluster, Node};
 
+use super::gateway;
 use crate::load::balanced::{Balanced, Balancer};
 use crate::load::http::{Http, ToLeader};
 use crate::load::values::Values;
@@ -22,6 +23,7 @@ const WRITER_KEYS: u64 = 4096;
 
 pub(crate) struct Nodes {
     pub(crate) cluster: Cluster,
+    pub(crate) gateway: gateway::Launcher,
     /// ZooKeeper's addresses with the cluster's path.
     pub(crate) place: String,
     pub(crate) values: Values,
@@ -30,8 +32,8 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    pub(super) fn new(cluster: Cluster, place: String, seed: u64) -> Self {
-        Self { cluster, place, values: Values::printable(seed), timeout: SETTLE_TIMEOUT }
+    pub(super) fn new(cluster: Cluster, gateway: gateway::Launcher, place: String, seed: u64) -> Self {
+        Self { cluster, gateway, place, values: Values::printable(seed), timeout: SETTLE_TIMEOUT }
     }
 
     /// Adds arguments of `serve` for the next start.
@@ -118,7 +120,7 @@ impl Nodes {
         Arc::new(self.http(WRITE_TIMEOUT))
     }
 
-    /// Starts writers behind HAProxy. The nodes must run with `--forward`.
+    /// Starts writers behind the gateway and HAProxy. The nodes must run with `--forward`.
     pub(crate) async fn balanced(&self, balancer: &Balancer, recovery_timeout: Duration) -> Result<Balanced> {
         let (credentials, values) = (&self.cluster.nodes[0].credentials, self.values.clone());
         let tls = credentials.clone();
@@ -126,7 +128,7 @@ impl Nodes {
             let client = Client::with_tls(recovery_timeout, tls.clone());
             Arc::new(Http { client, servers: vec![address], keys: WRITER_KEYS, digits: 4, values: values.clone() })
         };
-        balancer.start(&self.cluster.addresses(), credentials, connect, recovery_timeout).await
+        balancer.start(&self.cluster.addresses(), Some(&self.gateway), credentials, connect, recovery_timeout).await
     }
 
     fn http(&self, timeout: Duration) -> Http {

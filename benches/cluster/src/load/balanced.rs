@@ -1,4 +1,4 @@
-//! Clients without failover logic: each has one connection through HAProxy, and a request timeout.
+//! Clients without failover logic: each has one connection through a proxy, and a request timeout.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use super::grpc::Grpc;
 use super::values::Values;
 use super::writers::{Window, Writers};
 use super::Target;
-use crate::deployment::haproxy;
+use crate::deployment::{gateway, haproxy};
 use crate::options::seconds;
 use crate::report::Report;
 use crate::run::Run;
@@ -22,16 +22,33 @@ use crate::run::Run;
 /// HAProxy assigns connections in turn, so every server gets a client even if one of them reconnects.
 const CLIENTS_PER_SERVER: usize = 2;
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);
-/// The name of the downtime that these clients see.
-pub(crate) const MEASURE: &str = "behind HAProxy";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Proxy {
+    /// `bequest gateway`, which cannot serve etcd.
+    Gateway,
+    Haproxy,
+}
+
+impl Proxy {
+    pub(crate) const ALL: [Self; 2] = [Self::Gateway, Self::Haproxy];
+
+    /// The name of the downtime that its clients see.
+    pub(crate) fn measure(self) -> &'static str {
+        match self {
+            Self::Gateway => "behind the gateway",
+            Self::Haproxy => "behind HAProxy",
+        }
+    }
+}
 
 #[derive(Debug, Args)]
 #[group(id = "balanced")]
 pub(crate) struct Options {
-    /// Leaves out the second figure of each fault: the downtime of clients behind HAProxy.
-    #[arg(long)]
-    no_haproxy: bool,
-    /// The request timeout of the clients behind HAProxy, after which they reconnect.
+    /// Leaves out the downtime of clients behind the gateway and HAProxy.
+    #[arg(long, alias = "no-haproxy")]
+    no_proxies: bool,
+    /// The request timeout of the clients behind a proxy, after which they reconnect.
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
     client_timeout: Duration,
 }
@@ -39,29 +56,30 @@ pub(crate) struct Options {
 impl Options {
     /// Describes the measurement, or reports why it is skipped. The clients write for at least `rest` before a fault.
     pub(crate) fn balancer(&self, run: &Run, rest: Duration, report: &mut Report) -> Option<Balancer> {
-        if self.no_haproxy {
+        if self.no_proxies {
             return None;
         }
-        let Some(program) = haproxy::program() else {
-            report.skip(&format!("the downtime {MEASURE}"), "HAProxy is missing; run `apt-get install haproxy`");
-            return None;
-        };
+        let haproxy = haproxy::program();
+        if haproxy.is_none() {
+            report.skip("the downtime behind HAProxy", "HAProxy is missing; run `apt-get install haproxy`");
+        }
         report.about(format!(
-            "{MEASURE}: the downtime of the worst-off client; each has one connection through HAProxy with \
-             checks every 40 ms, and replaces it if it is closed or a write takes {:?}",
+            "behind the gateway, behind HAProxy: the downtime of the worst-off client; each has one connection, and \
+             replaces it if it is closed or a write takes {:?}",
             self.client_timeout
         ));
+        report.about("the gateway serves only bequest 0.1.6 or later; HAProxy checks the servers every 40 ms");
         report.about(
             "etcd does not resend a write that it forwarded to a lost leader, so --client-timeout may be its figure",
         );
-        Some(Balancer { program, dir: run.dir.clone(), rest, client_timeout: self.client_timeout })
+        Some(Balancer { haproxy, dir: run.dir.clone(), rest, client_timeout: self.client_timeout })
     }
 }
 
-/// Starts a new HAProxy for each fault, so that all servers begin as healthy and with equal shares of the clients.
+/// Starts new proxies for each fault, so that all servers begin as healthy and with equal shares of the clients.
 #[derive(Debug)]
 pub(crate) struct Balancer {
-    program: PathBuf,
+    haproxy: Option<PathBuf>,
     dir: PathBuf,
     rest: Duration,
     client_timeout: Duration,
@@ -72,12 +90,14 @@ impl Balancer {
     pub(crate) async fn grpc(
         &self,
         servers: &[SocketAddr],
+        gateway: Option<&gateway::Launcher>,
         values: &Values,
         recovery_timeout: Duration,
     ) -> Result<Balanced> {
         let values = values.clone();
         self.start(
             servers,
+            gateway,
             &ClientCredentials::default(),
             move |address| Grpc::new(&[address], &values),
             recovery_timeout,
@@ -89,40 +109,64 @@ impl Balancer {
     pub(crate) async fn start<T: Target>(
         &self,
         servers: &[SocketAddr],
+        gateway: Option<&gateway::Launcher>,
         credentials: &ClientCredentials,
         connect: impl Fn(SocketAddr) -> Arc<T> + Clone + Send + 'static,
         recovery_timeout: Duration,
     ) -> Result<Balanced> {
-        let (haproxy, address) = haproxy::start(&self.program, servers, credentials, &self.dir).await?;
-        let mut clients = Vec::new();
-        for connect in std::iter::repeat_n(connect, servers.len() * CLIENTS_PER_SERVER) {
-            let client = Writers::sequential(move || connect(address), self.client_timeout, recovery_timeout);
-            client.run_for(Duration::ZERO).await?;
-            clients.push(client);
+        let mut proxies = Vec::new();
+        if let Some(program) = &self.haproxy {
+            let (process, address) = haproxy::start(program, servers, credentials, &self.dir).await?;
+            proxies.push((Proxy::Haproxy, process, address, servers.len()));
+        }
+        if let Some(launcher) = gateway {
+            if launcher.is_available().await? {
+                let gateway = launcher.start().await?;
+                // It sends every connection to the leader.
+                proxies.push((Proxy::Gateway, gateway.process, gateway.address, 1));
+            }
+        }
+        let mut fronts = Vec::new();
+        for (proxy, process, address, servers_in_use) in proxies {
+            let mut clients = Vec::new();
+            for connect in std::iter::repeat_n(connect.clone(), servers_in_use * CLIENTS_PER_SERVER) {
+                let client = Writers::sequential(move || connect(address), self.client_timeout, recovery_timeout);
+                client.run_for(Duration::ZERO).await?;
+                clients.push(client);
+            }
+            fronts.push(Front { proxy, clients, _process: process });
         }
         // Faults must meet every phase of the health checks.
         tokio::time::sleep(self.rest + CHECK_INTERVAL.mul_f64(rand::random())).await;
-        Ok(Balanced { clients, _haproxy: haproxy })
+        Ok(Balanced(fronts))
     }
 }
 
-/// Running clients, and their HAProxy.
-pub(crate) struct Balanced {
+/// One proxy and its running clients.
+struct Front {
+    proxy: Proxy,
     clients: Vec<Writers>,
-    _haproxy: Process,
+    _process: Process,
 }
 
+/// The proxies in front of one system. Their clients see the same fault.
+pub(crate) struct Balanced(Vec<Front>);
+
 impl Balanced {
-    /// Waits until every client has recovered, and for `watch` longer. Returns the longest downtime of any one client,
-    /// because the writes of those on a healthy server would hide it.
-    pub(crate) async fn downtime(&self, mut window: Window, watch: Duration) -> Result<f64> {
-        for client in &self.clients {
+    /// Waits until every client has recovered, and for `watch` longer. Returns, for each proxy, the longest downtime of
+    /// any one client, because the writes of those on a healthy server would hide it.
+    pub(crate) async fn downtimes(&self, mut window: Window, watch: Duration) -> Result<Vec<(Proxy, f64)>> {
+        for client in self.0.iter().flat_map(|front| &front.clients) {
             window.extend(client, watch).await?;
         }
-        let mut longest = 0.0;
-        for client in &self.clients {
-            longest = client.downtime(window).await?.max(longest);
+        let mut downtimes = Vec::new();
+        for front in &self.0 {
+            let mut longest = 0.0;
+            for client in &front.clients {
+                longest = client.downtime(window).await?.max(longest);
+            }
+            downtimes.push((front.proxy, longest));
         }
-        Ok(longest)
+        Ok(downtimes)
     }
 }

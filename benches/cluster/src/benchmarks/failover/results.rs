@@ -5,7 +5,7 @@ use bequest_harness::stats::percentile;
 use serde_json::{json, Value};
 
 use super::{Contender, Fault};
-use crate::load::balanced;
+use crate::load::balanced::Proxy;
 use crate::options::name;
 use crate::report::Bound::{AtLeast, AtMost};
 use crate::report::{median, quotients, Axis, Report};
@@ -15,9 +15,12 @@ const PHASES: [&str; 6] = ["detect", "seal", "read", "replay", "first commit", "
 const PHASES_IN_JSON: [&str; 6] = ["detect", "seal", "read", "replay", "stand, commit", "rest"];
 
 /// The effect of one fault. Times are in milliseconds.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Outage {
+    /// The downtime of direct clients.
     pub(super) downtime: f64,
+    /// The downtime behind each proxy, if the clients used proxies instead.
+    pub(super) balanced: Vec<(Proxy, f64)>,
     /// The downtime just before the fault.
     pub(super) before: f64,
     /// The failover, as bequest's new leader reports it.
@@ -38,8 +41,8 @@ pub(super) struct Series {
     pub(super) fault: Fault,
     pub(super) contender: Contender,
     pub(super) outages: Vec<Outage>,
-    /// The downtimes of further faults, as clients behind HAProxy saw them.
-    pub(super) balanced: Vec<f64>,
+    /// The downtimes of further faults, as clients behind the proxies saw them.
+    pub(super) balanced: Vec<(Proxy, f64)>,
 }
 
 impl Series {
@@ -51,6 +54,10 @@ impl Series {
         self.each(|outage| outage.downtime)
     }
 
+    fn behind(&self, proxy: Proxy) -> Vec<f64> {
+        self.balanced.iter().filter(|(used, _)| *used == proxy).map(|(_, downtime)| *downtime).collect()
+    }
+
     fn json(&self) -> Value {
         json!({
             "death": self.fault,
@@ -60,7 +67,8 @@ impl Series {
             "p99_ms": percentile(self.downtimes(), 0.99),
             "max_ms": percentile(self.downtimes(), 1.0),
             "downtimes_ms": self.downtimes(),
-            "haproxy_downtimes_ms": self.balanced,
+            "gateway_downtimes_ms": self.behind(Proxy::Gateway),
+            "haproxy_downtimes_ms": self.behind(Proxy::Haproxy),
             "before_ms": self.each(|outage| outage.before),
             "parts": PHASES_IN_JSON,
             "parts_ms": self.each(Outage::phases),
@@ -75,7 +83,9 @@ pub(super) fn record(all: &[Series], fast_failover: bool, report: &mut Report) {
         row.value("count", "", series.outages.len() as f64);
         row.samples("downtime", "ms", series.downtimes());
         row.value("p99", "ms", percentile(series.downtimes(), 0.99));
-        row.samples(balanced::MEASURE, "ms", series.balanced.iter().copied());
+        for proxy in Proxy::ALL {
+            row.samples(proxy.measure(), "ms", series.behind(proxy));
+        }
         row.samples("before", "ms", series.each(|outage| outage.before));
         report.plot(&format!("{title}: ms"), Axis::Percentile, &system, distribution(series.downtimes()));
         let failovers: Vec<_> = series.outages.iter().filter_map(Outage::phases).collect();
@@ -107,7 +117,9 @@ fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Repo
     // Programs identify ratios by name, so names do not follow the titles.
     let fault = if ours.fault == Fault::HandOver { "clean end of the leader" } else { ours.fault.title() };
     report.ratio(format!("{fault}: bequest, ms"), ours.downtimes(), goal.map(AtMost));
-    report.ratio(format!("{fault}: bequest {}, ms", balanced::MEASURE), ours.balanced.iter().copied(), None);
+    for proxy in Proxy::ALL {
+        report.ratio(format!("{fault}: bequest {}, ms", proxy.measure()), ours.behind(proxy), None);
+    }
     if is_kill {
         report.ratio(format!("{fault}: bequest, p99 in ms"), percentile(ours.downtimes(), 0.99), Some(AtMost(60.0)));
     }

@@ -68,7 +68,7 @@ impl<'a> Systems<'a> {
         Ok(systems)
     }
 
-    /// Puts all further load behind HAProxy. A follower must then forward writes, as the guide says.
+    /// Puts all further load behind proxies. A follower must then forward writes, as the guide says.
     pub(super) async fn use_balancer(&mut self, balancer: Balancer) -> Result<()> {
         self.trial.balancer = Some(balancer);
         let Some(nodes) = &mut self.nodes else { return Ok(()) };
@@ -155,7 +155,7 @@ impl Trial<'_> {
         // Otherwise the history would grow from fault to fault. The next compaction makes up for one that fails.
         drop(grpc::compact(members[grpc::leader(&members).await?], true).await);
         let clients = match &self.balancer {
-            Some(balancer) => Clients::Balanced(balancer.grpc(&members, values, self.options.patience).await?),
+            Some(balancer) => Clients::Balanced(balancer.grpc(&members, None, values, self.options.patience).await?),
             None => self.load(&Grpc::new(&members, values), members.len()).await?,
         };
         let leader = grpc::leader(&members).await?;
@@ -197,7 +197,7 @@ impl Clients {
                 window.extend(&writers, WATCH).await?;
                 (outage.downtime, outage.before) = (writers.downtime(window).await?, writers.baseline(window, WATCH));
             }
-            Self::Balanced(clients) => outage.downtime = clients.downtime(window, WATCH).await?,
+            Self::Balanced(clients) => outage.balanced = clients.downtimes(window, WATCH).await?,
         }
         Ok(outage)
     }

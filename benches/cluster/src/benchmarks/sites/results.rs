@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::{Contender, Row};
-use crate::load::balanced;
+use crate::load::balanced::Proxy;
 use crate::options::name;
 use crate::report::{median, Bound, Report};
 
@@ -20,6 +20,8 @@ pub(super) enum Figure {
     Range,
     #[serde(rename = "downtime_ms")]
     Downtime,
+    #[serde(rename = "gateway_downtime_ms")]
+    Gateway,
     #[serde(rename = "haproxy_downtime_ms")]
     Balanced,
     #[serde(rename = "zookeeper_downtime_ms")]
@@ -32,13 +34,21 @@ pub(super) enum Figure {
 }
 
 impl Figure {
+    pub(super) fn behind(proxy: Proxy) -> Self {
+        match proxy {
+            Proxy::Gateway => Self::Gateway,
+            Proxy::Haproxy => Self::Balanced,
+        }
+    }
+
     /// The name and the unit.
     fn measure(self) -> (&'static str, &'static str) {
         match self {
             Self::Put => ("put", "ms"),
             Self::Range => ("range", "ms"),
             Self::Downtime => ("downtime", "ms"),
-            Self::Balanced => (balanced::MEASURE, "ms"),
+            Self::Gateway => (Proxy::Gateway.measure(), "ms"),
+            Self::Balanced => (Proxy::Haproxy.measure(), "ms"),
             Self::ZooKeeper => ("ZooKeeper's own", "ms"),
             Self::Failover => ("failovers per fault", ""),
             Self::Rate => ("puts", "1/s"),

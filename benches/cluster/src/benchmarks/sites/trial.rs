@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::results::{Figure, Figures};
 use crate::deployment::disks::Disks;
-use crate::deployment::sites;
+use crate::deployment::{gateway, sites};
 use crate::load::balanced::{Balanced, Balancer};
 use crate::load::grpc::{self, Grpc};
 use crate::load::values::{Values, SMALL_BYTES};
@@ -89,6 +89,7 @@ impl Trial {
         values: &Values,
         rest: Duration,
         balancer: Option<&Balancer>,
+        gateway: Option<&gateway::Launcher>,
     ) -> Result<Self> {
         let (sites, addresses): (Vec<_>, Vec<_>) = servers.iter().copied().unzip();
         let client = Grpc::new(&addresses, values);
@@ -101,7 +102,7 @@ impl Trial {
         let writers = Writers::start(&client, addresses.len(), WRITERS, TIMEOUT);
         let (mut balanced, began) = (None, Instant::now());
         if let Some(balancer) = balancer {
-            balanced = Some(balancer.grpc(&addresses, values, TIMEOUT).await?);
+            balanced = Some(balancer.grpc(&addresses, gateway, values, TIMEOUT).await?);
         }
         writers.run_for(rest.saturating_sub(began.elapsed())).await?;
         Ok(Self { sites, addresses, writers, balanced, values: values.clone() })
@@ -158,7 +159,8 @@ impl Trial {
         }
         figures.push((Figure::Failover, f64::from(self.term(fault).await? > term)));
         if let Some(balanced) = &self.balanced {
-            figures.push((Figure::Balanced, balanced.downtime(window, WATCH).await?));
+            let downtimes = balanced.downtimes(window, WATCH).await?;
+            figures.extend(downtimes.into_iter().map(|(proxy, downtime)| (Figure::behind(proxy), downtime)));
         }
         fault.end()?;
         Ok(figures)
