@@ -11,10 +11,11 @@ use crate::options::Common;
 /// Large enough that garbage collection does not dominate.
 const HEAP_MB: u32 = 4096;
 /// The options of `deploy/zookeeper.service`. They replace the harness's, which favour a fast start.
-const JVM_OPTIONS: [&str; 5] = [
+const JVM_OPTIONS: [&str; 6] = [
     "-XX:-UseSerialGC",
     "-XX:+UseG1GC",
     "-XX:MaxGCPauseMillis=50",
+    "-XX:GCTimeRatio=4",
     "-XX:+PerfDisableSharedMem",
     "-XX:TieredStopAtLevel=4",
 ];
