@@ -244,8 +244,13 @@ async fn take_balanced_turns(
     rounds: usize,
     run: &Run,
 ) -> Result<()> {
+    let has_proxy = |contender| match contender {
+        Contender::Bequest => true,
+        Contender::Etcd | Contender::EtcdFast => balancer.serves_etcd(),
+        Contender::Zookeeper => false,
+    };
+    let mut all: Vec<_> = all.iter_mut().filter(|series| has_proxy(series.contender)).collect();
     systems.use_balancer(balancer).await?;
-    let mut all: Vec<_> = all.iter_mut().filter(|series| series.contender != Contender::Zookeeper).collect();
     for round in 0..rounds {
         for turn in run.turns(all.len(), round) {
             let Series { fault, contender, balanced, .. } = &mut *all[turn];

@@ -86,6 +86,11 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
+    /// Without HAProxy, etcd has no proxy.
+    pub(crate) fn serves_etcd(&self) -> bool {
+        self.haproxy.is_some()
+    }
+
     /// Starts clients of etcd's API.
     pub(crate) async fn grpc(
         &self,
