@@ -332,6 +332,7 @@ async fn steady_reports_every_second_of_each_system_and_marks_the_snapshots() {
         let length = |name: &str| row[name].as_array().expect(name).len();
         assert!(row["offered"] == 160 && (1..=8).contains(&length("slowest_ms")), "{row}");
         assert!(row["contender"] != "etcd" || length("snapshots") == 0, "{row}");
+        assert!(row["memory_mib"].as_u64() > Some(0), "{row}");
     }
     assert!(rows.iter().any(|row| row["snapshots"][0].is_array()), "{output}");
 }

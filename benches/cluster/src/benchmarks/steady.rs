@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bequest::limits::default_limits;
+use bequest_harness::{Node, ZooKeeperServer};
 use clap::Args;
 use serde::Serialize;
 
@@ -14,6 +15,7 @@ use crate::load::grpc::{self, Connection};
 use crate::load::scheduled::{Caller, Transport, TIMEOUT};
 use crate::load::values::{Corpus, Values};
 use crate::load::{self, micros};
+use crate::machine::resident_mib;
 use crate::node;
 use crate::options::{seconds, selects, size, size_in_words, within, Common, Program, VALUE_BYTES_MAX};
 use crate::report::Bound::{AtLeast, AtMost};
@@ -29,13 +31,14 @@ const FILL_FIRST: u64 = 1 << 32;
 const METRICS_INTERVAL: Duration = Duration::from_millis(500);
 /// The fill continues the warm-up of ZooKeeper.
 const WARM_UP_MAX: Duration = Duration::from_secs(8);
-const MEASURES: [Measure<Row>; 8] = [
+const MEASURES: [Measure<Row>; 9] = [
     ("fill", "MiB/s", |row| row.fill_mib_per_second),
     ("p50", "ms", |row| row.p50_ms),
     ("p99", "ms", |row| row.p99_ms),
     ("p99.9", "ms", |row| row.p999_ms),
     ("max", "ms", |row| row.slowest_ms.iter().copied().fold(0.0, f64::max)),
     ("failed", "", |row| row.failed as f64),
+    ("memory", "MiB", |row| row.memory_mib as f64),
     ("snapshots", "", |row| row.snapshots.len() as f64),
     ("in snapshots", "s", |row| row.snapshots.iter().fold(0.0_f64, |sum, (start, end)| sum + end - start.max(0.0))),
 ];
@@ -82,6 +85,8 @@ struct Row {
     p999_ms: f64,
     offered: u64,
     failed: u64,
+    /// The resident memory of all servers at the end of the load.
+    memory_mib: u64,
     /// The slowest of the puts that were due in each second.
     slowest_ms: Vec<f64>,
     /// When each snapshot began and was published, in seconds since the load began.
@@ -95,6 +100,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     report.about(format!("load: {} puts of {} bytes per second for {length:?}", options.rate, options.bytes));
     report.about("the keys are scattered, and no client compacts the history");
     report.about(format!("latency runs from the scheduled time, and includes puts that time out after {TIMEOUT:?}"));
+    report.about("memory: resident, of all servers with ZooKeeper's, after the load; `embedded` includes the client");
     report.about(options.corpus.describe());
     let (values, mut rows) = (options.corpus.values(run.seed)?, Vec::new());
     let ended = async {
@@ -125,13 +131,18 @@ impl Trial<'_> {
             let etcd = deployment.etcd("etcd", etcd_settings(self.options.bytes)).await?;
             let addresses = etcd_addresses(&etcd);
             let leader = Connection::open(addresses[grpc::leader(&addresses).await?]).await?;
-            return self.measure(Transport::Grpc(leader), async || Ok(None)).await;
+            let servers = etcd.members().iter().map(|member| member.process().pid()).collect();
+            return self.measure(Transport::Grpc(leader), servers, async || Ok(None)).await;
         }
         let ensemble = deployment.zookeeper(3, WARM_UP_MAX).await?;
+        let mut servers: Vec<u32> = ensemble.servers().iter().filter_map(ZooKeeperServer::pid).collect();
         if self.contender == "embedded" {
             let nodes = node::embed(&format!("zk://{}/steady", ensemble.addresses()), &deployment.dir, &["kv"]).await?;
             let (monitor, client) = (nodes[0].0.monitor(), nodes[0].1[0].client());
-            return self.measure(Transport::Embedded(client), async || Ok(Some(monitor.metrics().into()))).await;
+            servers.push(std::process::id());
+            return self
+                .measure(Transport::Embedded(client), servers, async || Ok(Some(monitor.metrics().into())))
+                .await;
         }
         let mut nodes = deployment.nodes("steady", &ensemble, &self.options.program.find()?)?;
         let (store, mut arguments) = (deployment.dir.join("store"), vec!["--api=etcd".to_owned()]);
@@ -142,11 +153,17 @@ impl Trial<'_> {
         let leader = nodes.launch(default_limits(), &arguments.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         let address = nodes.cluster.nodes[leader].http;
         let metrics = async || Counters::of_node(address).await.map(Some);
-        self.measure(Transport::Grpc(Connection::open(address).await?), metrics).await
+        servers.extend(nodes.cluster.nodes.iter().filter_map(Node::pid));
+        self.measure(Transport::Grpc(Connection::open(address).await?), servers, metrics).await
     }
 
-    /// `metrics` reads the leader's, unless the system is etcd.
-    async fn measure(&self, transport: Transport, metrics: impl AsyncFn() -> Result<Option<Counters>>) -> Result<Row> {
+    /// `servers` are process IDs. `metrics` reads the leader's, unless the system is etcd.
+    async fn measure(
+        &self,
+        transport: Transport,
+        servers: Vec<u32>,
+        metrics: impl AsyncFn() -> Result<Option<Counters>>,
+    ) -> Result<Row> {
         let Options { bytes, rate, .. } = *self.options;
         let keys = (self.state / bytes as u64).max(1);
         let caller = Arc::new(Caller { transport, values: self.values.clone(), scattered_keys: Some(keys) });
@@ -177,6 +194,7 @@ impl Trial<'_> {
             p999_ms: millis(0.999)?,
             offered,
             failed: offered - calls.acknowledged.len() as u64,
+            memory_mib: servers.into_iter().map(resident_mib).sum(),
             slowest_ms: calls.slowest_per_second.iter().map(|time| f64::from(micros(*time)) / 1e3).collect(),
             snapshots,
         })
@@ -202,6 +220,8 @@ fn record(rows: &[Row], report: &mut Report) {
         if let Some(etcd) = etcd.filter(|etcd| etcd.contender != *contender && etcd.state == *state) {
             report.ratio(format!("{contender} / etcd: p99"), [row.p99_ms / etcd.p99_ms], Some(AtMost(1.5)));
             report.ratio(format!("{contender} / etcd: p99.9"), [row.p999_ms / etcd.p999_ms], Some(AtMost(1.5)));
+            let memory = row.memory_mib as f64 / etcd.memory_mib as f64;
+            report.ratio(format!("{contender} / etcd: memory"), [memory], None);
             let fill = row.fill_mib_per_second / etcd.fill_mib_per_second;
             report.ratio(format!("{contender} / etcd: rate of the fill"), [fill], Some(AtLeast(0.8)));
         }
