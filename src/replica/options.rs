@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
-use bequest_recovery::keeper::{Request, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
+use bequest_recovery::keeper::{Op, Request, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
 use bequest_recovery::model::frame_bytes;
+use bequest_recovery::unstable::plain_len;
+
+/// The most that compression multiplies a cap on bytes by. Real data shrinks by less. Without a bound, constant values
+/// would cost almost nothing, and a cap that throttles them in a plain group would never be reached.
+const CAP_COMPRESSION_MAX: usize = 16;
 
 /// The options of a [`Core`](super::Core). By default, all of them are off.
 #[derive(Clone, Debug, Default)]
@@ -87,12 +92,41 @@ impl RateCap {
     pub(crate) fn cost(&self, request: &Request) -> [Duration; 2] {
         let bytes = frame_bytes(request, self.chroot_bytes);
         let padding = if bytes > UNPADDED_BYTES_MAX { PADDING_TRANSACTIONS } else { 0 };
-        self.cost_of(bytes as u64, u64::from(matches!(request, Request::Multi(_))) + padding)
+        let transactions = u64::from(matches!(request, Request::Multi(_))) + padding;
+        self.cost_of((bytes + compression_surcharge(request)) as u64, transactions)
     }
 
     pub(crate) fn cost_of(&self, bytes: u64, transactions: u64) -> [Duration; 2] {
         [(bytes, self.bytes_per_second), (transactions, self.transactions_per_second)].map(|(amount, rate)| {
             Duration::from_nanos(rate.map_or(0, |rate| amount.saturating_mul(1_000_000_000) / rate.max(1)))
         })
+    }
+}
+
+/// The bytes that a request is charged beyond its size, for znodes that compress by more than [`CAP_COMPRESSION_MAX`].
+fn compression_surcharge(request: &Request) -> usize {
+    let Request::Multi(ops) = request else { return 0 };
+    let surcharge = |data: &[u8]| (plain_len(data) / CAP_COMPRESSION_MAX).saturating_sub(data.len());
+    ops.iter().map(|op| if let Op::Create { data, .. } = op { surcharge(data) } else { 0 }).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use bequest_recovery::unstable::compress;
+
+    use super::*;
+
+    #[test]
+    fn a_cap_counts_stored_bytes_but_at_least_a_sixteenth_of_the_plain_ones() {
+        let cap = RateCap { bytes_per_second: Some(1), ..RateCap::default() };
+        let charged = |data| {
+            let request = Request::Multi(vec![Op::Create { path: "/segment".into(), data, ephemeral: false }]);
+            cap.cost(&request)[0].as_secs() as usize
+        };
+        let overhead = charged(bytes::Bytes::new());
+        let squares: String = (0..10_000u64).map(|number| (number * number).to_string()).collect();
+        let text = compress(squares.as_bytes()).expect("digits compress");
+        assert_eq!(charged(text.clone()), overhead + text.len());
+        assert_eq!(charged(compress(&vec![b'x'; 64_000]).expect("a run compresses")), overhead + 4_000);
     }
 }
