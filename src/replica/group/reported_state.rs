@@ -2,6 +2,7 @@
 //!
 //! The application can see faults that no check of a copy finds, so its report needs no confirmation. The report ends
 //! when a snapshot with less doubt replaces the state, with a start on an empty state, or when an operator accepts the state.
+//! If the replica has taken the fault over from a snapshot, only a snapshot without doubt ends its report.
 
 use bequest_recovery::unstable::Trust;
 
@@ -54,6 +55,15 @@ pub(super) fn reconcile(shared: &mut Shared, cx: &mut Context<'_>) -> Option<Str
         _ => {}
     }
     None
+}
+
+/// A snapshot has replaced the reported state. The notes say whether the report has ended, or has become a warning.
+pub(super) fn restored(shared: &mut Shared, cx: &mut Context<'_>) {
+    match shared.notes.get().report(cx.config.node.0).map(str::to_owned) {
+        None => shared.rebuild.end_report(),
+        Some(cause) if is_only_a_warning(shared, cx) => report(shared, cx, &cause),
+        Some(_) => {}
+    }
 }
 
 /// Whether this replica has taken over a snapshot that was recovered, but not reported. Its state is then as good as its

@@ -10,6 +10,7 @@ use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 use bequest_recovery::unstable::{Doubt, Trust};
 
+use super::reported_state;
 use super::shared::{Change, Replacement, Restoring, Shared};
 use crate::replica::context::Context;
 use crate::replica::event::NodeId;
@@ -167,8 +168,8 @@ pub(super) fn restored(shared: &mut Shared, cx: &mut Context<'_>, snapshot: Snap
         // The fallback snapshot may be what this replica failed on.
         shared.note(cx, Change::ReplaceSnapshotsBelow(snapshot.index));
     }
-    if was_reported && is_source(shared, cx.config.node) {
-        shared.rebuild.end_report();
+    if was_reported {
+        reported_state::restored(shared, cx);
     }
 }
 

@@ -176,6 +176,22 @@ async fn a_new_member_lets_writes_resume_and_does_not_pass_for_the_sound_one() -
 }
 
 #[tokio::test]
+async fn a_rebuild_from_a_recovered_state_keeps_pointing_to_the_copy_until_a_state_is_accepted() -> Result<()> {
+    for accepted in [1, 2] {
+        let mut pair = faulty_snapshots().await?;
+        overtake(&mut pair).await?;
+        pair.cluster.wipe(1).await?;
+        pair.cluster.restart(1).await?;
+        pair.fill(1).await?;
+        let warns = |reason: &str| reason.contains("the former state is saved") && !reason.contains("no snapshots");
+        pair.until("node 2 is rebuilt, and still warns", async || warns(&pair.status(2).reason)).await;
+        assert!(pair.cluster.admin().accept_state("test", accepted).await?);
+        pair.codes_become([ReasonCode::Ok; 2]).await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_state_that_was_recovered_from_its_own_faulty_snapshot_is_rebuilt_from_the_sound_member() -> Result<()> {
     let mut pair = garbled(&[1]).await?;
     pair.fill(1).await?;

@@ -99,6 +99,9 @@ pub trait Trust {
 
     /// Records that `snapshot` has replaced the state of `node`, in case it has less doubt. Its index then becomes the
     /// node's [`Notes::state_floor`], because a power loss can bring the old state back.
+    ///
+    /// A report from [`take_over`](Self::take_over) ends only if the snapshot has no doubt at all. That restore may
+    /// never have happened, so this snapshot may be the one that replaces the sound state.
     fn relieve(&mut self, node: u64, snapshot: SnapshotName);
 }
 
@@ -186,7 +189,11 @@ impl Trust for Notes {
     fn relieve(&mut self, node: u64, snapshot: SnapshotName) {
         let doubt = self.snapshot_doubt(snapshot);
         if !doubt.is_reported && doubt < self.state_doubt(node) {
+            let remaining = open_report(self, node)
+                .filter(|report| report.taken_over.is_some() && doubt != Doubt::NONE)
+                .map(|report| (node, Corruption { taken_over: Some(doubt), ..report.clone() }));
             self.remove_report(node, snapshot.index.saturating_sub(1));
+            self.corruptions.extend(remaining);
             set_recovered_from(self, node, doubt.recovered_from);
             let floor = self.rebuilt.entry(node).or_default();
             *floor = snapshot.index.max(*floor);
@@ -276,6 +283,20 @@ mod tests {
         notes.accept(2);
         assert_eq!([1, 2, 3].map(|node| notes.state_doubt(node)), [Doubt::NONE; 3]);
         assert_eq!([20, 30].map(|index| notes.snapshot_doubt(snapshot(index, 2))), [REPORTED, Doubt::NONE]);
+    }
+
+    #[test]
+    fn a_fault_that_was_taken_over_stays_reported_until_a_snapshot_has_no_doubt() {
+        let mut notes = reported();
+        notes.take_over(2, snapshot(20, 2), 12, "taken over");
+        notes.take_over(3, snapshot(20, 2), 0, "taken over");
+        notes.add_author(3, 3, 30, 20);
+        notes.relieve(2, snapshot(30, 3));
+        let recovered = Doubt { is_reported: false, recovered_from: 20 };
+        assert_eq!((notes.report(2), notes.state_doubt(2), notes.state_floor(2)), (Some("taken over"), recovered, 30));
+        notes.add_author(4, 4, 40, 30);
+        notes.relieve(2, snapshot(40, 4));
+        assert_eq!((notes.report(2), notes.state_doubt(2)), (None, Doubt::NONE));
     }
 
     #[test]

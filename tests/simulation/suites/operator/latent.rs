@@ -20,6 +20,7 @@ use rand::Rng;
 
 use super::{play, Action, Operator, ACTIONS, SETTLES_WITHIN};
 use crate::environment::bootstrap;
+use crate::faults::crash::Termination;
 use crate::faults::mix::{Micros, SECOND};
 
 const SEEDS: u64 = 150;
@@ -230,6 +231,48 @@ fn running(operator: &Operator) -> Vec<u64> {
 
 fn is_sound(operator: &Operator, node: u64) -> bool {
     !operator.is_corrupt(node) && operator.world.corruption.as_ref().is_some_and(|corruption| corruption.is_clean(node))
+}
+
+/// The notes report node 2 before it restores a reported snapshot. It crashes in between, so its state is still sound
+/// when a recovered snapshot replaces it.
+#[test]
+fn a_replica_says_that_it_took_a_fault_over_although_its_first_restore_was_interrupted() {
+    let mut interrupted = 0;
+    for mut operator in (0..12).map(Operator::new).filter(|operator| operator.world.durable) {
+        operator.start();
+        operator.has_latent_fault = true;
+        operator.act(Action::Remove, 3);
+        operator.recover();
+        operator.act(Action::Kill, 2);
+        operator.until("node 1 leads", |this| this.world.leader() == this.pid(1));
+        operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
+        fill(&mut operator, 1, "before the report");
+        scan(&mut operator, 1);
+        operator.until("the report is stored", |this| this.is_reported(1));
+
+        operator.world.start_process(super::place(2));
+        let deadline = operator.world.now + RESUMES_WITHIN;
+        // It needs no snapshot if the log is still there.
+        while !operator.is_reported(2) && !operator.has_caught_up() {
+            assert!(operator.world.now < deadline, "node 2 does not catch up: {}", operator.world.describe());
+            operator.pass(SECOND / 10_000);
+        }
+        if !operator.is_reported(2) || operator.is_corrupt(2) {
+            continue;
+        }
+        operator.world.terminate(operator.pid(2).expect("it runs"), Termination::Process);
+        interrupted += 1;
+
+        operator.act(Action::Wipe, 1);
+        fill(&mut operator, 1, "after the remedy");
+        operator.act(Action::Start, 2);
+        operator.until("node 2 has the fault", |this| this.is_corrupt(2) && this.has_caught_up());
+        operator.pass(SETTLES_WITHIN);
+        let reason = &operator.replica(2).and_then(|it| it.status.as_ref()).expect("it runs").reason;
+        assert!(reason.contains("the former state is saved") && !reason.contains("takes no snapshots"), "{reason}");
+        operator.recover();
+    }
+    assert!(interrupted > 0, "no restore was interrupted");
 }
 
 #[test]
