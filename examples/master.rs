@@ -41,7 +41,8 @@ async fn main() -> Result<(), Error> {
     // Agents learn this address from ZooKeeper.
     let node = builder.client_address(listener.local_addr()?.to_string()).open().await?;
     let registry = node.join_typed("masters", Registry::default()).await?;
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         result = stand_by(listener, registry) => result?,
         _ = terminate.recv() => {}

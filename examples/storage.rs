@@ -95,7 +95,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let routes = Router::new().route("/", post(open_session)).route("/{name}", get(read).post(append));
     let routes = routes.layer(DefaultBodyLimit::max(LARGE_PROPOSAL_BYTES_MAX)).with_state(objects.clone());
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         served = axum::serve(listener, routes) => served?,
         _ = terminate.recv() => {}

@@ -55,7 +55,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let routes = Router::new().route("/{seat}", get(look_up).put(reserve)).with_state(seats.clone());
     let listener = tokio::net::TcpListener::bind(http).await?;
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         served = axum::serve(listener, routes) => served?,
         _ = terminate.recv() => {}

@@ -61,7 +61,8 @@ pub fn handshakes(data: &[u8]) -> bool {
 #[cfg(feature = "etcd")]
 pub fn client_frames(data: &[u8]) -> bool {
     let scanned = |read_bytes| {
-        let (mut scanner, mut bytes) = (crate::port::preface::scanner::Scanner::default(), data.to_vec());
+        let mut scanner = crate::port::preface::scanner::Scanner::default();
+        let mut bytes = data.to_vec();
         bytes.chunks_mut(read_bytes).for_each(|read| scanner.scan(read));
         (scanner.progress(), bytes)
     };

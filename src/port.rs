@@ -93,9 +93,17 @@ impl PortServer {
     }
 
     fn with_limits(security: ClientPort, connections_max: usize, idle_max: Duration) -> Self {
-        let (phase, admission) = (watch::Sender::new(Phase::Starting), Arc::new(Admission::new(connections_max)));
-        let (unread_bytes, overloads, checked_at) = Default::default();
-        Self(Arc::new(Shared { security, idle_max, phase, admission, unread_bytes, overloads, checked_at }))
+        let phase = watch::Sender::new(Phase::Starting);
+        let admission = Arc::new(Admission::new(connections_max));
+        Self(Arc::new(Shared {
+            security,
+            idle_max,
+            phase,
+            admission,
+            unread_bytes: Default::default(),
+            overloads: Default::default(),
+            checked_at: Default::default(),
+        }))
     }
 
     /// Lets gRPC clients complete their connections.
@@ -142,7 +150,8 @@ impl PortServer {
         // A burst of connections overflows the usual backlog of 128, and every new client then waits for seconds.
         // The kernel reduces this to its own limit. After a failure, the former backlog still applies.
         let _ = socket2::SockRef::from(&listener).listen(i32::MAX);
-        let (shared, mut connections) = (&self.0, JoinSet::new());
+        let shared = &self.0;
+        let mut connections = JoinSet::new();
         let router = guard(router, &shared.security);
         let mut closing = std::pin::pin!(shared.reached(Phase::Closing));
         loop {
@@ -190,7 +199,8 @@ impl PortServer {
 
 /// A closing port stays open for load balancers alone. It must not look ready to others, or take their writes.
 async fn only_checks(request: Request, next: Next) -> Response {
-    let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
+    let path = request.uri().path();
+    let query = request.uri().query().unwrap_or_default();
     if path == "/health" && query.split('&').any(|pair| pair.split('=').next() == Some("balancer")) {
         return next.run(request).await;
     }

@@ -178,7 +178,8 @@ impl Store {
     /// # Errors
     /// If the database cannot be written, or a read has found it corrupt.
     pub fn commit(&mut self, applied: u64, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), Fault> {
-        let (changes, epoch) = (self.machine.keys.pending.len(), self.machine.keys.meta.epoch);
+        let changes = self.machine.keys.pending.len();
+        let epoch = self.machine.keys.meta.epoch;
         self.machine.commit(applied, rows)?;
         // The log of a restored group starts here, so an earlier state could not be rescued after a crash.
         if self.machine.keys.meta.epoch > epoch {

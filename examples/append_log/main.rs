@@ -41,7 +41,8 @@ async fn serve() -> Result<(), Box<dyn std::error::Error>> {
     let node = node.http(port).fast_failover(Duration::from_millis(60)).open().await?;
     let log = durable::join(&node, "log", "append-log", |context| Log::open(&context.dir().join("log"))).await?;
 
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     replica.set(log.clone());
     tokio::select! {
         _ = terminate.recv() => {}

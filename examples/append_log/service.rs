@@ -36,14 +36,16 @@ async fn append(replica: State<Replica>, Path((producer, first)): Path<(String, 
     let log = replica.get()?;
     // The body may be a repetition, so it is not added. Snapshots still succeed up to twice the limit.
     let status = log.client().status();
-    let (bytes, limit) = (status.state_bytes.unwrap_or(0).max(body.len() as u64), status.state_bytes_limit);
+    let bytes = status.state_bytes.unwrap_or(0).max(body.len() as u64);
+    let limit = status.state_bytes_limit;
     if bytes > limit {
         let text = format!("the log is full: bytes={bytes} limit={limit}; raise it with `bequest group limits`");
         return Err(HttpError::new(StatusCode::INSUFFICIENT_STORAGE, text));
     }
     let records: Vec<&[u8]> = body.chunks(RECORD_BYTES).collect();
     let propose = |at: usize| {
-        let (sequence, record) = (first.saturating_add(at as u64), ByteBuf::from(records[at]));
+        let sequence = first.saturating_add(at as u64);
+        let record = ByteBuf::from(records[at]);
         log.propose(Append { producer: producer.clone(), sequence, record })
     };
     let mut stored = 0;

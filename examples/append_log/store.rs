@@ -65,8 +65,15 @@ impl Log {
     /// That loses no write. The rows that remain tell the library which entries it must apply again.
     pub(crate) fn open(path: &Path) -> durable::Result<Self> {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
-        let (places, next_sequences, rows, uncommitted) = Default::default();
-        let mut log = Self { path: path.to_owned(), file, end: 0, places, next_sequences, rows, uncommitted };
+        let mut log = Self {
+            path: path.to_owned(),
+            file,
+            end: 0,
+            places: Default::default(),
+            next_sequences: Default::default(),
+            rows: Default::default(),
+            uncommitted: Default::default(),
+        };
         while let Some((batch, end)) = read_frame(&log.file, log.end)? {
             log.remember(batch, end);
         }
@@ -117,7 +124,8 @@ impl DurableStateMachine for Log {
         let rows = rows.iter().map(|(key, value)| (ByteBuf::from(&key[..]), value.as_deref().map(ByteBuf::from)));
         let batch = Batch { appends: std::mem::take(&mut self.uncommitted), rows: rows.collect() };
         let body = rmp_serde::to_vec(&batch)?;
-        let (length, checksum) = (u32::try_from(body.len())?, crc32c::crc32c(&body));
+        let length = u32::try_from(body.len())?;
+        let checksum = crc32c::crc32c(&body);
         let frame = [&length.to_le_bytes()[..], &checksum.to_le_bytes(), &body].concat();
         self.file.write_all_at(&frame, self.end)?;
         self.remember(batch, self.end + frame.len() as u64);

@@ -114,7 +114,8 @@ pub(crate) fn first_term(epoch: u64, ballot_version: i32) -> u64 {
 ///
 /// The first leader ends the last WAL that has a segment. Without one, it would write below [`WalName::ROOT`].
 pub(crate) fn create_first_wal(paths: &GroupPaths, uuid: Uuid, ballot: &Ballot, base: Position) -> [Op; 3] {
-    let (wal, index) = (WalName { term: ballot.term, node: ballot.node }, base.index + 1);
+    let wal = WalName { term: ballot.term, node: ballot.node };
+    let index = base.index + 1;
     let no_op = Entry { index, term: wal.term, ..Entry::default() };
     let (segment, _) = segment::encode(uuid, wal.term, 0, base, vec![no_op]);
     [

@@ -257,7 +257,8 @@ impl Election {
     /// Fails if this node still leads in `term` and would ignore a request to transfer to `target`.
     async fn check_target(&self, target: NodeId, term: u64) -> Result<(), ElectionError> {
         let link = with_timeout(self.links()).await?.into_iter().find(|link| link.node == target);
-        let (node, status) = (target.0, self.status());
+        let node = target.0;
+        let status = self.status();
         let Some(own) = status.leader.filter(|_| status.role == ReplicaRole::Leader && status.term == term) else {
             return Ok(());
         };
@@ -302,7 +303,8 @@ impl Election {
     }
 
     async fn wait_for<T>(&self, find: impl Fn(&Observations) -> Option<T>) -> Result<T, ElectionError> {
-        let (mut status, mut found) = (self.group.shared.status.clone(), None);
+        let mut status = self.group.shared.status.clone();
+        let mut found = None;
         let is_over = |seen: &Observations| {
             found = find(seen);
             found.is_some() || seen.role() == ReplicaRole::Stopped

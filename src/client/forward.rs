@@ -81,7 +81,9 @@ pub(crate) async fn write_encoded(
     caller: Caller,
     data: Bytes,
 ) -> Result<Committed<Answer>, ProposeError> {
-    let (shared, request, (answer, answered)) = (&group.shared, caller.request(data.len()), ProposeAnswer::channel());
+    let shared = &group.shared;
+    let request = caller.request(data.len());
+    let (answer, answered) = ProposeAnswer::channel();
     let start_by = request.arrived + caller.timeout;
     let deadline = if caller.awaits_outcome { request.arrived + TIMEOUT_MAX } else { start_by };
     let call = Call::Submit { group: shared.number, data, deadline, answer };
@@ -99,7 +101,8 @@ pub(super) async fn read(
     min_index: Option<u64>,
     mut query: Bytes,
 ) -> Result<Bytes, ReadError> {
-    let (shared, request) = (&group.shared, caller.request(query.len()));
+    let shared = &group.shared;
+    let request = caller.request(query.len());
     let deadline = request.arrived + caller.timeout;
     if min_index.is_some() {
         query = until(deadline, shared.reads_at.admit_bytes(query)).await.ok_or(Busy::NotApplied)?;

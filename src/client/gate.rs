@@ -41,8 +41,10 @@ mod tests {
 
     #[test]
     fn calls_beyond_the_bound_are_refused_until_earlier_ones_are_taken() {
-        let (calls, mebibytes) = (16_384, 16);
-        let (gate, full) = (Gate::new(calls, mebibytes << 20), 2 * mebibytes);
+        let calls = 16_384;
+        let mebibytes = 16;
+        let gate = Gate::new(calls, mebibytes << 20);
+        let full = 2 * mebibytes;
         let mut inside: Vec<Permits> = (0..full).map(|_| gate.enter((1 << 20) - 1).expect("room")).collect();
         assert_eq!(gate.enter(0).expect_err("full"), Busy::WaitingBytes);
         inside.pop();

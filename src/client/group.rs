@@ -253,8 +253,10 @@ impl Group {
 
     /// Queues a command. Not async, so that the thousands of futures that may be waiting stay small.
     fn submit(&self, command: Command) -> Result<(Waiting<'_>, oneshot::Receiver<ProposeResult>), ProposeError> {
-        let (flow, data) = (Flow::LeaderOnly.of_command(&command), self.encode(command)?);
-        let (timeout, (answer, answered)) = (self.shared.has_rate_cap.then_some(CAPPED_WAIT), ProposeAnswer::channel());
+        let flow = Flow::LeaderOnly.of_command(&command);
+        let data = self.encode(command)?;
+        let timeout = self.shared.has_rate_cap.then_some(CAPPED_WAIT);
+        let (answer, answered) = ProposeAnswer::channel();
         let request = Request { flow, bytes: data.len(), arrived: Instant::now(), timeout, fails_fast: true };
         let waiting = self.shared.writes.submit(request, Call::Propose { group: self.shared.number, data, answer });
         Ok((waiting.map_err(|refusal| self.leader_only_refusal(refusal))?, answered))

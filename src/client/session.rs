@@ -108,11 +108,13 @@ impl Request {
     /// As for [`send`](Self::send). [`ProposeError::OtherGroup`] if `group` is not the session's group.
     pub async fn send_to(&self, group: &Group) -> Result<Bytes, ProposeError> {
         // Session ids are log indexes, so another group may have an unrelated session with the same id.
-        let (expected, found) = (self.session.group.shared.uuid, group.shared.uuid);
+        let expected = self.session.group.shared.uuid;
+        let found = group.shared.uuid;
         if expected != found {
             return Err(ProposeError::OtherGroup { name: group.name().to_owned(), expected, found });
         }
-        let (numbers, command) = (self.numbers(), self.command.clone());
+        let numbers = self.numbers();
+        let command = self.command.clone();
         match self.session.forward_timeout {
             Some(_) => {
                 Ok(forward::write(group, self.session.caller(), Command::InSession(numbers, command)).await?.answer)

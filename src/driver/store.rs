@@ -48,7 +48,8 @@ impl Stores {
     /// Starts a request without blocking.
     pub(crate) fn submit(&mut self, StoreCall { id, url, request }: StoreCall) {
         let client = self.client(&url);
-        let (inbox, statistics) = (self.inbox.clone(), self.statistics.clone());
+        let inbox = self.inbox.clone();
+        let statistics = self.statistics.clone();
         self.runtime.spawn(async move {
             let (operation, object) = match &request {
                 Request::Put(..) => ("put", None),

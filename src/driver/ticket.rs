@@ -36,7 +36,8 @@ pub(crate) struct Applied {
 
 impl Applied {
     pub(crate) fn add(&mut self, bytes: usize) {
-        (self.entries, self.bytes) = (self.entries.wrapping_add(1), self.bytes.wrapping_add(bytes));
+        self.entries = self.entries.wrapping_add(1);
+        self.bytes = self.bytes.wrapping_add(bytes);
     }
 }
 

@@ -51,7 +51,8 @@ impl Backend for GroupBackend {
         let client = self.client.clone().with_flow(Flow::Connection(connection, lane), awaits_outcome);
         let timeout = timeout - timeout / 20;
         Box::pin(async move {
-            let (began, client) = (Instant::now(), client.with_timeout(timeout));
+            let began = Instant::now();
+            let client = client.with_timeout(timeout);
             // Such a write would stay queued for a whole outage, so it starts only once a leader answers.
             if awaits_outcome && !client.group().shared.status.borrow().is_served() {
                 client.barrier().await.map_err(of_read)?;
@@ -72,8 +73,11 @@ impl Backend for GroupBackend {
     fn status(&self) -> BackendStatus {
         let group = self.client.status();
         let mut status = BackendStatus::default();
-        (status.cluster_id, status.member_id, status.term) = (self.cluster_id, self.node, group.term);
-        (status.commit_index, status.applied_index) = (group.commit_index, group.applied_index);
+        status.cluster_id = self.cluster_id;
+        status.member_id = self.node;
+        status.term = group.term;
+        status.commit_index = group.commit_index;
+        status.applied_index = group.applied_index;
         status.leader = group.serving_leader().map(|leader| leader.node.0);
         // A short pause of a follower's disk moves new clients away, but must not end the calls and watches of the others.
         let is_brief = self.client.group().shared.status.borrow().service().is_ok_and(|it| it.is_briefly_stuck);
@@ -123,7 +127,8 @@ fn describe(Member { node, addresses, .. }: Member) -> proto::Member {
     let mut member = proto::Member { id: node.0, ..proto::Member::default() };
     if let Some(addresses) = addresses {
         member.name = format!("node-{}", node.0);
-        (member.peer_urls, member.client_urls) = (urls(addresses.peer), urls(addresses.client));
+        member.peer_urls = urls(addresses.peer);
+        member.client_urls = urls(addresses.client);
     }
     member
 }

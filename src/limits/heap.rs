@@ -68,7 +68,8 @@ pub fn zookeeper_heap_bytes(limits: &Limits) -> u64 {
 
 /// Like [`zookeeper_heap_bytes`], for several groups on one ensemble.
 pub(crate) fn heap_bytes_of_groups(shares: impl IntoIterator<Item = Limits>) -> u64 {
-    let (mut sum, mut largest_state) = (Limits::default(), 0);
+    let mut sum = Limits::default();
+    let mut largest_state = 0;
     for share in shares {
         sum = combine(&sum, &share, u64::saturating_add);
         largest_state = share.state_bytes.max(largest_state);

@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn fitted_limits_are_valid_and_use_most_of_the_room() {
-        let (range, peak) = (LimitRange::new(&LOWEST, DEFAULT_LIMITS), |limits: &Limits| Usage::peak(limits, 2));
+        let range = LimitRange::new(&LOWEST, DEFAULT_LIMITS);
+        let peak = |limits: &Limits| Usage::peak(limits, 2);
         for seed in 0..5000 {
             let mut random = StdRng::seed_from_u64(seed);
             let mut draw = |shift_min| random.random::<u64>() >> random.random_range(shift_min..shift_min + 18);

@@ -38,7 +38,9 @@ const SNAPSHOT_ATTEMPTS: usize = 3;
 pub(super) async fn audit_local_log(audit: &SessionAudit, store: &Store, log: &LocalGroup) -> Result<(), JoinError> {
     let mut next = audit.indexes().start.max(log.entries.base().index + 1);
     let end = audit.indexes().end.min(log.entries.last().index + 1);
-    let (audit, store, group) = (audit.clone(), store.clone(), log.uuid.0);
+    let audit = audit.clone();
+    let store = store.clone();
+    let group = log.uuid.0;
     let scan = runtime::spawn_blocking(move || {
         while next < end {
             let page = store.entries(group, next, end, PAGE_BYTES);
@@ -95,7 +97,8 @@ impl Snapshots<'_> {
         else {
             return Ok(false);
         };
-        let (mut complete, mut has_catalog) = (true, false);
+        let mut complete = true;
+        let mut has_catalog = false;
         for name in newest.into_iter().chain(previous) {
             let stored = self.get(self.paths.manifest(name.index, name.term)).await;
             complete &= match stored.and_then(|bytes| open_manifest(&bytes, Some(self.group)).ok()) {
@@ -138,7 +141,8 @@ impl Snapshots<'_> {
         let shown = catalog.snapshots.iter().map(|snapshot| snapshot.end.index).rfind(|index| *index < claimed.end);
         let first = claimed.start.max(shown.map_or(0, |index| index + 1));
         let is_needed = |log: &&Extent| {
-            let (start, end) = (first.max(log.after + 1), claimed.end.min(log.end.index + 1));
+            let start = first.max(log.after + 1);
+            let end = claimed.end.min(log.end.index + 1);
             start < end && !(self.in_local_log.contains(&start) && self.in_local_log.contains(&(end - 1)))
         };
         let mut objects = Vec::new();

@@ -102,7 +102,8 @@ impl HttpServer {
     /// Starts to serve, and makes the port the node's client address unless it has one.
     pub(super) async fn start(options: HttpPort, settings: &mut Settings) -> Result<Self, OpenError> {
         let HttpPort { listen, security, extend } = options;
-        let (zookeeper, listen) = (settings.check()?, endpoint::listen("http", &listen)?);
+        let zookeeper = settings.check()?;
+        let listen = endpoint::listen("http", &listen)?;
         let workers = Workers::start(extend.is_some()).map_err(OpenError::Thread)?;
         let bound = workers.runtime().spawn(bind(listen.to_owned())).await.unwrap_or_else(|error| Err(error.into()));
         let (address, listener) =

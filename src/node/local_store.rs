@@ -15,7 +15,8 @@ use crate::replica::event::LocalGroup;
 /// Opens the store and reads every log, so that corruption is found while it can still be repaired from ZooKeeper.
 /// Returns the groups that have a log.
 pub(super) async fn open_store(settings: &Settings) -> Result<(Store, HashMap<String, GroupUuid>), OpenError> {
-    let (dir, options) = (settings.data_dir.clone(), settings.storage.clone());
+    let dir = settings.data_dir.clone();
+    let options = settings.storage.clone();
     let opened = runtime::spawn_blocking(move || -> Result<_, StorageError> {
         let mut attempts = 0;
         loop {

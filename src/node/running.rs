@@ -188,7 +188,8 @@ impl Node {
     ) -> Result<Group, JoinError> {
         let reserved = self.reserve(name).await?;
         let (uuid, genesis) = self.genesis(name, Some(api)).await?;
-        let (store, label) = (self.store.clone(), api.to_owned());
+        let store = self.store.clone();
+        let label = api.to_owned();
         let initial_limits = genesis.limits.clone().unwrap_or_else(default_limits);
         let opening = reserved.machine_opening();
         let opened = runtime::spawn_blocking(move || {
@@ -367,7 +368,8 @@ impl Node {
         bind_to: Option<Uuid>,
     ) -> Result<Prepared, JoinError> {
         let name = &reserved.name;
-        let (pool, stored) = (self.start_threads()?, self.cleaner.stored(name));
+        let pool = self.start_threads()?;
+        let stored = self.cleaner.stored(name);
         // Report a foreign data directory before a foreign state, because it is the more general mistake.
         if let Some(local) = stored.filter(|local| *local != uuid) {
             return Err(GroupError::OtherGroup { name: name.clone(), local, found: uuid }.into());
@@ -405,7 +407,8 @@ impl Node {
         // Reserve first: only one state machine may have the state open.
         let reserved = self.reserve(name).await?;
         let (uuid, genesis) = self.genesis(name, None).await?;
-        let (store, opening) = (self.store.clone(), reserved.machine_opening());
+        let store = self.store.clone();
+        let opening = reserved.machine_opening();
         let opened = runtime::spawn_blocking(move || {
             KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, opening, genesis))
         });

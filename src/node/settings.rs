@@ -315,7 +315,10 @@ mod tests {
             ("id", |config| config.id = 1 << 63),
             ("listen", |config| config.listen = "7000".into()),
             ("listen", |config| config.listen = "0.0.0.0:7000".into()),
-            ("advertise", |config| (config.listen, config.advertise) = ("h:0".into(), Some("h:7000".into()))),
+            ("advertise", |config| {
+                config.listen = "h:0".into();
+                config.advertise = Some("h:7000".into());
+            }),
             ("advertise", |config| config.advertise = Some("somewhere".into())),
             ("election_timeout", |config| config.election_timeout = Duration::from_millis(89)),
             ("segment_bytes", |config| config.segment_bytes = 1024 * 1024),

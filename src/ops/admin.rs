@@ -76,7 +76,8 @@ impl Admin {
     /// # Errors
     /// As for [`connect`](Self::connect).
     pub async fn connect_with(address: &str, credentials: Credentials) -> Result<Self, AdminError> {
-        let (legacy, address) = (Address::legacy(address), address.parse()?);
+        let legacy = Address::legacy(address);
+        let address = address.parse()?;
         let connection = Arc::new(Connection::open(&address, &credentials));
         if let Some(legacy) = legacy {
             let checked = runtime::timeout(TIMEOUT, connection.refuse_cluster_at(&legacy)).await;
@@ -170,7 +171,8 @@ impl Admin {
     /// Compares a group with its hard quota, in a line for each finding. There is none without a quota.
     #[doc(hidden)]
     pub async fn quota_report(&self, name: &str) -> Result<Vec<String>, AdminError> {
-        let (zk, group) = (&*self.connection, self.footprint(name).await?);
+        let zk = &*self.connection;
+        let group = self.footprint(name).await?;
         let (report, gap) = match Quota::find(zk, name).await {
             Ok(Some(quota)) => {
                 let budget = Box::pin(Budget::read(zk, quota, name, &Box::pin(Census::read(zk)).await)).await;

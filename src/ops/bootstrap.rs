@@ -120,7 +120,9 @@ pub(crate) struct NewGroup<'a> {
 
 impl<'a> NewGroup<'a> {
     pub(crate) fn new(group: &'a GroupBuilder) -> Result<Self, BootstrapError> {
-        let (name, level, api) = (group.name.as_str(), group.level, group.api.as_deref());
+        let name = group.name.as_str();
+        let level = group.level;
+        let api = group.api.as_deref();
         let store = group.store.clone().transpose().map_err(BootstrapError::StoreUrl)?;
         let limits = group.limits.clone().unwrap_or_else(if store.is_some() {
             default_limits_with_store
@@ -128,7 +130,9 @@ impl<'a> NewGroup<'a> {
             default_limits
         });
         if limits.wal_bytes < group.wal_bytes_min {
-            let (given, min, max) = (limits.wal_bytes, group.wal_bytes_min, WAL_BYTES_MAX);
+            let given = limits.wal_bytes;
+            let min = group.wal_bytes_min;
+            let max = WAL_BYTES_MAX;
             return Err(BootstrapError::Limit { what: "wal_bytes", given, min, max });
         }
         if !valid_group_name(name) {
@@ -203,7 +207,9 @@ impl<'a> NewGroup<'a> {
             // The group exists, or its creation reports the same failure.
             _ => return Ok(()),
         }
-        let (name, limits, members) = (self.name.to_owned(), self.limits.clone(), self.voters.len());
+        let name = self.name.to_owned();
+        let limits = self.limits.clone();
+        let members = self.voters.len();
         let group = Footprint { name, limits, members, has_store: self.store.is_some(), snapshot_bytes: 0 };
         let budget = Budget::find(zk, &group).await.map_err(|error| from_admin(zk, error))?;
         let Some(budget) = budget.filter(|budget| !budget.holds(&group)) else { return Ok(()) };
@@ -241,7 +247,8 @@ impl<'a> NewGroup<'a> {
                 }
             };
             let foreign = |error| BootstrapError::Foreign { path: path.clone(), error };
-            let ((genesis, api), operation) = (decode_genesis(&data).map_err(foreign)?, zk.operation());
+            let (genesis, api) = decode_genesis(&data).map_err(foreign)?;
+            let operation = zk.operation();
             match admin::read(&operation, self.name).await {
                 // This call created it, by an attempt whose reply was lost or by reusing the name.
                 Ok(view) if view.uuid == self.uuid => return Ok(Bootstrapped::Created),
@@ -285,7 +292,8 @@ impl<'a> NewGroup<'a> {
 
     /// Accepts a request without a store if the group can have been created without one, and moved since.
     fn compare_store(&self, view: &GroupView) -> Result<(), BootstrapError> {
-        let (given, found) = (self.store.as_ref().map(Location::to_string), view.snapshot_store().map(str::to_owned));
+        let given = self.store.as_ref().map(Location::to_string);
+        let found = view.snapshot_store().map(str::to_owned);
         let fitted_zookeeper = view.genesis.limits.iter().all(|limits| check_limits(limits).is_ok());
         if given == found || (given.is_none() && view.ballot.revision() > 0 && fitted_zookeeper) {
             return Ok(());
@@ -303,7 +311,8 @@ impl<'a> NewGroup<'a> {
     ) -> Result<Bootstrapped, BootstrapError> {
         let name = self.name.to_owned();
         if self.api != api {
-            let (given, found) = (self.api.map(str::to_owned), api.map(str::to_owned));
+            let given = self.api.map(str::to_owned);
+            let found = api.map(str::to_owned);
             return Err(BootstrapError::OtherApi { name, given, found });
         }
         if self.voters != genesis.voters && self.voters != voters {

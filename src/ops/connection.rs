@@ -88,7 +88,8 @@ impl Connection {
 
     /// Opens a session with the chroot in `config`, below which the cluster is at `cluster_path`.
     pub(super) fn start(config: Config, cluster_path: &str, credentials: &Credentials) -> Self {
-        let (address, mut options) = (config.address.to_string(), Options::default());
+        let address = config.address.to_string();
+        let mut options = Options::default();
         options.security = Some(credentials.for_zookeeper(&config.address));
         options.cluster_path = Some(cluster_path.to_owned());
         let connection = Self::on_keeper(|sink| {
@@ -102,7 +103,9 @@ impl Connection {
     pub(super) fn on_keeper(start: impl FnOnce(Sink) -> Arc<dyn Keeper>) -> Self {
         let (waiting, state, changed) = <(Arc<Waiting>, Arc<Mutex<State>>, Arc<Notify>)>::default();
         let sink = {
-            let (waiting, state, changed) = (waiting.clone(), state.clone(), changed.clone());
+            let waiting = waiting.clone();
+            let state = state.clone();
+            let changed = changed.clone();
             move |event| {
                 if waiting.intercept(event).is_some_and(|event| lock(&state).observe(event)) {
                     changed.notify_one();
@@ -111,8 +114,16 @@ impl Connection {
         };
         let keeper = start(Box::new(sink));
         let requester = Requester::new(&keeper, waiting);
-        let (address, root, credentials) = ("in-process".to_owned(), String::new(), Credentials::new());
-        Self { _keeper: keeper, requester, address, root, credentials, state, changed }
+        let address = "in-process".to_owned();
+        Self {
+            _keeper: keeper,
+            requester,
+            address,
+            root: String::new(),
+            credentials: Credentials::new(),
+            state,
+            changed,
+        }
     }
 
     /// Shares the session with the cluster at another path.

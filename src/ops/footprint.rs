@@ -27,7 +27,8 @@ impl Footprint {
     pub(super) async fn read(zk: &Connection, view: &GroupView) -> Self {
         // Without a readable manifest, the limits alone decide. The doctor's rebirth check reports it.
         let snapshot_bytes = admin::move_progress(&zk.operation(), view).await.map_or(0, MoveProgress::zookeeper_bytes);
-        let (members, has_store) = (view.members().len(), view.snapshot_store().is_some());
+        let members = view.members().len();
+        let has_store = view.snapshot_store().is_some();
         Self { name: view.name.clone(), limits: view.limits(), members, has_store, snapshot_bytes }
     }
 
@@ -69,7 +70,8 @@ impl Census {
     }
 
     async fn add_groups(&mut self, zk: &Connection) -> Result<(), AdminError> {
-        let (names, mut result) = (admin::list_groups(&zk.operation()).await?, Ok(()));
+        let names = admin::list_groups(&zk.operation()).await?;
+        let mut result = Ok(());
         self.deleted = names.deleted;
         let read = |name: String| async move {
             let view = admin::read(&zk.operation(), &name).await?;

@@ -35,7 +35,8 @@ pub struct GroupBuilder {
 impl GroupBuilder {
     /// Describes a group with default limits, whose snapshots are in ZooKeeper.
     pub fn new(name: impl Into<String>, members: &[u64]) -> Self {
-        let (name, members) = (name.into(), members.to_vec());
+        let name = name.into();
+        let members = members.to_vec();
         Self {
             name,
             members,

@@ -68,7 +68,8 @@ impl Quota {
             return Ok(TreeSize::read(zk, census.deleted.iter().map(genesis).collect()).await?.usage);
         }
         let paths = |of: &Census| of.groups.iter().map(|group| genesis(&group.name)).chain([NODES.into()]).collect();
-        let (before, mut peaks) = (self.used(zk).await?, Usage::default());
+        let before = self.used(zk).await?;
+        let mut peaks = Usage::default();
         let mut known = TreeSize::read(zk, paths(census)).await?.usage;
         for cluster in self.other_clusters(zk).await? {
             let census = Box::pin(Census::read(&cluster)).await;
@@ -89,7 +90,8 @@ impl Quota {
 
     /// Searches the first readable znodes under the quota, breadth first.
     async fn other_clusters(&self, zk: &Connection) -> Result<Vec<Connection>, AdminError> {
-        let (mut open, mut clusters) = (VecDeque::from([self.path.clone()]), Vec::new());
+        let mut open = VecDeque::from([self.path.clone()]);
+        let mut clusters = Vec::new();
         for _ in 0..SEARCHED_ZNODES_MAX {
             let Some(path) = open.pop_front() else { break };
             let mut names = match footprint::children(zk, &path).await {
@@ -135,7 +137,9 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) async fn read(zk: &Connection, quota: Quota, group: &str, census: &Census) -> Self {
-        let (mut taken, mut gap, is_shared) = (Usage::default(), None, quota.path.len() < zk.root().len());
+        let mut taken = Usage::default();
+        let mut gap = None;
+        let is_shared = quota.path.len() < zk.root().len();
         if quota.path != group_path(zk, group) {
             gap = census.failure.clone().map(Unreadable::Request);
             match quota.foreign(zk, census).await {
@@ -186,7 +190,8 @@ impl Budget {
     }
 
     pub(super) fn describe(&self, group: &Footprint) -> String {
-        let (path, name) = (&self.quota.path, &group.name);
+        let path = &self.quota.path;
+        let name = &group.name;
         let [limit, peak, taken] = [self.quota.limit, group.peak(), self.taken].map(|usage| self.quota.amount(usage));
         let rest =
             if self.taken.znodes > 0 { format!(", beside {taken} for other groups and data") } else { "".into() };
@@ -195,7 +200,8 @@ impl Budget {
 
     /// Says what to do about a group that the budget does not hold.
     pub(super) fn remedy(&self, group: &Footprint) -> String {
-        let (Quota { path, limit }, needed) = (&self.quota, self.taken.plus(group.peak()));
+        let Quota { path, limit } = &self.quota;
+        let needed = self.taken.plus(group.peak());
         let parts = [('B', needed.bytes, limit.bytes), ('N', needed.znodes, limit.znodes)];
         let exceeded = parts.iter().filter(|(_, needed, limit)| needed > limit);
         let commands: Vec<_> =

@@ -59,7 +59,8 @@ impl Admission {
 
     /// Adds a provisional connection, even beyond the limit.
     pub(super) fn enter(self: &Arc<Self>, address: IpAddr) -> Place {
-        let (mut table, abort) = (lock(&self.table), Arc::<Notify>::default());
+        let mut table = lock(&self.table);
+        let abort = Arc::<Notify>::default();
         table.arrivals += 1;
         table.provisional += 1;
         let arrival = table.arrivals;

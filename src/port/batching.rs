@@ -39,7 +39,8 @@ struct Counts {
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
     fn execute(&self, stream: F) {
-        let (starting, ending) = (self.0.clone(), self.0.clone());
+        let starting = self.0.clone();
+        let ending = self.0.clone();
         for count in [&self.0.open, &self.0.unstarted, &self.0.opened] {
             count.fetch_add(1, SeqCst);
         }
@@ -103,7 +104,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_reads_nothing_until_its_streams_have_started() {
-        let (streams, mut most) = (Streams::default(), 0);
+        let streams = Streams::default();
+        let mut most = 0;
         let flood = async {
             for _ in 0..100 {
                 poll_fn(|context| streams.poll_turn(context)).await;
@@ -119,7 +121,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn responses_that_are_ready_together_share_a_write() {
         let connection = tokio::spawn(async {
-            let (streams, (sender, mut responses)) = (Streams::default(), mpsc::unbounded_channel());
+            let streams = Streams::default();
+            let (sender, mut responses) = mpsc::unbounded_channel();
             for sender in vec![sender; 32] {
                 streams.execute(async move { sender.send(()).expect("the connection is open") });
             }

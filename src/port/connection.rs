@@ -59,7 +59,9 @@ struct Connection {
 }
 
 pub(super) async fn serve(port: Arc<Shared>, router: Router, stream: TcpStream, from: SocketAddr, place: Place) {
-    let (abort, etcd, streams) = (place.abort.clone(), etcd::Connection::default(), Streams::default());
+    let abort = place.abort.clone();
+    let etcd = etcd::Connection::default();
+    let streams = Streams::default();
     tokio::select! {
         () = streams.clone().batch(Box::pin(run(port, router, stream, from, place, etcd.clone(), streams))) => {}
         () = abort.notified() => {}
@@ -76,7 +78,8 @@ async fn run(
     etcd: etcd::Connection,
     streams: Streams,
 ) {
-    let (exemption, unread) = (IdleExemption::default(), Unread::new(port.unread_bytes.clone()));
+    let exemption = IdleExemption::default();
+    let unread = Unread::new(port.unread_bytes.clone());
     let socket = Socket::new(stream, port.idle_max, exemption.clone(), unread.clone(), streams.clone());
     let Some(accepted) = port.security.accept(socket, from).await else { return };
     let mut stream = Scanned::new(accepted.stream);
@@ -122,7 +125,8 @@ impl Connection {
         let mut request = RequestBody::wrap(request, self.unread.clone());
         request.extensions_mut().insert(self.caller);
         request.extensions_mut().insert(self.etcd.clone());
-        let (api, is_http2) = (Api::of(&request), request.version() == Version::HTTP_2);
+        let api = Api::of(&request);
+        let is_http2 = request.version() == Version::HTTP_2;
         let is_read = request.method().is_safe();
         let checked = self.check(&request, api);
         // The gateway's watches and locks, and a rebuild, may be silent for any length of time. HTTP/1.1 has no pings.

@@ -40,7 +40,8 @@ impl Overloads {
             return;
         }
         *logged = Some(Instant::now());
-        let (total, (cause, message)) = (*count, TEXTS[overload as usize]);
+        let total = *count;
+        let (cause, message) = TEXTS[overload as usize];
         drop(tallies);
         tracing::warn!(%cause, total, "{message}: {detail}");
     }

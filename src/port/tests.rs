@@ -38,8 +38,8 @@ struct Port {
 impl Port {
     async fn starting(security: ClientPort) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a loopback port");
-        let (address, server) =
-            (listener.local_addr().expect("bound"), PortServer::with_limits(security, 32, IDLE_MAX));
+        let address = listener.local_addr().expect("bound");
+        let server = PortServer::with_limits(security, 32, IDLE_MAX);
         let router = Router::new()
             .route("/health", get("healthy"))
             .route("/large", any(LARGE))
@@ -203,7 +203,8 @@ async fn a_full_port_refuses_new_clients_and_serves_monitoring() {
 #[tokio::test]
 async fn connections_without_credentials_cannot_keep_others_out() {
     let (security, _file) = with_token();
-    let (port, mut crowd) = (Port::ready(security).await, Vec::new());
+    let port = Port::ready(security).await;
+    let mut crowd = Vec::new();
     let rejected = [preface(), frame(HEADERS, END_HEADERS | END_STREAM, 1, &block("/echo"))].concat();
     for opening in [&b""[..], b"GET /ec", b"GET /health HTTP/1.1\r\n\r\n", &preface(), &rejected] {
         for _ in 0..40 {
@@ -250,7 +251,8 @@ async fn an_early_refusal_does_not_reset_an_http2_stream() {
 async fn unread_responses_of_any_size_are_limited_for_each_connection() {
     let port = Port::ready(ClientPort::default()).await;
     for (path, at_least) in [("/large", 60), ("/small", 10_000)] {
-        let (mut slow, mut unread) = (port.http2(0).await, Vec::new());
+        let mut slow = port.http2(0).await;
+        let mut unread = Vec::new();
         while unread.last().is_none_or(|last: &Response<_>| last.status() == 200) {
             assert!(unread.len() < at_least * 2, "{path} is never refused");
             unread.push(call(&mut slow, path).await);
@@ -288,7 +290,8 @@ async fn pipelined_requests_wait_for_their_client() {
 #[tokio::test]
 async fn a_client_that_reads_not_even_its_refusals_is_disconnected() {
     let (security, _file) = with_token();
-    let (port, socket) = (Port::ready(security).await, TcpSocket::new_v4().expect("a socket"));
+    let port = Port::ready(security).await;
+    let socket = TcpSocket::new_v4().expect("a socket");
     socket.set_recv_buffer_size(4096).expect("a buffer");
     let mut stream = socket.connect(port.address).await.expect("it listens");
     stream.write_all(&preface()).await.expect("it is open");
@@ -334,7 +337,8 @@ async fn only_gateway_calls_and_rebuilds_outlast_the_idle_timeout() {
     // The requests are sent first, so that a slow host cannot time a connection out before them.
     let gateway = port.send("POST /v3/watch HTTP/1.1\r\n\r\n").await;
     let rebuild = port.send("POST /rebuild HTTP/1.1\r\n\r\n").await;
-    let (other, silent) = (port.send("POST /kv/a HTTP/1.1\r\n\r\n").await, port.send("").await);
+    let other = port.send("POST /kv/a HTTP/1.1\r\n\r\n").await;
+    let silent = port.send("").await;
     let mut dripping = port.send("GET /").await;
     tokio::spawn(port.server.serve(listener, Router::new().fallback(quiet)));
     soon(async {

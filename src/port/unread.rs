@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_full_node_refuses_large_responses_but_not_small_ones() {
-        let (node, limit) = (Arc::<AtomicUsize>::default(), Limit { connection_bytes: 2 << 20, node_bytes: 3 << 20 });
+        let node = Arc::<AtomicUsize>::default();
+        let limit = Limit { connection_bytes: 2 << 20, node_bytes: 3 << 20 };
         let [first, second, third] = [(); 3].map(|()| Unread::new(node.clone()));
         let rest = first.charge_body(vec![0; 2 << 20].into()).slice(1..);
         assert!(!first.has_room(0, limit) && !first.is_hopeless(limit) && second.has_room(512 << 10, limit));

@@ -40,7 +40,8 @@ pub fn messages(data: &[u8]) -> bool {
     let (mut engine, mut holder) = engine(&mut source);
     let mut accepted = false;
     // `write` numbers the disk writes, and `written` is the last one that has completed.
-    let (mut write, mut written) = (1, 0);
+    let mut write = 1;
+    let mut written = 0;
     while !source.is_empty() {
         match source.pick(8) {
             0 => {
@@ -78,7 +79,8 @@ pub fn messages(data: &[u8]) -> bool {
 
 /// Validates a message as the replica does, and passes it to raft-rs only if it is valid.
 fn step(engine: &mut Engine, holder: Holder, message: Message, peer: NodeId) -> bool {
-    let (commit, term) = (engine.commit(), engine.term());
+    let commit = engine.commit();
+    let term = engine.term();
     let fits = judge(&message, peer, OWN, engine, holder) == Judgement::Step;
     if fits {
         // This check must not panic, and raft-rs must cope with the message whatever its result.
@@ -126,7 +128,8 @@ fn engine(source: &mut Source<'_>) -> (Engine, Holder) {
     if !leads {
         return (engine, Holder { term: ballot, node: 2 });
     }
-    let (mut write, mut written) = (0, 0);
+    let mut write = 0;
+    let mut written = 0;
     engine.follow(ballot - 1);
     settle(&mut engine, &mut write, &mut written);
     assert!(engine.campaign(ballot), "the holder of a ballot wins with the witnesses alone");

@@ -110,7 +110,8 @@ pub struct MemberLink {
 impl MemberLink {
     /// Its readiness, if it is linked and has not stopped.
     pub(crate) fn readiness(&self) -> Option<super::status::Readiness> {
-        let (unready, takeover_time) = (self.unready, self.takeover_time.unwrap_or_default());
+        let unready = self.unready;
+        let takeover_time = self.takeover_time.unwrap_or_default();
         self.silent_for.filter(|_| self.stopped.is_none()).map(|_| super::status::Readiness { unready, takeover_time })
     }
 }

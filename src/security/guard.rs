@@ -35,7 +35,8 @@ async fn check(
     request: Request,
     next: Next,
 ) -> Response {
-    let (method, path) = (request.method(), request.uri().path());
+    let method = request.method();
+    let path = request.uri().path();
     #[cfg(feature = "etcd")]
     if bequest_etcd::is_call(path) {
         return etcd::check(&port, caller, request, next).await;

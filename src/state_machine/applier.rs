@@ -269,7 +269,8 @@ impl Applier {
         mut enough: impl FnMut() -> bool,
         observe: &mut Observer<'_>,
     ) -> Result<Vec<(Token, Answer)>, GroupError> {
-        let (mut answers, before) = (Vec::new(), self.resumable());
+        let mut answers = Vec::new();
+        let before = self.resumable();
         for Apply { entry, token } in entries {
             let expected = self.applied + 1;
             assert_eq!(entry.index, expected, "committed entries are applied in order, each once");
@@ -528,7 +529,8 @@ impl Applier {
         }
         let Self { machine, sessions, state_limit, time, version, digests, run, applied, bind_to, .. } = self;
         let machine = guard("restore", || machine.restore())?.map_err(|error| failure(&error))?;
-        let (bind_to, preamble) = (*bind_to, Preamble::Header);
+        let bind_to = *bind_to;
+        let preamble = Preamble::Header;
         Ok(Restoring { machine, sessions, state_limit, time, version, digests, run, applied, bind_to, preamble })
     }
 }
@@ -637,7 +639,8 @@ impl Restoring<'_> {
             return Err(MachineError::new(format!("snapshot of another index: found={found} expected={applied}")));
         }
         let table = SessionTable::from_rows(&rows, applied).map_err(|error| MachineError::new(error.to_string()))?;
-        let (state_limit, time) = (LIMIT_ROW.stored(state_limit), TIME_ROW.stored(time_nanos));
+        let state_limit = LIMIT_ROW.stored(state_limit);
+        let time = TIME_ROW.stored(time_nanos);
         let version = VERSION_ROW.stored(Some(version.into()));
         rows.extend([state_limit.encode(), time.encode(), version.encode()].into_iter().flatten());
         rows.extend(self.bind_to.map(|group| Binding::new(group, applied, &table).to_row()));
@@ -645,7 +648,8 @@ impl Restoring<'_> {
         guard("restore", || machine.finish(applied, &rows)).map_err(|error| MachineError::new(error.to_string()))??;
         *self.sessions = table;
         *self.state_limit = StateLimit::new(state_limit);
-        (self.time.row, self.version.row) = (time, version);
+        self.time.row = time;
+        self.version.row = version;
         self.digests.iter_mut().for_each(|recorded| *recorded = Digests::default());
         if !planted!(RunSurvivesRestore) {
             self.run.discard();

@@ -43,7 +43,8 @@ impl Binding {
     }
 
     fn decode(mut value: &[u8]) -> Result<Self, GroupError> {
-        let (bytes, format) = (value.len(), value.try_get_u8().unwrap_or(0));
+        let bytes = value.len();
+        let format = value.try_get_u8().unwrap_or(0);
         if (bytes, format) != (VALUE_BYTES, FORMAT) {
             let message = format!(
                 "cannot read the state machine's group row: format={format} bytes={bytes}, expected format={FORMAT} \

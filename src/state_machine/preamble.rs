@@ -48,7 +48,8 @@ impl Header {
     /// Also returns the length of the rows.
     fn decode(bytes: &[u8]) -> Result<(Self, u64), MachineError> {
         let mut fields = bytes.strip_prefix(HEADER_MAGIC).unwrap_or_default();
-        let (mut format, mut version) = (fields.try_get_u8().unwrap_or(0), FIRST_VERSION);
+        let mut format = fields.try_get_u8().unwrap_or(0);
+        let mut version = FIRST_VERSION;
         if format == 4 {
             version = fields.try_get_u32_le().ok().filter(|version| *version > FIRST_VERSION).unwrap_or(0);
             format = fields.try_get_u8().unwrap_or(0);
@@ -56,7 +57,8 @@ impl Header {
         if version == 0 || !matches!((format, fields.len()), (1, 16) | (2, 24) | (3, 24 | 32)) {
             return Err(MachineError::new("snapshot header unknown; run a newer release here"));
         }
-        let (applied, rows_bytes) = (fields.get_u64_le(), fields.get_u64_le());
+        let applied = fields.get_u64_le();
+        let rows_bytes = fields.get_u64_le();
         let time_nanos = (format == 3).then(|| fields.get_u64_le());
         Ok((Self { applied, state_limit: fields.try_get_u64_le().ok(), time_nanos, version }, rows_bytes))
     }
@@ -128,7 +130,8 @@ fn verify_crc(chunk: &[u8]) -> Result<&[u8], MachineError> {
     let Some((bytes, crc)) = chunk.split_last_chunk::<CRC_BYTES>() else {
         return Err(MachineError::new(format!("snapshot chunk cut short: bytes={}", chunk.len())));
     };
-    let (found, computed) = (u32::from_le_bytes(*crc), crc32c::crc32c(bytes));
+    let found = u32::from_le_bytes(*crc);
+    let computed = crc32c::crc32c(bytes);
     if found != computed {
         let message = format!("snapshot chunk damaged: crc found={found:08x} computed={computed:08x}");
         return Err(MachineError::new(message));

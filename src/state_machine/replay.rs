@@ -130,7 +130,8 @@ impl Front {
     /// Passes the innermost snapshot to `restoring`.
     fn read(source: &mut Source<'_>, restoring: &mut Restoring<'_>) -> Result<Self, Interruption> {
         // The number of chunks that the innermost header has announced, and that have not arrived yet.
-        let (mut front, mut announced) = (Self::default(), None::<u64>);
+        let mut front = Self::default();
+        let mut announced = None::<u64>;
         while announced != Some(0) {
             let chunk = if announced.is_some() { Some(source.announced_chunk()?) } else { source.chunk()? };
             let Some(chunk) = chunk else { break };

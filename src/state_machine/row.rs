@@ -55,7 +55,8 @@ impl Row {
     }
 
     pub(super) fn set(&mut self, number: u64) {
-        (self.number, self.is_changed) = (Some(number), true);
+        self.number = Some(number);
+        self.is_changed = true;
     }
 
     pub(super) fn encode(&self) -> Option<(Bytes, Bytes)> {

@@ -113,7 +113,8 @@ impl<M: StateMachine> ClusterBuilder<M> {
     /// # Errors
     /// If the settings are invalid, or a state machine cannot be recovered.
     pub async fn start(self) -> Result<Cluster<M>, ClusterError> {
-        let (dir, members) = (TempDir::with_prefix("bequest-test-")?, self.members.clone());
+        let dir = TempDir::with_prefix("bequest-test-")?;
+        let members = self.members.clone();
         let mut cluster = Cluster { running: BTreeMap::new(), world: World::new(), settings: self, dir };
         for Service { name, .. } in &cluster.settings.services {
             cluster.admin().create(GroupBuilder::new(name, &members).limits(cluster.settings.limits.clone())).await?;
@@ -305,7 +306,8 @@ impl<M: StateMachine> Cluster<M> {
     /// # Errors
     /// If the group is unknown, or the node is not running or cannot join within 30 seconds.
     pub async fn rejoin(&mut self, group: &str, node: u64) -> Result<(), ClusterError> {
-        let (position, running) = (self.position(group)?, self.node(node)?);
+        let position = self.position(group)?;
+        let running = self.node(node)?;
         let rejoin = Box::pin(async {
             running.leave(group).await?;
             self.join(running, position).await
@@ -331,7 +333,8 @@ impl<M: StateMachine> Cluster<M> {
     }
 
     async fn join(&self, node: &Node, position: usize) -> Result<Group, ClusterError> {
-        let (Service { name, open, upgrades }, id) = (&self.settings.services[position], node.id());
+        let Service { name, open, upgrades } = &self.settings.services[position];
+        let id = node.id();
         let dir = self.node_dir(id).join(if position == 0 { "machine".to_owned() } else { format!("machine-{name}") });
         std::fs::create_dir_all(&dir)?;
         Ok(node.join(name, upgrades.get(&id).unwrap_or(open)(id, &dir)).await?)

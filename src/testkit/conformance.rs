@@ -141,9 +141,11 @@ struct Instance<M> {
 impl<M: StateMachine> Check<'_, M> {
     /// Returns the number of steps up to the last command.
     fn record_reference(&mut self, commands: &[Bytes]) -> Result<usize, Violation> {
-        let (mut instance, count) = (self.empty()?, commands.len());
+        let mut instance = self.empty()?;
+        let count = commands.len();
         let mut now = instance.machine.uses_time().then_some(Duration::ZERO);
-        let (uses_stamps, versions) = (instance.machine.uses_stamps(), instance.machine.supported_versions());
+        let uses_stamps = instance.machine.uses_stamps();
+        let versions = instance.machine.supported_versions();
         if versions.is_empty() || *versions.start() < FIRST_VERSION || *versions.end() > u16::MAX.into() {
             let remedy = format!("return a range within {FIRST_VERSION}..={}", u16::MAX);
             return Err(Rule::Setup.broken(format!("supported_versions={versions:?}; {remedy}")));
@@ -189,7 +191,8 @@ impl<M: StateMachine> Check<'_, M> {
     }
 
     fn determinism(&self) -> Result<(), Violation> {
-        let (mut stepwise, mut leader) = (self.empty()?, self.empty()?);
+        let mut stepwise = self.empty()?;
+        let mut leader = self.empty()?;
         (1..=self.steps.len()).try_for_each(|done| self.advance(&mut stepwise, done, Rule::Determinism))?;
         leader.machine.leadership(true);
         self.advance(&mut leader, self.steps.len(), Rule::Determinism)?;
@@ -219,7 +222,8 @@ impl<M: StateMachine> Check<'_, M> {
 
     /// Restores a snapshot of `done` commands into instances that have `behind`.
     fn restore(&self, behind: usize, done: usize) -> Result<(), Violation> {
-        let (chunks, rule) = (self.snapshot(done, done)?, Rule::Restore);
+        let chunks = self.snapshot(done, done)?;
+        let rule = Rule::Restore;
         let mut target = self.at(behind)?;
         target.restore(&chunks, None)?;
         self.expect_state(&target, rule, "after an abandoned restore")?;
@@ -237,7 +241,8 @@ impl<M: StateMachine> Check<'_, M> {
     fn restore_arguments(&self, done: usize) -> Result<(), Violation> {
         let chunks = self.snapshot(done, done)?;
         for applied in [index(done), index(done) + 1] {
-            let (mut target, rows) = (self.empty()?, rows(done + 1));
+            let mut target = self.empty()?;
+            let rows = rows(done + 1);
             match target.restore_as(&chunks, Some((applied, &rows))) {
                 // A state machine that compares the index with the one in its snapshot does not ignore it.
                 Err(_) if applied != index(done) => continue,
@@ -261,7 +266,9 @@ impl<M: StateMachine> Check<'_, M> {
 
     /// Takes a snapshot after `taken` commands, and writes it out after `written`.
     fn snapshot(&self, taken: usize, written: usize) -> Result<Vec<Bytes>, Violation> {
-        let (mut source, mut chunks, rule) = (self.at(taken)?, Vec::new(), Rule::Snapshot);
+        let mut source = self.at(taken)?;
+        let mut chunks = Vec::new();
+        let rule = Rule::Snapshot;
         let snapshot = source.machine.snapshot().map_err(|error| rule.broken(error))?;
         self.advance(&mut source, written, rule)?;
         let mut collect = |chunk| {
@@ -339,13 +346,16 @@ impl<M: StateMachine> Check<'_, M> {
 
     fn state(&self, instance: &Instance<M>) -> State {
         let answers = self.queries.iter().map(|query| instance.machine.query(query).ok()).collect();
-        let (next_deadline, digest) = (instance.machine.next_deadline(), instance.machine.state_digest(DIGEST_INDEX));
+        let next_deadline = instance.machine.next_deadline();
+        let digest = instance.machine.state_digest(DIGEST_INDEX);
         State { answers, next_deadline, digest }
     }
 
     fn expect_state(&self, instance: &Instance<M>, rule: Rule, when: &str) -> Result<(), Violation> {
-        let (done, found) = (instance.done, self.state(instance));
-        let (expected, when) = (&self.states[done], format!("at {}, {when}", step::describe(&self.steps[..done])));
+        let done = instance.done;
+        let found = self.state(instance);
+        let expected = &self.states[done];
+        let when = format!("at {}, {when}", step::describe(&self.steps[..done]));
         for (number, (expected, found)) in expected.answers.iter().zip(&found.answers).enumerate() {
             rule.expect(format!("queries[{number}] {when}"), expected, found)?;
         }

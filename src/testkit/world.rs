@@ -45,8 +45,13 @@ impl World {
         let session = zookeeper.connect(0);
         let outcome = zookeeper.execute(session, &Request::Multi(ops));
         assert!(matches!(outcome, Outcome::Ok(_)), "an empty model refused the cluster: {outcome:?}");
-        let (clients, last_client, without_zookeeper, cut_links) = Default::default();
-        Self(Arc::new(Mutex::new(State { zookeeper, clients, last_client, without_zookeeper, cut_links })))
+        Self(Arc::new(Mutex::new(State {
+            zookeeper,
+            clients: Default::default(),
+            last_client: Default::default(),
+            without_zookeeper: Default::default(),
+            cut_links: Default::default(),
+        })))
     }
 
     pub(super) fn session(&self, node: Option<u64>, sink: Sink) -> Arc<dyn Keeper> {

@@ -84,7 +84,8 @@ impl Header {
 
     /// Verifies the payload's checksum.
     pub(crate) fn check(self, payload: &[u8]) -> Result<(), FrameError> {
-        let (found, computed) = (self.crc, crc32c::crc32c(payload));
+        let found = self.crc;
+        let computed = crc32c::crc32c(payload);
         if found != computed {
             return Err(FrameError::Damaged { found, computed });
         }

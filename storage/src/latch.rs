@@ -49,7 +49,8 @@ impl Latch {
         self.check()?;
         #[cfg(test)]
         if self.fail_next_sync.swap(false, std::sync::atomic::Ordering::SeqCst) {
-            let (dir, cause) = (self.directory.path().to_owned(), "IO error: injected".to_owned());
+            let dir = self.directory.path().to_owned();
+            let cause = "IO error: injected".to_owned();
             return Err(self.stop(StorageError::Database { dir, cause }));
         }
         // Unlinked files still accept writes and syncs; only their path shows that they are lost.

@@ -327,8 +327,8 @@ impl Shared {
     pub(crate) fn log(&self) -> Result<MutexGuard<'_, Journal>, StorageError> {
         let log = self.log.lock().map_err(|_| {
             // The panic may have interrupted a change, so the files and the in-memory index may differ.
-            let (dir, cause) =
-                (self.latch.directory().path().to_owned(), "a thread panicked while it held the log".to_owned());
+            let dir = self.latch.directory().path().to_owned();
+            let cause = "a thread panicked while it held the log".to_owned();
             self.latch.stop(StorageError::Database { dir, cause })
         })?;
         self.latch.check().map(|()| log)

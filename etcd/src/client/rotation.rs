@@ -74,7 +74,8 @@ impl Rotation {
     ) -> Result<T, Error> {
         let started = Instant::now();
         let left = || timeouts.total.saturating_sub(started.elapsed());
-        let (mut attempt, mut pause) = (timeouts.attempt, PAUSE_MIN);
+        let mut attempt = timeouts.attempt;
+        let mut pause = PAUSE_MIN;
         let mut causes = BTreeMap::new();
         let mut was_sent = false;
         for failures in 1.. {
@@ -110,7 +111,8 @@ impl Rotation {
             }
             if failures % self.len() == 0 {
                 sleep(pause.min(left())).await;
-                (attempt, pause) = (attempt.saturating_mul(2), PAUSE_MAX.min(pause * 2));
+                attempt = attempt.saturating_mul(2);
+                pause = PAUSE_MAX.min(pause * 2);
             }
             if left().is_zero() {
                 break;

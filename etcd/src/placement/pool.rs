@@ -109,7 +109,8 @@ impl Pool {
     /// takes a worker beyond its share, so the two do not undo each other.
     fn excess(&self) -> impl Iterator<Item = &Name> {
         let workers = self.workers.len().max(1);
-        let (share, larger) = (self.tasks.len() / workers, self.tasks.len() % workers);
+        let share = self.tasks.len() / workers;
+        let larger = self.tasks.len() % workers;
         let mut busy: Vec<_> = self.running.values().filter(|tasks| tasks.len() > share).collect();
         busy.sort_by_key(|tasks| Reverse(tasks.len()));
         busy.into_iter().enumerate().flat_map(move |(rank, tasks)| {

@@ -32,8 +32,14 @@ struct Model {
 
 impl Model {
     fn new(seed: u64) -> Self {
-        let (keys, tokens) = Default::default();
-        Self { keys, revision: 1, placer: Placer::default(), tokens, stops: 0, rng: StdRng::seed_from_u64(seed) }
+        Self {
+            keys: Default::default(),
+            revision: 1,
+            placer: Placer::default(),
+            tokens: Default::default(),
+            stops: 0,
+            rng: StdRng::seed_from_u64(seed),
+        }
     }
 
     fn write(&mut self, key: String, value: &'static [u8], lease: i64) {

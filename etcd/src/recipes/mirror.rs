@@ -101,7 +101,8 @@ impl Mirror {
 
     fn put(&mut self, mut kv: KeyValue) -> Option<Change> {
         // Slices of a response would keep its whole buffer alive.
-        (kv.key, kv.value) = (Bytes::copy_from_slice(&kv.key), Bytes::copy_from_slice(&kv.value));
+        kv.key = Bytes::copy_from_slice(&kv.key);
+        kv.value = Bytes::copy_from_slice(&kv.value);
         match self.keys.insert(kv.key.clone(), kv.clone()) {
             None => Some(Change::Created(kv)),
             Some(old) => (old != kv).then_some(Change::Updated(kv)),

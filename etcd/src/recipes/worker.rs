@@ -48,7 +48,9 @@ pub struct Assignment {
 impl Worker {
     pub(super) async fn join(client: &Client, pool: &str, name: &str, ttl: Duration) -> Result<Self, Error> {
         let (sender, assignments) = mpsc::unbounded_channel();
-        let (pool, name, calls) = (pool.to_owned(), name.to_owned(), Semaphore::new(CALLS_MAX));
+        let pool = pool.to_owned();
+        let name = name.to_owned();
+        let calls = Semaphore::new(CALLS_MAX);
         let driver = Arc::new(Driver { client: client.clone(), pool, name, ttl, assignments: sender, calls });
         let session = driver.register().await?;
         Ok(Self { assignments, driver: tokio::spawn(driver.run(session)) })

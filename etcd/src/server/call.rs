@@ -192,7 +192,9 @@ impl Call {
             } else {
                 admit(&caller, is_essential).await?
             };
-            let (replica, wire, deadline) = (caller.replica.clone(), caller.wire, caller.deadline);
+            let replica = caller.replica.clone();
+            let wire = caller.wire;
+            let deadline = caller.deadline;
             let Reply { message, memory } = before(deadline, handler(caller, request)).await?.into_reply(small);
             let size = prost::Message::encoded_len(&message);
             let lane = if memory.lane.is_some() { Lane::LargeRead } else { Lane::OrdinaryRead };
@@ -282,7 +284,8 @@ fn supervise<R: Message>(
     interruption: impl Future<Output = Status> + Send + 'static,
     mut responses: Replies<R>,
 ) -> Replies<R> {
-    let (mut interruption, counters) = (interruption.boxed().fuse(), caller.replica.counters.clone());
+    let mut interruption = interruption.boxed().fuse();
+    let counters = caller.replica.counters.clone();
     Box::pin(stream::poll_fn(move |context| {
         let _slot = &slot;
         let next = match interruption.poll_unpin(context) {

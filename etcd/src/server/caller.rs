@@ -109,9 +109,11 @@ impl Caller {
 
     pub(super) async fn propose(&self, command: Command) -> Result<Answer, Status> {
         self.check_write()?;
-        let (replica, is_renewal) = (&self.replica, matches!(command, Command::LeaseRenew(_)));
+        let replica = &self.replica;
+        let is_renewal = matches!(command, Command::LeaseRenew(_));
         let encoded = replica.prepare(command).await?;
-        let (began, limit) = (Instant::now(), replica.config.request_timeout);
+        let began = Instant::now();
+        let limit = replica.config.request_timeout;
         let allowed = self.time_left();
         let expired = if allowed < limit { errors::deadline_exceeded } else { errors::timed_out };
         loop {
@@ -136,7 +138,8 @@ impl Caller {
     }
 
     fn proposer(&self, is_renewal: bool, timeout: Duration) -> Proposer {
-        let (is_essential, awaits_outcome) = (self.effort != Effort::Ordinary, self.effort == Effort::Settle);
+        let is_essential = self.effort != Effort::Ordinary;
+        let awaits_outcome = self.effort == Effort::Settle;
         let connection = self.account.id() as u64;
         Proposer { connection, is_renewal, is_essential, awaits_outcome, timeout }
     }
@@ -221,8 +224,8 @@ mod tests {
     fn timeouts_are_read_as_a_client_writes_them() {
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..1_000 {
-            let (timeout, mut request) =
-                (Duration::from_nanos(random.random::<u64>() >> random.random_range(0..64)), tonic::Request::new(()));
+            let timeout = Duration::from_nanos(random.random::<u64>() >> random.random_range(0..64));
+            let mut request = tonic::Request::new(());
             request.set_timeout(timeout);
             let parsed = request.metadata().get("grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
             assert!(parsed.is_some_and(|parsed| timeout - parsed <= timeout / 10_000), "{timeout:?} {parsed:?}");

@@ -22,7 +22,8 @@ pub(super) async fn member_list(caller: Caller, _: MemberListRequest) -> Result<
 pub(super) async fn status(caller: Caller, _: StatusRequest) -> Result<StatusResponse, Status> {
     let replica = &caller.replica;
     replica.refresh().await;
-    let (status, recovered) = (replica.backend.status(), replica.health.is_started());
+    let status = replica.backend.status();
+    let recovered = replica.health.is_started();
     let alarms = replica.reader.alarms().map_err(errors::of_store)?.alarms;
     let mut problems: Vec<_> = alarms.iter().map(describe).collect();
     if status.leader.is_none() {

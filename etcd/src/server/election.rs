@@ -53,7 +53,8 @@ pub(super) async fn leader(caller: Caller, request: LeaderRequest) -> Result<Rep
 
 pub(super) fn observe(caller: Caller, request: LeaderRequest) -> Replies<LeaderResponse> {
     // Its reads pause with the stream, instead of failing.
-    let (caller, queue) = (caller.with_effort(Effort::Essential), Queue::named(&request.name));
+    let caller = caller.with_effort(Effort::Essential);
+    let queue = Queue::named(&request.name);
     let observer = Observer { caller, queue, leader: None, memory: None, changes: None, events: VecDeque::new() };
     Box::pin(stream::try_unfold(observer, |mut observer| async move {
         observer.next().await.map(|response| Some((response, observer)))
@@ -90,7 +91,8 @@ impl Observer {
         loop {
             let (leader, revision) = self.advance().await?;
             // The deletions of one revision are several events, but one change.
-            let (_read, version) = (self.memory.take(), leader.clone().map(without_value));
+            let _read = self.memory.take();
+            let version = leader.clone().map(without_value);
             if std::mem::replace(&mut self.leader, version) != self.leader && leader.is_some() {
                 let message = LeaderResponse { header: self.caller.replica.header(revision), kv: leader };
                 let memory = self.caller.account.clone().reserve(Purpose::Stream, message.encoded_len()).await;
@@ -109,7 +111,8 @@ impl Observer {
                 }
                 continue;
             };
-            let (kind, changed) = (event.r#type(), event.kv.unwrap_or_default());
+            let kind = event.r#type();
+            let changed = event.kv.unwrap_or_default();
             let revision = changed.mod_revision;
             if self.leader.as_ref().is_some_and(|leader| leader.key != changed.key) {
                 continue;

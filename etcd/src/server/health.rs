@@ -97,7 +97,8 @@ impl Health {
 
     /// Completes, with the reason, when a stream or an open-ended wait must end.
     pub(super) fn interruption(&self, needs_leader: bool) -> impl Future<Output = Status> + Send + 'static {
-        let (mut state, backend) = (self.state.subscribe(), self.backend.clone());
+        let mut state = self.state.subscribe();
+        let backend = self.backend.clone();
         let ends = move |state: &State| state.is_stopping || (needs_leader && state.condition == Condition::LeaderLost);
         async move {
             while state.wait_for(ends).await.is_ok_and(|state| !state.is_stopping) {

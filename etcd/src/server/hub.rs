@@ -57,8 +57,8 @@ impl Watches {
     pub(super) fn start(reader: Reader, config: &ServerConfig, counters: Arc<Counters>) -> Self {
         let (orders, receiver) = mpsc::unbounded_channel();
         let memory = Budget::new(config.response_memory_bytes_max / 4);
-        let (dispatcher, runtime) =
-            (Dispatcher::new(reader, config.watches_max, memory, counters.clone()), Handle::current());
+        let dispatcher = Dispatcher::new(reader, config.watches_max, memory, counters.clone());
+        let runtime = Handle::current();
         let reminders = Arc::<Reminders>::default();
         let due = reminders.clone();
         tokio::spawn(schedule(Arc::downgrade(&reminders)));
@@ -76,7 +76,8 @@ impl Watches {
 
     /// Delays the `end` of a stream that is open now, if the last reminders need time to reach it.
     pub(super) fn after_reminders(&self, end: BoxFuture<'static, Status>) -> BoxFuture<'static, Status> {
-        let (reminders, is_late) = (self.reminders.clone(), self.reminders.is_for_all.load(Relaxed));
+        let reminders = self.reminders.clone();
+        let is_late = self.reminders.is_for_all.load(Relaxed);
         Box::pin(async move {
             let status = end.await;
             if !is_late && reminders.is_for_all.load(Relaxed) {

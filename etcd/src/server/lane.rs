@@ -80,7 +80,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_wait_ends_only_when_the_queue_stands_still() {
-        let (gate, short) = (Gate::new(1), Duration::from_millis(200));
+        let gate = Gate::new(1);
+        let short = Duration::from_millis(200);
         let first = gate.enter(short).await;
         let [mut second, mut third] = [Duration::MAX, short].map(|stall_max| Box::pin(gate.enter(stall_max)));
         assert!((&mut second).now_or_never().is_none() && (&mut third).now_or_never().is_none());

@@ -106,7 +106,8 @@ pub(super) struct ResponseMemory {
 impl ResponseMemory {
     pub(super) fn start(bytes_max: usize) -> Self {
         let limits = [bytes_max / 4, bytes_max, bytes_max / 4 * 3, bytes_max / 4, bytes_max / 4];
-        let (pools, accounts) = (Arc::new(limits.map(Pool::new).map(Mutex::new)), Arc::<Accounts>::default());
+        let pools = Arc::new(limits.map(Pool::new).map(Mutex::new));
+        let accounts = Arc::<Accounts>::default();
         Self {
             evictor: tokio::spawn(evict(pools.clone(), accounts.clone())).abort_handle(),
             anonymous: Account::new(pools.clone(), None),

@@ -47,7 +47,8 @@ impl Queue {
 
     /// The watch of all contenders.
     pub(super) fn changes(&self, start_revision: i64) -> WatchCreateRequest {
-        let (key, range_end) = (self.prefix.clone(), self.end.clone());
+        let key = self.prefix.clone();
+        let range_end = self.end.clone();
         WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() }
     }
 

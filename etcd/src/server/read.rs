@@ -40,9 +40,11 @@ where
     T: Send + 'static,
     F: Fn(&Reader, Allowance<'_>) -> Result<Fit<T>, StoreError> + Send + 'static,
 {
-    let (replica, node_bytes_max) = (&caller.replica, caller.replica.config.response_bytes_max);
+    let replica = &caller.replica;
+    let node_bytes_max = caller.replica.config.response_bytes_max;
     let mut attempt = Attempt { read, account: caller.account.clone(), wire: caller.wire, memory: None };
-    let (mut lane, mut limit) = (Lane::OrdinaryRead, ORDINARY_BYTES_MAX.min(node_bytes_max));
+    let mut lane = Lane::OrdinaryRead;
+    let mut limit = ORDINARY_BYTES_MAX.min(node_bytes_max);
     loop {
         let is_final = limit == node_bytes_max;
         let result;
@@ -67,7 +69,8 @@ where
                 attempt.memory = Some(caller.reserve_read(caller.wire.encoded_bytes(size)).await?);
             }
             (Err(StoreError::ResponseTooLarge { .. }), _) if !is_final => {
-                (lane, limit) = (Lane::LargeRead, node_bytes_max);
+                lane = Lane::LargeRead;
+                limit = node_bytes_max;
             }
             (Err(error @ StoreError::ResponseTooLarge { bytes_max }), _) if bytes_max == limit => {
                 let remedy = "A range with a limit is read in pages, and --response-bytes raises the node's limit";

@@ -76,7 +76,9 @@ impl Replica {
 
     pub(super) fn header(&self, revision: i64) -> Option<ResponseHeader> {
         let status = self.backend.status();
-        let (cluster_id, member_id, raft_term) = (status.cluster_id, status.member_id, status.term);
+        let cluster_id = status.cluster_id;
+        let member_id = status.member_id;
+        let raft_term = status.term;
         Some(ResponseHeader { cluster_id, member_id, revision, raft_term })
     }
 

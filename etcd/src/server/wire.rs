@@ -148,7 +148,8 @@ impl Inbound {
             let message = inbound.next().await?;
             if inbound.buffer.is_empty() {
                 // An idle stream keeps neither the memory of its last message nor the charge for it.
-                (inbound.buffer, inbound.charge) = (BytesMut::new(), None);
+                inbound.buffer = BytesMut::new();
+                inbound.charge = None;
             }
             Ok(message.map(|message| (message, inbound)))
         }))
@@ -204,7 +205,8 @@ impl Inbound {
     }
 
     async fn discard(mut self) {
-        (self.buffer, self.charge) = (BytesMut::new(), None);
+        self.buffer = BytesMut::new();
+        self.charge = None;
         let mut discarded = 0;
         while discarded < DISCARD_BYTES_MAX {
             let Some(Ok(frame)) = self.body.frame().await else { return };

@@ -67,7 +67,8 @@ impl Admission<'_> {
         if delete.range_end.is_empty() {
             return Ok(deleted);
         }
-        let (reading, keys_max) = (self.reader.published.read()?, self.keys_max);
+        let reading = self.reader.published.read()?;
+        let keys_max = self.keys_max;
         let count = |key: bytes::Bytes, _, _: &mut Budget| {
             deleted += 1;
             if deleted <= keys_max {
@@ -87,7 +88,8 @@ impl Admission<'_> {
         if put.lease == 0 {
             return Ok(());
         }
-        let (reading, keys_max) = (self.reader.published.read()?, self.keys_max);
+        let reading = self.reader.published.read()?;
+        let keys_max = self.keys_max;
         let leases = reading.state.leases();
         match leases.get(put.lease) {
             Some(lease) if lease.keys.len() >= keys_max && !lease.keys.contains(&put.key) => Err(exhausted(format!(
@@ -152,7 +154,8 @@ mod tests {
         assert!(refusal.ends_with("limit=3; delete the range in parts, first the keys before \"d\""), "{refusal}");
         assert_eq!(admitted(Command::DeleteRange(range("a", "d"))), Ok(()));
 
-        let (low, high) = (Request::RequestDeleteRange(range("a", "d")), Request::RequestDeleteRange(range("d", "z")));
+        let low = Request::RequestDeleteRange(range("a", "d"));
+        let high = Request::RequestDeleteRange(range("d", "z"));
         assert_eq!(admitted(Command::Txn(txn(vec![low.clone()], vec![high.clone()]))), Ok(()));
         let nested = Command::Txn(txn(vec![], vec![low, Request::RequestTxn(txn(vec![], vec![high]))]));
         assert!(deletes_a_range(&nested));

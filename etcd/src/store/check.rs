@@ -108,7 +108,8 @@ impl<'a> Writes<'a> {
         for request in requests() {
             if let Request::RequestTxn(nested) = request {
                 // Only one branch runs, so the two may write the same keys.
-                let (success, failure) = (Self::of(&nested.success)?, Self::of(&nested.failure)?);
+                let success = Self::of(&nested.success)?;
+                let failure = Self::of(&nested.failure)?;
                 success.puts.union(&failure.puts).try_for_each(|key| writes.put(key))?;
                 writes.deletions.extend(success.deletions.into_iter().chain(failure.deletions));
             }

@@ -113,7 +113,8 @@ impl ChunkReader {
         self.checksums = crc32c::crc32c_append(self.checksums, checksum);
         let mut rows = Vec::new();
         while let Some(([key_bytes, value_bytes @ ..], rest)) = self.stream[self.consumed..].split_first_chunk::<5>() {
-            let (key_bytes, value_bytes) = (usize::from(*key_bytes), u32::from_be_bytes(*value_bytes) as usize);
+            let key_bytes = usize::from(*key_bytes);
+            let value_bytes = u32::from_be_bytes(*value_bytes) as usize;
             if value_bytes > ROW_BYTES_MAX {
                 return Err(corrupt("has an oversized row"));
             }

@@ -98,7 +98,9 @@ impl<'a> Draft<'a> {
         request: &DeleteRangeRequest,
         budget: &mut Budget,
     ) -> Result<DeleteRangeResponse, Failure> {
-        let (view, mut keys, mut prev_kvs) = (self.view(), Vec::new(), Vec::new());
+        let view = self.view();
+        let mut keys = Vec::new();
+        let mut prev_kvs = Vec::new();
         view.scan((&request.key, &request.range_end), budget, |key, version, budget| {
             if request.prev_kv {
                 prev_kvs.push(view.key_value(key.clone(), &version, budget)?);
@@ -141,7 +143,8 @@ impl<'a> Draft<'a> {
     }
 
     fn push(&mut self, key: &[u8], version: Version, value: Bytes) {
-        let (revision, ordinal) = (self.meta.revision + 1, (self.pending.len() - self.first) as u32);
+        let revision = self.meta.revision + 1;
+        let ordinal = (self.pending.len() - self.first) as u32;
         let version = Version { revision, ordinal, value_bytes: value.len() as u32, ..version };
         self.pending.push(self.state.index_mut().push(key, version, value));
     }

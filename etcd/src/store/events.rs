@@ -99,8 +99,10 @@ pub(super) fn read(
     if from > revision {
         return Ok(batch);
     }
-    let (start, end) = (Position::first_of(from.max(0)).row_key(), Position::first_of(revision + 1).row_key());
-    let (mut bytes, mut last) = (0, None);
+    let start = Position::first_of(from.max(0)).row_key();
+    let end = Position::first_of(revision + 1).row_key();
+    let mut bytes = 0;
+    let mut last = None;
     let scanned = reading.state.database.scan((&start, &end), Caching::Fill, |row_key, row| {
         let record = Record::decode(row_key, row)?;
         let revision = record.version.revision;
@@ -123,7 +125,8 @@ pub(super) fn read(
 }
 
 fn event(reading: &Reading, record: &Record<'_>, with_previous: bool) -> Result<Event, Fault> {
-    let (key, version) = (Bytes::copy_from_slice(record.key), &record.version);
+    let key = Bytes::copy_from_slice(record.key);
+    let version = &record.version;
     let mut prev_kv = None;
     if with_previous && version.create_revision != version.revision {
         let previous = reading.state.index().get(&key, version.revision - 1).map(|(_, previous)| previous);

@@ -197,7 +197,8 @@ impl Index {
 
     fn retire(&mut self, key: &Bytes, version: &Version, obsolete_at: i64) {
         self.retired_bytes += version.size(key);
-        let (key, position) = (key.clone(), version.position());
+        let key = key.clone();
+        let position = version.position();
         self.retired.push_back(Retired { key, position, obsolete_at, total_bytes: self.retired_bytes });
     }
 
@@ -250,9 +251,12 @@ mod tests {
 
     #[test]
     fn burying_changes_no_result() {
-        let (mut indexes, mut random) = (<[Index; 2]>::default(), StdRng::seed_from_u64(1));
+        let mut indexes = <[Index; 2]>::default();
+        let mut random = StdRng::seed_from_u64(1);
         for revision in 0..4_000 {
-            let (key, is_undone, compacted) = (random.random_range(0..400), random.random_bool(0.1), revision - 1_500);
+            let key = random.random_range(0..400);
+            let is_undone = random.random_bool(0.1);
+            let compacted = revision - 1_500;
             let past = random.random_range(compacted..=revision);
             let [plain, buried] = indexes.each_mut().map(|index| {
                 let changes = toggle(index, key, revision);

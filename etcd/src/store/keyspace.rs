@@ -108,7 +108,8 @@ impl Keyspace {
 
     /// History does not count, because it gives way. What does not grow always fits, so a full store can be emptied.
     fn fits(&self, changes: &[Change]) -> bool {
-        let (mut added, mut removed) = (0, 0);
+        let mut added = 0;
+        let mut removed = 0;
         for Change { key, version, previous, .. } in changes {
             added += if version.is_deletion() { 0 } else { version.size(key) };
             removed += previous.map_or(0, |previous| previous.size(key));

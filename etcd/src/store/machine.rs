@@ -65,7 +65,8 @@ impl Machine {
     pub(super) fn commit(&mut self, applied: u64, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), Fault> {
         self.enter_epoch(applied);
         self.keys.meta.applied = applied;
-        let (keys, mut row) = (&self.keys, Vec::new());
+        let keys = &self.keys;
+        let mut row = Vec::new();
         keys.state.database.write(|batch| {
             for Change { key, version, value, .. } in &keys.pending {
                 Record { key, version: *version, value }.encode(&mut row);
@@ -125,7 +126,8 @@ impl Machine {
     }
 
     fn grant(&mut self, index: u64, request: &LeaseGrantRequest) -> Result<LeaseGrantResponse, StoreError> {
-        let (meta, mut leases) = (&mut self.keys.meta, self.keys.state.leases_mut());
+        let meta = &mut self.keys.meta;
+        let mut leases = self.keys.state.leases_mut();
         if meta.has_alarm(AlarmType::Nospace) {
             return Err(StoreError::NoSpace);
         }
@@ -141,7 +143,8 @@ impl Machine {
             let message = format!("too many leases: limit={LEASES_MAX}; revoke some, or attach more keys to each");
             return Err(StoreError::other(Code::ResourceExhausted, message));
         }
-        let (mut id, mut attempt) = (request.id, 0);
+        let mut id = request.id;
+        let mut attempt = 0;
         while id == 0 || leases.get(id).is_some() {
             // Hashed, so that it does not take a small ID that a client is about to choose.
             id = XxHash3_128::oneshot_with_seed(attempt, &index.to_be_bytes()) as i64 & i64::MAX;
@@ -177,7 +180,8 @@ impl Machine {
     /// Clients may have seen later revisions, so the revision jumps above them and older ones count as compacted.
     /// Renewals may be lost, so all TTLs restart. Whole leases may be lost too, so grants pause until those have ended.
     fn enter_epoch(&mut self, index: u64) {
-        let (epoch, meta) = (index >> EPOCH_SHIFT, &mut self.keys.meta);
+        let epoch = index >> EPOCH_SHIFT;
+        let meta = &mut self.keys.meta;
         if epoch <= meta.epoch {
             return;
         }
@@ -195,8 +199,8 @@ impl Machine {
 }
 
 fn alarm(meta: &mut Meta, request: &AlarmRequest) -> Result<AlarmResponse, StoreError> {
-    let (named, mut alarms) =
-        (AlarmMember { member_id: request.member_id, alarm: request.alarm }, meta.active_alarms());
+    let named = AlarmMember { member_id: request.member_id, alarm: request.alarm };
+    let mut alarms = meta.active_alarms();
     match request.action() {
         AlarmAction::Get => alarms.retain(|alarm| request.alarm() == AlarmType::None || alarm.alarm == request.alarm),
         AlarmAction::Activate if request.alarm() == AlarmType::None => alarms.clear(),

@@ -47,13 +47,17 @@ impl Published {
         if head.meta.now_nanoseconds != meta.now_nanoseconds {
             head.time_seen = Instant::now();
         }
-        (head.meta, head.size_bytes, head.oldest, head.trimmed) = (meta.clone(), size_bytes, oldest, trimmed);
+        head.meta = meta.clone();
+        head.size_bytes = size_bytes;
+        head.oldest = oldest;
+        head.trimmed = trimmed;
     }
 
     /// Shows a restored state. Reads in progress finish on the old one.
     pub(super) fn replace(&self, state: &Arc<State>, meta: &Meta, size_bytes: u64) {
         let mut inner = self.lock();
-        (inner.state, inner.head) = (Some(state.clone()), Self::first_head(meta, size_bytes));
+        inner.state = Some(state.clone());
+        inner.head = Self::first_head(meta, size_bytes);
     }
 
     pub(super) fn close(&self) {

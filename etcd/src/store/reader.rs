@@ -152,7 +152,8 @@ impl Reader {
     /// If its keys were requested and exceed [`ANSWER_BYTES_MAX`].
     pub fn lease_time_to_live(&self, request: &LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, StoreError> {
         let reading = self.published.read()?;
-        let (head, leases) = (&reading.head, reading.state.leases());
+        let head = &reading.head;
+        let leases = reading.state.leases();
         let mut response = LeaseTimeToLiveResponse {
             header: header(head.meta.revision),
             id: request.id,
@@ -183,7 +184,9 @@ impl Reader {
 
     /// Hashes the whole state, including the leases and the group time.
     pub fn hash(&self) -> Result<HashResponse, StoreError> {
-        let (reading, snapshot, mut hash) = (self.published.read()?, self.snapshot()?, 0);
+        let reading = self.published.read()?;
+        let snapshot = self.snapshot()?;
+        let mut hash = 0;
         snapshot.scan(|key, value| add_to_hash(&mut hash, key, value)).map_err(|fault| reading.refuse(fault))?;
         Ok(HashResponse { header: header(snapshot.revision()), hash })
     }
@@ -194,7 +197,8 @@ impl Reader {
     /// If the revision is not readable.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, StoreError> {
         // Clients take 0 for a missing hash, so an empty history must not have it.
-        let (reading, mut hash) = (self.published.read()?, 1);
+        let reading = self.published.read()?;
+        let mut hash = 1;
         let view = View { compacted: reading.head.meta.compacted, ..reading.view() };
         let revision = if revision > 0 { revision } else { view.revision };
         view.check_revision(revision)?;

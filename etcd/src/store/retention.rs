@@ -66,7 +66,9 @@ mod tests {
 
     #[test]
     fn each_compaction_takes_effect_after_the_delay() {
-        let (mut retention, index, start) = (Retention::new(-1), Index::default(), Instant::now());
+        let mut retention = Retention::new(-1);
+        let index = Index::default();
+        let start = Instant::now();
         for tenths in 0..10_000 {
             let oldest = retention.advance(start + Duration::from_millis(100) * tenths, tenths.into(), &index, 0);
             let [least, most] = [3_011, 3_000].map(|age| (i64::from(tenths) - age).max(-1));
@@ -77,7 +79,9 @@ mod tests {
     #[test]
     fn the_bounds_shorten_the_delay_but_remove_only_compacted_history() {
         for (value_bytes, kept) in [((1 << 20) - 129, 640), (0, VERSIONS_MAX as i64)] {
-            let (mut retention, mut index, last) = (Retention::new(-1), Index::default(), kept + 100);
+            let mut retention = Retention::new(-1);
+            let mut index = Index::default();
+            let last = kept + 100;
             for revision in 1..=last {
                 let version = Version { revision, number: 1, value_bytes, ..Version::default() };
                 let change = index.push(b"k", version, Default::default());

@@ -105,9 +105,12 @@ impl<'a> Record<'a> {
 
     fn parse(row_key: &[u8], mut row: &'a [u8]) -> Option<Self> {
         let mut position = row_key.strip_prefix(&[HISTORY]).filter(|position| position.len() == 12)?;
-        let (revision, ordinal) = (position.get_i64(), position.get_u32());
+        let revision = position.get_i64();
+        let ordinal = position.get_u32();
         let mut next = || row.try_get_i64().ok();
-        let (create_revision, number, lease) = (next()?, next()?, next()?);
+        let create_revision = next()?;
+        let number = next()?;
+        let lease = next()?;
         let key_bytes = row.try_get_u32().ok()?;
         let (key, value) = row.split_at_checked(key_bytes as usize)?;
         let value_bytes = u32::try_from(value.len()).ok()?;
@@ -144,7 +147,8 @@ impl Lifetime {
     /// Returns the lease's ID and lifetime.
     pub(super) fn decode(row_key: &[u8], mut row: &[u8]) -> Result<(i64, Self), Fault> {
         if row_key.len() == 9 && row.len() == 16 {
-            let (lease, ttl_seconds) = ((&row_key[1..]).get_i64(), row.get_i64());
+            let lease = (&row_key[1..]).get_i64();
+            let ttl_seconds = row.get_i64();
             if lease != 0 && (TTL_SECONDS_MIN..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
                 return Ok((lease, Self { ttl_seconds, deadline: Duration::from_nanos(row.get_u64()) }));
             }

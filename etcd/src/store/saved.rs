@@ -111,7 +111,8 @@ impl SavedState {
         file: &mut (impl Read + Seek),
         sink: &mut dyn FnMut(Bytes) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (mut chunks, mut row) = (ChunkWriter::new(sink), Vec::new());
+        let mut chunks = ChunkWriter::new(sink);
+        let mut row = Vec::new();
         for keys in self.keys.chunk_by(|a, b| a.revision == b.revision) {
             for (ordinal, located) in (0..).zip(keys) {
                 let KeyValue { key, create_revision, version: number, value, lease, .. } = located.read(file)?;

@@ -22,7 +22,8 @@ pub struct Snapshot {
 impl Snapshot {
     pub(super) fn take(reading: Reading) -> Result<Self, Fault> {
         // A commit may follow `reading`. One scan sees the leases and the revision of the same commit.
-        let (mut leases, mut meta) = (Vec::new(), Meta::empty());
+        let mut leases = Vec::new();
+        let mut meta = Meta::empty();
         let database = &reading.state.database;
         let scanned = database.scan((&[LEASE], &[META + 1]), Caching::Bypass, |key, row| {
             match key {

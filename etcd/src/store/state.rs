@@ -88,9 +88,11 @@ impl State {
 
     /// The versions from before `revision` that are still current at it, in the order of their rows.
     fn survivors(&self, revision: i64) -> Vec<Position> {
-        let (mut positions, mut resume) = (Vec::new(), None::<Bytes>);
+        let mut positions = Vec::new();
+        let mut resume = None::<Bytes>;
         loop {
-            let (index, mut last) = (self.index(), None);
+            let index = self.index();
+            let mut last = None;
             let start = resume.as_deref().map_or(Unbounded, Excluded);
             for (key, version) in index.range((start, Unbounded), revision).take(LOCKED_STEP) {
                 positions.extend(version.iter().filter(|version| version.revision < revision).map(Version::position));
@@ -184,7 +186,8 @@ impl Loader {
             self.leases.get(lease).ok_or_else(|| Fault::corrupt("a key's lease is missing"))?;
             self.leases.move_key(key, 0, lease);
         }
-        let (index, leases) = (RwLock::new(self.index), RwLock::new(self.leases));
+        let index = RwLock::new(self.index);
+        let leases = RwLock::new(self.leases);
         Ok((State { database, index, leases, sweeping: Mutex::new(()) }, meta))
     }
 }

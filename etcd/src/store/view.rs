@@ -126,7 +126,8 @@ impl View<'_> {
             end if end <= key => return Ok(()),
             end => Excluded(end),
         };
-        let (mut step, mut resume) = (Vec::new(), None::<Bytes>);
+        let mut step = Vec::new();
+        let mut resume = None::<Bytes>;
         loop {
             let start = resume.as_deref().map_or(Included(key), Excluded);
             let index = self.state.index();
@@ -159,7 +160,8 @@ impl View<'_> {
     ) -> Result<RangeResponse, Failure> {
         let revision = if request.revision > 0 { request.revision } else { self.revision };
         self.check_revision(revision)?;
-        let (mut selection, mut count) = (Selection::new(request), 0);
+        let mut selection = Selection::new(request);
+        let mut count = 0;
         let page_bytes_max = budget.page_bytes_max.filter(|_| request.limit > 0);
         let past = Self { revision, ..*self };
         past.scan((&request.key, &request.range_end), budget, |key, version, budget| {
@@ -265,7 +267,8 @@ struct Selection<'a> {
 
 impl<'a> Selection<'a> {
     fn new(request: &'a RangeRequest) -> Self {
-        let (target, order) = (request.sort_target(), request.sort_order());
+        let target = request.sort_target();
+        let order = request.sort_order();
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let filters = [
             request.min_mod_revision,
@@ -301,7 +304,8 @@ impl<'a> Selection<'a> {
 
     /// Sorts the candidates and drops those beyond the limit.
     fn prune(&mut self) {
-        let (target, descending) = (self.target, self.descending);
+        let target = self.target;
+        let descending = self.descending;
         self.candidates.sort_by(|left, right| {
             let (left, right) = if descending { (right, left) } else { (left, right) };
             match target {
@@ -319,7 +323,8 @@ impl<'a> Selection<'a> {
     /// Prunes, and lowers the limit to the keys whose answer fits into `bytes_max`, or to one.
     fn shorten(&mut self, bytes_max: usize) {
         self.prune();
-        let (mut answer_bytes, mut held_bytes) = (0, 0);
+        let mut answer_bytes = 0;
+        let mut held_bytes = 0;
         let excess = self.candidates.iter().position(|candidate| {
             answer_bytes += candidate.answer_bytes(self.request);
             held_bytes += candidate.bytes();

@@ -23,7 +23,8 @@ fn hash_table(connection: &Connection, turn: u64) -> rusqlite::Result<u64> {
     // A table without rowids is read from its start.
     let mut select =
         connection.prepare(&format!("{all} ORDER BY _rowid_ DESC")).or_else(|_| connection.prepare(&all))?;
-    let (mut rows, mut sample) = (select.query([])?, definition.into_bytes());
+    let mut rows = select.query([])?;
+    let mut sample = definition.into_bytes();
     while let Some(row) = rows.next()?.filter(|_| sample.len() < SAMPLE_BYTES) {
         for column in 0..row.as_ref().column_count() {
             match row.get_ref(column)? {

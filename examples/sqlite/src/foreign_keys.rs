@@ -76,7 +76,8 @@ impl<'a> ForeignKeys<'a> {
         match words.filter(|word| !word.is_empty()).collect::<Vec<_>>()[..] {
             ["pragma", "foreign_keys", "on" | "1" | "true" | "yes"] => self.enforce(true)?,
             ["pragma", "foreign_keys", "off" | "0" | "false" | "no"] => {
-                (self.needs_check, self.is_pragma_unused) = (true, true);
+                self.needs_check = true;
+                self.is_pragma_unused = true;
                 self.enforce(false)?;
             }
             ["pragma", "foreign_key_check"] => self.needs_check = true,

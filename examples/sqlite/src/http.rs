@@ -38,7 +38,8 @@ async fn query(State(replica): State<Replica>, body: Bytes) -> Result<Json<Value
     let index = database.client().barrier().await.map_err(failed)?;
     let outcome = readers.clone().query(statement).await;
     if matches!(&outcome, Err(Error::Local(error)) if verify::is_corruption(error)) {
-        let (client, readers) = (database.client().clone(), readers.clone());
+        let client = database.client().clone();
+        let readers = readers.clone();
         tokio::spawn(async move { readers.find_corruption().await.map(|fault| client.report_corruption(fault)) });
     }
     let outcome = outcome.map_err(|error| match error {

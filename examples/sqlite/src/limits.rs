@@ -29,7 +29,8 @@ impl Limits {
             // Below 1,200 bytes, SQLite's check of a row's size depends on which buffers are free.
             (2 << 10, if statements.iter().any(Statement::changes_schema) { 1 << 30 } else { 64 << 20 })
         };
-        let (state_bytes, steps_base) = (settings.state_bytes_max, settings.steps_max.into());
+        let state_bytes = settings.state_bytes_max;
+        let steps_base = settings.steps_max.into();
         Self { is_legacy, state_bytes, growth_bytes, value_bytes, steps_base }
     }
 

@@ -136,7 +136,8 @@ async fn init(options: Init) -> Result<()> {
 }
 
 fn http_port(options: &Serve, replica: Replica) -> Result<HttpPort> {
-    let (id, mut security) = (options.id, ClientPort::default());
+    let id = options.id;
+    let mut security = ClientPort::default();
     if let Some((certificate, key)) = options.http_cert.as_ref().zip(options.http_key.as_ref()) {
         security = security.with_tls(ServerTls::load(certificate, key, None)?);
     }
@@ -172,7 +173,8 @@ async fn serve(options: Serve) -> Result<()> {
     .await?;
     let readers = Readers::new(path.wait().clone(), READER_THREADS, QUERY_TIMEOUT);
 
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     assert!(replica.set((database.clone(), readers)).is_ok(), "the group is joined once");
     println!("listening on {}", node.http_address().expect("the node has a port"));
     let result = tokio::select! {

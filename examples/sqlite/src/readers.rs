@@ -70,7 +70,8 @@ impl Readers {
     /// Checks the file after a query has failed as corrupt, because valid SQL can provoke that error too. Returns the
     /// fault, unless another check is running.
     pub(crate) async fn find_corruption(&self) -> Option<String> {
-        let (_only_one, path) = (self.verification.try_acquire().ok()?, self.path.clone());
+        let _only_one = self.verification.try_acquire().ok()?;
+        let path = self.path.clone();
         tokio::task::spawn_blocking(move || verify::live(&path)).await.ok()?
     }
 

@@ -91,7 +91,8 @@ impl Sandbox {
     /// Defines `uuid()`, which returns a random UUID.
     pub(crate) fn define_uuid(&self, connection: &Connection) -> rusqlite::Result<()> {
         self.define(connection, "uuid", 0, |run, _| {
-            let (version_4, variant_1) = (4 << 76, 2 << 62);
+            let version_4 = 4 << 76;
+            let variant_1 = 2 << 62;
             let hex = format!("{:032x}", run.random() & !(0xf << 76 | 3 << 62) | version_4 | variant_1);
             Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-").into())
         })
@@ -99,7 +100,10 @@ impl Sandbox {
 
     /// Starts preparing or running a statement, which is interrupted after roughly this many steps.
     pub(crate) fn start(&self, steps: i64) {
-        self.lock().iter_mut().for_each(|run| (run.steps_left, run.plan) = (steps, Plan::default()));
+        self.lock().iter_mut().for_each(|run| {
+            run.steps_left = steps;
+            run.plan = Plan::default();
+        });
     }
 
     /// Returns what has been compiled since [`start`](Self::start).
@@ -186,7 +190,8 @@ impl Sandbox {
         arguments: i32,
         function: impl FnMut(&mut Run, &Context<'_>) -> Result<Value, Error> + Send + 'static,
     ) -> rusqlite::Result<()> {
-        let (sandbox, function) = (self.share(), std::cell::RefCell::new(function));
+        let sandbox = self.share();
+        let function = std::cell::RefCell::new(function);
         connection.create_scalar_function(name, arguments, FunctionFlags::SQLITE_UTF8, move |call| {
             let result = match &mut *sandbox.lock() {
                 Some(run) => function.borrow_mut()(run, call),
@@ -236,7 +241,8 @@ fn call_date(original: &Connection, function: &str, stamp: Stamp, given: Vec<Val
     let seconds = stamp.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as f64 / 1000.0;
     let mut format_time = original.prepare_cached("SELECT datetime(?, 'unixepoch', 'subsec')")?;
     let now: Option<String> = format_time.query_row([seconds], |row| row.get(0))?;
-    let (now, mut arguments) = (ValueRef::from(now.as_deref()), given);
+    let now = ValueRef::from(now.as_deref());
+    let mut arguments = given;
     let times = match function {
         "strftime" => 1..2,
         "timediff" => 0..2,

@@ -24,7 +24,8 @@ pub(crate) struct Transaction {
 impl Transaction {
     /// After an error, the caller must roll back. [`Error::TooBig`] asks for another attempt with wider limits.
     pub(crate) fn run(&self, connection: &Connection, sandbox: &Sandbox) -> Result<Vec<Outcome>, Error> {
-        let (limits, room) = (self.limits, Room::new(RESULT_BYTES_MAX));
+        let limits = self.limits;
+        let room = Room::new(RESULT_BYTES_MAX);
         let mut attempt = Attempt { connection, sandbox, limits, room, steps_left: limits.steps() };
         let mut foreign_keys = ForeignKeys::new(connection, sandbox);
         let result = sandbox.run(self.stamp, || {

@@ -155,7 +155,8 @@ impl Material {
         let authorities =
             self.authorities.iter().flat_map(|(path, all)| all.iter().map(|one| (one, path.as_path(), true)));
         let issuers: Vec<_> = chain[1..].iter().map(|one| (one, path, false)).chain(authorities).collect();
-        let (mut next, mut what) = (Some((&chain[0], path, false)), "certificate");
+        let mut next = Some((&chain[0], path, false));
+        let mut what = "certificate";
         // The bound ends a cycle of issuers.
         for _ in 0..=chain.len() {
             let Some((certificate, path, is_authority)) = next else { break };

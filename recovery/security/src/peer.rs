@@ -50,7 +50,8 @@ impl PeerTls {
         key: impl AsRef<Path>,
         ca: impl AsRef<Path>,
     ) -> Result<Self, SecurityError> {
-        let (identity, ca) = (IdentityPaths::new(certificate.as_ref(), key.as_ref()), ca.as_ref().to_owned());
+        let identity = IdentityPaths::new(certificate.as_ref(), key.as_ref());
+        let ca = ca.as_ref().to_owned();
         let paths = [identity.to_vec(), vec![ca.clone()]].concat();
         let configs = Reloading::start("peer certificate", paths, move |files| configs(node, &identity, &ca, files))?;
         Ok(Self { node, configs, refusals: Arc::new(Refusals::new("peer")) })
@@ -100,13 +101,16 @@ fn node_name(node: u64) -> ServerName<'static> {
 
 fn configs(node: u64, paths: &IdentityPaths, ca: &Path, files: &Files) -> Result<Configs, SecurityError> {
     let mut material = Material::new();
-    let (roots, identity, provider) = (material.authorities(files, ca)?, material.identity(files, paths)?, provider());
+    let roots = material.authorities(files, ca)?;
+    let identity = material.identity(files, paths)?;
+    let provider = provider();
     let of_clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
     let of_clients = of_clients.build().expect("there is a CA");
     let of_servers = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
     let of_servers = of_servers.build().expect("there is a CA");
 
-    let ((certificate, intermediates), now) = (identity.chain(), UnixTime::now());
+    let (certificate, intermediates) = identity.chain();
+    let now = UnixTime::now();
     let as_server = of_servers.verify_server_cert(certificate, intermediates, &node_name(node), &[], now);
     as_server.and_then(|_| of_clients.verify_client_cert(certificate, intermediates, now)).map_err(|error| {
         let problem = format!(

@@ -35,7 +35,9 @@ impl Block {
 /// Returns all blocks, except those in lines that start with `#`.
 pub(crate) fn blocks(bytes: &[u8]) -> Result<Vec<Block>, String> {
     let text = ascii_without_comments(bytes);
-    let (mut blocks, mut line, mut rest) = (Vec::new(), 1, text.as_str());
+    let mut blocks = Vec::new();
+    let mut line = 1;
+    let mut rest = text.as_str();
     loop {
         let (outside, inside) = rest.split_at(rest.find(BEGIN).unwrap_or(rest.len()));
         (line..).zip(outside.lines()).try_for_each(|(line, text)| check_outside(line, text))?;

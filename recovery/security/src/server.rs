@@ -37,7 +37,8 @@ impl ServerTls {
         key: impl AsRef<Path>,
         client_ca: Option<&Path>,
     ) -> Result<Self, SecurityError> {
-        let (identity, ca) = (IdentityPaths::new(certificate.as_ref(), key.as_ref()), client_ca.map(Path::to_owned));
+        let identity = IdentityPaths::new(certificate.as_ref(), key.as_ref());
+        let ca = client_ca.map(Path::to_owned);
         let paths = identity.to_vec().into_iter().chain(ca.clone()).collect();
         let config = Reloading::start("client port's certificate", paths, move |files| {
             let mut material = Material::new();

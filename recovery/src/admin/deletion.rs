@@ -56,10 +56,13 @@ pub(crate) async fn replace_deleted(
 ) -> Result<bool, AdminError> {
     let Some(old) = view.ballot.config.as_ref().filter(|_| view.ballot.is_deleted()) else { return Ok(false) };
     if let Some(url) = view.snapshot_store().filter(|_| !old.is_store_released) {
-        let (name, url, cause) = (view.name.clone(), url.to_owned(), "its deletion is unfinished".to_owned());
+        let name = view.name.clone();
+        let url = url.to_owned();
+        let cause = "its deletion is unfinished".to_owned();
         return Err(AdminError::ObjectsRemain { name, url, uuid: view.uuid, cause });
     }
-    let (paths, is_restoring) = (view.paths(), config.is_restoring);
+    let paths = view.paths();
+    let is_restoring = config.is_restoring;
     // A node that was down during the deletion still needs its tombstone.
     let config = Configuration { tombstones: old.tombstones.clone(), ..config };
     // A restore begins its log later. Until then the old term stays, so its epoch is known if the restore is discarded.

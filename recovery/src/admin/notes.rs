@@ -63,7 +63,8 @@ async fn update(
         if notes == before {
             return Ok(attempt > 0);
         }
-        let (path, data) = (view.paths().notes(), notes.encode_for(view.uuid));
+        let path = view.paths().notes();
+        let data = notes.encode_for(view.uuid);
         let write = match version {
             Some(version) => Op::Set { path, data, version },
             None => Op::Create { path, data, ephemeral: false },

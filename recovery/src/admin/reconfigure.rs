@@ -107,7 +107,8 @@ async fn transaction(
 
 /// Checks that a node can read a group with this ballot, and returns operations that fail if it has registered since.
 async fn require_support(zk: &impl Transport, node: u64, ballot: &StoredBallot) -> Result<Vec<Op>, AdminError> {
-    let (path, required) = (path::node(node), ballot.level());
+    let path = path::node(node);
+    let required = ballot.level();
     match registration(zk, node).await? {
         Some(found) if !found.has_started() => Ok(vec![Op::Check { path, version: found.version }]),
         Some(found) if found.level < required => Err(AdminError::OlderRelease { node, level: found.level, required }),

@@ -132,7 +132,8 @@ pub async fn last_listed_index(zk: &impl Transport, view: &GroupView) -> Result<
 /// # Errors
 /// If the snapshot pointer is missing or corrupt, or ZooKeeper refuses or does not answer.
 pub async fn snapshots(zk: &impl Transport, view: &GroupView) -> Result<Vec<SnapshotInfo>, AdminError> {
-    let (Pointer { newest, previous, .. }, mut found) = (pointer(zk, view).await?, Vec::new());
+    let Pointer { newest, previous, .. } = pointer(zk, view).await?;
+    let mut found = Vec::new();
     for name @ SnapshotName { index, term } in newest.into_iter().chain(previous) {
         let (manifest, catalog) = manifest(zk, view, name).await?.unzip();
         let store = catalog.flatten().as_ref().map(StoredObjects::of);
@@ -187,7 +188,8 @@ async fn manifest(
 
 /// Lists segments and end markers in the order of the log.
 async fn list_segments(zk: &impl Transport, view: &GroupView) -> Result<Vec<Listed>, AdminError> {
-    let (paths, mut segments) = (view.paths(), Vec::new());
+    let paths = view.paths();
+    let mut segments = Vec::new();
     for name in children(zk, &paths.wals()).await? {
         let Some(wal) = WalName::parse(&name) else { continue };
         for bucket in children(zk, &paths.wal(wal)).await? {

@@ -174,7 +174,9 @@ async fn read_unconfirmed(
     let Some((bytes, stat)) = get(zk, &paths.ballot()).await? else { return Ok(None) };
     let ballot = StoredBallot::decode(&bytes, None).map_err(unreadable(paths.ballot()))?;
     let uuid = Uuid::from_slice(&genesis.uuid).filter(|_| genesis.uuid == ballot.uuid);
-    let (name, version, genesis_version) = (name.to_owned(), stat.version, genesis_stat.version);
+    let name = name.to_owned();
+    let version = stat.version;
+    let genesis_version = genesis_stat.version;
     let is_recreated = stat.czxid != genesis_stat.czxid || (version == 0 && ballot.term > 0);
     Ok(uuid.map(|uuid| GroupView {
         name,
@@ -244,7 +246,8 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
     for &node in view.members() {
         let registered = registration(zk, node).await?.filter(Registered::has_started);
         let live = get(zk, &path::live(node)).await?;
-        let (is_live, is_leader) = (live.is_some(), view.holder() == Some(node));
+        let is_live = live.is_some();
+        let is_leader = view.holder() == Some(node);
         let report = live.zip(registered.as_ref());
         let replica = report.and_then(|((data, _), found)| replicas::decode(&data, found.incarnation, name).ok()?);
         let (level, addresses) = registered.map(|found| (found.level, found.addresses)).unzip();
@@ -267,7 +270,8 @@ fn add_stops_seen_by_peers(members: &mut [MemberInfo]) {
 pub(super) async fn registration(zk: &impl Transport, node: u64) -> Result<Option<Registered>, AdminError> {
     let Some((bytes, stat)) = get(zk, &path::node(node)).await? else { return Ok(None) };
     let (record, level) = decode_registration(&bytes).map_err(unreadable(path::node(node)))?;
-    let (abilities, incarnation) = (Abilities::of(&bytes), record.incarnation);
+    let abilities = Abilities::of(&bytes);
+    let incarnation = record.incarnation;
     Ok(Some(Registered { version: stat.version, level, abilities, addresses: record.addresses, incarnation }))
 }
 

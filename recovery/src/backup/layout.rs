@@ -35,7 +35,8 @@ impl<'a, R: Read + Seek> Layout<'a, R> {
 
     /// Returns the next chunk. None may be published before this has returned `None`.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, FileError> {
-        let (&Tail { after, last, ref snapshot_frames, .. }, resume_at) = (self.tail, self.resume_at);
+        let &Tail { after, last, ref snapshot_frames, .. } = self.tail;
+        let resume_at = self.resume_at;
         loop {
             let (stage, chunk) = match std::mem::replace(&mut self.stage, Stage::Done) {
                 Stage::Header(file) => {

@@ -140,7 +140,8 @@ mod tests {
         assert_eq!(Metadata::decode(&both[..]), Ok(metadata));
         let mut expected = Notes::default();
         expected.diverged([1, 2], 9, false);
-        (expected.version_hold, expected.snapshot_floor) = (Some(2), 101);
+        expected.version_hold = Some(2);
+        expected.snapshot_floor = 101;
         for bytes in [FIXTURE, &both] {
             assert_eq!(Marks::decode(bytes).expect("marks").restore(39, 100), expected);
         }

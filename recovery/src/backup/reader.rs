@@ -136,8 +136,17 @@ impl<R: Read> FileReader<R> {
     /// # Errors
     /// See [`FileError`].
     pub fn new(input: R) -> Result<Self, FileError> {
-        let (hasher, entries, nesting) = (blake3::Hasher::new(), Prefix::default(), Nesting::default());
-        let mut reader = Self { input, hasher, base: 0, last: 0, frames: 0, chunks: 0, entries, nesting };
+        let hasher = blake3::Hasher::new();
+        let mut reader = Self {
+            input,
+            hasher,
+            base: 0,
+            last: 0,
+            frames: 0,
+            chunks: 0,
+            entries: Prefix::default(),
+            nesting: Nesting::default(),
+        };
         reader.read_header().map(|()| reader)
     }
 
@@ -148,7 +157,10 @@ impl<R: Read> FileReader<R> {
     {
         self.input.rewind()?;
         self.hasher.reset();
-        (self.frames, self.chunks, self.entries, self.nesting) = (0, 0, Prefix::default(), Nesting::default());
+        self.frames = 0;
+        self.chunks = 0;
+        self.entries = Prefix::default();
+        self.nesting = Nesting::default();
         self.read_header()
     }
 

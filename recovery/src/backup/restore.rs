@@ -187,8 +187,8 @@ impl Plan {
             return Err(RestoreError::TooLarge { bytes: file.bytes, parts: file.frames });
         }
         check_epoch(epoch, file.last.max(file.metadata.last_term))?;
-        let (tail, store) =
-            (file.tails.last().expect("a file has its own tail").clone(), store.map(Location::to_string));
+        let tail = file.tails.last().expect("a file has its own tail").clone();
+        let store = store.map(Location::to_string);
         Ok(Self {
             file,
             tail,
@@ -312,7 +312,8 @@ impl Plan {
     }
 
     fn configuration(&self) -> Configuration {
-        let (metadata, mut limits) = (&self.file.metadata, self.file.metadata.limits.clone());
+        let metadata = &self.file.metadata;
+        let mut limits = self.file.metadata.limits.clone();
         if self.store.is_none() {
             limits.state_bytes = limits.state_bytes.min(STATE_BYTES_MAX);
         }
@@ -330,7 +331,8 @@ impl Plan {
     async fn claim(&self, zk: &impl Transport, uuid: Uuid) -> Result<GroupView, RestoreError> {
         let is_compressed = self.wants_compression == Some(true) && members_read_compressed(zk, &self.members).await?;
         let config = Configuration { is_compressed, ..self.configuration() };
-        let (metadata, name) = (&self.file.metadata, || self.name.clone());
+        let metadata = &self.file.metadata;
+        let name = || self.name.clone();
         let genesis = genesis_record(uuid, &self.members, metadata.initial_limits.clone(), metadata.api.as_deref());
         loop {
             let view = match admin::read(zk, &self.name).await {
@@ -377,14 +379,13 @@ impl Plan {
         input: impl Read + Seek,
         nonce: u64,
     ) -> Result<Bytes, Stop> {
-        let (end, voters) = (self.base(view), self.members.clone());
+        let end = self.base(view);
+        let voters = self.members.clone();
         let layout = Layout::new(input, &self.file, &self.tail, end.index).map_err(Stop::File)?;
         if let Some(url) = &self.store {
             let upload = UploadId { term: end.term, nonce, number: 0 };
-            let (to, empty) = (
-                Destination { store, url, pack_bytes: self.pack_bytes },
-                Extent { upload, packs: 0, bytes: 0, after: 0, end },
-            );
+            let to = Destination { store, url, pack_bytes: self.pack_bytes };
+            let empty = Extent { upload, packs: 0, bytes: 0, after: 0, end };
             let snapshot = upload::to_store(zk, view, layout, to, empty).await?;
             return Ok(seal_manifest(view.uuid, voters, &Catalog::new(snapshot)));
         }
@@ -402,7 +403,9 @@ impl Plan {
     }
 
     async fn publish(&self, zk: &impl Transport, view: &GroupView, manifest: Bytes) -> Result<(), RestoreError> {
-        let (paths, uuid, base) = (view.paths(), view.uuid.to_bytes(), self.base(view));
+        let paths = view.paths();
+        let uuid = view.uuid.to_bytes();
+        let base = self.base(view);
         let first = base.index;
         let config = view.ballot.config.clone().map(|config| Configuration { is_restoring: false, ..config });
         let ballot = first_ballot(view.uuid, config, first_term(self.epoch, view.version));

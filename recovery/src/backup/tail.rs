@@ -47,11 +47,14 @@ impl Nesting {
                 Tail { after, last, resume_at: Some(resume_at), entry_frames: split..end, snapshot_frames: next..split }
             }
             Some(ReplayPart::Entries(ReplayChunk { after, entries, resume_at })) => {
-                let (last, resume_at) = (after + entries.len() as u64, Some(resume_at));
+                let last = after + entries.len() as u64;
+                let resume_at = Some(resume_at);
                 let continues =
                     |tail: &&mut Tail| (tail.entry_frames.end, tail.last, tail.resume_at) == (frame, after, resume_at);
                 if let Some(tail) = self.tails.last_mut().filter(continues) {
-                    (tail.last, tail.entry_frames.end, tail.snapshot_frames.start) = (last, next, next);
+                    tail.last = last;
+                    tail.entry_frames.end = next;
+                    tail.snapshot_frames.start = next;
                     return Some(());
                 }
                 Tail { after, last, resume_at, entry_frames: frame..next, snapshot_frames: next..end }
@@ -66,7 +69,8 @@ impl Nesting {
 
     /// Returns all tails of the file, oldest first, or `None` if one of them lacks its snapshot.
     pub(super) fn finish(self, own: Tail) -> Option<Vec<Tail>> {
-        let (frames, mut tails) = (own.snapshot_frames.end, self.tails);
+        let frames = own.snapshot_frames.end;
+        let mut tails = self.tails;
         for tail in &mut tails {
             if tail.entry_frames.start > frames {
                 return None;

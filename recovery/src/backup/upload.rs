@@ -37,7 +37,8 @@ pub(super) async fn to_zookeeper(
     view: &GroupView,
     mut chunks: Layout<'_, impl Read + Seek>,
 ) -> Result<Vec<ChunkName>, Stop> {
-    let (mut names, mut in_flight) = (Vec::new(), FuturesUnordered::new());
+    let mut names = Vec::new();
+    let mut in_flight = FuturesUnordered::new();
     while let Some(chunk) = chunks.next().map_err(Stop::File)? {
         let hash = Bytes::copy_from_slice(blake3::hash(&chunk).as_bytes());
         names.push(ChunkName { hash: hash.clone(), length: chunk.len() as u32 });
@@ -68,7 +69,8 @@ pub(super) async fn to_store(
     let mut in_flight = FuturesUnordered::new();
     while let Some(pack) = next_pack(&mut chunks, to.pack_bytes).map_err(Stop::File)? {
         let name = ObjectName { group: view.uuid, upload: extent.upload, pack: extent.packs };
-        (extent.packs, extent.bytes) = (extent.packs + 1, extent.bytes + pack.bytes());
+        extent.packs += 1;
+        extent.bytes += pack.bytes();
         in_flight.push(put(zk, view, &to, name, pack));
         if in_flight.len() >= PACKS_IN_FLIGHT {
             in_flight.next().await.transpose()?;
@@ -79,7 +81,8 @@ pub(super) async fn to_store(
 }
 
 fn next_pack(chunks: &mut Layout<'_, impl Read + Seek>, pack_bytes: u64) -> Result<Option<Pack>, FileError> {
-    let (mut pack, mut bytes) = (Vec::new(), 0);
+    let mut pack = Vec::new();
+    let mut bytes = 0;
     while bytes < pack_bytes {
         let Some(chunk) = chunks.next()? else { break };
         // A state machine's chunks may be tiny.

@@ -85,7 +85,8 @@ impl<W: Write> FileWriter<W> {
     }
 
     fn frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        let (bytes, limit) = (payload.len(), frame::PAYLOAD_BYTES_MAX);
+        let bytes = payload.len();
+        let limit = frame::PAYLOAD_BYTES_MAX;
         if bytes > limit {
             return Err(io::Error::other(format!("entry or chunk too large: bytes={bytes} limit={limit}")));
         }

@@ -158,7 +158,9 @@ struct ManifestExtension {
 /// Encodes the manifest of a catalog.
 pub fn seal_manifest(uuid: Uuid, voters: Vec<u64>, catalog: &Catalog) -> Bytes {
     let Position { index, term, hash } = catalog.end();
-    let (uuid, hash, bytes) = (uuid.to_bytes(), hash.to_bytes(), catalog.bytes());
+    let uuid = uuid.to_bytes();
+    let hash = hash.to_bytes();
+    let bytes = catalog.bytes();
     let manifest = Manifest { format: CATALOG_FORMAT, uuid, index, term, hash, voters, chunks: Vec::new(), bytes };
     let store = |&Extent { upload, packs, bytes, after, end }| StoredExtent {
         upload,
@@ -167,7 +169,8 @@ pub fn seal_manifest(uuid: Uuid, voters: Vec<u64>, catalog: &Catalog) -> Bytes {
         after,
         end: StoredPosition::new(end),
     };
-    let (snapshots, logs) = (catalog.snapshots.iter().map(store).collect(), catalog.logs.iter().map(store).collect());
+    let snapshots = catalog.snapshots.iter().map(store).collect();
+    let logs = catalog.logs.iter().map(store).collect();
     record::seal_extended(&manifest, &ManifestExtension { snapshots, logs })
 }
 

@@ -46,7 +46,8 @@ pub fn compress_from(plain: &[u8], bytes_min: Option<usize>) -> Option<Bytes> {
 
 /// Judges by how often two bytes of a small sample are equal. It does not notice repetitions of a random block.
 fn looks_random(plain: &[u8]) -> bool {
-    let (mut counts, mut equal_pairs) = ([0u16; 256], 0);
+    let mut counts = [0u16; 256];
+    let mut equal_pairs = 0;
     for run in 1..=SAMPLE_RUNS {
         // Multiples of the golden ratio are spread evenly, and never fall in step with records of one size.
         let fraction = u64::from(run.wrapping_mul(0x9e37_79b9));
@@ -128,7 +129,8 @@ mod tests {
     fn any_mix_of_text_and_noise_comes_back_and_never_grows() {
         let mut compressed = 0;
         for seed in 0..300 {
-            let (mut rng, mut plain) = (StdRng::seed_from_u64(seed), Vec::new());
+            let mut rng = StdRng::seed_from_u64(seed);
+            let mut plain = Vec::new();
             for _ in 0..rng.random_range(1..6) {
                 let bytes = 1 << rng.random_range(0..15);
                 plain.extend(if rng.random() { text(bytes) } else { noise(&mut rng, bytes) });
@@ -162,7 +164,8 @@ mod tests {
     #[test]
     fn a_corrupt_chunk_is_refused_or_yields_the_right_bytes() {
         let plain = text(4096);
-        let (stored, name) = (compress(&plain).expect("text compresses"), name(&plain));
+        let stored = compress(&plain).expect("text compresses");
+        let name = name(&plain);
         for bit in 0..stored.len() * 8 {
             let mut corrupt = stored.to_vec();
             corrupt[bit / 8] ^= 1 << (bit % 8);
@@ -177,7 +180,8 @@ mod tests {
     fn a_frame_expands_neither_beyond_its_header_nor_beyond_the_limit() {
         let frame = |bytes| zstd::bulk::compress(&vec![0; bytes], LEVEL).expect("zeros compress");
         let stored = |announced: usize, bytes| [&MAGIC[..], &(announced as u32).to_le_bytes(), &frame(bytes)].concat();
-        let (max, large) = (PLAIN_BYTES_MAX, 64 << 20);
+        let max = PLAIN_BYTES_MAX;
+        let large = 64 << 20;
         assert_eq!(plain_record(&stored(max, max).into()).map(|plain| plain.len()), Some(max));
         for (announced, bytes) in [(max + 1, max + 1), (large, large), (max, large), (2048, 2047), (2048, 2049)] {
             assert_eq!(plain_record(&stored(announced, bytes).into()), None, "announced={announced} bytes={bytes}");

@@ -176,7 +176,8 @@ impl Notes {
 
     /// Whether a rebuild of `node` from `source` would leave it with a trusted state other than its own.
     pub fn is_repaired_by(&self, node: u64, source: u64) -> bool {
-        let (own, side) = (self.side(node), self.side(source));
+        let own = self.side(node);
+        let side = self.side(source);
         match self.chosen {
             Some(_) if !self.is_chosen(own) => self.is_chosen(side),
             _ => self.opposes(node, side),
@@ -249,7 +250,10 @@ impl Notes {
             && members.iter().all(|node| self.is_trusted(*node))
             && self.divergences.iter().all(|known| known.index <= floor)
         {
-            (self.divergences, self.sides, self.terms, self.chosen) = Default::default();
+            self.divergences = Default::default();
+            self.sides = Default::default();
+            self.terms = Default::default();
+            self.chosen = Default::default();
             self.resolved = self.resolved.max(floor);
         }
     }
@@ -393,7 +397,8 @@ mod tests {
     #[test]
     fn a_rebuild_that_is_recorded_after_a_later_divergence_chooses_nothing() {
         let snapshot = SnapshotName { index: 9, term: 5 };
-        let (mut late, mut in_order) = (diverged(&[2]), Notes::default());
+        let mut late = diverged(&[2]);
+        let mut in_order = Notes::default();
         late.restored(2, snapshot, true);
         in_order.restored(2, snapshot, true);
         in_order.diverged([1, 2], 10, false);

@@ -189,7 +189,8 @@ pub fn encode(name: ObjectName, pack: &Pack) -> Bytes {
     match pack {
         Pack::Chunks(chunks) => stored.chunks.clone_from(chunks),
         Pack::Log(LogPack { prev, entries, end }) => {
-            (stored.prev, stored.end) = (Some(StoredPosition::new(*prev)), Some(StoredPosition::new(*end)));
+            stored.prev = Some(StoredPosition::new(*prev));
+            stored.end = Some(StoredPosition::new(*end));
             stored.entries.clone_from(entries);
         }
     }

@@ -91,7 +91,8 @@ impl ReplayPart {
         let Some((body, crc)) = chunk.split_last_chunk().filter(|(body, _)| body.len() > MAGIC.len()) else {
             return Err(RecordError::Unsealed { kind: KIND, bytes: chunk.len() });
         };
-        let (found, computed) = (u32::from_le_bytes(*crc), crc32c::crc32c(body));
+        let found = u32::from_le_bytes(*crc);
+        let computed = crc32c::crc32c(body);
         if found != computed {
             return Err(RecordError::Crc { kind: KIND, found, computed });
         }
@@ -100,7 +101,8 @@ impl ReplayPart {
             ENTRIES_FORMAT => Message::decode(message).map(Self::Entries),
             HEADER_FORMAT => Message::decode(message).map(Self::Header),
             found => {
-                let (found, max) = (found.into(), HEADER_FORMAT.into());
+                let found = found.into();
+                let max = HEADER_FORMAT.into();
                 return Err(RecordError::UnsupportedFormat { kind: KIND, found, max });
             }
         };

@@ -339,7 +339,8 @@ impl Archive {
             // The name is the content's hash, so it does not matter who created the chunk. Reading it shows whether it
             // is intact.
             (Kind::CreateChunk(hash), Reason::NodeExists) => {
-                let (hash, path) = (*hash, self.paths.chunk(hash));
+                let path = self.paths.chunk(hash);
+                let hash = *hash;
                 self.get(Kind::ReadChunk(hash), path);
             }
             // An abandoned upload at the same index, or an earlier attempt of this one, has created it.

@@ -218,7 +218,9 @@ impl Client {
         F: Future<Output = Result<Reply, Fault>> + Send + 'static,
     {
         let worked_for = self.shared.first_success.get().map(Instant::elapsed);
-        let (mut backoff, mut was_reached, mut has_warned) = (Backoff::new(), worked_for.is_some(), false);
+        let mut backoff = Backoff::new();
+        let mut was_reached = worked_for.is_some();
+        let mut has_warned = false;
         loop {
             let fault = match self.run(&work).await {
                 Ok(reply) => {
@@ -237,7 +239,8 @@ impl Client {
             };
             let Some(delay) = backoff.within(limit) else { return Err(fault) };
             if limit > FIRST_CONTACT_TIME_MAX && !std::mem::replace(&mut has_warned, true) {
-                let (url, cause) = (self.location().to_string(), fault.to_string());
+                let url = self.location().to_string();
+                let cause = fault.to_string();
                 tracing::warn!(url, cause, "the snapshot store has failed; retrying for up to {limit:.0?}");
             }
             self.runtime.run(async move { tokio::time::sleep(delay).await }).await?;
@@ -249,7 +252,8 @@ impl Client {
         T: Send + 'static,
         F: Future<Output = Result<T, Fault>> + Send + 'static,
     {
-        let (shared, work) = (self.shared.clone(), Box::pin(work(self.shared.clone())));
+        let shared = self.shared.clone();
+        let work = Box::pin(work(self.shared.clone()));
         let supervised = async move {
             let slot = shared.slot().await?;
             tokio::time::timeout(REQUEST_TIME_MAX, shared.supervise(slot, work))

@@ -434,7 +434,8 @@ impl Reader {
         match EntryHash::from_slice(&manifest.hash) {
             Some(hash) if (manifest.index, manifest.term) == (name.index, name.term) => {
                 self.base = Position { index: name.index, term: name.term, hash };
-                (self.snapshot, self.catalog) = (Some(manifest), catalog);
+                self.snapshot = Some(manifest);
+                self.catalog = catalog;
                 self.plan_reads();
             }
             _ => self.damaged(path, name.index, "manifest does not fit its name", true),
@@ -478,7 +479,8 @@ impl Reader {
         let index = item.first;
         let Some(bytes) = data else {
             if planted!(MissingSegmentIsTheEnd) {
-                let (wal, first) = (item.wal, item.first);
+                let wal = item.wal;
+                let first = item.first;
                 self.plan.retain(|item| item.wal < wal || (item.wal == wal && item.first < first));
                 return self.finish();
             }

@@ -359,7 +359,8 @@ impl ZooModel {
     /// Serves the oldest request of the `socket`th broken connection.
     pub fn serve_adrift(&mut self, socket: usize) -> Late {
         let Some(place) = self.sockets.get_mut(socket) else { return Late::Nothing };
-        let (id, server) = (place.session, place.server);
+        let id = place.session;
+        let server = place.server;
         let request = place.pipe.pop_front();
         if place.pipe.is_empty() {
             self.sockets.remove(socket);

@@ -22,7 +22,9 @@ pub(crate) async fn run(
     is_json: bool,
     action: impl AsyncFn(&str) -> Result<Row>,
 ) -> Result<()> {
-    let (mut rows, mut failed, mut is_unreachable) = (Vec::new(), Vec::new(), false);
+    let mut rows = Vec::new();
+    let mut failed = Vec::new();
+    let mut is_unreachable = false;
     for name in names {
         // Otherwise each remaining group would wait for its own timeout.
         let result = if is_unreachable {

@@ -70,7 +70,8 @@ async fn run(installation: Installation, addresses: Option<[SocketAddr; 2]>, dir
     for (node, address) in cluster.nodes.iter_mut().zip(addresses.into_iter().flatten()) {
         node.set_http(address);
     }
-    let (api, heap) = (options.api, format!("{HEAP_MIB}MiB"));
+    let api = options.api;
+    let heap = format!("{HEAP_MIB}MiB");
     let mut arguments = vec!["--api", api.name(), "--zk-heap", &heap];
     arguments.extend(options.snapshot_store.iter().flat_map(|url| ["--snapshot-store", url]));
     cluster.init(&arguments).await?;
@@ -141,7 +142,8 @@ async fn supervise_node(node: &mut Node) -> Result<()> {
         let status = process.wait().await;
         // After Ctrl-C, this future is dropped during the pause and prints nothing.
         sleep(POLL).await;
-        let (id, log) = (node.id, node.log_path());
+        let id = node.id;
+        let log = node.log_path();
         print(&format!("node {id} exited ({status}); restarting in {RESTART_DELAY:?}; log: {}", log.display()));
         sleep(RESTART_DELAY).await;
         node.start()?;

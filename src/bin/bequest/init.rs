@@ -13,7 +13,8 @@ use crate::store;
 const DEFAULT_HEAP_MIB: u64 = 1000;
 
 pub(crate) async fn init(options: Init) -> Result<()> {
-    let (group, store) = (&options.place.group, options.snapshot_store.as_deref());
+    let group = &options.place.group;
+    let store = options.snapshot_store.as_deref();
     let snapshots = Snapshots::of(store);
     let limits = limits::choose(&options.limits, snapshots.default_limits(), snapshots)?;
     let builder = describe(&options, limits)?;
@@ -67,7 +68,8 @@ fn built_in(options: &Init) -> Option<Api> {
 
 /// Those of `limits` that no flag has set may be lowered.
 fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
-    let (group, voters) = (&options.place.group, options.voters.concat());
+    let group = &options.place.group;
+    let voters = options.voters.concat();
     if let (Level::Two, Some(Api::Etcd)) = (options.level, built_in(options)) {
         limits::check_for_etcd(&limits)?;
     }

@@ -94,7 +94,8 @@ pub(crate) fn check_for_etcd(limits: &Limits) -> Result<()> {
 }
 
 pub(crate) fn as_flags(limits: &Limits) -> String {
-    let (state, wal) = (format_size(limits.state_bytes), format_size(limits.wal_bytes));
+    let state = format_size(limits.state_bytes);
+    let wal = format_size(limits.wal_bytes);
     format!("--state-bytes {state} --wal-bytes {wal} --wal-segments {}", limits.wal_segments)
 }
 

@@ -179,7 +179,8 @@ async fn join(
     let group = etcd.group().clone();
     let wal_bytes = group.client().status().limits.wal_bytes;
     if wal_bytes < etcd::WAL_BYTES_MIN {
-        let (limit, needed) = (format_size(wal_bytes), format_size(etcd::WAL_BYTES_MIN));
+        let limit = format_size(wal_bytes);
+        let needed = format_size(etcd::WAL_BYTES_MIN);
         tracing::warn!(%limit, %needed, "the WAL is too small for large requests; raise it with `bequest group limits`");
     }
     operator.register(EtcdServer(etcd.server().clone()));

@@ -79,7 +79,9 @@ impl Report {
     }
 
     fn new(found: Inspection) -> Self {
-        let (leader, version, problems) = (found.leader(), found.version(), problems(&found));
+        let leader = found.leader();
+        let version = found.version();
+        let problems = problems(&found);
         let Inspection { group, term, mut members, wal, snapshots, version_hold, .. } = found;
         // A dead node keeps the ballot until another takes it.
         members.iter_mut().for_each(|member| member.is_leader &= member.is_running());
@@ -105,7 +107,8 @@ impl Report {
             ("version_hold", version_hold.into()),
             ("compressed", group.is_compressed.into()),
         ]);
-        let (members, snapshots) = (members.into_iter().map(member::row), snapshots.iter().map(snapshot));
+        let members = members.into_iter().map(member::row);
+        let snapshots = snapshots.iter().map(snapshot);
         Self { group, members: members.collect(), wal: Some(wal), snapshots: snapshots.collect(), problems }
     }
 

@@ -189,7 +189,8 @@ pub(crate) async fn fill(settings: &LoadSettings, ledger: &Arc<Ledger>, bytes: u
     let count = bytes.div_ceil(FILLER_BYTES as u64);
     let mut writers = JoinSet::new();
     for writer in 0..FILL_WINDOW.min(count) {
-        let (mut loader, ledger) = (Loader::new(settings), Arc::clone(ledger));
+        let mut loader = Loader::new(settings);
+        let ledger = Arc::clone(ledger);
         writers.spawn(async move {
             for filler in (writer..count).step_by(FILL_WINDOW as usize) {
                 let key = filler_key(filler);

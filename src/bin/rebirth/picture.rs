@@ -53,7 +53,8 @@ pub(crate) fn svg(summary: &Summary, journal: &Journal, acks: &[Moment]) -> Stri
     }
 
     let chart_height = rows_end + 20.0;
-    let (width, height) = (Timeline::WIDTH + 2.0 * MARGIN, HEADER + chart_height + MARGIN / 2.0);
+    let width = Timeline::WIDTH + 2.0 * MARGIN;
+    let height = HEADER + chart_height + MARGIN / 2.0;
     format!(
         r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}"><style>{STYLE}</style>
 <rect class="paper" width="{width}" height="{height}" rx="8"/>

@@ -252,7 +252,8 @@ mod tests {
     fn verdicts_equal_those_of_brute_force_on_random_histories() {
         use rand::rngs::StdRng;
         use rand::{Rng, SeedableRng};
-        let (mut contradicted, mut clean) = (0, 0);
+        let mut contradicted = 0;
+        let mut clean = 0;
         for seed in 0..4000 {
             let mut random = StdRng::seed_from_u64(seed);
             let mut register = Register::default();

@@ -136,7 +136,8 @@ impl<W: World> Run<W> {
     /// Writes the initial state, before the first fault.
     async fn write_initial_state(&self) -> Result<()> {
         let mut filling = std::pin::pin!(fill(&self.settings, &self.ledger, self.state_bytes));
-        let (mut acked, mut moved) = (0, Instant::now());
+        let mut acked = 0;
+        let mut moved = Instant::now();
         loop {
             tokio::select! {
                 () = &mut filling => return Ok(()),
@@ -246,8 +247,10 @@ impl<W: World> Run<W> {
 
     /// Forces snapshots by volume, so that the outcome does not depend on the speed of the host.
     async fn pad_until_trimmed(&mut self) -> Result<()> {
-        let (mut loader, timeout) = (Loader::new(&self.settings), self.patience);
-        let (mut padded, mut last_write) = (0, Instant::now());
+        let mut loader = Loader::new(&self.settings);
+        let timeout = self.patience;
+        let mut padded = 0;
+        let mut last_write = Instant::now();
         while self.stored().await?.wal_first <= self.initial_index {
             self.world.check()?;
             if last_write.elapsed() > timeout {

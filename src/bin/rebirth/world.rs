@@ -216,7 +216,8 @@ impl World for Processes {
 
     async fn freeze_site(&mut self, node: usize, role: Mode) -> Result<()> {
         let ensemble = self.ensemble()?;
-        let (leader, servers) = (ensemble.wait_until_settled().await?, ensemble.servers());
+        let leader = ensemble.wait_until_settled().await?;
+        let servers = ensemble.servers();
         let server = &servers[if role == Mode::Leader { leader } else { (leader + 1) % servers.len() }];
         tokio::try_join!(self.cluster.nodes[node].process()?.pause(), server.pause())?;
         Ok(())

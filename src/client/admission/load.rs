@@ -26,10 +26,12 @@ impl Load {
     }
 
     pub(super) fn add(&mut self, bytes: usize) {
-        (self.calls, self.bytes) = (self.calls + 1, self.bytes + bytes);
+        self.calls += 1;
+        self.bytes += bytes;
     }
 
     pub(super) fn remove(&mut self, bytes: usize) {
-        (self.calls, self.bytes) = (self.calls - 1, self.bytes - bytes);
+        self.calls -= 1;
+        self.bytes -= bytes;
     }
 }

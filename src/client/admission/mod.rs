@@ -73,7 +73,8 @@ impl Drop for Reading {
 /// A time on which all nodes with synchronized clocks agree, modulo any interval of probes.
 #[expect(clippy::disallowed_methods, reason = "a wrong clock only raises the latency under overload")]
 pub(crate) fn common_origin() -> Instant {
-    let (now, wall) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+    let now = Instant::now();
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     now.checked_sub(Duration::new(wall.as_secs() % 256 + 256, wall.subsec_nanos())).unwrap_or(now)
 }
 
@@ -162,7 +163,8 @@ impl Waiting<'_> {
 
     /// Stops waiting. Returns `None` if the call has started, and otherwise it never will.
     pub(super) fn give_up(&mut self) -> Option<Refusal> {
-        let (place, mut state) = (self.place.take()?, lock(&self.admission.state));
+        let place = self.place.take()?;
+        let mut state = lock(&self.admission.state);
         let call = state.policy.withdraw(place);
         let is_unstarted = call.is_some() || state.late.remove(&place);
         let is_stalled = is_unstarted && state.policy.is_stalled(Instant::now(), Some(self.since));

@@ -54,9 +54,16 @@ pub(super) struct Policy<T> {
 impl<T> Policy<T> {
     /// Policies that share a bottleneck should have the same `origin`, so that they probe together.
     pub(super) fn new(origin: Option<Instant>, now: Instant, max: Load) -> Self {
-        let (in_flight, small_in_flight, large_started, latency) = Default::default();
-        let (window, queue) = (Window::new(origin, now), FairQueue::new());
-        Self { max, in_flight, small_in_flight, large_started, window, queue, latency }
+        let window = Window::new(origin, now);
+        Self {
+            max,
+            in_flight: Default::default(),
+            small_in_flight: Default::default(),
+            large_started: Default::default(),
+            window,
+            queue: FairQueue::new(),
+            latency: Default::default(),
+        }
     }
 
     /// `must_wait` is set while earlier calls have left the queue but have not started yet.
@@ -125,7 +132,8 @@ impl<T> Policy<T> {
 
     /// Small calls have a share that large ones cannot fill, since a full WAL holds up only the large ones.
     fn has_room(&self, bytes: usize) -> bool {
-        let (all, small) = (self.in_flight, self.small_in_flight);
+        let all = self.in_flight;
+        let small = self.small_in_flight;
         let has_room = match self.window.size() {
             Some(size) => all.calls < CALLS_MIN || all.cost() <= size || (is_small(bytes) && small.cost() <= size / 8),
             None => all.calls == 0 || (is_small(bytes) && small.calls == 0),
@@ -135,7 +143,8 @@ impl<T> Policy<T> {
     }
 
     fn is_within_max(&self, more: Load) -> bool {
-        let (calls, bytes) = (self.in_flight.calls + more.calls, self.in_flight.bytes + more.bytes);
+        let calls = self.in_flight.calls + more.calls;
+        let bytes = self.in_flight.bytes + more.bytes;
         calls == 1 || (calls <= self.max.calls && bytes <= self.max.bytes)
     }
 
@@ -146,8 +155,11 @@ impl<T> Policy<T> {
         } else {
             self.large_started += 1;
         }
-        let (calls, load, timeout) = (self.in_flight.calls, self.in_flight.cost(), timeout.unwrap_or(DEFAULT_TIMEOUT));
-        let (large_started, previous_latency) = (self.large_started, self.window.latency());
+        let calls = self.in_flight.calls;
+        let load = self.in_flight.cost();
+        let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT);
+        let large_started = self.large_started;
+        let previous_latency = self.window.latency();
         Admitted { at: now, bytes, timeout, calls, load, large_started, previous_latency }
     }
 }

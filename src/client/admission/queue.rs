@@ -53,7 +53,8 @@ impl Lead {
 
     /// Neither order can save up more than a `window`.
     fn add(&mut self, calls: isize, cost: isize, window: usize) {
-        let (calls_max, cost_max) = ((window / super::load::cost(0)) as isize + 1, window as isize + 1);
+        let calls_max = (window / super::load::cost(0)) as isize + 1;
+        let cost_max = window as isize + 1;
         self.calls = (self.calls + calls).clamp(-calls_max, calls_max);
         self.cost = (self.cost + cost).clamp(-cost_max, cost_max);
     }
@@ -84,8 +85,14 @@ impl Heads {
 
 impl<T> FairQueue<T> {
     pub(super) fn new() -> Self {
-        let (flows, heads, load, lead) = Default::default();
-        Self { flows, heads, load, time: 0, arrivals: 0, lead }
+        Self {
+            flows: Default::default(),
+            heads: Default::default(),
+            load: Default::default(),
+            time: 0,
+            arrivals: 0,
+            lead: Default::default(),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -95,7 +102,8 @@ impl<T> FairQueue<T> {
     /// At most what fair queueing would serve up to and including a new call, of the calls that wait now.
     pub(super) fn ahead_of(&self, flow: Flow, bytes: usize) -> Load {
         let waiting = self.flows.get(&flow);
-        let (mut own, mut all) = (waiting.map(|waiting| waiting.load).unwrap_or_default(), self.load);
+        let mut own = waiting.map(|waiting| waiting.load).unwrap_or_default();
+        let mut all = self.load;
         own.add(bytes);
         all.add(bytes);
         let flows = self.flows.len() + usize::from(waiting.is_none());
@@ -130,7 +138,8 @@ impl<T> FairQueue<T> {
     /// Removes the call that [`next`](Self::next) has selected, and counts it as served.
     pub(super) fn start(&mut self, place @ Place(flow, arrival): Place, window: usize) -> Option<T> {
         let waiting = self.flows.get(&flow)?;
-        let (begin, cost) = (waiting.begin, cost(waiting.calls.get(&arrival)?.0));
+        let begin = waiting.begin;
+        let cost = cost(waiting.calls.get(&arrival)?.0);
         let end = begin + cost as u64;
         if self.lead.is_behind() && self.heads.by_arrival.keys().next() == Some(&arrival) {
             self.lead.add(1, cost as isize, window);

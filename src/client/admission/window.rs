@@ -167,9 +167,12 @@ impl Window {
         // If the group has suddenly become this slow, the waiting calls have no time for a probe.
         let is_jump = silence > (admitted.timeout / 8).max(latency / 2).max(2 * admitted.previous_latency);
         if latency < self.base || (is_alone && self.probe.is_none()) {
-            (self.base, self.commit_time) = (latency, commit_time);
+            self.base = latency;
+            self.commit_time = commit_time;
         } else if is_jump && silence > self.base && !sample.is_crowded {
-            (self.base, self.commit_time, self.is_opening) = (silence, commit_time, true);
+            self.base = silence;
+            self.commit_time = commit_time;
+            self.is_opening = true;
         }
     }
 
@@ -179,10 +182,12 @@ impl Window {
             self.peak = None;
             // A fast call beside little load is no evidence against a large window, but that must not last.
             if supported > self.size || now > self.sized_at + self.memory() {
-                (self.size, self.sized_at) = (supported, now);
+                self.size = supported;
+                self.sized_at = now;
             }
         } else if has_waiting || sample.latency > sample.latency_max() {
-            (self.size, self.sized_at) = (self.size.min(supported), now);
+            self.size = self.size.min(supported);
+            self.sized_at = now;
             self.peak = Some(self.peak.map_or(sample, |peak| peak.or_higher(sample)));
         }
     }
@@ -212,16 +217,19 @@ impl Window {
         probe.peak = probe.peak.or_higher(sample);
         let is_alone = is_alone || probe.drained.is_some_and(|drained| sample.admitted.at >= drained);
         probe.drained = probe.drained.or((sample.admitted.at >= probe.began).then_some(now));
-        (self.probe, self.is_opening) = (Some(probe), false);
+        self.probe = Some(probe);
+        self.is_opening = false;
         if is_alone {
             let fastest = probe.fastest.filter(|fastest| fastest.latency < sample.latency).unwrap_or(sample);
             self.probe = (now < probe.until).then_some(Probe { fastest: Some(fastest), ..probe });
             if probe.is_regular || !fastest.is_crowded {
-                (self.base, self.commit_time) = (fastest.latency, fastest.commit_time);
+                self.base = fastest.latency;
+                self.commit_time = fastest.commit_time;
             }
             // The peak may be the first call of a burst, which began beside no load and so supports next to none.
             let floor = if probe.peak.latency <= self.base * ROUND_TRIPS { INITIAL } else { 0 };
-            (self.size, self.sized_at) = (self.supported(&probe.peak).max(floor).min(probe.peak.load), now);
+            self.size = self.supported(&probe.peak).max(floor).min(probe.peak.load);
+            self.sized_at = now;
         }
     }
 

@@ -155,7 +155,8 @@ impl<W: Work> Shared<W> {
             // A new thread would never receive an end marker.
             return Ok(());
         }
-        let (shared, turns) = (self.clone(), Arc::<AtomicU64>::default());
+        let shared = self.clone();
+        let turns = Arc::<AtomicU64>::default();
         let counted = turns.clone();
         let thread = std::thread::Builder::new().name("bequest-apply".into());
         let handle = thread.spawn(move || shared.serve(&counted))?;

@@ -78,7 +78,8 @@ impl Safekeeping {
         if let Some((_, limits)) = &details.level_and_limits {
             self.metadata.limits = limits.clone();
         }
-        (self.safeguard, self.saves_at_stop) = (details.safeguard, details.saves_at_stop);
+        self.safeguard = details.safeguard;
+        self.saves_at_stop = details.saves_at_stop;
         let index = details.divergence.map(|divergence| divergence.index);
         std::mem::replace(&mut self.diverged_at, index) != index && index.is_some()
     }
@@ -105,7 +106,8 @@ impl Safekeeping {
                 Safeguard::Discarded => "reported".to_owned(),
             },
         };
-        let (path, metadata) = (self.path(&format!("{name}.backup")), self.metadata.clone());
+        let path = self.path(&format!("{name}.backup"));
+        let metadata = self.metadata.clone();
         // An operator who restores one node's copy has chosen that side.
         let mut marks = self.marks.unwrap_or_default();
         marks.divergence = None;
@@ -140,8 +142,9 @@ impl StateCopy {
         self.metadata.limits.state_bytes = applier.state_limit().unwrap_or(self.metadata.initial_limits.state_bytes);
         let view = applier.snapshot().map_err(io::Error::other);
         Some(move || {
-            let (group, path, partial) =
-                (&self.metadata.name, self.path.display(), self.path.with_extension("partial"));
+            let group = &self.metadata.name;
+            let path = self.path.display();
+            let partial = self.path.with_extension("partial");
             let Err(error) = view.and_then(|view| self.write(view, &partial)) else {
                 tracing::warn!(group, %path, "saved a copy of the state; delete it once the group's data is known to be right");
                 return Ok(());

@@ -266,7 +266,8 @@ impl Worker {
                 Err(_) => break,
             }
         }
-        let (mut entries, mut answers) = (entries.into_iter(), answers.into_iter());
+        let mut entries = entries.into_iter();
+        let mut answers = answers.into_iter();
         while entries.len() > 0 {
             if !self.apply_batch(applier, &mut entries, &mut answers) {
                 return;
@@ -282,10 +283,13 @@ impl Worker {
         entries: &mut IntoIter<Apply>,
         answers: &mut IntoIter<Option<ProposeAnswer>>,
     ) -> bool {
-        let (began, mut count, mut time) = (Instant::now(), 0, Duration::ZERO);
+        let began = Instant::now();
+        let mut count = 0;
+        let mut time = Duration::ZERO;
         let time_max = (self.commit_time * COMMITS_PER_BATCH).clamp(BATCH_TIME_MAX, Duration::from_secs(1));
         let enough = || {
-            (count, time) = (count + 1, began.elapsed());
+            count += 1;
+            time = began.elapsed();
             count == LIST_ENTRIES_MAX || time >= time_max
         };
         let mut indexes = Vec::with_capacity(answers.len());
@@ -299,7 +303,8 @@ impl Worker {
             .apply_observed(entries, enough, &mut |index, command, answer| changes.record(index, command, answer))
         {
             Ok(results) => {
-                (self.commit_time, self.totals) = (began.elapsed() - time, totals);
+                self.commit_time = began.elapsed() - time;
+                self.totals = totals;
                 changes.flush();
                 self.shared.record_size(applier);
                 for ((index, totals), (_, result)) in indexes.into_iter().zip(results) {

@@ -77,7 +77,8 @@ impl Disk {
         // One slot suffices: a sync covers all earlier writes, so at most one more is needed while one runs.
         let (dirty, sync_requests) = crossbeam_channel::bounded(1);
         let syncer = Syncer { store: store.clone(), sync_requests, inbox: inbox.clone() };
-        let (writer_inbox, syncer_inbox) = (inbox.clone(), inbox.clone());
+        let writer_inbox = inbox.clone();
+        let syncer_inbox = inbox.clone();
         let writer = Writer { store, node, sync, dirty, inbox: Arc::new(inbox), groups: HashMap::new() };
         let threads = vec![
             std::thread::Builder::new()

@@ -163,7 +163,8 @@ impl Groups {
         // The core learns of it in the next turn. No later entry may be applied in this one.
         group.machine.submit(MachineJob::Stop);
         let failed = Event::Machine(number, MachineEvent::Failed { message: error.to_string() });
-        (group.audit, group.failure) = (None, Some(error));
+        group.audit = None;
+        group.failure = Some(error);
         Some(failed)
     }
 

@@ -31,7 +31,8 @@ pub(crate) struct Inputs {
 }
 
 pub(crate) fn channels() -> (Inbox, Calls, Inputs) {
-    let ((input_sender, inbox), (call_sender, calls)) = (inbox(), unbounded_channel());
+    let (input_sender, inbox) = inbox();
+    let (call_sender, calls) = unbounded_channel();
     (input_sender, Calls(call_sender), Inputs { inbox, calls })
 }
 
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_proposal_that_is_still_queued_at_the_end_is_rejected() {
-        let ((_inbox, calls, mut inputs), (answer, mut answered)) = (channels(), ProposeAnswer::channel());
+        let (_inbox, calls, mut inputs) = channels();
+        let (answer, mut answered) = ProposeAnswer::channel();
         assert!(calls.send(Call::Propose { group: GroupNumber(1), data: Bytes::new(), answer }));
         async_io::block_on(inputs.end());
         assert!(matches!(answered.try_recv(), Ok(Err(ProposeError::ShuttingDown))));
@@ -135,8 +137,9 @@ mod tests {
             let permit = || waiting.clone().try_acquire_owned().expect("there are enough");
             let tell = || inbox.put(Input::Message { peer: NodeId(1), message: Bytes::new(), permit: permit() });
             let ask = || {
-                let (group, query, answer) = (GroupNumber(1), Bytes::new(), oneshot::channel().0);
-                calls.send(Call::Read { group, query, answer, permits: [permit(), permit()] })
+                let group = GroupNumber(1);
+                let answer = oneshot::channel().0;
+                calls.send(Call::Read { group, query: Bytes::new(), answer, permits: [permit(), permit()] })
             };
             std::thread::scope(|threads| {
                 threads.spawn(|| while tell() {});

@@ -119,7 +119,8 @@ mod tests {
 
     #[test]
     fn each_change_of_leader_is_recorded_once_and_only_the_latest_are_kept() {
-        let (mut log, died) = (FailoverLog::default(), Some(FailoverCause::LeaderDied));
+        let mut log = FailoverLog::default();
+        let died = Some(FailoverCause::LeaderDied);
         for _ in 0..2 {
             log.observe(&status(Role::Follower, 3, 1, 0), None);
         }

@@ -30,7 +30,8 @@ impl Overload {
         let before = std::mem::replace(&mut self.counts, CAUSES.map(|(cause, _)| count(cause)));
         let increase = |at: &usize| self.counts[*at] - before[*at];
         if let Some(at) = (0..CAUSES.len()).filter(|at| increase(at) > 0).max_by_key(increase) {
-            let ((cause, remedy), total) = (CAUSES[at], self.counts[at]);
+            let (cause, remedy) = CAUSES[at];
+            let total = self.counts[at];
             self.latest = Some((cause, now));
             if self.logged_at.is_none_or(|at| now >= at + LOG_INTERVAL) {
                 self.logged_at = Some(now);
@@ -48,7 +49,8 @@ mod tests {
     #[test]
     fn an_overload_names_its_main_cause_is_logged_rarely_and_ends() {
         use BusyCause::{Overloaded, WalFull};
-        let (mut overload, start) = (Overload::default(), Instant::now());
+        let mut overload = Overload::default();
+        let start = Instant::now();
         let at = |second| start + Duration::from_secs(second);
         for (second, counts, cause, logged) in [
             (0, [0, 0, 0, 0], None, None),

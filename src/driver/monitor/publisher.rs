@@ -132,7 +132,8 @@ impl Publisher {
             }
             let Status { version, divergence, .. } = &mut current.reported;
             let is_changed = (*version, *divergence) != (details.version, details.divergence);
-            (*version, *divergence) = (details.version, details.divergence);
+            *version = details.version;
+            *divergence = details.divergence;
             is_changed
         });
     }

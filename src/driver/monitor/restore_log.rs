@@ -71,8 +71,9 @@ mod tests {
 
     #[test]
     fn a_restore_is_logged_at_its_start_every_five_seconds_and_at_its_end() {
-        let (mut log, start) = (RestoreLog::default(), Instant::now());
-        let progress = |mib: u64| RestoreProgress { done_bytes: mib << 20, total_bytes: 1 << 30 };
+        let mut log = RestoreLog::default();
+        let start = Instant::now();
+        let progress = |mib: u64| RestoreProgress { done_bytes: mib << 20, total_bytes: 1 << 30, ..Default::default() };
         for (seconds, mib, problem, expected) in [
             (0, None, None, None),
             (1, Some(0), None, Some(Line::Began { total_bytes: 1 << 30 })),

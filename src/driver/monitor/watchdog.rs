@@ -40,7 +40,8 @@ impl Watchdog {
             let mut stalled = false;
             while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 stalled = shared.check(stalled);
-                let (groups, now) = (lock(&shared.groups).clone(), Instant::now());
+                let groups = lock(&shared.groups).clone();
+                let now = Instant::now();
                 groups.iter().filter_map(Weak::upgrade).for_each(|group| group.sample_overload(now));
             }
         })?;

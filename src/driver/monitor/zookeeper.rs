@@ -34,20 +34,19 @@ pub(crate) struct ZooKeeperStatistics {
 
 impl Default for ZooKeeperStatistics {
     fn default() -> Self {
-        let (unanswered, disconnects, session_timeout_ms, recent_write_us, capped_us, client_transactions) =
-            Default::default();
-        let (write_latency, read_latency) = (latency_histogram(), latency_histogram());
+        let write_latency = latency_histogram();
+        let read_latency = latency_histogram();
         Self {
             write_latency,
             read_latency,
-            unanswered,
-            disconnects,
+            unanswered: Default::default(),
+            disconnects: Default::default(),
             plain_bytes: Counter::default(),
             stored_bytes: Counter::default(),
-            session_timeout_ms,
-            recent_write_us,
-            capped_us,
-            client_transactions,
+            session_timeout_ms: Default::default(),
+            recent_write_us: Default::default(),
+            capped_us: Default::default(),
+            client_transactions: Default::default(),
         }
     }
 }
@@ -65,8 +64,13 @@ pub(crate) struct ZooKeeperMeter {
 
 impl ZooKeeperMeter {
     pub(crate) fn new(statistics: Arc<ZooKeeperStatistics>) -> Self {
-        let (in_flight, session, connected_at, is_average_current) = Default::default();
-        Self { statistics, in_flight, session, connected_at, is_average_current }
+        Self {
+            statistics,
+            in_flight: Default::default(),
+            session: Default::default(),
+            connected_at: Default::default(),
+            is_average_current: Default::default(),
+        }
     }
 
     pub(crate) fn take_client_transactions(&self) -> u64 {
@@ -96,7 +100,9 @@ impl ZooKeeperMeter {
             KeeperEvent::Outcome { id, ref outcome, .. } => self.answered(now, id, outcome),
             // An older session's event may arrive late.
             KeeperEvent::Connected { session, timeout_ms } if self.session <= Some(session) => {
-                (self.session, self.connected_at, self.is_average_current) = (Some(session), now, false);
+                self.session = Some(session);
+                self.connected_at = now;
+                self.is_average_current = false;
                 statistics.session_timeout_ms.store(timeout_ms.max(1), Ordering::Relaxed);
             }
             KeeperEvent::Disconnected { session } | KeeperEvent::Expired { session }
@@ -111,14 +117,16 @@ impl ZooKeeperMeter {
 
     fn answered(&mut self, now: Now, id: RequestId, outcome: &Outcome) {
         let Some((sent, is_write)) = self.in_flight.remove(&id) else { return };
-        let (statistics, latency) = (&self.statistics, now.since(sent));
+        let statistics = &self.statistics;
+        let latency = now.since(sent);
         if matches!(outcome, Outcome::Unknown(_)) {
             statistics.unanswered.inc();
         } else if is_write {
             statistics.write_latency.observe(latency.as_secs_f64());
             // An earlier request has also waited for the connection.
             if sent >= self.connected_at {
-                let (old, new) = (statistics.recent_write_us.load(Ordering::Relaxed), latency.as_micros() as u64);
+                let old = statistics.recent_write_us.load(Ordering::Relaxed);
+                let new = latency.as_micros() as u64;
                 let is_current = std::mem::replace(&mut self.is_average_current, true);
                 statistics.recent_write_us.store(if is_current { (old * 7 + new) / 8 } else { new }, Ordering::Relaxed);
             }

@@ -33,7 +33,8 @@ pub(crate) async fn listen(peers: Peers, listener: TcpListener) {
             }
         };
         refused = false;
-        let (slot, peers) = (handshakes.admit(address.ip()), peers.clone());
+        let slot = handshakes.admit(address.ip());
+        let peers = peers.clone();
         tokio::spawn(async move {
             let Err(cause) = slot.run(accept(&peers, stream, address)).await else { return };
             if cause == Cause::Overload {
@@ -82,13 +83,16 @@ async fn start_tls(peers: &Peers, stream: TcpStream, address: SocketAddr) -> Opt
 /// Answers the hello, and returns it if there is to be a link.
 async fn welcome(peers: &Peers, stream: &mut Stream, address: SocketAddr) -> Result<Option<Hello>, HandshakeError> {
     let hello = stream.read_hello().await?;
-    let (me, nonce, identity) = (peers.shared.me, peers.shared.nonce, peers.identity());
+    let me = peers.shared.me;
+    let nonce = peers.shared.nonce;
+    let identity = peers.identity();
     if hello.is_probe() {
         // Probes are not authenticated, so a node with TLS does not reveal its cluster.
         stream.write(&Welcome::new(me, nonce, identity.filter(|_| peers.shared.tls.is_none()), None)).await?;
         return Ok(None);
     }
-    let (peer, incarnation) = (hello.node(), hello.incarnation());
+    let peer = hello.node();
+    let incarnation = hello.incarnation();
     if let Some(tls) = &peers.shared.tls {
         if let Err(refusal) = authenticate(stream, &hello) {
             peers.shared.counters.count_handshake_refused();

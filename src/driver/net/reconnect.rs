@@ -64,7 +64,8 @@ mod tests {
 
     /// Returns the position of the host that accepted, and the number of attempts. Opens no socket.
     async fn dial(hosts: &[Host], linked: Option<u8>) -> (Result<u16, ErrorKind>, usize) {
-        let (ip, attempts) = (|position| IpAddr::from([127, 0, 0, position]), Cell::new(0));
+        let ip = |position| IpAddr::from([127, 0, 0, position]);
+        let attempts = Cell::new(0);
         let addresses = (0..hosts.len() as u8).map(|position| (ip(position), position.into()).into()).collect();
         let connected = connect_with(addresses, linked.map(ip), |address| {
             attempts.set(attempts.get() + 1);

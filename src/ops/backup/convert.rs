@@ -55,7 +55,8 @@ impl<'a> Conversion<'a> {
         unwritable: fn(io::Error) -> io::Error,
         reporter: &mut Reporter,
     ) -> io::Result<Imported> {
-        let (state, mut preamble) = (&self.state, Vec::new());
+        let state = &self.state;
+        let mut preamble = Vec::new();
         let header = Header {
             applied: self.index,
             state_limit: None,

@@ -38,14 +38,16 @@ pub(super) struct Input {
 
 impl Input {
     pub(super) fn open(path: &Path, reporter: &mut Reporter) -> Result<Self, BackupError> {
-        let (unreadable, caller) = (|cause| BackupError::read(path, cause), reporter.caller());
+        let unreadable = |cause| BackupError::read(path, cause);
+        let caller = reporter.caller();
         let (file, start) = read_start(path, &caller).map_err(unreadable)?;
         #[cfg(feature = "etcd")]
         if bequest_etcd::store::SavedState::recognizes(&start) {
             let mut saved = rewindable(file, start, &caller).map_err(unreadable)?;
             let (file, imported) = super::convert::to_scratch(&mut saved, reporter).map_err(unreadable)?;
             let mut input = Self::verify(file, reporter).map_err(|cause| BackupError::read(path, cause))?;
-            (input.info.imported, input.info.bytes) = (Some(imported), saved.metadata().map_err(unreadable)?.len());
+            input.info.bytes = saved.metadata().map_err(unreadable)?.len();
+            input.info.imported = Some(imported);
             return Ok(input);
         }
         // Checked first, because a device may never end.

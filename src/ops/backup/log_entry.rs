@@ -99,7 +99,9 @@ impl Decoder {
             (Payload::Command(command), stamp) => (command, stamp, 1),
             (Payload::Control(control), _) => return Ok(LogEntry { kind: control_kind(control), ..no_op }),
             (Payload::Part(part), _) => {
-                let (number, parts, data) = (part.number + 1, part.count, part.data.clone());
+                let number = part.number + 1;
+                let parts = part.count;
+                let data = part.data.clone();
                 let Some((command, stamp)) = self.run.push(part)? else {
                     return Ok(LogEntry { kind: EntryKind::Part { number, parts }, data, ..no_op });
                 };

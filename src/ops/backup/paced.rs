@@ -24,7 +24,8 @@ impl<T> Paced<T> {
 
 impl<T: Transport> Transport for Paced<T> {
     async fn request(&self, request: Request) -> Result<Outcome, AdminError> {
-        let (now, [bytes, transactions]) = (Instant::now(), self.cap.cost(&request));
+        let now = Instant::now();
+        let [bytes, transactions] = self.cap.cost(&request);
         let start = self.paid_at.get().max(now);
         self.paid_at.set(start + bytes.max(transactions));
         if start > now {

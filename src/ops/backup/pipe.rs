@@ -21,7 +21,8 @@ pub(super) fn open(path: &Path, options: &OpenOptions, caller: &Caller) -> io::R
         Some("/dev/stdin" | "/dev/fd/0" | "/proc/self/fd/0") => io::stdin().as_fd().try_clone_to_owned()?.into(),
         Some("/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1") => io::stdout().as_fd().try_clone_to_owned()?.into(),
         _ => {
-            let (path, options) = (path.to_owned(), options.clone());
+            let path = path.to_owned();
+            let options = options.clone();
             detached(caller, move |_| options.open(path))?
         }
     };
@@ -82,7 +83,8 @@ pub(super) fn detached<T: Send + 'static>(
     caller: &Caller,
     work: impl FnOnce(&Caller) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let ((sender, result), own) = (oneshot::channel(), caller.clone());
+    let (sender, result) = oneshot::channel();
+    let own = caller.clone();
     std::thread::Builder::new().name("bequest-pipe".to_owned()).spawn(move || drop(sender.send(work(&own))))?;
     caller.block_on(result).map_err(|_| cancelled())?.map_err(io::Error::other)?
 }

@@ -52,7 +52,9 @@ impl RescueJob {
         group: impl Into<String>,
         output: impl Into<PathBuf>,
     ) -> Result<Self, BackupError> {
-        let (data_dir, group, path) = (data_dir.into(), group.into(), output.into());
+        let data_dir = data_dir.into();
+        let group = group.into();
+        let path = output.into();
         background::run(Observer::default(), move |reporter| {
             refuse_inside(&data_dir, &Output::directory_for(&path))
                 .map_err(|cause| BackupError::write(&path, cause))?;
@@ -149,7 +151,8 @@ fn refuse_inside(data_dir: &Path, directory: &Path) -> io::Result<()> {
 
 /// Returns the index of the state.
 fn check_state(applier: &Applier, copy: &LocalCopy, limits: &Limits) -> Result<u64, RescueError> {
-    let (applied, limit) = (applier.applied(), limits.state_bytes);
+    let applied = applier.applied();
+    let limit = limits.state_bytes;
     if applied < copy.log.base.index {
         return Err(RescueError::StateBehindLog { applied, log_start: copy.log.base.index + 1 });
     }
@@ -188,7 +191,8 @@ struct RescueFile<'a> {
 impl RescueFile<'_> {
     /// Adds the entries after `applied`. The stored commit index lags, so stopping there would lose acknowledged writes.
     fn add_log(&mut self, copy: &LocalCopy, applied: u64) -> Result<(), BackupError> {
-        let (mut next, end) = (applied + 1, copy.end(applied).0 + 1);
+        let mut next = applied + 1;
+        let end = copy.end(applied).0 + 1;
         while next < end {
             for entry in copy.store.entries(copy.log.meta.uuid, next, end, PAGE_BYTES).map_err(RescueError::from)? {
                 let bequest_storage::LogEntry { index, term, kind, data, context, .. } = entry;

@@ -71,7 +71,7 @@ impl RestoreJob {
     /// [`EPOCH_MAX`](super::EPOCH_MAX). The first restore can use 1. Only the backup's own epoch can be checked, and that
     /// of a deleted group whose name is reused.
     pub fn new(input: impl Into<PathBuf>, epoch: u64) -> Self {
-        let (input, cap, observer) = (input.into(), RateCap::default(), Observer::default());
+        let input = input.into();
         Self {
             input,
             epoch,
@@ -80,8 +80,8 @@ impl RestoreJob {
             members: None,
             store: None,
             wants_compression: true,
-            cap,
-            observer,
+            cap: RateCap::default(),
+            observer: Observer::default(),
             state: Bytes::new(),
         }
     }
@@ -164,7 +164,8 @@ impl RestoreJob {
         }
         background::run(observer, move |mut reporter| {
             let Input { mut file, summary, mut info } = Input::open(&path, &mut reporter)?;
-            let (name, members) = (name.as_ref().unwrap_or(&info.name), members.as_ref().unwrap_or(&info.members));
+            let name = name.as_ref().unwrap_or(&info.name);
+            let members = members.as_ref().unwrap_or(&info.members);
             let mut plan =
                 Plan::new(summary.clone(), name, members, epoch, store.as_ref()).map_err(BackupError::Restore)?;
             if let Some(index) = up_to {
@@ -174,12 +175,15 @@ impl RestoreJob {
                 info.dropped = Some(dropped.map_err(|cause| BackupError::read(&path, cause))?);
                 file.rewind().map_err(|cause| BackupError::read(&path, cause))?;
             }
-            let (caller, zk) = (reporter.caller(), Paced::new(admin.connection.operation(), cap));
+            let caller = reporter.caller();
+            let zk = Paced::new(admin.connection.operation(), cap);
             if let Some(store) = &store {
                 caller.block_on(probe(&admin, name, store))??;
             }
             caller.block_on(admin.create_cluster())??;
-            let (name, limits, members) = (name.clone(), info.limits.clone(), members.len());
+            let name = name.clone();
+            let limits = info.limits.clone();
+            let members = members.len();
             let mut group = Footprint { name, limits, members, has_store: store.is_some(), snapshot_bytes: 0 };
             if !group.has_store {
                 group.limits.state_bytes = group.limits.state_bytes.min(STATE_BYTES_MAX);

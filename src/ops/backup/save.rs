@@ -54,15 +54,15 @@ impl BackupJob {
     /// # Errors
     /// [`BackupError::Export`] or [`BackupError::Write`].
     pub async fn run(self, admin: &Admin) -> Result<BackupInfo, BackupError> {
-        let (Self { group, output: path, observer }, admin) = (self, admin.clone());
+        let Self { group, output: path, observer } = self;
+        let admin = admin.clone();
         background::run(observer, move |reporter| {
             let caller = reporter.caller();
             let output = Output::create(&path, &caller)?;
             let mut sink = Sink { output: &output, reporter, draft: None };
-            let (zk, store, mut take) =
-                (admin.connection.operation(), StoreAccess::new(admin.connection.credentials()), |part: Part<'_>| {
-                    sink.take(part)
-                });
+            let zk = admin.connection.operation();
+            let store = StoreAccess::new(admin.connection.credentials());
+            let mut take = |part: Part<'_>| sink.take(part);
             let before = caller.block_on(read_notes(&zk, &group))??;
             let summary = match caller.block_on(export(&zk, Some(&store), &group, Some(rand::random()), &mut take))? {
                 Ok(summary) => summary,

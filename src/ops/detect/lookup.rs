@@ -64,7 +64,8 @@ impl Lookup {
                 false
             }
             _ => {
-                (self.newest, self.is_rolled_back) = (Some(ballot.clone()), false);
+                self.newest = Some(ballot.clone());
+                self.is_rolled_back = false;
                 true
             }
         }

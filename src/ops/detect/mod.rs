@@ -91,7 +91,8 @@ impl LeaderDetector {
         if !SESSION_TIMEOUTS.contains(&timeout) {
             return Err(DetectError::SessionTimeout { given: timeout });
         }
-        let (session, lookup) = (Session::connect(address, timeout, credentials), Lookup::new(group));
+        let session = Session::connect(address, timeout, credentials);
+        let lookup = Lookup::new(group);
         let (publisher, state) = watch::channel(State::Starting);
         runtime::spawn(async move {
             tokio::select! {

@@ -25,7 +25,8 @@ pub(super) fn check(operator: &Operator, uri: &Uri) -> Result<Response, Refusal>
 }
 
 fn judge(operator: &Operator, group: Option<&str>) -> Result<(), &'static str> {
-    let (starting, sole) = (ReasonCode::Starting.as_str(), operator.sole.as_ref());
+    let starting = ReasonCode::Starting.as_str();
+    let sole = operator.sole.as_ref();
     let monitor = operator.monitor.get().filter(|_| sole.is_none_or(|sole| sole.has_caught_up())).ok_or(starting)?;
     let services = monitor.services(group).map_err(ReasonCode::as_str)?;
     match group {

@@ -83,7 +83,8 @@ impl Replica {
 impl Operator {
     /// Describes a node that waits for ZooKeeper. The address must not contain credentials.
     pub fn new(node: u64, zookeeper_address: String, sole: Option<Arc<dyn SoleGroup>>) -> Self {
-        let (mut registry, joined) = (Registry::default(), Gauge::default());
+        let mut registry = Registry::default();
+        let joined = Gauge::default();
         let http_errors = Family::<_, Counter>::default();
         // Alerts watch these, and Prometheus would miss the first increase of a new series.
         for code in [503, 504, 507] {

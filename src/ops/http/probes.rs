@@ -55,7 +55,8 @@ impl Check {
 
     /// Decides from what the replica knows about itself. Each check also fails for the causes above its arm.
     pub(super) fn judge(self, operator: &Operator, replica: &Replica) -> Result<(), &'static str> {
-        let (status, sole) = (replica.status(), operator.sole.as_ref());
+        let status = replica.status();
+        let sole = operator.sole.as_ref();
         let code = status.map_or_else(|| operator.waits(replica).1, |status| status.reason_code);
         let unready = replica.overview.as_ref().and_then(|overview| overview.unready);
         let is_healthy = replica.group.is_some() && status.is_some_and(Status::is_healthy);
@@ -107,7 +108,9 @@ pub(super) async fn probe(State(operator): State<Arc<Operator>>, uri: Uri) -> Re
         Ok(replicas) => replicas,
         Err(refusal) => return refusal.into_response(),
     };
-    let (excluded, mut report, mut has_failed) = (parameter(&uri, "exclude"), String::new(), false);
+    let excluded = parameter(&uri, "exclude");
+    let mut report = String::new();
+    let mut has_failed = false;
     for (name, check) in all {
         if only.is_none_or(|only| only == *name) && !excluded.iter().any(|excluded| excluded == name) {
             let outcome = check.run(&operator, &replicas);

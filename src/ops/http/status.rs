@@ -53,7 +53,8 @@ pub(super) async fn health(State(operator): State<Arc<Operator>>, uri: Uri) -> R
     let is_healthy = |replica| Check::Healthy.judge(&operator, replica).is_ok();
     let is_ok = |replica: &Replica| replica.status().is_some_and(|status| status.reason_code == ReasonCode::Ok);
     let worst = replicas.iter().min_by_key(|replica| (is_healthy(*replica), is_ok(replica))).expect("never empty");
-    let (mut healthy, mut body) = (is_healthy(worst), summary(&operator, worst));
+    let mut healthy = is_healthy(worst);
+    let mut body = summary(&operator, worst);
     // Only callers with credentials see the reason, and so the name.
     if let (2.., Some(group), Some(reason)) = (replicas.len(), &worst.overview, body["reason"].as_str()) {
         body["reason"] = format!("group {}: {reason}", group.name).into();

@@ -39,7 +39,8 @@ pub(super) async fn transfer(
     match drill(&group, to).await {
         Ok(done) => {
             tracing::info!(group = group.name(), to = done.to, downtime = ?done.downtime, "transferred leadership on request");
-            let (downtime, baseline) = (done.downtime.as_micros() as u64, done.baseline.as_micros() as u64);
+            let downtime = done.downtime.as_micros() as u64;
+            let baseline = done.baseline.as_micros() as u64;
             Ok(Json(json!({ "from": done.from, "to": done.to, "downtime_us": downtime, "baseline_us": baseline })))
         }
         Err(

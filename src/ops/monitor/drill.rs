@@ -89,11 +89,13 @@ pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillErro
     let to = healthy_follower(group, from, to, index).await?;
 
     let election = group.client().election();
-    let (mut transfer, mut transferred) = (pin!(election.transfer_to(to)), false);
+    let mut transfer = pin!(election.transfer_to(to));
+    let mut transferred = false;
     let mut downtime = Duration::ZERO;
     loop {
         // Only a write that starts after the transfer proves that the new leader commits.
-        let (is_last, mut probe) = (transferred, pin!(write(group)));
+        let is_last = transferred;
+        let mut probe = pin!(write(group));
         let written = loop {
             tokio::select! {
                 biased;
@@ -111,7 +113,8 @@ pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillErro
 
 /// A forwarded write is answered by its own node's state machine, so it shows nothing about the new leader's.
 async fn await_answer(group: &Group, node: u64) -> Result<Duration, DrillError> {
-    let (election, began) = (group.client().election(), Instant::now());
+    let election = group.client().election();
+    let began = Instant::now();
     while election.links().await?.iter().any(|link| link.node.0 == node && link.is_answering == Some(false)) {
         if began.elapsed() >= ANSWER_TIMEOUT {
             return Err(DrillError::NoAnswer { node });
@@ -132,7 +135,8 @@ async fn write(group: &Group) -> Result<(u64, Duration), ProposeError> {
 
 /// Waits for a connected follower that has acknowledged `index`, and could serve at once.
 async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u64) -> Result<u64, DrillError> {
-    let (election, deadline) = (group.client().election(), Instant::now() + CATCH_UP_TIMEOUT);
+    let election = group.client().election();
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         // Read first, so that a later lag can only understate what a follower has.
         let commit = group.client().status().commit_index;

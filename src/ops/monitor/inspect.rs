@@ -83,13 +83,17 @@ pub(super) fn failures(notes: &Notes, members: &[MemberInfo]) -> Vec<(u64, Strin
 /// # Errors
 /// If the group does not exist, has been deleted or cannot be read.
 pub async fn inspect(admin: &Admin, name: &str) -> Result<Inspection, AdminError> {
-    let (group, members) = (admin.group(name).await?, admin.members(name).await?);
+    let group = admin.group(name).await?;
+    let members = admin.members(name).await?;
     let zk = admin.connection.operation();
     let view = admin::read(&zk, name).await?;
-    let (wal, snapshots) = (admin::wal_usage(&zk, &view).await?, admin::snapshots(&zk, &view).await?);
-    let (notes, term) = (admin::notes(&zk, &view).await?, view.ballot.term);
+    let wal = admin::wal_usage(&zk, &view).await?;
+    let snapshots = admin::snapshots(&zk, &view).await?;
+    let notes = admin::notes(&zk, &view).await?;
+    let term = view.ballot.term;
     let diverged_index = divergences(&notes, &members).first().map(|(index, _)| *index);
-    let (failures, version_hold) = (failures(&notes, &members), notes.version_hold);
+    let failures = failures(&notes, &members);
+    let version_hold = notes.version_hold;
     Ok(Inspection { group, term, members, wal, snapshots, diverged_index, failures, version_hold })
 }
 

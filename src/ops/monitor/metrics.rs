@@ -27,7 +27,8 @@ pub fn encode_text(registry: &Registry) -> String {
     // Only a collector can fail. The metrics before it are still worth serving.
     let _ = prometheus_client::encoding::text::encode_registry(&mut open_metrics, registry);
     // OpenMetrics declares a counter without its `_total`, and the text format with it.
-    let (mut text, mut lines) = (String::with_capacity(open_metrics.len()), open_metrics.lines().peekable());
+    let mut text = String::with_capacity(open_metrics.len());
+    let mut lines = open_metrics.lines().peekable();
     while let Some(line) = lines.next() {
         let counter = lines.peek().and_then(|next| next.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
         match counter.and_then(|name| Some((name, line.strip_prefix("# HELP ")?.strip_prefix(name)?))) {

@@ -88,7 +88,8 @@ pub struct GroupOverview {
 
 impl GroupOverview {
     pub(super) fn new(node: u64, name: &str, seen: &Observations) -> Self {
-        let (status, statistics) = (seen.status(), &seen.statistics);
+        let status = seen.status();
+        let statistics = &seen.statistics;
         let member = |link: &MemberLink| MemberOverview {
             node: link.node.0,
             is_local: link.node.0 == node,

@@ -44,7 +44,8 @@ impl Page {
     }
 
     fn document(node: u64, content: impl FnOnce(&mut String) -> fmt::Result) -> Self {
-        let (nonce, mut main) = (format!("{:032x}", rand::random::<u128>()), String::new());
+        let nonce = format!("{:032x}", rand::random::<u128>());
+        let mut main = String::new();
         content(&mut main).expect("writing to a string cannot fail");
         let html = format!(
             "<!doctype html><html lang=en><meta charset=utf-8>\

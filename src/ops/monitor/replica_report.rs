@@ -7,14 +7,15 @@ use crate::replica::status::{Need, ReasonCode, Unready};
 use crate::replica::MemberLink;
 
 pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
-    let (status, mut report) = (seen.status(), ReplicaReport::default());
+    let status = seen.status();
+    let mut report = ReplicaReport::default();
     report.stopped = status.stopped.as_ref().map(ToString::to_string);
     (report.diverged_index, report.diverged_peer) = status.divergence.map(|found| (found.index, found.peer.0)).unzip();
     let peers = seen.statistics.members.iter().filter(|member| member.node.0 != node);
     report.stopped_peers = peers.filter(|peer| peer.stopped.is_some()).map(|peer| peer.node.0).collect();
     let own = seen.statistics.members.iter().find(|member| member.node.0 == node);
-    (report.version, report.version_max) =
-        (status.version, own.and_then(|own| own.version_max).unwrap_or(status.version));
+    report.version = status.version;
+    report.version_max = own.and_then(|own| own.version_max).unwrap_or(status.version);
     report.version_min = seen.version_min;
     // The members are sampled less often than the status.
     let readiness = own

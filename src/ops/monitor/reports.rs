@@ -26,7 +26,8 @@ const JOIN_TIME: Duration = Duration::from_secs(3);
 pub(crate) async fn publish(node: u64, monitor: Monitor, requester: Requester, state: watch::Receiver<NodeState>) {
     let opened_at = Instant::now();
     // What the znode last held. The time is `None` until there is something to report.
-    let (mut stored, mut verified_at) = (Bytes::new(), None::<Instant>);
+    let mut stored = Bytes::new();
+    let mut verified_at = None::<Instant>;
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         let identity = match *state.borrow() {

@@ -5,7 +5,8 @@ pub(crate) fn values(record: &[u8], names: [&str; 2]) -> Option<[Option<u64>; 2]
     let mut values = [None; 2];
     for pair in std::str::from_utf8(record).ok()?.split([',', ';']).filter(|pair| !pair.is_empty()) {
         let mut parts = pair.split('=');
-        let (name, value) = (parts.next()?, parts.next()?.parse::<i64>().ok()?);
+        let name = parts.next()?;
+        let value = parts.next()?.parse::<i64>().ok()?;
         if let Some(at) = names.iter().position(|wanted| *wanted == name) {
             values[at] = value.try_into().ok();
         }

@@ -56,7 +56,8 @@ impl Scanner {
                 None if self.payload_left == 0 => self.scan_head(*byte),
                 None => {
                     let skipped = self.payload_left.min(bytes.len() - at);
-                    (self.payload_left, at) = (self.payload_left - skipped, at + skipped);
+                    self.payload_left -= skipped;
+                    at += skipped;
                     continue;
                 }
                 Some(field) => {
@@ -88,7 +89,8 @@ impl Scanner {
         self.payload_left = u32::from_be_bytes([0, high, middle, low]) as usize;
         if kind == HEADERS && self.payload_left > 0 {
             let prefix = u8::from(flags & PADDED != 0) + 5 * u8::from(flags & PRIORITY != 0);
-            (self.progress, self.field) = (Progress::Request, Some(Field::Start { skip: prefix }));
+            self.progress = Progress::Request;
+            self.field = Some(Field::Start { skip: prefix });
         }
     }
 }
@@ -118,7 +120,8 @@ impl Field {
 
     /// Consumes `byte`, and may overwrite it. Returns `None` for a length that no frame can hold.
     fn next(self, byte: &mut u8) -> Option<Self> {
-        let (high_bit, low_bits) = (*byte & 0x80 != 0, usize::from(*byte & 0x7f));
+        let high_bit = *byte & 0x80 != 0;
+        let low_bits = usize::from(*byte & 0x7f);
         Some(match self {
             Self::Start { skip: 0 } => Self::begin_field(*byte),
             Self::Start { skip } => Self::Start { skip: skip - 1 },
@@ -196,14 +199,17 @@ mod tests {
 
     /// A connection's bytes, which differ between calls with one seed only in the authority.
     fn connection(seed: u64, authority: impl Fn(usize) -> Vec<u8>) -> Vec<u8> {
-        let (mut random, mut bytes) = (StdRng::seed_from_u64(seed), PREFACE.to_vec());
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut bytes = PREFACE.to_vec();
         for _ in 0..8 {
-            let (is_headers, flags) = (random.random_bool(0.6), random.random::<u8>());
+            let is_headers = random.random_bool(0.6);
+            let flags = random.random::<u8>();
             let mut payload = vec![b'#'; usize::from(flags & PADDED != 0) + 5 * usize::from(flags & PRIORITY != 0)];
             for field in 0..4 {
                 // Other fields, and other frames, look as much like a bad authority as they can.
                 let decoy = vec![b'#'; random.random_range(0..300)];
-                let (is_authority, choice) = (field == 2, random.random_range(0..3));
+                let is_authority = field == 2;
+                let choice = random.random_range(0..3);
                 let names: [&[u8]; 3] = match is_authority {
                     true => [b"\x41", b"\x11", b"\x00\x0a:authority"],
                     false => [b"\x82\x3f\xe1\x1f\x44", b"\xff\x81\x01\x0f\x01", b"\x40\x0auser-agent"],
@@ -221,7 +227,8 @@ mod tests {
     fn only_a_bad_authority_changes_however_the_bytes_are_split() {
         for seed in 0..200 {
             for (sent, expected) in [(b'#', b'X'), (b'h', b'h')] {
-                let (mut bytes, mut scanner) = (connection(seed, |length| vec![sent; length]), Scanner::default());
+                let mut bytes = connection(seed, |length| vec![sent; length]);
+                let mut scanner = Scanner::default();
                 bytes.chunks_mut(1 + seed as usize).for_each(|chunk| scanner.scan(chunk));
                 assert!(bytes == connection(seed, |length| vec![expected; length]), "seed={seed}");
             }

@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn uploads_are_limited_and_a_stalled_one_loses_its_slot() {
-        let (mut uploads, at) = (Uploads::default(), |seconds| Now(Duration::from_secs(seconds)));
+        let mut uploads = Uploads::default();
+        let at = |seconds| Now(Duration::from_secs(seconds));
         for group in 0..4 {
             assert!(uploads.allow(GroupNumber(group), at(0)));
             uploads.moved(GroupNumber(group), at(0));
@@ -171,7 +172,8 @@ mod tests {
 
     #[test]
     fn an_upload_counts_as_heavy_from_its_expected_size_until_it_is_gentle_or_ends() {
-        let (mut uploads, at) = (Uploads::default(), |seconds| Now(Duration::from_secs(seconds)));
+        let mut uploads = Uploads::default();
+        let at = |seconds| Now(Duration::from_secs(seconds));
         uploads.started(GroupNumber(0), at(0), SMALL_UPLOAD_BYTES);
         uploads.moved(GroupNumber(0), at(1));
         assert!(!uploads.any_heavy(at(1)));
@@ -188,7 +190,8 @@ mod tests {
     #[test]
     fn waiting_groups_get_their_turns_in_order() {
         const MAX: usize = 2;
-        let (mut turns, groups) = (AppendQueue::default(), [1, 2, 3, 4].map(GroupNumber));
+        let mut turns = AppendQueue::default();
+        let groups = [1, 2, 3, 4].map(GroupNumber);
         assert!(turns.allow(groups[0], MAX));
         (0..MAX).for_each(|_| turns.append_sent());
         assert!(!turns.allow(groups[1], MAX));

@@ -67,7 +67,8 @@ impl EarlyTurns {
     pub(crate) fn take(&mut self, group: GroupNumber, now: Now) -> bool {
         let Some(rule) = self.rule else { return false };
         if self.called.take_if(|called| *called == group).is_some() {
-            (self.running, self.not_before) = (Some(group), now + rule.turn_timeout());
+            self.running = Some(group);
+            self.not_before = now + rule.turn_timeout();
             return true;
         }
         if self.queued.insert(group) {

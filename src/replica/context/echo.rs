@@ -68,7 +68,8 @@ mod tests {
 
     /// The tenths of a second, out of 100, in which the link is stalled. `echo` gives the tenth that returns in each.
     fn stalled(number: Option<u64>, echo: impl Fn(u64) -> Option<u64>) -> Vec<u64> {
-        let (mut state, config) = (Echo::default(), test_config());
+        let mut state = Echo::default();
+        let config = test_config();
         let is_stalled = |tenth: &u64| {
             let sent = Duration::from_millis(tenth * 100);
             echo(*tenth).into_iter().for_each(|echo| state.receive(sent, number, Some(echo * 100_000)));

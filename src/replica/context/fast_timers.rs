@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn needless_failovers_double_the_timeout_until_a_calm_period_has_passed() {
-        let (config, peer) = (test_config(), NodeId(1));
+        let config = test_config();
+        let peer = NodeId(1);
         let mut timers = FastTimers { base: Some(Duration::from_millis(30)), ..FastTimers::default() };
         let mut pause = |from, to| {
             timers.missed_challenge(peer, Now(Duration::from_millis(from)));

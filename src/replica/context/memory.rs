@@ -160,7 +160,8 @@ impl Memory {
             self.paused.pop_front();
             account.is_in_paused = false;
             if account.usage.is_reading {
-                (self.overdraft, self.draining_since) = (Some(group), None);
+                self.overdraft = Some(group);
+                self.draining_since = None;
                 return Some(group);
             }
         }
@@ -175,7 +176,8 @@ mod tests {
 
     #[test]
     fn paused_reads_wait_for_stuck_memory_only_once() {
-        let (mut memory, at) = (Memory::default(), |seconds| Now(Duration::from_secs(seconds)));
+        let mut memory = Memory::default();
+        let at = |seconds| Now(Duration::from_secs(seconds));
         let [hung, first, second] = [1, 2, 3].map(GroupNumber);
         memory.set_budget(1000);
         memory.record(hung, at(0), Usage { bytes: 900, ..Usage::default() });

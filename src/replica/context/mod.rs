@@ -64,8 +64,17 @@ pub(crate) struct Environment {
 impl Environment {
     pub(crate) fn new(config: Config) -> Self {
         let random = Random::new(config.seed);
-        let (now, facts, calls, effects, detailed, rebuilds, notices) = Default::default();
-        Self { now, config, facts, calls, effects, detailed, rebuilds, notices, random }
+        Self {
+            now: Default::default(),
+            config,
+            facts: Default::default(),
+            calls: Default::default(),
+            effects: Default::default(),
+            detailed: Default::default(),
+            rebuilds: Default::default(),
+            notices: Default::default(),
+            random,
+        }
     }
 
     /// Applies the options that are on, and leaves the others as they are.

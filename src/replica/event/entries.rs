@@ -129,7 +129,8 @@ impl Entries {
     /// # Panics
     /// If the range is empty or outside the log.
     pub(crate) fn reach(&self, low: u64, high: u64, limit: u64) -> u64 {
-        let (base, last) = (self.base.index, self.last().index);
+        let base = self.base.index;
+        let last = self.last().index;
         assert!(
             base < low && low <= high && high <= last,
             "range outside the log: low={low} high={high} base={base} last={last}"
@@ -225,7 +226,8 @@ impl Entries {
     /// If one is not resident. Only entries that are applied and persisted are evicted, and callers must not ask for
     /// those.
     pub fn range(&self, low: u64, high: u64) -> impl Iterator<Item = (&Entry, Position)> {
-        let (from, last) = (self.whole_from(), self.last().index);
+        let from = self.whole_from();
+        let last = self.last().index;
         assert!(low >= from && high <= last, "entries not resident: wanted={low}..={high} resident={from}..={last}");
         let count = (high + 1 - low) as usize;
         let entries = self.whole.iter().skip((low - from) as usize).take(count);

@@ -57,7 +57,8 @@ impl Persist {
             return vec![self];
         }
         let number = self.number;
-        let (term_and_commit, mut parts) = (self.hard_state, Vec::new());
+        let term_and_commit = self.hard_state;
+        let mut parts = Vec::new();
         let mut entries = std::mem::take(&mut self.entries).into_iter().peekable();
         loop {
             let mut bytes = 0;

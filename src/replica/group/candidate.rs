@@ -69,7 +69,8 @@ impl Candidate {
                 STAY
             }
             SealRefused::Superseded => {
-                let (id, incarnation) = (ballot.node, ballot.incarnation);
+                let id = ballot.node;
+                let incarnation = ballot.incarnation;
                 let error = NodeError::Superseded { id, incarnation, newer: incarnation + 1, address: String::new() };
                 cx.push(Effect::StopNode(error));
                 STAY
@@ -237,7 +238,8 @@ impl RoleState for Candidate {
     }
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        let (ours, seen) = (self.failover.ballot(), shared.ballot.current());
+        let ours = self.failover.ballot();
+        let seen = shared.ballot.current();
         if seen.version > ours.version {
             self.lost(shared)
         } else if seen.version < ours.version || self.held_ballot().is_some() {
@@ -297,7 +299,8 @@ impl RoleState for Candidate {
         invariants::check_not_leading(shared);
         if CHECKS_ALL {
             // I2: the candidate gives up when it sees a newer ballot, and reads only once its seal has won.
-            let (own, seen) = (self.failover.ballot().version, shared.ballot.current().version);
+            let own = self.failover.ballot().version;
+            let seen = shared.ballot.current().version;
             match self.catch_up() {
                 Some(catch_up) => {
                     assert_eq!(seen, own, "reads under a ballot that is not the newest");

@@ -22,7 +22,8 @@ pub(super) fn lead(shared: &mut Shared, cx: &mut Context<'_>, term: u64, oldest:
     let Some(last) = shared.notes.get().divergences.iter().map(|known| known.index).max() else { return true };
     shared.note(cx, Change::Led { term });
     if shared.notes.get().is_trusted(cx.config.node.0) {
-        let (floor, members) = (last.max(shared.led_from), shared.info.voters().iter().map(|node| node.0).collect());
+        let floor = last.max(shared.led_from);
+        let members = shared.info.voters().iter().map(|node| node.0).collect();
         let is_clean = oldest >= floor || planted!(DivergenceIgnoresSnapshots);
         shared.note(
             cx,

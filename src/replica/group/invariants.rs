@@ -44,6 +44,8 @@ pub(super) fn check_passive(shared: &Shared) {
 /// Also if raft-rs is not running.
 pub(super) fn check_log_order(shared: &Shared) {
     let engine = shared.log.engine();
-    let (handed, commit, last) = (engine.handed(), engine.commit(), engine.last());
+    let handed = engine.handed();
+    let commit = engine.commit();
+    let last = engine.last();
     assert!(handed <= commit && commit <= last, "indexes out of order: handed={handed} commit={commit} last={last}");
 }

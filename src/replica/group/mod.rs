@@ -186,7 +186,8 @@ impl Replica {
     /// A starting replica waits for the notes as it does for the ballot.
     fn notes_outcome(&mut self, cx: &mut Context<'_>, call: NotesCall, outcome: Outcome) {
         let Shared { notes, info, .. } = &mut self.shared;
-        let (were_known, is_refused) = (notes.are_known(cx), matches!(outcome, Outcome::Refused(_)));
+        let were_known = notes.are_known(cx);
+        let is_refused = matches!(outcome, Outcome::Refused(_));
         notes.outcome(cx, info, call, outcome);
         self_repair::note_report(&mut self.shared, cx);
         self.run(cx, |role, shared, cx| match shared.notes.are_known(cx) {
@@ -512,7 +513,8 @@ impl Replica {
     // Memory.
 
     pub(crate) fn memory(&self, cx: &Context<'_>) -> Usage {
-        let (mut usage, entries) = (self.role.memory(cx), self.shared.log.entries());
+        let mut usage = self.role.memory(cx);
+        let entries = self.shared.log.entries();
         usage.bytes += self.shared.batch.size().plus(self.shared.backlog.size()).memory_bytes();
         if let Some(entries) = entries {
             usage.bytes += entries.resident_bytes();

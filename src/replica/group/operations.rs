@@ -94,7 +94,8 @@ fn source(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Result<Nod
     if shared.rebuild.is_running() || shared.is_leaving || !role.is_steady() {
         return Err(RebuildError::Busy);
     }
-    let (engine, peers) = (shared.log.engine(), || shared.peers_for(cx, Need::Rebuild));
+    let engine = shared.log.engine();
+    let peers = || shared.peers_for(cx, Need::Rebuild);
     let repairs = |peer: &NodeId| shared.notes.get().is_repaired_by(cx.config.node.0, peer.0);
     let source = match role.kind() {
         Role::Leader => {

@@ -69,7 +69,8 @@ pub(super) fn restored(shared: &mut Shared, cx: &mut Context<'_>) {
 /// Whether this replica has taken over a snapshot that was recovered, but not reported. Its state is then as good as its
 /// peers', so it is published. A report of its own application replaces that warning.
 fn is_only_a_warning(shared: &Shared, cx: &Context<'_>) -> bool {
-    let (notes, node) = (shared.notes.get(), cx.config.node.0);
+    let notes = shared.notes.get();
+    let node = cx.config.node.0;
     notes.has_taken_over(node) && !notes.state_doubt(node).is_reported
 }
 

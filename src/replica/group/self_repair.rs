@@ -70,7 +70,8 @@ pub(super) fn state_is_corrupt(shared: &mut Shared, cx: &mut Context<'_>, cause:
 fn note_failure(shared: &mut Shared, cx: &mut Context<'_>, cause: &str, is_suspect: bool) {
     let mut noted = failure(shared, cx).cloned().unwrap_or_default();
     noted.cause = cause.replace(char::is_control, " ").chars().take(CAUSE_CHARS_MAX).collect();
-    (noted.is_suspect, noted.rebuild_term) = (is_suspect, noted.rebuild_term.max(shared.rebuild.automatic_term()));
+    noted.is_suspect = is_suspect;
+    noted.rebuild_term = noted.rebuild_term.max(shared.rebuild.automatic_term());
     shared.note(cx, Change::Failed(noted));
 }
 

@@ -70,7 +70,8 @@ pub(super) fn snapshot_taken(shared: &mut Shared, cx: &mut Context<'_>, term: u6
 
 /// A leader has the stored snapshots replaced that have more doubt than its state.
 pub(super) fn review_snapshots(shared: &mut Shared, cx: &mut Context<'_>, stored: impl Iterator<Item = SnapshotName>) {
-    let (notes, own) = (shared.notes.get(), doubt(shared, cx.config.node));
+    let notes = shared.notes.get();
+    let own = doubt(shared, cx.config.node);
     let worse = stored.filter(|snapshot| notes.snapshot_doubt(*snapshot) > own).map(|snapshot| snapshot.index);
     if let Some(index) = worse.max().filter(|index| *index >= notes.snapshot_floor) {
         shared.note(cx, Change::ReplaceSnapshotsBelow(index + 1));
@@ -102,7 +103,8 @@ fn announce(shared: &mut Shared, cx: &mut Context<'_>, replacement: Replacement)
 
 /// I16: the copy that must precede an announced restore of a snapshot with this doubt.
 fn safeguard(shared: &Shared, cx: &Context<'_>, replacement: Replacement, snapshot: Doubt) -> Option<Safeguard> {
-    let (notes, own) = (shared.notes.get(), doubt(shared, cx.config.node));
+    let notes = shared.notes.get();
+    let own = doubt(shared, cx.config.node);
     if replacement.applied == 0 {
         return None;
     }
@@ -159,7 +161,8 @@ pub(super) fn may_install(shared: &mut Shared, cx: &mut Context<'_>) -> Verdict 
 
 /// The state machine has installed a snapshot, so the state has that snapshot's side and doubt.
 pub(super) fn restored(shared: &mut Shared, cx: &mut Context<'_>, snapshot: SnapshotName) {
-    let (is_requested, was_reported) = (shared.rebuild.is_requested(), shared.rebuild.report().is_some());
+    let is_requested = shared.rebuild.is_requested();
+    let was_reported = shared.rebuild.report().is_some();
     let replacement = Replacement { snapshot, applied: shared.apply.applied(), is_requested };
     shared.apply.restored(snapshot);
     shared.note(cx, Change::Restored { snapshot, is_requested });

@@ -25,7 +25,8 @@ impl Core {
 
     /// Superseded by [`Options::early_snapshot_interval`].
     pub fn enable_early_snapshots(&mut self, floor_bytes: u64, interval: Duration) {
-        let (early_snapshot_floor_bytes, early_snapshot_interval) = (floor_bytes, Some(interval));
+        let early_snapshot_floor_bytes = floor_bytes;
+        let early_snapshot_interval = Some(interval);
         self.env.enable(&Options { early_snapshot_floor_bytes, early_snapshot_interval, ..Options::default() });
     }
 

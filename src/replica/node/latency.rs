@@ -61,7 +61,9 @@ impl Latency {
     pub(super) fn tick(&mut self, cx: &mut Context<'_>) {
         let is_due = self.wake_at(cx.facts).is_some_and(|at| cx.now >= at);
         let Some(own) = cx.facts.registered.filter(|_| is_due) else { return };
-        (self.probed_at, self.is_probing, self.is_alone) = (Some(cx.now), true, cx.calls.outstanding() == 0);
+        self.probed_at = Some(cx.now);
+        self.is_probing = true;
+        self.is_alone = cx.calls.outstanding() == 0;
         let check = Op::Check { path: path::node(cx.config.node.0), version: own.version };
         cx.call(Owner::LatencyProbe, Urgency::Urgent, Request::Multi(vec![check]));
     }
@@ -86,7 +88,8 @@ impl Latency {
         self.probes.push_front(now.since(sent));
         self.period_probes += u32::from(self.is_alone || planted!(LoadCountsAsDistance));
         if self.period_probes == PERIOD_PROBES {
-            (self.minima, self.period_probes) = ([None, self.minima[0]], 0);
+            self.minima = [None, self.minima[0]];
+            self.period_probes = 0;
         }
         self.transaction_succeeded(now, sent);
     }

@@ -71,7 +71,8 @@ pub(super) fn send_heartbeats(env: &mut Environment, replicas: &mut Replicas, pl
         }
     }
     let cx = &mut env.context();
-    let (mut beat, facts) = (replicas.heartbeat(cx), cx.facts);
+    let mut beat = replicas.heartbeat(cx);
+    let facts = cx.facts;
     // A needless failover would restart a large snapshot, and its chunks delay the answer to a challenge.
     // An upload that the rate cap paces takes long, but delays nothing.
     let is_loaded = cx.calls.uploads.any_heavy(cx.now) && cx.calls.cap.reached().is_none();

@@ -77,7 +77,8 @@ impl Core {
         if planted!(TimeBeforeEvents) {
             self.run_timers();
         }
-        let (mut checked, mut forgets_peers) = (0, false);
+        let mut checked = 0;
+        let mut forgets_peers = false;
         for input in inputs {
             match input {
                 Input::Event(event) => self.event(event),
@@ -145,8 +146,11 @@ impl Core {
             groups.extend(self.details(group, has_members).map(|details| (group, details)));
         }
         let Environment { effects, calls, rebuilds, notices, .. } = &mut self.env;
-        let (store_calls, log_memory_used) = (calls.store.take_unsent(), calls.memory.total());
-        let (effects, rebuilds, notices) = (std::mem::take(effects), std::mem::take(rebuilds), std::mem::take(notices));
+        let store_calls = calls.store.take_unsent();
+        let log_memory_used = calls.memory.total();
+        let effects = std::mem::take(effects);
+        let rebuilds = std::mem::take(rebuilds);
+        let notices = std::mem::take(notices);
         let cap_delays = calls.cap.delays();
         Output {
             effects,
@@ -212,7 +216,8 @@ impl Core {
     }
 
     fn zookeeper_event(&mut self, event: KeeperEvent) {
-        let (now, facts) = (self.env.now, &mut self.env.facts);
+        let now = self.env.now;
+        let facts = &mut self.env.facts;
         match event {
             // An older session's event may arrive late.
             KeeperEvent::Connected { session, .. } if facts.session > Some(session) => {}

@@ -187,7 +187,8 @@ impl Registry {
     /// Handles the result of probing the registered process.
     pub(super) fn probed(&mut self, cx: &mut Context<'_>, nonce: Option<u64>) -> Option<News> {
         let Phase::Probing { found, version } = &self.phase else { return None };
-        let (found, version) = (found.clone(), *version);
+        let found = found.clone();
+        let version = *version;
         if nonce == Some(found.nonce) {
             let address = found.addresses.unwrap_or_default().peer;
             return Some(News::Stop(NodeError::NodeAlreadyRunning { id: cx.config.node.0, address }));
@@ -345,7 +346,9 @@ impl Registry {
             return None;
         }
         let found = record::open::<Registration>(bytes, self.cluster).unwrap_or_default();
-        let (id, incarnation, newer) = (cx.config.node.0, own.incarnation, found.incarnation);
+        let id = cx.config.node.0;
+        let incarnation = own.incarnation;
+        let newer = found.incarnation;
         let address = found.addresses.unwrap_or_default().peer;
         Some(News::Stop(NodeError::Superseded { id, incarnation, newer, address }))
     }

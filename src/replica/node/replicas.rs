@@ -293,7 +293,8 @@ impl Replicas {
 
 /// Returns the next group that may append, pass the rate cap, take an early snapshot or resume a read pass.
 fn next_turn(cx: &mut Context<'_>) -> Option<GroupNumber> {
-    let (calls, now) = (&mut *cx.calls, cx.now);
+    let calls = &mut *cx.calls;
+    let now = cx.now;
     let max = cx.config.appends_in_flight;
     let append = calls.turns.call(max).or_else(|| calls.cap.next_turn(calls.turns.has_room(max)));
     append.or_else(|| calls.call_early_snapshot(now)).or_else(|| calls.memory.grant_overdraft(now))

@@ -144,7 +144,8 @@ mod tests {
     fn the_timer_queue_agrees_with_a_scan_of_all_plans() {
         let mut random = Random::new(7);
         for _ in 0..200 {
-            let (mut timers, mut plans) = (TimerQueue::default(), BTreeMap::new());
+            let mut timers = TimerQueue::default();
+            let mut plans = BTreeMap::new();
             let mut now = 0;
             for _ in 0..60 {
                 let stepped = at(now);

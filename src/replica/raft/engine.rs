@@ -98,7 +98,8 @@ impl Engine {
     /// # Panics
     /// Unless `base <= handed <= commit <= last`, which the caller must have checked.
     pub(crate) fn new(node: NodeId, mut log: Log, term: u64, commit: u64, handed: u64) -> Self {
-        let (base, last) = (log.base().index, log.last().index);
+        let base = log.base().index;
+        let last = log.last().index;
         assert!(
             base <= handed && handed <= commit && commit <= last,
             "indexes out of order: base={base} handed={handed} commit={commit} last={last}"
@@ -346,7 +347,8 @@ impl Engine {
         let progress = self.raft.0.raft.prs();
         let reached = peers.filter_map(|peer| {
             let progress = progress.get(peer.0)?;
-            let (matched, sent) = (progress.matched, progress.next_idx - 1);
+            let matched = progress.matched;
+            let sent = progress.next_idx - 1;
             let keeps_up = progress.state == ProgressState::Replicate
                 && matched >= self.log().base().index
                 && self.log().bytes_between(matched + 1, sent) <= MESSAGE_BYTES;

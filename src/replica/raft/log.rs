@@ -83,8 +83,13 @@ impl DerefMut for Log {
 impl Log {
     /// Creates a log with these entries.
     pub(crate) fn new(entries: Entries, voters: ConfState) -> Self {
-        let (fetched, hard_state, requests) = Default::default();
-        Self { entries, fetched, hard_state, voters, requests }
+        Self {
+            entries,
+            fetched: Default::default(),
+            hard_state: Default::default(),
+            voters,
+            requests: Default::default(),
+        }
     }
 
     /// Sets the voters that raft-rs reads at its start.

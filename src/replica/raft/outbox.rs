@@ -46,7 +46,8 @@ impl Outbox {
     /// A leader holds back each append with an entry beyond `acknowledged`, and later appends to the same peer. The
     /// appends that it sends carry its current commit index.
     pub(crate) fn take(&mut self, leads: Option<LeaderProgress>) -> Vec<Message> {
-        let (list, held) = (std::mem::take(&mut self.list), std::mem::take(&mut self.held));
+        let list = std::mem::take(&mut self.list);
+        let held = std::mem::take(&mut self.held);
         let mut sendable = Vec::with_capacity(held.len() + list.len());
         for mut message in held.into_iter().chain(list) {
             if message.get_msg_type() == MessageType::MsgAppend {

@@ -91,7 +91,8 @@ pub(crate) fn judge(message: &Message, peer: NodeId, own: NodeId, engine: &Engin
 /// entries. raft-rs would keep the entries that it has, and append the other history's later entries to them.
 pub(crate) fn is_of_another_history(append: &Message, before: EntryHash, engine: &Engine) -> bool {
     // Use `handed`, not the commit index: raft-rs may have committed new entries where this log still has the old ones.
-    let (log, handed) = (engine.log(), engine.handed());
+    let log = engine.log();
+    let handed = engine.handed();
     let differs = |index, term, hash| {
         // An uncommitted entry of another term may be replaced.
         let held = log.position(index).filter(|held| held.term == term || index <= handed);
@@ -136,7 +137,8 @@ mod tests {
 
     #[test]
     fn a_peer_with_the_id_of_a_witness_acknowledges_nothing() {
-        let (own, peer) = (NodeId(1), NodeId(2));
+        let own = NodeId(1);
+        let peer = NodeId(2);
         let voters = conf_state(&[own, peer]);
         let engine = Engine::new(own, Log::new(Entries::new(Position::START), voters.clone()), 1, 0, 0);
         for from in voters.voters.into_iter().filter(|id| *id != own.0) {

@@ -236,7 +236,8 @@ fn chunks_of(stream: SnapshotStream) -> Vec<Bytes> {
 }
 
 fn restore(target: &mut Applier, stream: SnapshotStream) {
-    let (applied, mut restoring) = (stream.applied(), target.restore().expect("begins"));
+    let applied = stream.applied();
+    let mut restoring = target.restore().expect("begins");
     chunks_of(stream).into_iter().try_for_each(|chunk| restoring.write(chunk)).expect("fits");
     restoring.finish(applied).expect("complete");
 }

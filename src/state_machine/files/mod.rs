@@ -186,7 +186,8 @@ impl Snapshot for FileSnapshot {
 
     /// The copy makes progress while it grows. It also gets a second per MiB, for work that does not show in its size.
     fn progress(&self) -> Option<ProgressProbe> {
-        let (dir, began) = (self.dir.path().to_owned(), Instant::now());
+        let dir = self.dir.path().to_owned();
+        let began = Instant::now();
         Some(Box::new(move || {
             let mut bytes = 0;
             // The job may remove files meanwhile.

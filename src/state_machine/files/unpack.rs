@@ -98,7 +98,8 @@ impl Unpacker {
     }
 
     fn header(&mut self, bytes: &[u8]) -> Result<Part> {
-        let (mut fields, computed) = (bytes, u64::from(self.crc));
+        let mut fields = bytes;
+        let computed = u64::from(self.crc);
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         match (fields.get_u8(), usize::from(fields.get_u16_le()), fields.get_u64_le()) {
             (END, 0, found) if found != computed => {

@@ -88,7 +88,8 @@ fn entry(index: u64, command: Command) -> Entry {
 
 /// Opens a session, and sends a request at 2 and again at 4.
 fn source_log() -> Vec<Entry> {
-    let (retried, plain) = (Command::InSession(REQUEST, "a".into()), Command::Plain("b".into()));
+    let retried = Command::InSession(REQUEST, "a".into());
+    let plain = Command::Plain("b".into());
     let commands = [Command::OpenSession, retried.clone(), plain.clone(), retried, plain];
     (1..).zip(commands).map(|(index, command)| entry(index, command)).collect()
 }
@@ -121,7 +122,8 @@ fn restored(layout: Layout, after: u64, snapshot: Vec<Bytes>, log: &[Entry], res
 
 /// The first snapshot of epoch 1, from a backup of the source whose snapshot was at `base`.
 fn restored_once(layout: Layout, base: usize) -> Vec<Bytes> {
-    let (log, mut snapshot) = (source_log(), Vec::new());
+    let log = source_log();
+    let mut snapshot = Vec::new();
     if base > 0 {
         let mut source = recover(Indexes::default());
         source.apply(log[..base].iter().cloned().map(|entry| Apply { entry, token: None }).collect()).expect("applies");
@@ -136,7 +138,8 @@ fn restored_once(layout: Layout, base: usize) -> Vec<Bytes> {
 
 /// Snapshots of epoch 3 in every combination of layouts, from a backup of epoch 1 with one more command.
 fn restored_twice() -> Vec<(String, Vec<Bytes>)> {
-    let (first, mut all) = (first_index(1), Vec::new());
+    let first = first_index(1);
+    let mut all = Vec::new();
     let log = [entry(first + 1, Command::Plain("c".into()))];
     for (inner, outer) in LAYOUTS.into_iter().flat_map(|inner| LAYOUTS.map(|outer| (inner, outer))) {
         for base in 0..=5 {
@@ -166,7 +169,8 @@ fn assert_restored_twice(applier: &mut Applier, case: &str) {
 #[test]
 fn nested_tails_keep_their_indexes_and_sessions_after_a_crash_at_any_commit() {
     for (case, chunks) in restored_twice() {
-        let (history, finish) = (Arc::<Mutex<Vec<Stored>>>::default(), Some(first_index(3)));
+        let history = Arc::<Mutex<Vec<Stored>>>::default();
+        let finish = Some(first_index(3));
         feed(&mut recover(Indexes { history: history.clone(), ..Indexes::default() }), &chunks, finish).expect(&case);
         let crashes = std::mem::take(&mut *history.lock().expect("not poisoned"));
         for state in crashes.into_iter().chain([Stored::default()]) {
@@ -202,7 +206,8 @@ fn a_streamed_entry_is_applied_before_the_next_chunk_is_requested() {
 
 #[test]
 fn a_chunk_of_the_state_machine_is_never_taken_for_entries() {
-    let (mut chunks, first) = (restored_once(Layout::Streamed, 2), first_index(1));
+    let mut chunks = restored_once(Layout::Streamed, 2);
+    let first = first_index(1);
     // The state machine's only chunk becomes a copy of the first one with entries, which follows it.
     let own = chunks.len() - 4;
     chunks[own] = chunks[own + 1].clone();
@@ -226,7 +231,8 @@ fn a_later_state_is_replaced_by_a_snapshot_or_refused_without_one() {
 
 #[test]
 fn an_incomplete_or_misplaced_buffered_tail_is_refused() {
-    let (chunks, first) = (restored_once(Layout::Buffered, 2), first_index(1));
+    let chunks = restored_once(Layout::Buffered, 2);
+    let first = first_index(1);
     let without = |at: usize| [&chunks[..at], &chunks[at + 1..]].concat();
     for (chunks, applied, cause) in [
         (without(0), first, "another index"),
@@ -242,7 +248,8 @@ fn an_incomplete_or_misplaced_buffered_tail_is_refused() {
 
 #[test]
 fn a_streamed_snapshot_with_a_missing_or_repeated_chunk_never_reaches_the_log() {
-    let (chunks, first) = (restored_once(Layout::Streamed, 2), first_index(1));
+    let chunks = restored_once(Layout::Streamed, 2);
+    let first = first_index(1);
     let without = |at: usize| ([&chunks[..at], &chunks[at + 1..]].concat(), first);
     let repeated = |at: usize| ([&chunks[..=at], &chunks[at..]].concat(), first);
     let cases = (1..chunks.len()).map(without).chain((0..chunks.len()).map(repeated));

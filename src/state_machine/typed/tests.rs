@@ -143,7 +143,8 @@ fn a_large_state_is_restored_whole_or_not_at_all() {
 
 #[test]
 fn mutated_values_round_trip_or_are_rejected() {
-    let (mut random, mut accepted) = (StdRng::seed_from_u64(1), 0);
+    let mut random = StdRng::seed_from_u64(1);
+    let mut accepted = 0;
     for depth in (0..4).cycle().take(4000) {
         let value = (f64::from_bits(random.random()), tree(depth, Tree::Leaf("leaf".into(), Some(random.random()))));
         let mut bytes = codec::encode(&value).expect("encodes").to_vec();

@@ -73,6 +73,7 @@ pub(super) fn describe(steps: &[Step]) -> String {
 
 /// The stamp of a step. Every other one is from a node whose clock is behind, so its time goes back.
 pub(super) fn stamp(step: usize) -> Stamp {
-    let (elapsed, lag) = (Duration::from_millis(1_001) * step as u32, Duration::from_secs(2 * (step as u64 % 2)));
+    let elapsed = Duration::from_millis(1_001) * step as u32;
+    let lag = Duration::from_secs(2 * (step as u64 % 2));
     Stamp::new(UNIX_EPOCH + FIRST_STAMP + elapsed - lag, twox_hash::XxHash3_128::oneshot(&step.to_be_bytes()) as u64)
 }

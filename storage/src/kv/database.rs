@@ -57,7 +57,8 @@ pub(crate) struct Database {
 impl Database {
     /// Opens RocksDB in the latch's directory, or creates it there.
     pub(crate) fn open(store_latch: Arc<Latch>, options: &Options, create: bool) -> Result<Self, StorageError> {
-        let (directory, tuning) = (store_latch.directory(), Tuning::new(options.clone()));
+        let directory = store_latch.directory();
+        let tuning = Tuning::new(options.clone());
         files::remove_staged(directory)?;
         let opened = if create || exists(&directory.database().join("CURRENT"))? {
             open_rocks(&directory.database(), create, &tuning)
@@ -148,7 +149,8 @@ impl Database {
         options.set_no_slowdown(true);
         let began = Instant::now();
         loop {
-            let (rocks, batch) = (self.rocks()?, build());
+            let rocks = self.rocks()?;
+            let batch = build();
             if batch.is_empty() && !sync {
                 return Ok(());
             }
@@ -174,9 +176,11 @@ impl Database {
         &self,
         fill: impl FnOnce(&mut SstFileWriter<'_>) -> Result<(), rocksdb::Error>,
     ) -> Result<(), StorageError> {
-        let (rocks, family) = (self.rocks()?, self.family(STATE)?);
+        let rocks = self.rocks()?;
+        let family = self.family(STATE)?;
         let path = files::staged(self.store_latch.directory(), self.staged.fetch_add(1, Relaxed));
-        let (format, mut options) = (self.tuning.family(Family::State), IngestExternalFileOptions::default());
+        let format = self.tuning.family(Family::State);
+        let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         let mut file = SstFileWriter::create(&format);
         let written = file.open(&path).and_then(|()| fill(&mut file)).and_then(|()| file.finish());

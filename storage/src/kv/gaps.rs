@@ -74,7 +74,8 @@ impl Gaps {
         let mut end = start.clone();
         while &end[..] < high {
             if let Some(known) = self.take(&end) {
-                (start, end) = (start.min(known.0), known.1);
+                start = start.min(known.0);
+                end = known.1;
                 continue;
             }
             let next_gap = self.ends.range::<[u8], _>((Excluded(&end[..]), Excluded(high))).next();

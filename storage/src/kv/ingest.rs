@@ -66,7 +66,8 @@ impl Ingester {
         let oldest = if self.writers.len() == WRITERS_MAX { self.writers.pop_front() } else { None };
         let empty = oldest.map(Writer::join).transpose()?.unwrap_or_default();
         let pairs = Arc::new(std::mem::replace(&mut self.filling, empty));
-        let (space, theirs) = (self.space, (database.clone(), pairs.clone()));
+        let space = self.space;
+        let theirs = (database.clone(), pairs.clone());
         let thread = std::thread::Builder::new().name("kv-ingest".to_owned());
         match thread.spawn(move || ingest(&theirs.0, space, &theirs.1)) {
             Ok(thread) => self.writers.push_back(Writer { pairs, thread }),

@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn what_it_tells_is_what_was_said_last() {
         for bytes_max in [0, 64, 1 << 10, 1 << 20] {
-            let (mut lengths, mut model) = (Lengths::new(bytes_max), HashMap::new());
+            let mut lengths = Lengths::new(bytes_max);
+            let mut model = HashMap::new();
             let mut known = 0;
             for turn in 0..20_000_u64 {
                 let number = turn * 7 % 1000;

@@ -31,14 +31,18 @@ impl Live {
         database.write_back()?;
         let space = read_generation(&database, group)?.map_or_else(|| create(&database, group), Ok)?;
         let mark = read_mark(&database, space)?;
-        let (newest, state_bytes) = (space.generation, mark.state_bytes);
+        let newest = space.generation;
+        let state_bytes = mark.state_bytes;
         Ok(Self { persisting: None, database, space, newest, mark, state_bytes, failed: None })
     }
 
     /// Switches to a restored generation at once, and makes it durable in the background.
     pub(super) fn replace(&mut self, space: Space, mark: Mark) {
         self.persisting = Some(Persisting::begin(&self.database, self.space, space));
-        (self.space, self.mark, self.state_bytes, self.failed) = (space, mark, mark.state_bytes, None);
+        self.space = space;
+        self.mark = mark;
+        self.state_bytes = mark.state_bytes;
+        self.failed = None;
     }
 }
 

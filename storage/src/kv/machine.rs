@@ -74,8 +74,15 @@ pub struct KvMachine {
 
 impl KvMachine {
     pub(crate) fn new(database: Arc<Database>, group: GroupUuid, options: KvOptions) -> Result<Self, StorageError> {
-        let (pending, key_buffer, answers, gaps) = Default::default();
-        Ok(Self { live: Live::open(database, group)?, options, pending, command_bytes: 0, key_buffer, answers, gaps })
+        Ok(Self {
+            live: Live::open(database, group)?,
+            options,
+            pending: Default::default(),
+            command_bytes: 0,
+            key_buffer: Default::default(),
+            answers: Default::default(),
+            gaps: Default::default(),
+        })
     }
 
     /// Returns the applied index of the stored state, and the rows stored with it.
@@ -270,7 +277,8 @@ impl KvMachine {
     }
 
     pub(super) fn committed(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let (database, key) = (&self.live.database, self.live.space.key(PAIR, key));
+        let database = &self.live.database;
+        let key = self.live.space.key(PAIR, key);
         match database.recent.value(&key) {
             // A stopped store must not serve its cache, which may hold changes that will never reach the disk.
             Some(value) => database.rocks().map(|_| value),
@@ -286,7 +294,9 @@ impl KvMachine {
         let low = self.live.space.key(PAIR, &scan.prefix);
         let high = successor(&low);
         let after = scan.after.as_ref().map(|after| [&self.live.space.key(PAIR, after)[..], &[0]].concat());
-        let (mut pairs, mut bytes, mut more) = (Vec::new(), 0, false);
+        let mut pairs = Vec::new();
+        let mut bytes = 0;
+        let mut more = false;
         self.gaps().scan(&self.live.database, low.max(after.unwrap_or_default()), &high, |key, value| {
             let key = Space::name(key);
             bytes += key.len() + value.len();

@@ -83,7 +83,8 @@ impl Recent {
 
     /// Commits changes without a [long](is_long) value in memory. Returns whether a write-back is due.
     pub(crate) fn commit<'a>(&self, space: Space, commands: usize, changes: impl Iterator<Item = Change<'a>>) -> bool {
-        let (mut pairs, mut place) = (self.pairs(), Vec::new());
+        let mut pairs = self.pairs();
+        let mut place = Vec::new();
         pairs.commands_bytes += commands;
         for (kind, name, value) in changes {
             space.set_key(&mut place, kind, name);
@@ -102,7 +103,8 @@ impl Recent {
     ) -> R {
         let _order = self.order();
         let mut pairs = self.pairs();
-        let (mut bytes, mut place) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut place = Vec::new();
         for (kind, name, value) in changes.clone() {
             space.set_key(&mut place, kind, name);
             match value.filter(|value| is_long(value)) {
@@ -282,7 +284,8 @@ impl Pairs {
         for table in [&mut self.unwritten, &mut self.young, &mut self.old] {
             table.retain(|key, _| !key.starts_with(prefix));
         }
-        (self.unwritten_bytes, self.young_bytes) = (sum(&self.unwritten), sum(&self.young));
+        self.unwritten_bytes = sum(&self.unwritten);
+        self.young_bytes = sum(&self.young);
     }
 }
 

@@ -60,7 +60,8 @@ impl<'a> KvRestore<'a> {
         self.buffered_bytes += chunk.len();
         let database = &self.live.database;
         let family = database.family(STATE)?;
-        let (mut place, space) = (Vec::new(), self.space);
+        let mut place = Vec::new();
+        let space = self.space;
         let mut batch = WriteBatch::with_capacity_bytes(chunk.len() + chunk.len() / 4);
         self.reader.read(chunk, &mut |key, value| {
             space.set_key(&mut place, PAIR, key);

@@ -232,7 +232,8 @@ fn a_compaction_of_a_log_begins_a_flush_of_what_was_committed_past_rocksdb_s_log
     let (_dir, store, mut machine) = scratch();
     let buffered = || {
         let database = &store.shared.database;
-        let (rocks, family) = (database.rocks().expect("is open"), database.family(STATE).expect("is there"));
+        let rocks = database.rocks().expect("is open");
+        let family = database.family(STATE).expect("is there");
         let entries = rocks.property_int_value_cf(&family, properties::NUM_ENTRIES_ACTIVE_MEM_TABLE);
         entries.expect("answers").expect("is known")
     };
@@ -347,7 +348,8 @@ fn random_run(seed: u64, recent_bytes: usize, lengths_bytes: usize) {
             22 => saved = (chunks(&machine), committed.clone()),
             23 => {
                 // Restore an earlier state. An abandoned restore must leave the live state unchanged.
-                let (applied, rows) = (machine.applied(), machine.recover().expect("recovers").rows);
+                let applied = machine.applied();
+                let rows = machine.recover().expect("recovers").rows;
                 let mut restore = machine.restore().expect("begins");
                 saved.0.iter().for_each(|chunk| restore.write(chunk).expect("takes"));
                 if random.random_bool(0.5) {

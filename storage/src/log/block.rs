@@ -105,7 +105,9 @@ impl Block {
 
 /// Appends consecutive entries to `bytes`, which will be written at `start`. Returns the blocks that hold them.
 pub(super) fn put(bytes: &mut Vec<u8>, start: Place, group: &GroupUuid, entries: &[LogEntry]) -> Vec<Block> {
-    let (mut blocks, mut began, mut count) = (Vec::new(), 0, 0);
+    let mut blocks = Vec::new();
+    let mut began = 0;
+    let mut count = 0;
     for (place, entry) in entries.iter().enumerate() {
         if count == 0 {
             began = bytes.len();
@@ -182,7 +184,8 @@ impl<'a> View<'a> {
     /// Copies the entry, and gives it the index `index`.
     pub(super) fn entry(&self, index: u64, payloads: &mut Payloads) -> LogEntry {
         let Self { term, kind, hash, data, context } = *self;
-        let (data, context) = (payloads.copy(data), payloads.copy(context));
+        let data = payloads.copy(data);
+        let context = payloads.copy(context);
         LogEntry { index, term, kind, data, context, hash }
     }
 }

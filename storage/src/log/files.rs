@@ -73,7 +73,8 @@ impl Files {
         // The previous process may not have synced the directory, and `begin` assumes that all earlier names are
         // durable.
         sync_directory(folder).map_err(refused)?;
-        let (mut numbers, mut spare) = (BTreeSet::new(), Vec::new());
+        let mut numbers = BTreeSet::new();
+        let mut spare = Vec::new();
         for entry in fs::read_dir(folder).map_err(refused)? {
             let name = entry.map_err(refused)?.file_name().to_string_lossy().into_owned();
             let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
@@ -84,8 +85,8 @@ impl Files {
             }
         }
         let nowhere = Place::default();
-        let (folder, open) = (folder.to_owned(), BTreeMap::new());
-        Ok(Self { folder, numbers, open, spare, end: nowhere, synced: nowhere, named: 0 })
+        let folder = folder.to_owned();
+        Ok(Self { folder, numbers, open: BTreeMap::new(), spare, end: nowhere, synced: nowhere, named: 0 })
     }
 
     pub(super) fn folder(&self) -> &Path {
@@ -248,7 +249,8 @@ impl<'a> Reader<'a> {
 
     /// Returns the unverified bytes of `block`. They are short if the file ends early.
     pub(super) fn read(&mut self, block: &Block) -> Result<&[u8], StorageError> {
-        let (first, end) = (block.offset, block.offset.saturating_add(u64::from(block.bytes)));
+        let first = block.offset;
+        let end = block.offset.saturating_add(u64::from(block.bytes));
         let is_here = self.start.file == block.file
             && self.start.offset <= first
             && end - self.start.offset <= self.bytes.len() as u64;
@@ -297,7 +299,8 @@ fn spare_path(folder: &Path, number: u64) -> PathBuf {
 }
 
 fn refused(what: &str, path: &Path, error: &io::Error) -> StorageError {
-    let (dir, cause) = (path.to_owned(), format!("cannot {what} the log: {error}"));
+    let dir = path.to_owned();
+    let cause = format!("cannot {what} the log: {error}");
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StorageError::DiskFull { dir, cause },
         _ => StorageError::Database { dir, cause },

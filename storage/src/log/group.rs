@@ -24,8 +24,7 @@ pub(crate) struct GroupLog {
 
 impl GroupLog {
     fn new(meta: GroupMeta) -> Self {
-        let (base, hard_state) = Default::default();
-        Self { meta, base, hard_state, known: None, blocks: VecDeque::new() }
+        Self { meta, base: Default::default(), hard_state: Default::default(), known: None, blocks: VecDeque::new() }
     }
 
     /// The index of the last entry, or of the base if the log is empty.

@@ -95,7 +95,9 @@ impl Journal {
             return Err(StorageError::Unavailable { group, low, high, first, last });
         }
         let mut entries: Vec<LogEntry> = Vec::new();
-        let (mut bytes, mut payloads, mut reader) = (0, Payloads::default(), self.reader());
+        let mut bytes = 0;
+        let mut payloads = Payloads::default();
+        let mut reader = self.reader();
         for block in log.blocks_from(low).take_while(|block| block.first() < high) {
             for (index, item) in (block.first()..high).zip(block.entries(&group, reader.read(block)?)?) {
                 if index < low {
@@ -251,8 +253,10 @@ fn recover(files: &Files) -> Result<(Groups, Place), StorageError> {
 /// files were lost.
 fn replay(files: &Files, number: u64) -> Result<Option<(Groups, Place)>, StorageError> {
     let bytes = files.read_all(number)?;
-    let (mut groups, mut synced) = (Groups::new(), Place::default());
-    let (mut next, mut torn) = (0, None);
+    let mut groups = Groups::new();
+    let mut synced = Place::default();
+    let mut next = 0;
+    let mut torn = None;
     while let Some((record, end)) = Record::read(number, next, &bytes) {
         let place = Place { file: number, offset: next as u64 };
         if torn.is_none() && !record.is_intact(number, &bytes) {

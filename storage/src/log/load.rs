@@ -59,7 +59,9 @@ impl Loading {
 
     /// Reads the raw blocks of the next piece, newest first. The result is empty once the whole log has been read.
     fn next(&self, journal: &Journal, log: &GroupLog) -> Result<Vec<(Block, Vec<u8>)>, StorageError> {
-        let (mut piece, mut bytes, mut reader) = (Vec::new(), 0, journal.reader());
+        let mut piece = Vec::new();
+        let mut bytes = 0;
+        let mut reader = journal.reader();
         if self.below > log.base.index + 1 {
             for block in log.blocks.iter().rev().skip_while(|block| block.first() >= self.below) {
                 let found = reader.read(block)?.to_vec();

@@ -55,7 +55,8 @@ impl<'a> Rewriter<'a> {
     }
 
     fn merge(&mut self, log: &GroupLog, run: &[Block]) -> Result<Vec<Block>, StorageError> {
-        let (mut entries, mut payloads) = (Vec::new(), Payloads::default());
+        let mut entries = Vec::new();
+        let mut payloads = Payloads::default();
         for block in run {
             let reader = match &mut self.all_before {
                 _ if block.file != self.before => &mut self.others,

@@ -276,7 +276,8 @@ fn a_flush_that_rocksdb_puts_off_stops_no_store() {
 
 /// Starts or ends a write stall in RocksDB.
 fn stall_writes(database: &Database, all: bool) {
-    let (rocks, states) = (database.rocks().expect("is well"), database.family(STATE).expect("is open"));
+    let rocks = database.rocks().expect("is well");
+    let states = database.family(STATE).expect("is open");
     let files = if all { 0 } else { LEVEL_0_FILES_MAX };
     rocks.set_options_cf(&states, &[("level0_stop_writes_trigger", &files.to_string())]).expect("takes effect");
 }

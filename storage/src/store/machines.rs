@@ -20,7 +20,8 @@ pub(super) fn create(directory: &Directory, group: GroupUuid, api: &str) -> Resu
 
 /// Returns the API and the path of a group's directory, if it has one.
 pub(super) fn find(directory: &Directory, group: GroupUuid) -> Result<Option<(String, PathBuf)>, StorageError> {
-    let (root, prefix) = (root(directory), prefix(group));
+    let root = root(directory);
+    let prefix = prefix(group);
     if !exists(&root)? {
         return Ok(None);
     }
@@ -48,7 +49,8 @@ pub(super) fn marks(directory: &Directory, group: GroupUuid) -> Result<Vec<u8>, 
 }
 
 pub(super) fn set_marks(directory: &Directory, group: GroupUuid, bytes: &[u8]) -> Result<(), StorageError> {
-    let (root, name) = (root(directory), marks_name(group));
+    let root = root(directory);
+    let name = marks_name(group);
     if bytes.is_empty() {
         return remove_if_there(&root.join(name));
     } else if marks(directory, group)? == bytes {

@@ -62,8 +62,18 @@ pub(super) struct Dispatcher {
 
 impl Dispatcher {
     pub(super) fn new(reader: Reader, watches_max: usize, memory: Arc<Budget>, counters: Arc<Counters>) -> Self {
-        let (index, table, asking, ticked) = Default::default();
-        Self { reader, feed: None, index, table, asking, ticked, watches: 0, watches_max, memory, counters }
+        Self {
+            reader,
+            feed: None,
+            index: Default::default(),
+            table: Default::default(),
+            asking: Default::default(),
+            ticked: Default::default(),
+            watches: 0,
+            watches_max,
+            memory,
+            counters,
+        }
     }
 
     pub(super) fn run(
@@ -72,9 +82,11 @@ impl Dispatcher {
         reminders: &Reminders,
         runtime: &Handle,
     ) {
-        let (mut revisions, mut received) = (self.reader.subscribe(), Vec::new());
+        let mut revisions = self.reader.subscribe();
+        let mut received = Vec::new();
         loop {
-            let (is_watching, is_lagging) = (self.feed.is_some(), !self.table.lagging.is_empty());
+            let is_watching = self.feed.is_some();
+            let is_lagging = !self.table.lagging.is_empty();
             let mut reminds = false;
             let is_open = runtime.block_on(async {
                 tokio::select! {
@@ -132,7 +144,8 @@ impl Dispatcher {
     fn create(&mut self, stream_id: StreamId, request: &WatchCreateRequest) {
         // The feed comes first, so that it starts no later than a watch from now.
         let position = self.feed.get_or_insert_with(|| self.reader.feed()).position();
-        let (revision, compacted) = (self.reader.revision(), self.reader.compacted());
+        let revision = self.reader.revision();
+        let compacted = self.reader.compacted();
         let Some(stream) = self.table.streams.get_mut(&stream_id) else { return };
         let prepared = if self.watches < self.watches_max {
             stream.prepare(request, revision)
@@ -209,7 +222,8 @@ impl Dispatcher {
         let target = self.reader.revision();
         let Some(feed) = &mut self.feed else { return Ok(target) };
         while feed.position() <= target {
-            let (from, mut matched) = (feed.position(), BTreeMap::new());
+            let from = feed.position();
+            let mut matched = BTreeMap::new();
             match feed.next(STEP_BYTES, &mut |key| self.index.find(key, &mut matched)) {
                 Ok(read) => self.table.deliver(
                     &matched,

@@ -46,7 +46,8 @@ impl Batch {
     fn unshared(events: Vec<Event>, revision: i64) -> Self {
         let mut by_key: Vec<_> = (0..events.len()).collect();
         by_key.sort_unstable_by_key(|position| key_of(&events[*position]));
-        let (mut bytes_before, mut sums) = (vec![[0; 2]], [0; 2]);
+        let mut bytes_before = vec![[0; 2]];
+        let mut sums = [0; 2];
         for Event { kv, prev_kv, .. } in by_key.iter().map(|position| &events[*position]) {
             let [own, previous] = [kv, prev_kv].map(|kv| kv.as_ref().map_or(0, |kv| FRAMING_BYTES + kv.encoded_len()));
             sums = [sums[0] + own, sums[1] + own + previous];
@@ -75,7 +76,8 @@ pub(super) struct Selection {
 impl Selection {
     pub(super) fn new(range: KeyRange, request: &WatchCreateRequest, start: i64) -> Self {
         let keeps = |filter: FilterType| !request.filters.contains(&filter.into());
-        let (puts, deletes) = (keeps(FilterType::Noput), keeps(FilterType::Nodelete));
+        let puts = keeps(FilterType::Noput);
+        let deletes = keeps(FilterType::Nodelete);
         Self {
             range: Arc::new(range),
             previous: request.prev_kv,
@@ -119,7 +121,8 @@ pub(super) type Charges = HashMap<usize, Option<Arc<Reservation>>>;
 impl Delivery {
     /// The selected events, in the order in which they happened.
     pub(super) fn events(&self) -> impl Iterator<Item = Event> + '_ {
-        let (Batch { events, by_key, .. }, selection) = (&*self.batch, &self.selection);
+        let Batch { events, by_key, .. } = &*self.batch;
+        let selection = &self.selection;
         let mut positions = by_key[self.span()].to_vec();
         positions.sort_unstable();
         positions.into_iter().map(|position| &events[position]).filter(|event| self.wants(event)).map(|event| Event {
@@ -131,7 +134,8 @@ impl Delivery {
 
     /// The size of the events, before filters.
     pub(super) fn bytes(&self) -> usize {
-        let (Range { start, end }, kind) = (self.span(), usize::from(self.selection.previous));
+        let Range { start, end } = self.span();
+        let kind = usize::from(self.selection.previous);
         self.batch.bytes_before[end][kind] - self.batch.bytes_before[start][kind]
     }
 
@@ -147,7 +151,8 @@ impl Delivery {
 
     /// The part of the batch's `by_key` that is in the watch's range.
     fn span(&self) -> Range<usize> {
-        let (Batch { events, by_key, .. }, range) = (&*self.batch, &self.selection.range);
+        let Batch { events, by_key, .. } = &*self.batch;
+        let range = &self.selection.range;
         let start = by_key.partition_point(|position| range.starts_after(key_of(&events[*position])));
         start..by_key.partition_point(|position| range.ends_after(key_of(&events[*position])))
     }
@@ -282,7 +287,8 @@ impl Receiver {
     pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<Taken, Status>> {
         let mut state = lock(&self.0);
         if !state.content.items.is_empty() || state.content.refused_bytes.is_some() {
-            (state.bytes, state.has_reminders) = (0, false);
+            state.bytes = 0;
+            state.has_reminders = false;
             return Poll::Ready(Ok(std::mem::take(&mut state.content)));
         }
         if let Some(status) = &state.end {

@@ -100,12 +100,14 @@ impl Index {
 
     /// Adds the groups that contain `key` to `matched`, and returns how much of an event they need.
     pub(super) fn find<'a>(&'a self, key: &[u8], matched: &mut BTreeMap<u64, &'a Group>) -> Interest {
-        let (mut wanted, mut wanting_previous) = (false, 0);
+        let mut wanted = false;
+        let mut wanting_previous = 0;
         let buckets = self.lengths.range(..=key.len()).filter_map(|(length, _)| self.anchors.get(&key[..*length]));
         let started = buckets.flat_map(|groups| groups.iter().take_while(|(range, _)| !range.starts_after(key)));
         for (_, group) in started.filter(|(range, _)| range.ends_after(key)) {
             matched.insert(group.id, group);
-            (wanted, wanting_previous) = (true, wanting_previous + group.wanting_previous);
+            wanted = true;
+            wanting_previous += group.wanting_previous;
         }
         match (wanted, wanting_previous) {
             (false, _) => Interest::Skip,

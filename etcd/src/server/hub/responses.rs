@@ -77,13 +77,17 @@ impl Responses {
 
     /// How many of the first items are deliveries that share a response, and their size.
     fn next_deliveries(&self) -> (usize, usize) {
-        let (mut count, mut total, mut watch_id) = (0, 0, None);
+        let mut count = 0;
+        let mut total = 0;
+        let mut watch_id = None;
         while let Some(Item::Events(delivery)) = self.items.get(count) {
             let bytes = total + delivery.bytes();
             if watch_id.is_some_and(|id| id != delivery.watch_id || bytes > MERGED_BYTES_MAX.min(self.bytes_max)) {
                 break;
             }
-            (count, total, watch_id) = (count + 1, bytes, Some(delivery.watch_id));
+            count += 1;
+            total = bytes;
+            watch_id = Some(delivery.watch_id);
         }
         (count, total)
     }
@@ -110,7 +114,8 @@ impl Responses {
     }
 
     fn split(&mut self, mut response: WatchResponse) {
-        let (mut events, mut bytes) = (Vec::<Event>::new(), 0);
+        let mut events = Vec::<Event>::new();
+        let mut bytes = 0;
         for event in std::mem::take(&mut response.events) {
             if !events.is_empty() && bytes + event.encoded_len() > REQUEST_BYTES_MAX.min(self.bytes_max) {
                 let events = std::mem::take(&mut events);

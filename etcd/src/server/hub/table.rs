@@ -20,7 +20,8 @@ pub(super) struct Table {
 impl Table {
     /// Offers a batch that starts at revision `from` to the matched watches in `phase`.
     pub(super) fn deliver(&mut self, matched: &BTreeMap<u64, &Group>, batch: Batch, phase: Phase, from: i64) {
-        let (batch, mut charges) = (Arc::new(batch), Charges::new());
+        let batch = Arc::new(batch);
+        let mut charges = Charges::new();
         for &(stream_id, watch_id) in matched.values().flat_map(|group| &group.watches) {
             let stream = self.streams.get_mut(&stream_id).expect("an indexed watch has its stream");
             let watch = stream.watches.get_mut(&watch_id).expect("an indexed watch is in its stream");
@@ -81,7 +82,8 @@ impl Table {
 /// Changes a watch's phase, and raises its next revision to at least `next`.
 pub(super) fn move_to(lagging: &mut Lagging, key: WatchKey, watch: &mut Watch, phase: Phase, next: i64) {
     lagging.remove(&(watch.next, key));
-    (watch.phase, watch.next) = (phase, watch.next.max(next));
+    watch.phase = phase;
+    watch.next = watch.next.max(next);
     if phase == Phase::Lagging {
         lagging.insert((watch.next, key));
     }

@@ -64,7 +64,8 @@ impl Account {
     }
 
     pub(in crate::server) fn try_reserve(self: &Arc<Self>, purpose: Purpose, bytes: usize) -> Option<Reservation> {
-        let (mut reservation, bytes) = (self.overdraw(purpose, bytes), bytes + OVERHEAD_BYTES);
+        let mut reservation = self.overdraw(purpose, bytes);
+        let bytes = bytes + OVERHEAD_BYTES;
         let is_granted = reservation.pool().try_claim(reservation.holder, bytes);
         reservation.bytes = is_granted.then_some(bytes)?;
         Some(reservation)
@@ -75,7 +76,8 @@ impl Account {
         if let Some(reservation) = self.try_reserve(purpose, bytes) {
             return reservation;
         }
-        let (mut reservation, (waiter, granted)) = (self.overdraw(purpose, bytes), oneshot::channel());
+        let mut reservation = self.overdraw(purpose, bytes);
+        let (waiter, granted) = oneshot::channel();
         reservation.bytes = bytes + OVERHEAD_BYTES;
         let ticket = reservation.pool().claim(reservation.holder, reservation.bytes, waiter);
         reservation.ticket = Some(ticket);
@@ -164,7 +166,9 @@ impl Reservation {
     /// Moves granted `bytes` to a reservation of their own, in the same class.
     fn split_off(&mut self, bytes: usize) -> Self {
         self.bytes -= bytes;
-        let (account, purpose, holder) = (self.account.clone(), self.purpose, self.holder);
+        let account = self.account.clone();
+        let purpose = self.purpose;
+        let holder = self.holder;
         Self { account, purpose, holder, bytes, ticket: None, lane: None }
     }
 
@@ -173,7 +177,8 @@ impl Reservation {
         self.resize(encoded.capacity() + OVERHEAD_BYTES);
         let mut backlog = lock(&self.account.backlog);
         if backlog.blocks == 0 {
-            (backlog.since, backlog.bytes_since) = (Instant::now(), 0);
+            backlog.since = Instant::now();
+            backlog.bytes_since = 0;
         }
         backlog.blocks += 1;
         drop(backlog);
@@ -231,7 +236,8 @@ impl Iterator for Pieces {
     fn next(&mut self) -> Option<Bytes> {
         let block = self.blocks.front()?.clone();
         let range = self.offset..block.encoded.len().min(self.offset + PIECE_BYTES);
-        (self.offset, self.remaining_bytes) = (range.end, self.remaining_bytes - range.len());
+        self.offset = range.end;
+        self.remaining_bytes -= range.len();
         if range.end == block.encoded.len() {
             self.blocks.pop_front();
             self.offset = 0;
@@ -256,7 +262,8 @@ impl Drop for Piece {
         let mut backlog = lock(&self.block.reservation.account.backlog);
         backlog.bytes_since += self.range.len();
         if backlog.bytes_since >= PIECE_BYTES {
-            (backlog.since, backlog.bytes_since) = (Instant::now(), 0);
+            backlog.since = Instant::now();
+            backlog.bytes_since = 0;
         }
     }
 }

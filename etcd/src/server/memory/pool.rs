@@ -75,8 +75,14 @@ pub(super) struct Pool<W> {
 
 impl<W> Pool<W> {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let (classes, holdings, waiters) = Default::default();
-        Self { bytes_max, bytes: 0, classes, holdings, waiters, sequence: 0 }
+        Self {
+            bytes_max,
+            bytes: 0,
+            classes: Default::default(),
+            holdings: Default::default(),
+            waiters: Default::default(),
+            sequence: 0,
+        }
     }
 
     /// Grants a claim and returns true, unless it would have to wait.
@@ -146,9 +152,12 @@ impl<W> Pool<W> {
 
     /// Changes a holding, and with it the totals and its place. It keeps its turn unless it has gained memory.
     fn update<T>(&mut self, holder: Holder, change: impl FnOnce(&mut Holding) -> T) -> T {
-        let (holding, class) = (self.holdings.entry(holder).or_default(), &mut self.classes[holder.class]);
-        let (old, result) = (holding.bytes, change(holding));
-        (self.bytes, class.bytes) = (self.bytes - old + holding.bytes, class.bytes - old + holding.bytes);
+        let holding = self.holdings.entry(holder).or_default();
+        let class = &mut self.classes[holder.class];
+        let old = holding.bytes;
+        let result = change(holding);
+        self.bytes = self.bytes - old + holding.bytes;
+        class.bytes = class.bytes - old + holding.bytes;
         let left = holding.place.take().and_then(|place| class.queue.remove_entry(&place));
         if let Some((_, bytes)) = holding.waiting.first_key_value() {
             self.sequence += 1;

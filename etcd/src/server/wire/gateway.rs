@@ -143,7 +143,8 @@ fn result_line(message: &impl Message) -> Vec<u8> {
 }
 
 fn error_line(status: &Status) -> Vec<u8> {
-    let (code, http_code) = (status.code() as i32, http_status(status.code()).as_u16());
+    let code = status.code() as i32;
+    let http_code = http_status(status.code()).as_u16();
     let error = json!({ "code": code, "grpc_code": code, "http_code": http_code, "message": status.message() });
     format!("{}\n", json!({ "error": error })).into_bytes()
 }

@@ -60,7 +60,8 @@ pub(super) fn read(file: &mut (impl Read + Seek), bytes: u64, state: &mut SavedS
         database.walk(Page::root_of(buckets.get(name.as_bytes()).ok_or_else(missing)?)?, visit)
     };
     // Each key is held as a hash, so that memory does not depend on its size.
-    let (mut current, mut revision) = (BTreeMap::<[u8; 16], Located>::new(), 1);
+    let mut current = BTreeMap::<[u8; 16], Located>::new();
+    let mut revision = 1;
     walk("key", &mut |position, Part { offset, bytes: encoded }| {
         revision = revision.max(revision_in(&position)?);
         let found: KeyValue = decode(encoded.clone())?;
@@ -86,7 +87,8 @@ pub(super) fn read(file: &mut (impl Read + Seek), bytes: u64, state: &mut SavedS
         state.had_authentication |= name == "authEnabled" && value.bytes[..] == [1];
         Ok(())
     })?;
-    (state.keys, state.revision) = (current.into_values().collect(), revision);
+    state.keys = current.into_values().collect();
+    state.revision = revision;
     Ok(())
 }
 
@@ -174,7 +176,8 @@ impl<'a, F: Read + Seek> Database<'a, F> {
                 }
                 LEAF => {
                     for element in elements {
-                        let (key, key_bytes) = (element + page.number(element + 4, 4)?, page.number(element + 8, 4)?);
+                        let key = element + page.number(element + 4, 4)?;
+                        let key_bytes = page.number(element + 8, 4)?;
                         let value = page.slice(key + key_bytes, page.number(element + 12, 4)?)?;
                         visit(page.slice(key, key_bytes)?.bytes, value)?;
                     }

@@ -102,7 +102,8 @@ impl StreamWriter {
 
     /// Returns the next page. Its `remaining_bytes` is the number of remaining keys, and 0 only in the last one.
     pub(crate) fn next_page(&mut self, header: Option<ResponseHeader>) -> Result<SnapshotResponse, StoreError> {
-        let (mut body, count) = (std::mem::take(&mut self.opening), self.remaining_keys as i64);
+        let mut body = std::mem::take(&mut self.opening);
+        let count = self.remaining_keys as i64;
         let kvs = self.read_keys(body.len())?;
         self.remaining_keys -= kvs.len() as u64;
         let more = self.remaining_keys > 0;
@@ -126,7 +127,8 @@ impl StreamWriter {
 
     /// Fills a page that already has `bytes`.
     fn read_keys(&mut self, mut bytes: usize) -> Result<Vec<KeyValue>, StoreError> {
-        let (reading, mut kvs) = (&self.snapshot.reading, Vec::new());
+        let reading = &self.snapshot.reading;
+        let mut kvs = Vec::new();
         for (key, version) in keys_after(&self.snapshot, self.last_key.clone()).take(PAGE_KEYS_MAX) {
             // Few leases do not keep a large first key off the first page.
             let is_full = !kvs.is_empty() || bytes > PAGE_BYTES / 2;
@@ -183,7 +185,9 @@ fn first_page(mut start: &[u8]) -> &[u8] {
 }
 
 pub(super) fn read(file: &mut (impl Read + Seek), file_bytes: u64, state: &mut SavedState) -> io::Result<()> {
-    let (mut next, mut last_key, mut more) = (0, Bytes::new(), true);
+    let mut next = 0;
+    let mut last_key = Bytes::new();
+    let mut more = true;
     while more {
         let (offset, encoded) = read_page(file, next, file_bytes)?;
         if next == 0 && !state.is_unchecked {
@@ -204,7 +208,8 @@ pub(super) fn read(file: &mut (impl Read + Seek), file_bytes: u64, state: &mut S
             last_key = found.key;
         }
         state.revision = page.header.unwrap_or_default().revision;
-        (next, more) = (offset + encoded.len() as u64, page.more);
+        next = offset + encoded.len() as u64;
+        more = page.more;
         if state.is_unchecked && !decode::<Closing>(encoded)?.checksum.is_empty() {
             return Err(corrupt("malformed start"));
         }
@@ -238,6 +243,7 @@ fn open(page: &Bytes, state: &mut SavedState) -> io::Result<()> {
         _ => return Err(corrupt("malformed start")),
     }
     let Opening { group, lease_ids, lease_ttls, longest_ttl_seconds } = decode(page.clone())?;
-    (state.group, state.longest_ttl_seconds) = (group, longest_ttl_seconds);
+    state.group = group;
+    state.longest_ttl_seconds = longest_ttl_seconds;
     lease_ids.into_iter().zip(lease_ttls).try_for_each(|(id, ttl)| state.add_lease(id, ttl))
 }

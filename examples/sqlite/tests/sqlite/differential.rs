@@ -35,7 +35,8 @@ fn compare(seed: u64, version: u32) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut plain = Connection::open_in_memory().unwrap();
     let [mut steady, mut restarted] = [(); 2].map(|()| Replica::at(version, Settings::new(64 << 20), &[]));
-    let (mut log, mut accepted) = (Vec::<Vec<Statement>>::new(), 0);
+    let mut log = Vec::<Vec<Statement>>::new();
+    let mut accepted = 0;
     for index in 0..300 {
         // Repeats find their statements in the cache.
         let repeat = log.choose(&mut rng).filter(|_| rng.random_ratio(1, 4)).cloned();
@@ -78,7 +79,8 @@ fn generate(rng: &mut StdRng) -> Statement {
     let [t, other] = [(); 2].map(|()| TABLES.choose(rng).unwrap());
     let [c, d] = [(); 2].map(|()| ["c", "d", "a_column_with_a_much_longer_name"].choose(rng).unwrap());
     let bytes = [0, 10, 450, 850, 950, 1500, 1950, 4000, 20_000].choose(rng).unwrap() + rng.random_range(0..100);
-    let (text, id) = ("x".repeat(bytes), rng.random_range(1..6));
+    let text = "x".repeat(bytes);
+    let id = rng.random_range(1..6);
     let sql = match rng.random_range(0..30) {
         0..4 => format!("CREATE TABLE IF NOT EXISTS {t} (id INTEGER PRIMARY KEY, a, b DEFAULT '{text}')"),
         4 => format!("CREATE TABLE {t} (id PRIMARY KEY DEFAULT 9, a CHECK (a != '{text}'), b) WITHOUT ROWID"),
@@ -112,7 +114,8 @@ fn generate(rng: &mut StdRng) -> Statement {
 
 /// Returns the rows of each statement.
 fn run_plain(connection: &mut Connection, statements: &[Statement]) -> rusqlite::Result<Vec<Json>> {
-    let (transaction, mut results) = (connection.transaction()?, Vec::new());
+    let transaction = connection.transaction()?;
+    let mut results = Vec::new();
     for Statement { sql, params } in statements {
         let params = params.iter().map(|param| match param {
             Json::String(text) => Value::Text(text.clone()),

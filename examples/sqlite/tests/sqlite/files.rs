@@ -36,7 +36,8 @@ fn verification_finds_every_bad_page_and_accepts_what_valid_sql_produces() {
         let mut replica = filled();
         replica.execute(oddity).unwrap();
         let dir = replica.snapshot();
-        let (path, before) = (dir.path().join(FILE), contents(dir.path()));
+        let path = dir.path().join(FILE);
+        let before = contents(dir.path());
         Database::verify_copy(&path).unwrap_or_else(|error| panic!("{oddity:?}: {error}"));
         assert!(contents(dir.path()) == before);
         let good = &before[&path];
@@ -93,7 +94,8 @@ fn an_import_keeps_the_committed_data_of_any_format_and_leaves_the_source_alone(
         "PRAGMA page_size = 65536; PRAGMA encoding = 'UTF-16be'; PRAGMA journal_mode = WAL",
         "PRAGMA encoding = 'UTF-16le'; PRAGMA journal_mode = PERSIST",
     ] {
-        let (source, target) = (tempdir().unwrap(), tempdir().unwrap());
+        let source = tempdir().unwrap();
+        let target = tempdir().unwrap();
         // The open transaction spills to disk, so the files are as a crash would leave them.
         let writer = Connection::open(source.path().join(FILE)).unwrap();
         let unfinished = "PRAGMA cache_size = 1; BEGIN; DELETE FROM log; UPDATE counted SET at = zeroblob(3000000)";
@@ -127,7 +129,8 @@ fn an_import_of_a_replica_drops_the_rows_of_its_group_and_overwrites_nothing() {
 
 #[test]
 fn an_import_refuses_a_file_that_the_service_could_not_run() {
-    let (dir, target) = (tempdir().unwrap(), tempdir().unwrap());
+    let dir = tempdir().unwrap();
+    let target = tempdir().unwrap();
     let source = dir.path().join(FILE);
     let refuses = |source: &Path, expected: &str| {
         let error = format!("{:#}", import(source, &target.path().join(FILE)).expect_err(expected));

@@ -77,7 +77,8 @@ fn reject_bad_sql(version: u32) {
         // The trigger makes SQLite collect these rows in a temporary file first.
         format!("{NUMBERS} INSERT INTO t (v) SELECT zeroblob(500000) FROM n LIMIT 1000"),
     ];
-    let (many, long) = ("SELECT 1;".repeat(5000), format!("SELECT '{}'", "x".repeat(70_000)));
+    let many = "SELECT 1;".repeat(5000);
+    let long = format!("SELECT '{}'", "x".repeat(70_000));
     let blobs = format!("SELECT max(length(zeroblob(1000000))) FROM json_each('{:?}')", [0; 100]);
     let deep = format!("SELECT {}1", "1 + ".repeat(5000));
     let too_long = if version < 3 { "exceeds 100000 steps" } else { "exceeds 500000 steps" };
@@ -143,7 +144,8 @@ fn reject_bad_sql(version: u32) {
         (&long, "over 65536 bytes"),
         (&deep, "too large"),
     ];
-    let (mut kept, mut wrong) = (vec![json!([1, "first"])], Vec::new());
+    let mut kept = vec![json!([1, "first"])];
+    let mut wrong = Vec::new();
     for (number, (sql, expected)) in cases.into_iter().enumerate() {
         kept.push(replica.rows("INSERT INTO t (v) VALUES (random()) RETURNING *")[0].take());
         match replica.execute(&["INSERT INTO t (v) VALUES ('undone')", "CREATE TABLE undone (v)", sql]) {
@@ -255,7 +257,9 @@ fn the_time_and_random_values_come_from_the_stamp() {
         let transaction = vec![statement("SELECT random(), random(), randomblob(40)")];
         replica.database.apply(1, transaction, stamp(seed)).unwrap().unwrap().remove(0).rows.remove(0)
     };
-    let (first, again, other) = (draw(1), draw(1), draw(2));
+    let first = draw(1);
+    let again = draw(1);
+    let other = draw(2);
     assert_eq!(first, again);
     assert!(first[0] != first[1] && first.iter().zip(&other).all(|(a, b)| a != b), "{first:?} {other:?}");
 }
@@ -337,7 +341,8 @@ async fn the_wal_stays_bounded_under_overlapping_readers() {
     let mut replica = Replica::new(&["CREATE TABLE t (v)", "INSERT INTO t VALUES (1)"]);
     let readers = Readers::new(replica.path(), 8, Duration::MAX);
     let endless = statement(&format!("{NUMBERS} SELECT count(*) FROM t, n"));
-    let (mut running, mut peak) = (std::collections::VecDeque::new(), 0);
+    let mut running = std::collections::VecDeque::new();
+    let mut peak = 0;
     // Each round writes 1 MB, and each long query lasts for three rounds.
     for round in 0..150 {
         running.push_back(tokio::spawn(readers.clone().query(endless.clone())));

@@ -65,7 +65,8 @@ fn a_migration_that_leaves_orphans_is_rejected() {
 
 #[test]
 fn renames_work_beside_definitions_of_any_length() {
-    let (mut replica, name) = (Replica::new(&[]), "n".repeat(30));
+    let mut replica = Replica::new(&[]);
+    let name = "n".repeat(30);
     for bytes in [1024, 2048, 4096].into_iter().flat_map(|limit| (limit - 100..limit).step_by(4)) {
         for sql in [
             "CREATE TABLE t (a, b)",

@@ -56,7 +56,8 @@ async fn the_released_router_serves_beside_the_program() {
     deployment.spawn(0, 3);
     deployment.api.execute(0, "CREATE TABLE IF NOT EXISTS t AS SELECT 7 AS v").await.unwrap();
     let builder = Node::builder(2).zookeeper(deployment.zk()).listen("127.0.0.1:0").data_dir(deployment.data_dir(1));
-    let (node, path) = (builder.open().await.unwrap(), deployment.data_dir(1).with_extension("sqlite"));
+    let node = builder.open().await.unwrap();
+    let path = deployment.data_dir(1).with_extension("sqlite");
     let readers = Readers::new(path.clone(), 1, TIMEOUT);
     let joined = durable::join(&node, "sql", "sqlite", move |_| Ok(Database::open(&path, Settings::new(4 << 20))?));
     let listener = TcpListener::bind(deployment.api.addresses[1]).await.unwrap();

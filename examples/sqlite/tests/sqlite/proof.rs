@@ -51,14 +51,16 @@ async fn prove(plan: Plan) {
     let mut writers = JoinSet::from_iter((0..plan.writers).map(|writer| load.clone().write(api.clone(), writer % 2)));
     report(format!("started, with a store of the kind {:?}", plan.store));
 
-    let (bytes, mut outages) = (plan.mib * MIB, Vec::new());
+    let bytes = plan.mib * MIB;
+    let mut outages = Vec::new();
     for kill in 1..=plan.kills {
         load.slow_after.store(bytes / 2 * (kill + 1) / plan.kills, Relaxed);
         load.reach(bytes / 2 * kill / plan.kills).await;
         outages.push(kill_leader(&mut deployment).await);
     }
     outages.sort();
-    let (median, longest) = (outages[outages.len() / 2], outages[outages.len() - 1]);
+    let median = outages[outages.len() / 2];
+    let longest = outages[outages.len() - 1];
     report(format!("{} leader kills; the next write took {median:.0?} (median), {longest:.0?} (most)", plan.kills));
     load.slow_after.store(bytes, Relaxed);
     upgrade(&mut deployment, &load).await;
@@ -99,7 +101,8 @@ async fn prove(plan: Plan) {
     for node in 0..2 {
         deployment.inspect(node).await;
     }
-    let (rows, peak) = (load.bytes() / ROW_BYTES, deployment.peak_bytes.map(|bytes| bytes / MIB));
+    let rows = load.bytes() / ROW_BYTES;
+    let peak = deployment.peak_bytes.map(|bytes| bytes / MIB);
     report(format!("both nodes have all {rows} acknowledged rows; no divergence; peak memory {peak:?} MiB"));
     assert!(peak.iter().all(|mib| *mib < 512), "{peak:?} MiB");
 }

@@ -163,7 +163,8 @@ async fn bad_requests_stop_nothing(deployment: &Deployment) {
 }
 
 async fn endless_queries_block_no_write_and_end_with_their_callers(deployment: &Deployment) {
-    let (started, api) = (Instant::now(), &deployment.api);
+    let started = Instant::now();
+    let api = &deployment.api;
     let sql = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i FROM n) SELECT count(*) FROM t, n";
     let call = |api: Api| async move { api.settled(0, "/query", json!({ "sql": sql })).await };
     // One for each of the node's reader threads.
@@ -178,7 +179,8 @@ async fn endless_queries_block_no_write_and_end_with_their_callers(deployment: &
 }
 
 async fn a_rebuild_repairs_a_divergence(deployment: &Deployment) {
-    let (api, follower) = (&deployment.api, 1 - deployment.leader().await);
+    let api = &deployment.api;
+    let follower = 1 - deployment.leader().await;
     let select = "SELECT v FROM t";
     let right = api.query(follower, select, json!([])).await;
     edit_file(deployment, follower, "UPDATE t SET v = 'edited'");

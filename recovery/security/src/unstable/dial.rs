@@ -50,8 +50,9 @@ pub async fn race<T, C: Future<Output = io::Result<T>>, S: Future>(
         let connecting = connect(address);
         async move { connecting.await.map_err(|error| (position, error)) }
     };
-    let (mut waiting, mut attempts, mut errors) =
-        (addresses.iter().copied().enumerate(), FuturesUnordered::new(), Vec::new());
+    let mut waiting = addresses.iter().copied().enumerate();
+    let mut attempts = FuturesUnordered::new();
+    let mut errors = Vec::new();
     attempts.extend(waiting.next().map(&attempt));
     let mut head_start = pin!(async { drop(sleep(HEAD_START).await) });
     loop {

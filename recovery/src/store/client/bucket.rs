@@ -69,7 +69,8 @@ impl Bucket {
     }
 
     pub(super) async fn list(&self, group: Uuid, which: Listed) -> Result<Vec<ObjectName>, Fault> {
-        let (mut names, mut listing) = (Vec::new(), self.store.list(Some(&self.path(group)?)));
+        let mut names = Vec::new();
+        let mut listing = self.store.list(Some(&self.path(group)?));
         while let Some(object) = listing.next().await {
             let object = object.map_err(|error| self.fault(&error))?;
             let name = object.location.as_ref().strip_prefix(&self.prefix).and_then(ObjectName::parse);

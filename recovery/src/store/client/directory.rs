@@ -42,8 +42,8 @@ impl Directory {
             if root.require_marker().is_ok() {
                 return Ok(());
             }
-            let (marker, text) =
-                (root.path.join(MARKER), "Marks a snapshot store of bequest. Do not delete this file.\n");
+            let marker = root.path.join(MARKER);
+            let text = "Marks a snapshot store of bequest. Do not delete this file.\n";
             let missing = root.path.ancestors().take_while(|directory| !directory.exists()).count();
             root.write(&marker, missing, text.as_bytes()).map_err(failed("write", &marker))
         })

@@ -59,7 +59,8 @@ impl Settings {
     pub fn from_env() -> Self {
         let mut settings = Self::new();
         for (name, value) in std::env::vars_os() {
-            let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+            let name = name.to_string_lossy();
+            let value = value.to_string_lossy();
             if name.to_ascii_uppercase().starts_with("AWS_") {
                 settings = settings.with_variable(&*name, &value);
                 settings.empty.extend(value.trim().is_empty().then(|| name.into_owned()));

@@ -54,8 +54,9 @@ impl Connector {
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let https_only = options.get_config_value(&ClientConfigKey::AllowHttp).is_none_or(|allowed| allowed != "true");
-        let (connector, client, uploads_fail) = (self.clone(), OnceCell::new(), false.into());
-        Ok(HttpClient::new(Transport { connector, https_only, client, uploads_fail }))
+        let connector = self.clone();
+        let uploads_fail = false.into();
+        Ok(HttpClient::new(Transport { connector, https_only, client: OnceCell::new(), uploads_fail }))
     }
 }
 
@@ -80,7 +81,8 @@ impl HttpService for Transport {
 impl Transport {
     /// Every request of ours can be repeated safely.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Fault> {
-        let (mut backoff, is_upload) = (Backoff::new(), request.method() == Method::PUT);
+        let mut backoff = Backoff::new();
+        let is_upload = request.method() == Method::PUT;
         let may_retry = !(is_upload && self.uploads_fail.load(Ordering::Relaxed));
         loop {
             let result = self.attempt(request.clone()).await;
@@ -146,7 +148,8 @@ impl Transport {
             }
             return body.into();
         }
-        let (activity, progress) = (self.connector.activity.clone(), progress.clone());
+        let activity = self.connector.activity.clone();
+        let progress = progress.clone();
         let pieces = (0..body.len()).step_by(PIECE_BYTES).map(move |start| {
             let piece = body.slice(start..body.len().min(start + PIECE_BYTES));
             activity.sent(piece.len());
@@ -188,7 +191,9 @@ impl Transport {
     }
 
     async fn build_client(&self, url: &Url) -> Result<reqwest::Client, Fault> {
-        let (url, authorities, https_only) = (url.clone(), self.connector.authorities.clone(), self.https_only);
+        let url = url.clone();
+        let authorities = self.connector.authorities.clone();
+        let https_only = self.https_only;
         tokio::task::spawn_blocking(move || client(&url, authorities.as_deref(), https_only)).await?
     }
 }

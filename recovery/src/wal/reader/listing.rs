@@ -195,7 +195,8 @@ mod tests {
     /// Lists `wals` WALs of ten buckets each. Returns the listing, the number of rounds and all queries.
     fn list(wals: u64, covered: Option<u64>) -> (Listing, usize, Vec<Query>) {
         let (mut listing, mut next) = Listing::new((0..wals).map(wal).collect(), covered);
-        let (mut rounds, mut all) = (0, Vec::new());
+        let mut rounds = 0;
+        let mut all = Vec::new();
         while !next.is_empty() {
             assert!(!listing.is_complete());
             rounds += 1;

@@ -173,7 +173,8 @@ fn a_password_is_read_whole_or_refused_and_never_shown() {
     for seed in 0..20_000 {
         let random = &mut StdRng::seed_from_u64(seed);
         let password = concatenation(random, &pieces);
-        let (quote, scheme) = (pick(random, &["", "\""]), pick(random, &[SCHEME, EXACT_SCHEME, "", "http://"]));
+        let quote = pick(random, &["", "\""]);
+        let scheme = pick(random, &[SCHEME, EXACT_SCHEME, "", "http://"]);
         let location = pick(random, &["h", "h/p", "h/p,g/p", "h/p # c", "h:x/p", "h//", ""]);
         let text = format!("{quote}{scheme}ann:{password}@{location}{quote}");
         let shown = match text.parse::<Address>() {

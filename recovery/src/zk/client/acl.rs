@@ -68,7 +68,8 @@ pub async fn inspect(address: &Address, security: &Security) -> Result<Option<St
         // Other children of the root are not part of the cluster.
         let prefix = root.trim_end_matches('/');
         let mut queue = VecDeque::from([root.to_owned(), format!("{prefix}{GROUPS}"), format!("{prefix}{NODES}")]);
-        let (mut budget, mut result) = (INSPECTED_MAX - queue.len(), Ok(None));
+        let mut budget = INSPECTED_MAX - queue.len();
+        let mut result = Ok(None);
         while let Some(path) = queue.pop_front() {
             let read = client.get_acl(&path).await;
             if matches!(read, Err(Error::NoAuth)) {

@@ -156,7 +156,8 @@ async fn run_session(
     diagnostics: Diagnostics,
     expired: watch::Sender<bool>,
 ) {
-    let (mut task, mut connected_at) = (pin!(task), Instant::now());
+    let mut task = pin!(task);
+    let mut connected_at = Instant::now();
     let is_expired = poll_fn(|context| {
         let now = Instant::now();
         if now - connected_at >= diagnostics.session_timeout() * 9 / 10 {

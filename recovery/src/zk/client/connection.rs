@@ -98,7 +98,7 @@ impl Connection {
     ) -> Self {
         let ensemble = Ensemble::new(config.clone(), security.clone()).with_options(options.clone());
         let watchdog = Watchdog::new(ensemble.clone());
-        let (survey, queue) = (options.prefers_fastest.then(|| Survey::new(ensemble.clone())), Queue::default());
+        let survey = options.prefers_fastest.then(|| Survey::new(ensemble.clone()));
         Self {
             config,
             security,
@@ -107,7 +107,7 @@ impl Connection {
             survey,
             dispatcher,
             inbox,
-            queue,
+            queue: Queue::default(),
             outage: None,
             timeout_warning: None,
             outage_log: LogLimit::default(),
@@ -119,7 +119,8 @@ impl Connection {
         let mut pause = PAUSE.min;
         let mut next = self.connect(self.ensemble.search()).await;
         while let Some(opened) = next {
-            let (began, state) = (Instant::now(), opened.client.state_watcher());
+            let began = Instant::now();
+            let state = opened.client.state_watcher();
             let end = self.serve(opened).await;
             if let End::Closed = end {
                 return wait_until_closed(state).await;
@@ -243,9 +244,11 @@ impl Connection {
         let mut states = client.state_watcher();
         // The client may have lost its connection, or even its session, since it was built.
         let mut new_state = Some(states.state());
-        let (mut up, mut up_since) = (false, None::<Instant>);
+        let mut up = false;
+        let mut up_since = None::<Instant>;
         // Since when there has been no stable connection, and whether the last connection was short-lived.
-        let (mut searching, mut broke) = (None::<Instant>, false);
+        let mut searching = None::<Instant>;
+        let mut broke = false;
         let mut search_ends = None;
         let mut alarm = self.expire(outstanding);
         let mut batch = Vec::new();
@@ -409,7 +412,8 @@ impl Connection {
 
     fn connected(&mut self, client: &Client, diagnostics: &Diagnostics) {
         let session = self.dispatcher.session();
-        let (server, granted) = (diagnostics.server(), diagnostics.session_timeout());
+        let server = diagnostics.server();
+        let granted = diagnostics.session_timeout();
         info!(session = session.0, id = %client.session_id(), %server, ?granted, "connected to ZooKeeper");
         let previous = std::mem::replace(&mut self.timeout_warning, diagnostics.timeout_warning());
         if let Some(warning) = self.timeout_warning.as_ref().filter(|_| self.timeout_warning != previous) {

@@ -105,7 +105,8 @@ impl Diagnostics {
 
     /// A warning if the server granted a shorter session timeout than requested.
     pub(super) fn timeout_warning(&self) -> Option<String> {
-        let (granted, asked) = (self.session_timeout().as_millis(), self.requested_timeout.as_millis());
+        let granted = self.session_timeout().as_millis();
+        let asked = self.requested_timeout.as_millis();
         (granted < asked).then(|| {
             format!("ZooKeeper lowered the session timeout: granted={granted}ms asked={asked}ms; raise its maxSessionTimeout")
         })
@@ -122,7 +123,8 @@ impl Diagnostics {
 
     /// Why a request was lost with its connection. `request_bytes` is the size of the largest unanswered request.
     pub(super) fn request_failure(&self, library_error: &str, request_bytes: usize) -> String {
-        let (server, closed_with) = (self.server(), self.observed().closed_with);
+        let server = self.server();
+        let closed_with = self.observed().closed_with;
         let cause = match closed_with {
             // ZooKeeper rejects an oversized request by closing the connection, which looks the same as a crash.
             Some(error) if request_bytes >= LARGE_REQUEST_BYTES => {
@@ -162,7 +164,9 @@ impl Diagnostics {
 
     fn record_attempt(&self, result: &str) {
         let mut observed = self.observed();
-        (observed.attempt, observed.has_failed, observed.is_rejected) = (Some(result.to_owned()), false, false);
+        observed.attempt = Some(result.to_owned());
+        observed.has_failed = false;
+        observed.is_rejected = false;
     }
 
     fn observed(&self) -> MutexGuard<'_, Observed> {

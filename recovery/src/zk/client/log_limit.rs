@@ -29,7 +29,8 @@ mod tests {
 
     #[test]
     fn a_changed_text_waits_five_seconds_and_a_repeated_one_a_minute() {
-        let (mut limit, start) = (LogLimit::default(), Instant::now());
+        let mut limit = LogLimit::default();
+        let start = Instant::now();
         let text = |second| if second == 0 { "unknown name" } else { "no response" };
         let logged = (0..130).filter(|&second| limit.admits(text(second), start + Duration::from_secs(second)));
         assert_eq!(logged.collect::<Vec<_>>(), [0, 5, 65, 125]);

@@ -21,7 +21,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Watches the member list on a session until the future is dropped. The first read is sent before this returns.
 pub(super) fn follow(ensemble: Ensemble, client: Arc<Client>) -> impl Future<Output = ()> + Send {
-    let (mut read, mut states) = (client.get_and_watch_config(), client.state_watcher());
+    let mut read = client.get_and_watch_config();
+    let mut states = client.state_watcher();
     states.state();
     async move {
         let configured = &ensemble.address().servers;
@@ -64,7 +65,8 @@ async fn keep_reviewing(ensemble: &Ensemble) {
 }
 
 async fn review(ensemble: &Ensemble) {
-    let (address, members) = (ensemble.address(), ensemble.learned().members.clone());
+    let address = ensemble.address();
+    let members = ensemble.learned().members.clone();
     let outdated = find_outdated(ensemble, &members).await;
     if !outdated.is_empty() {
         let list = |servers| Address { servers, ..address.clone() }.servers();
@@ -81,14 +83,16 @@ async fn review(ensemble: &Ensemble) {
         );
     }
     let mut learned = ensemble.learned();
-    (learned.outdated, learned.needs_review) = (outdated, false);
+    learned.outdated = outdated;
+    learned.needs_review = false;
 }
 
 /// Returns the configured servers that lead to no member, unless the others lead to every member.
 async fn find_outdated(ensemble: &Ensemble, members: &Members) -> Vec<Server> {
     let targets = ensemble.look_up().await.targets;
     let sessions = join_all(targets.into_iter().map(|target| ensemble.open(target))).await;
-    let (mut outdated, mut unreached) = (Vec::new(), members.servers.clone());
+    let mut outdated = Vec::new();
+    let mut unreached = members.servers.clone();
     for server in &ensemble.address().servers {
         let own = sessions.iter().flatten().filter(|opened| opened.server.belongs_to(server));
         let mut ids: Vec<u8> = own.map(|opened| server_id(&opened.client)).collect();

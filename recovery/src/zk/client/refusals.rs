@@ -66,7 +66,9 @@ impl Streak {
         let is_race = matches!(cause, Cause::Refused(Reason::NoNode | Reason::NotEmpty)) && path != self.path;
         let continues = !is_race && self.at.is_some_and(|at| now < at + FORGET_AFTER);
         self.attempts = if continues { self.attempts.saturating_add(1) } else { 1 };
-        (self.at, self.path, self.bytes) = (Some(now), path.to_owned(), bytes);
+        self.at = Some(now);
+        self.path = path.to_owned();
+        self.bytes = bytes;
         self.attempts >= ATTEMPTS_MIN && self.log.admits("", now)
     }
 }
@@ -90,7 +92,8 @@ impl Refusals {
         let Some(advice) = advice(cause, operation) else { return };
         let streak = streaks.entry(cause).or_default();
         if streak.failed(cause, path, bytes, Instant::now()) {
-            let (root, attempts) = (root.trim_end_matches('/'), streak.attempts);
+            let root = root.trim_end_matches('/');
+            let attempts = streak.attempts;
             tracing::warn!(
                 "ZooKeeper keeps refusing a request: operation={operation} path={root}{path:.256} bytes={bytes} \
                  server={server} attempts={attempts}: {advice}"
@@ -129,7 +132,8 @@ mod tests {
 
     /// The times, in milliseconds, at which failures on distinct znodes are logged.
     fn logged(cause: Cause, times: impl IntoIterator<Item = u64>) -> Vec<u64> {
-        let (mut streak, start) = (Streak::default(), Instant::now());
+        let mut streak = Streak::default();
+        let start = Instant::now();
         let fail = |time: &u64| streak.failed(cause, &format!("/{time}"), 0, start + Duration::from_millis(*time));
         times.into_iter().filter(fail).collect()
     }

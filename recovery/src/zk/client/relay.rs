@@ -109,7 +109,8 @@ impl Relay {
     fn poll_connect(&mut self, context: &mut Context<'_>) {
         if let Some(verified) = self.listener.poll_verified(context) {
             self.diagnostics.dialling();
-            let (server, upstream) = (self.server.clone(), self.upstream.clone());
+            let server = self.server.clone();
+            let upstream = self.upstream.clone();
             let dialling = dial(verified, server, upstream, self.unstable_links, self.diagnostics.clone());
             self.state = State::Dialling(dialling.boxed());
         }

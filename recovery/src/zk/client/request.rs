@@ -58,8 +58,16 @@ pub(super) struct Answer {
 
 impl Answer {
     fn of(outcome: Outcome) -> Self {
-        let (ops, reads, each) = Default::default();
-        Self { outcome, watcher: None, broken: false, connection_lost: false, ops, reads, failure: None, each }
+        Self {
+            outcome,
+            watcher: None,
+            broken: false,
+            connection_lost: false,
+            ops: Default::default(),
+            reads: Default::default(),
+            failure: None,
+            each: Default::default(),
+        }
     }
 
     fn refused(op: usize, reason: Reason) -> Self {

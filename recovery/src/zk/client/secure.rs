@@ -115,7 +115,8 @@ pub async fn secure_with(
     }
     let previous = previous.map(|path| security.clone().with_credentials_file(path)).transpose()?;
     let anonymous = Address { credentials: None, ..address.clone() };
-    let (mut report, mut attempts) = (Secured::default(), 0);
+    let mut report = Secured::default();
+    let mut attempts = 0;
     loop {
         let current = open(address, security).await?;
         let previous = match &previous {
@@ -211,7 +212,8 @@ impl Sessions<'_> {
 
     /// Fails if a running node has none of the `wanted` identities. Returns the nodes that have others as well.
     async fn check_nodes(&self, wanted: &[Acl]) -> Result<Vec<u64>, SecureError> {
-        let (mut lacking, mut with_others) = (Vec::new(), Vec::new());
+        let mut lacking = Vec::new();
+        let mut with_others = Vec::new();
         let mut nodes: Vec<u64> =
             self.children(NODES).await?.iter().filter_map(|node| path::number(&node[NODES.len() + 1..], 20)).collect();
         nodes.sort_unstable();

@@ -100,8 +100,17 @@ pub(super) struct Outstanding {
 
 impl Outstanding {
     pub(super) fn new(client: Arc<Client>, acls: Acls<'static>, diagnostics: Diagnostics, refusals: Refusals) -> Self {
-        let (siblings, watches) = (Siblings::default(), Watches::default());
-        Self { client, acls, diagnostics, refusals, flights: VecDeque::new(), shared: 0, weight: 0, siblings, watches }
+        Self {
+            client,
+            acls,
+            diagnostics,
+            refusals,
+            flights: VecDeque::new(),
+            shared: 0,
+            weight: 0,
+            siblings: Siblings::default(),
+            watches: Watches::default(),
+        }
     }
 
     pub(super) fn unwatch(&mut self, root: &str) {

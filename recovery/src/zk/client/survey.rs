@@ -57,7 +57,8 @@ impl Survey {
 
     /// The session has failed, so the ensemble may have changed. A voluntary move keeps the interval, and cannot flap.
     pub(super) fn restart(&mut self) {
-        (self.interval, self.state) = (INTERVAL_MIN, State::Idle);
+        self.interval = INTERVAL_MIN;
+        self.state = State::Idle;
     }
 
     /// A read without a watch was sent.
@@ -70,7 +71,8 @@ impl Survey {
         loop {
             match &mut self.state {
                 State::Idle => {
-                    let (ensemble, server) = (self.ensemble.clone(), server.clone());
+                    let ensemble = self.ensemble.clone();
+                    let server = server.clone();
                     self.state = State::Measuring(sleep(self.interval).then(|()| measure(ensemble, server)).boxed());
                 }
                 State::Measuring(measuring) => {
@@ -171,7 +173,8 @@ mod tests {
 
     #[test]
     fn a_round_trip_less_is_worth_a_move_and_noise_is_not() {
-        let (local_follower, remote_leader) = ([22_000, 60_000, 21_700], [31_500, 31_000, 32_000]);
+        let local_follower = [22_000, 60_000, 21_700];
+        let remote_leader = [31_500, 31_000, 32_000];
         assert!(is_faster(local_follower, remote_leader));
         assert!(is_faster(remote_leader, [41_700; 3]), "a remote follower");
         assert!(!is_faster([18_200; 3], local_follower), "less than a fifth");

@@ -47,7 +47,8 @@ struct Suspicion {
 
 impl Watchdog {
     pub(super) fn new(ensemble: Ensemble) -> Self {
-        let (timeout, timer) = (Timeout::new(Instant::now()), Box::pin(sleep(Duration::ZERO)));
+        let timeout = Timeout::new(Instant::now());
+        let timer = Box::pin(sleep(Duration::ZERO));
         Self { ensemble, timeout, waiting_since: None, timer, suspicion: None }
     }
 

@@ -51,7 +51,8 @@ impl ZooModel {
         for server in 0..self.servers.len() {
             self.catch_up(server);
         }
-        let (zxid, trees) = (self.zxid, self.servers.iter_mut().map(|server| &mut server.tree));
+        let zxid = self.zxid;
+        let trees = self.servers.iter_mut().map(|server| &mut server.tree);
         for tree in trees.chain([&mut self.head]) {
             tree.force(path, data.clone(), zxid);
         }

@@ -14,7 +14,8 @@ use crate::recipes::secured;
 const PASSWORD_BYTES_MAX: u64 = 4096;
 
 pub(super) async fn connect(Backup { import, .. }: &Backup) -> Result<Client> {
-    let (credentials, endpoints) = (import.security.load()?, || import.from_etcd.iter().map(|text| text.trim()));
+    let credentials = import.security.load()?;
+    let endpoints = || import.from_etcd.iter().map(|text| text.trim());
     let client = secured(credentials.clone()).build(endpoints())?;
     let Some((name, file)) = import.user.clone().zip(import.password_file.clone()) else { return Ok(client) };
     ensure!(!name.contains(':'), "--user takes only a name; put the password in the --password-file");

@@ -117,7 +117,8 @@ impl Observations {
 }
 
 pub(super) fn decide(seen: &Observations) -> Decision {
-    let (mut routes, mut closed) = (Vec::new(), Vec::new());
+    let mut routes = Vec::new();
+    let mut closed = Vec::new();
     for (at, node) in seen.0.iter().enumerate() {
         match seen.others(at).find_map(|other| reason_to_close(node, other)) {
             Some(reason) => closed.push((at, reason)),
@@ -144,7 +145,8 @@ fn reason_to_close(node: &Node, other: &Node) -> Option<Reason> {
     }
     let status = node.status()?;
     let leader = other.leadership().filter(|leader| leader.term >= status.term)?;
-    let (is_replaced, is_lost) = (node.led_before(leader), leader.lost.contains(&status.id));
+    let is_replaced = node.led_before(leader);
+    let is_lost = leader.lost.contains(&status.id);
     let is_silent = node.silence() >= BRIEF_SILENCE;
     // A leader with a fault of its own leaves by a transfer. After any other transfer, it soon serves as a follower.
     let stays_unserved = status.has_own_fault || (node.unserved_answers >= UNSERVED_ANSWERS && !node.shares_outage);

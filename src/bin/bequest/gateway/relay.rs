@@ -96,7 +96,8 @@ pub(super) fn reset(stream: TcpStream) {
 
 /// Returns whether both directions ended in order. `entered` follows the responses.
 async fn copy_both(client: &mut TcpStream, node: &mut TcpStream, entered: impl Fn(Phase)) -> bool {
-    let ((mut from_client, mut to_client), (mut from_node, mut to_node)) = (client.split(), node.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_node, mut to_node) = node.split();
     let mut requests = pin!(async {
         let end = copy(&mut from_client, &mut to_node, |_| {}).await;
         if end == End::Closed {

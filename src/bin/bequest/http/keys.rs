@@ -190,7 +190,8 @@ async fn change(
     value: Option<Bytes>,
 ) -> Result<u64, Refusal> {
     unsupported::check_write(headers)?;
-    let (expected, preconditions) = (expected(query(uri)?)?, preconditions(headers)?);
+    let expected = expected(query(uri)?)?;
+    let preconditions = preconditions(headers)?;
     let store = store(service, uri)?;
     let command = match (expected, value) {
         (None, Some(value)) if preconditions.is_empty() => KvCommand::put(key, value),

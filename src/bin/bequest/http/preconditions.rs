@@ -131,7 +131,8 @@ mod tests {
     fn random_tag_lists_round_trip() {
         for seed in 0..1000 {
             let mut rng = StdRng::seed_from_u64(seed);
-            let (mut text, mut expected) = (Vec::new(), Vec::new());
+            let mut text = Vec::new();
+            let mut expected = Vec::new();
             for _ in 0..rng.random_range(1..5) {
                 let length = rng.random_range(0..6);
                 let opaque: Vec<u8> = b"a0,W/\\\xff".choose_multiple(&mut rng, length).copied().collect();

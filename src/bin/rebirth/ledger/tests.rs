@@ -70,11 +70,13 @@ fn what_was_never_written_is_stale() {
 #[test]
 fn an_acknowledged_unique_key_must_be_there_and_an_unacknowledged_one_may() {
     let ledger = ledger();
-    let (acked, unknown) = (unique_key(0, 1), unique_key(0, 2));
+    let acked = unique_key(0, 1);
+    let unknown = unique_key(0, 2);
     ledger.lasting_write_began(&acked);
     ledger.lasting_write_acknowledged(&acked, 7);
     ledger.lasting_write_began(&unknown);
-    let (value, other) = (lasting_value(&acked), lasting_value(&unknown));
+    let value = lasting_value(&acked);
+    let other = lasting_value(&unknown);
     let both = page(&ledger, &[(&acked, &value), (&unknown, &other)]);
     assert_eq!(ledger.page_read(UNIQUES, &both, Source::Leader), 2);
     assert_eq!(ledger.totals().lost + ledger.totals().stale, 0);

@@ -146,7 +146,6 @@ pub(super) fn run_plain_queue(group: &Group, callers: &[Caller]) -> Vec<Call> {
 
 impl<'a> World<'a> {
     fn new(group: &'a Group, callers: &'a [Caller], nodes: usize) -> Self {
-        let (events, calls, unserved) = Default::default();
         let origin = Instant::now() + Duration::from_secs_f64(group.clocks[0].max(group.clocks[1]));
         let policy = |node: usize| Policy::new(Some(origin - Duration::from_secs_f64(group.clocks[node])), origin, MAX);
         Self {
@@ -155,12 +154,12 @@ impl<'a> World<'a> {
             policies: (0..nodes).map(policy).collect(),
             origin,
             now: 0.0,
-            events,
+            events: Default::default(),
             scheduled: 0,
             random: (0..callers.len() as u64).map(StdRng::seed_from_u64).collect(),
-            calls,
+            calls: Default::default(),
             started: 0,
-            unserved,
+            unserved: Default::default(),
             is_serving: false,
             answered_at: 0.0,
             applied: Applied::default(),
@@ -225,20 +224,23 @@ impl<'a> World<'a> {
             }
         };
         for _ in 0..count {
-            let (random, call) = (&mut self.random[number], self.calls.len());
+            let random = &mut self.random[number];
+            let call = self.calls.len();
             let bytes = caller.sizes[random.random_range(0..caller.sizes.len())];
             let flow = Flow::Handle((number as u64) << 32 | random.random_range(0..caller.handles));
-            let (arrived, outcome, (start, started, answered, ended, place, admitted)) =
-                (self.now, Outcome::Open, Default::default());
+            let arrived = self.now;
+            let outcome = Outcome::Open;
+            let place = Default::default();
+            let admitted = Default::default();
             self.calls.push(Call {
                 caller: number,
                 flow,
                 bytes,
                 arrived,
-                start,
-                started,
-                answered,
-                ended,
+                start: Default::default(),
+                started: Default::default(),
+                answered: Default::default(),
+                ended: Default::default(),
                 outcome,
                 place,
                 admitted,
@@ -257,7 +259,8 @@ impl<'a> World<'a> {
 
     fn start(&mut self, call: usize, admitted: Option<Admitted>) {
         self.started += 1;
-        (self.calls[call].start, self.calls[call].admitted) = (Some(self.started), admitted);
+        self.calls[call].start = Some(self.started);
+        self.calls[call].admitted = admitted;
         self.calls[call].started = self.now;
         self.enqueue(call);
     }
@@ -273,7 +276,9 @@ impl<'a> World<'a> {
     }
 
     fn serve(&mut self) {
-        let (group, mut batch, mut work) = (self.group, Vec::new(), 0.0);
+        let group = self.group;
+        let mut batch = Vec::new();
+        let mut work = 0.0;
         while let Some(call) = self.unserved.pop_front() {
             batch.push(call);
             work += group.time_for(self.calls[call].bytes);
@@ -285,8 +290,8 @@ impl<'a> World<'a> {
         if self.is_serving {
             let begin = group.outages.iter().find(|outage| outage.contains(&self.now)).map_or(self.now, |it| it.end);
             let per_batch = group.per_batch * group.slowness(begin);
-            let (end, commit_time) =
-                (begin + work + per_batch, Duration::from_secs_f64(per_batch * group.commit_share));
+            let end = begin + work + per_batch;
+            let commit_time = Duration::from_secs_f64(per_batch * group.commit_share);
             self.answered_at = self.answered_at.max(end + group.delay * group.slowness(end));
             batch.into_iter().for_each(|call| self.schedule(self.answered_at, Event::Answer(call, commit_time)));
             self.schedule(end, Event::Serve);
@@ -304,7 +309,8 @@ impl<'a> World<'a> {
     fn end(&mut self, call: usize, outcome: Outcome) {
         let call = &mut self.calls[call];
         if call.outcome == Outcome::Open {
-            (call.outcome, call.ended) = (outcome, self.now);
+            call.outcome = outcome;
+            call.ended = self.now;
             let caller = call.caller;
             if let Pace::Closed(_) = self.callers[caller].pace {
                 self.schedule(self.now + if outcome == Outcome::Refused { 0.05 } else { 0.0 }, Event::Arrive(caller));

@@ -25,8 +25,10 @@ impl Draw {
     }
 
     fn group(&mut self) -> Group {
-        let (per_byte, per_call) = (self.or_zero(1e-9..1e-6), self.or_zero(1e-5..0.05));
-        let (per_batch, delay) = (self.or_zero(1e-3..0.5), self.scale(2e-3..1.0));
+        let per_byte = self.or_zero(1e-9..1e-6);
+        let per_call = self.or_zero(1e-5..0.05);
+        let per_batch = self.or_zero(1e-3..0.5);
+        let delay = self.scale(2e-3..1.0);
         let batch_max = self.or_zero(0.01..0.1).max(10.0 * per_batch);
         Group { per_byte, per_call, per_batch, commit_share: 1.0, batch_max, delay, ..Group::default() }
     }
@@ -61,10 +63,11 @@ impl Draw {
     fn workload(&mut self) -> (Group, Vec<Caller>, f64) {
         let mut group = self.group();
         let mut callers = Vec::from_iter((0..self.0.random_range(1..=3)).map(|_| self.caller(&group)));
-        let (mut longest, mut rate) = (round_trip(&group), 0.0);
+        let mut longest = round_trip(&group);
+        let mut rate = 0.0;
         for Caller { pace, sizes, .. } in &callers {
-            let (Pace::Closed(calls) | Pace::Open(calls, _), times) =
-                (*pace, sizes.iter().map(|it| group.time_for(*it)));
+            let (Pace::Closed(calls) | Pace::Open(calls, _)) = *pace;
+            let times = sizes.iter().map(|it| group.time_for(*it));
             let calls = calls as f64;
             longest += calls * times.clone().fold(0.0, f64::max);
             rate += match pace {
@@ -80,7 +83,8 @@ impl Draw {
         let patience = Some(self.scale(seconds / 1e4..seconds / 100.0));
         callers.push(Caller { patience, ..Caller::new(Pace::Open(1, seconds / 20.0), 1_000, 0.0..0.0) });
         for caller in &mut callers {
-            (caller.active, caller.timeout) = (self.or_zero(seconds / 100.0..seconds / 2.0)..seconds, seconds);
+            caller.active = self.or_zero(seconds / 100.0..seconds / 2.0)..seconds;
+            caller.timeout = seconds;
         }
         (group, callers, seconds)
     }
@@ -112,8 +116,10 @@ fn failed<'a>(calls: impl IntoIterator<Item = &'a Call>) -> usize {
 
 /// Describes how the policy is worse than a plain queue, if it is.
 fn harm(group: &Group, callers: &[Caller], plain: &[Call]) -> Option<String> {
-    let (calls, run_time) = (run(group, callers), 0.0..callers[0].active.end);
-    let (failed, throughput) = (failed(&calls), served(&calls, run_time.clone()) / served(plain, run_time));
+    let calls = run(group, callers);
+    let run_time = 0.0..callers[0].active.end;
+    let failed = failed(&calls);
+    let throughput = served(&calls, run_time.clone()) / served(plain, run_time);
     (failed > 0 || throughput < 0.9).then(|| format!("failed={failed} of {} throughput={throughput:.2}", calls.len()))
 }
 
@@ -328,7 +334,8 @@ fn a_sudden_latency_does_no_harm_while_both_nodes_write() {
 
 #[test]
 fn a_flood_starves_neither_the_largest_command_nor_another_flood() {
-    let (group, bytes) = (link(2), 4_000);
+    let group = link(2);
+    let bytes = 4_000;
     let flood = |times: f64| Caller::new(Pace::Open(1, group.time_for(bytes) / times), bytes, 0.0..20.0);
     let largest = Caller { timeout: 10.0, ..Caller::new(Pace::Open(1, 20.0), 8 << 20, 15.0..20.0) };
     let calls = run(&group, &[flood(1.0), flood(3.0), largest]);

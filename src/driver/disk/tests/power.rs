@@ -249,7 +249,8 @@ fn same(real: &Real, disk: &disk::Disk) -> Result<(), String> {
 
 fn same_machines(real: &Real, disk: &disk::Disk) -> Result<(), String> {
     for group in 0..GROUPS {
-        let (expected, state) = (disk.group(group).machine, real.state(group));
+        let expected = disk.group(group).machine;
+        let state = real.state(group);
         if state != expected {
             return Err(format!("group {group}: machine real={} model={}", state.applied, expected.applied));
         }
@@ -292,7 +293,8 @@ fn change(random: &mut StdRng, group: usize, log: Option<&LocalGroup>) -> Persis
         persist.reset = Some(base);
     }
     let any = |random: &mut StdRng, entries: &Entries| {
-        let (base, last) = (entries.base().index, entries.last().index);
+        let base = entries.base().index;
+        let last = entries.last().index;
         (base < last).then(|| random.random_range(base + 1..=last))
     };
     if let Some(from) = any(random, &entries).filter(|_| random.random_bool(0.15)) {
@@ -348,7 +350,9 @@ struct Seen {
 
 /// Finds the model's state that matches the recovered store. The logs must have kept at least `least` unsynced writes.
 fn found(real: &Real, disk: &disk::Disk, least: usize, seen: &mut Seen) -> Result<disk::Disk, String> {
-    let (unsynced, all, flushed) = (disk.unsynced(), disk.logged(), disk.machines);
+    let unsynced = disk.unsynced();
+    let all = disk.logged();
+    let flushed = disk.machines;
     let after = |logs, machines| {
         let mut disk = disk.clone();
         disk.keep(logs, machines);

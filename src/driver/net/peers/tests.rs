@@ -94,7 +94,8 @@ fn pair() -> (Linked, Linked) {
 fn watched_pairs() -> impl Iterator<Item = (std::net::TcpListener, Linked, Linked, u64)> {
     [1, 2].into_iter().map(|id| {
         let lifeline = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let (watched, watching) = (Linked::with_lifeline(id, &lifeline), Linked::registered(3 - id, 1, None));
+        let watched = Linked::with_lifeline(id, &lifeline);
+        let watching = Linked::registered(3 - id, 1, None);
         let (watched, watching) = if id == 1 {
             link(watched, watching)
         } else {
@@ -283,7 +284,8 @@ fn another_cluster_and_an_unregistered_node_get_no_link() {
 
 #[test]
 fn a_probe_finds_the_process_that_listens_registered_or_not() {
-    let (asking, asked) = (Linked::listen(2, 5, None), Linked::listen(1, 77, None));
+    let asking = Linked::listen(2, 5, None);
+    let asked = Linked::listen(1, 77, None);
     asking.peers.probe(asked.address.to_string());
     assert_eq!(asking.next(), "probed Some(77)");
     let address = asked.die();

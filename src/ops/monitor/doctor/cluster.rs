@@ -22,7 +22,8 @@ const RETRY: &str = "check that ZooKeeper answers, and run this again";
 
 /// Returns the names of the groups that any server lists.
 pub(super) async fn group_names(servers: &[Reached], root: &str, findings: &mut Vec<Finding>) -> BTreeSet<String> {
-    let (mut names, mut clusters) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut clusters = BTreeSet::new();
     for server in servers {
         let check = Check::new("cluster").server(&server.server);
         match admin::group_names(&server.connection.operation()).await {
@@ -65,7 +66,9 @@ pub(super) async fn acls(address: &Address, security: &Security) -> Finding {
 
 /// Compares each hard quota with the groups under it. The remedy names the largest of them, or `only`.
 pub(super) async fn quotas(server: &Reached, census: &Census, only: Option<&str>) -> Vec<Finding> {
-    let (zk, mut seen, mut findings) = (&server.connection, BTreeSet::new(), Vec::new());
+    let zk = &server.connection;
+    let mut seen = BTreeSet::new();
+    let mut findings = Vec::new();
     let mut groups: Vec<_> = census.groups.iter().filter(|group| only.is_none_or(|only| only == group.name)).collect();
     groups.sort_by_key(|group| std::cmp::Reverse(group.peak().bytes));
     for group in groups {
@@ -91,7 +94,8 @@ pub(super) async fn quotas(server: &Reached, census: &Census, only: Option<&str>
 
 /// Tries the writes of a new leader in transactions that cannot succeed.
 pub(super) async fn write_access(server: &Reached, view: &GroupView) -> Finding {
-    let (check, paths) = (Check::new("write_access").group(&view.name), GroupPaths::new(&view.name));
+    let check = Check::new("write_access").group(&view.name);
+    let paths = GroupPaths::new(&view.name);
     let set = |path| Op::Set { path, data: Bytes::new(), version: i32::MIN };
     let create = |parent: String| Op::Create { path: format!("{parent}/doctor"), data: Bytes::new(), ephemeral: false };
     let parents = [NODES.to_owned(), paths.wals(), paths.chunks(), paths.manifests(), paths.pins()];
@@ -119,14 +123,16 @@ pub(super) async fn write_access(server: &Reached, view: &GroupView) -> Finding 
 /// A group from the first release has no anchor yet, but one whose anchor was deleted cannot be joined.
 pub(super) async fn anchor(server: &Reached, view: &GroupView) -> Option<Finding> {
     let paths = GroupPaths::new(&view.name);
-    let (parent, anchor) = (paths.anchor_parent(), paths.anchor(view.uuid));
+    let parent = paths.anchor_parent();
+    let anchor = paths.anchor(view.uuid);
     let checks = [&parent, &anchor].map(|path| Op::Check { path: path.clone(), version: 0 });
     let checked = timeout(TIMEOUT, server.connection.multi(server.connection.below_root(checks.into()))).await;
     let Ok(checked) = checked else {
         return Some(Check::new("rebirth").group(&view.name).unchecked("timed out checking the anchor", RETRY));
     };
     (checked == Err(Refusal { op: 1, reason: Reason::NoNode })).then(|| {
-        let (message, remedy) = (format!("nodes cannot join: {anchor} is missing"), format!("delete {parent} too"));
+        let message = format!("nodes cannot join: {anchor} is missing");
+        let remedy = format!("delete {parent} too");
         Check::new("rebirth").group(&view.name).error(message, format!("{remedy}, and restart the nodes"))
     })
 }

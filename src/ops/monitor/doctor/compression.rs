@@ -24,7 +24,8 @@ pub(super) async fn check(server: &Reached, view: &GroupView) -> Finding {
 /// Returns the size in ZooKeeper before and after compression.
 async fn measure(server: &Reached, view: &GroupView) -> Result<(u64, u64), AdminError> {
     let zk = server.connection.operation();
-    let (wal, snapshots) = (admin::wal_usage(&zk, view).await?, admin::snapshots(&zk, view).await?);
+    let wal = admin::wal_usage(&zk, view).await?;
+    let snapshots = admin::snapshots(&zk, view).await?;
     let (bytes, stored) =
         snapshots.first().and_then(|newest| newest.bytes.zip(newest.stored_bytes)).unwrap_or_default();
     Ok((wal.bytes.saturating_add(bytes), wal.stored_bytes + stored))

@@ -39,7 +39,8 @@ async fn measure(server: &Reached, census: &Census) -> Result<Shares, AdminError
         groups.map(|group| GroupPaths::new(&group.name).genesis().to_owned()).collect()
     };
     let with_paths = |TreeSize { usage, path_bytes }| Usage { bytes: usage.bytes + path_bytes, ..usage };
-    let (zk, before) = (&server.connection, total(&server.counters().await));
+    let zk = &server.connection;
+    let before = total(&server.counters().await);
     let without_store = with_paths(TreeSize::read(zk, paths(false)).await?);
     let with_store = with_paths(TreeSize::read(zk, [paths(true), vec![NODES.to_owned()]].concat()).await?);
     // With the lower total, neither an append nor a trim during the measurement looks like foreign data.
@@ -53,9 +54,11 @@ fn total(mntr: &Facts) -> Option<Usage> {
 
 fn judge(check: &Check, answers: &Answers, &Shares { without_store, with_store, foreign }: &Shares) -> Vec<Finding> {
     let size = |Usage { bytes, znodes }| format!("{} MiB in {znodes} znodes", bytes >> 20);
-    let (ours, theirs) = (without_store.plus(with_store), foreign.unwrap_or_default());
+    let ours = without_store.plus(with_store);
+    let theirs = foreign.unwrap_or_default();
     let others = foreign.map(|usage| format!(", and others {}", size(usage))).unwrap_or_default();
-    let (message, total) = (format!("this cluster stores {}{others}", size(ours)), ours.plus(theirs));
+    let message = format!("this cluster stores {}{others}", size(ours));
+    let total = ours.plus(theirs);
     let unseen = || answers.no_counter(check, &format!("what others store; {message}"));
     let mut findings = Vec::from_iter(foreign.is_none().then(unseen));
     if total.fits(QUICK_ELECTION) {
@@ -87,7 +90,8 @@ mod tests {
 
     #[test]
     fn the_remedy_addresses_whoever_stores_the_data() {
-        let (large, many) = (Usage { bytes: 200 << 20, znodes: 900 }, Usage { bytes: 1, znodes: 600_000 });
+        let large = Usage { bytes: 200 << 20, znodes: 900 };
+        let many = Usage { bytes: 1, znodes: 600_000 };
         let small = Usage { bytes: 1 << 20, znodes: 20 };
         let quiet = Shares { without_store: small, with_store: small, foreign: Some(small) };
         let judge = |shares| judge(&Check::new("data"), &Answers::default(), &shares);

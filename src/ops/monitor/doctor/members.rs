@@ -84,7 +84,8 @@ fn running(check: &Check, members: &[MemberInfo]) -> Option<Finding> {
 
 /// Returns `None` for a group whose state machine has only one version.
 fn group_version(check: &Check, members: &[MemberInfo]) -> Option<Finding> {
-    let (version, behind) = (version(members)?, version_held_back_by(members));
+    let version = version(members)?;
+    let behind = version_held_back_by(members);
     if behind.is_empty() {
         return (version > 1).then(|| check.ok(format!("the group is at version {version}")));
     }

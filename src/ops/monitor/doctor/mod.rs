@@ -65,8 +65,10 @@ pub async fn doctor_with(
     store_read_bytes: u64,
     credentials: &Credentials,
 ) -> Result<Diagnosis, AdminError> {
-    let (address, group) = (address.to_owned(), group.map(str::to_owned));
-    let (credentials, (mut sender, result)) = (credentials.clone(), oneshot::channel());
+    let address = address.to_owned();
+    let group = group.map(str::to_owned);
+    let credentials = credentials.clone();
+    let (mut sender, result) = oneshot::channel();
     // Hashing whole snapshots would hold up the caller's other tasks.
     runtime::spawn_blocking(move || {
         runtime::block_on(async {
@@ -151,7 +153,8 @@ async fn check_cluster(
         return Demands::default();
     }
     names.extend(only.map(str::to_owned));
-    let (mut demands, mut census) = (Demands::default(), Census::default());
+    let mut demands = Demands::default();
+    let mut census = Census::default();
     // After a failure, the loop reads every group and reports the cause.
     let listed = admin::list_groups(&servers[0].connection.operation()).await.unwrap_or_default();
     census.deleted.extend(listed.deleted.into_iter().filter(|name| only != Some(name) && names.remove(name)));
@@ -177,7 +180,8 @@ async fn check_cluster(
         findings.extend(Box::pin(cluster::quotas(&servers[0], &census, only)).await);
         demands.has_unread_group = census.failure.is_some();
         let foreign = Box::pin(data::check(servers, &census, findings)).await;
-        (demands.heap_bytes, demands.foreign_heap_bytes) = (Some(census.heap_bytes()), foreign.map(foreign_heap_bytes));
+        demands.heap_bytes = Some(census.heap_bytes());
+        demands.foreign_heap_bytes = foreign.map(foreign_heap_bytes);
     }
     findings.push(Check::new("rebirth").unchecked(
         "the data is not loaded into a state machine",

@@ -14,14 +14,17 @@ const DEPTH: usize = 3;
 
 /// A store that only root may write to is not reported while a node runs, because that node reports its own access.
 pub(super) fn check(check: &Check, directory: &Path, group: Uuid, has_live_node: bool) -> Option<Finding> {
-    let (store, shown) = (fs::metadata(directory).ok()?, directory.display());
+    let store = fs::metadata(directory).ok()?;
+    let shown = directory.display();
     if is_root_only(&store) {
         let remedy = format!("unless the nodes run as root, run `chown -R USER` with their user on {shown}");
         return (!has_live_node).then(|| check.warning(format!("only root may write to {shown}"), remedy));
     }
     let (path, found) = find_foreign(&store, directory.join(group.to_string()), DEPTH)?;
     let describe = |of: &Metadata| format!("uid={} gid={} mode={:o}", of.uid(), of.gid(), of.mode() & 0o7777);
-    let (path, store, found) = (path.display(), describe(&store), describe(&found));
+    let path = path.display();
+    let store = describe(&store);
+    let found = describe(&found);
     let message = format!("the users of the store ({store}) lack access to {path} ({found})");
     Some(check.warning(message, format!("run `chown -R USER` with the nodes' user, and `chmod -R u+rwX`, on {shown}")))
 }

@@ -16,7 +16,8 @@ const RESCUE: &str = "keep the nodes and their data directories, rescue the grou
 pub(super) async fn check(servers: &[Reached], view: &GroupView, store_read_bytes: u64) -> Vec<Finding> {
     // A server that lacks the end of the WAL looks consistent by itself. Each read begins with a transaction, so it must
     // include whatever any server has listed before.
-    let (mut listed, mut unlisted) = (0, Vec::new());
+    let mut listed = 0;
+    let mut unlisted = Vec::new();
     for server in servers {
         let check = Check::new("rebirth").server(&server.server).group(&view.name);
         match admin::last_listed_index(&server.connection.operation(), view).await {
@@ -50,7 +51,8 @@ pub(super) async fn check(servers: &[Reached], view: &GroupView, store_read_byte
 
 /// Reads the previous snapshot or manifest, if there is one, and the WAL from there.
 async fn check_fallback(server: &Reached, view: &GroupView) -> Option<Finding> {
-    let (check, zk) = (Check::new("fallback").server(&server.server).group(&view.name), server.connection.operation());
+    let check = Check::new("fallback").server(&server.server).group(&view.name);
+    let zk = server.connection.operation();
     if admin::snapshots(&zk, view).await.is_ok_and(|snapshots| snapshots.len() < 2) {
         return None;
     }

@@ -153,7 +153,8 @@ pub(super) fn ensemble(servers: &[&Answers], listed: usize, demands: Demands) ->
 }
 
 fn membership(servers: &[&Answers], listed: usize) -> Vec<Finding> {
-    let (check, mut findings) = (Check::new("ensemble"), Vec::new());
+    let check = Check::new("ensemble");
+    let mut findings = Vec::new();
     let has_mode = |mode| servers.iter().filter(|answers| answers.mode() == Some(mode)).count();
     if has_mode("leader") > 1 || (has_mode("standalone") > 0 && servers.len() > 1) {
         let message = "the address lists independent servers, or one server twice";

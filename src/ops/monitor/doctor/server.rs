@@ -83,7 +83,8 @@ impl Reached {
         overdue: impl Future<Output = ()>,
     ) -> Result<Self, String> {
         let address = Address { servers: vec![server.clone()], ..address.clone() };
-        let (security, connection) = (credentials.for_zookeeper(&address), Connection::open(&address, credentials));
+        let security = credentials.for_zookeeper(&address);
+        let connection = Connection::open(&address, credentials);
         let mut reached =
             Self { server: server.clone(), connection, answers: Answers::default(), security: security.clone() };
         reached.first_transaction(&security, overdue).await?;
@@ -114,7 +115,8 @@ impl Reached {
 
     /// Times a transaction that changes nothing. Like an append, it waits for a quorum's disks, even if it is refused.
     async fn transact(&self) -> Option<Duration> {
-        let (started, check) = (Instant::now(), Op::Check { path: "/".to_owned(), version: 0 });
+        let started = Instant::now();
+        let check = Op::Check { path: "/".to_owned(), version: 0 };
         timeout(TIMEOUT, self.connection.multi(vec![check])).await.ok().map(|_| started.elapsed())
     }
 
@@ -132,7 +134,8 @@ impl Reached {
     }
 
     pub(super) async fn check_latency(&self) -> Finding {
-        let (check, mut samples) = (Check::new("latency").server(&self.server), Vec::new());
+        let check = Check::new("latency").server(&self.server);
+        let mut samples = Vec::new();
         for _ in 0..LATENCY_SAMPLES {
             let Some(sample) = self.transact().await else {
                 return check.error("the server stopped answering transactions", "check its log and its quorum");
@@ -140,7 +143,8 @@ impl Reached {
             samples.push(sample);
         }
         samples.sort_unstable();
-        let (median, max) = (samples[LATENCY_SAMPLES / 2], samples[LATENCY_SAMPLES - 1]);
+        let median = samples[LATENCY_SAMPLES / 2];
+        let max = samples[LATENCY_SAMPLES - 1];
         let message = format!("transactions from this host take {median:.1?} (median), and at most {max:.1?}");
         if median <= LATENCY_MAX {
             return check.ok(message);
@@ -150,7 +154,8 @@ impl Reached {
 
     /// Tries an ephemeral znode in a transaction that cannot succeed. ZooKeeper checks the session before the ACL.
     pub(super) async fn check_session(&self) -> Option<Finding> {
-        let (check, path) = (Check::new("settings").server(&self.server), "/zookeeper".to_owned());
+        let check = Check::new("settings").server(&self.server);
+        let path = "/zookeeper".to_owned();
         let create = Op::Create { path: path.clone(), data: Bytes::new(), ephemeral: true };
         let probe = Request::Multi(vec![create, Op::Check { path, version: i32::MIN }]);
         let Outcome::Unknown(cause) = self.connection.send(probe).await else { return None };
@@ -161,7 +166,8 @@ impl Reached {
     }
 
     pub(super) async fn check_request_size(&self, address: &Address) -> Finding {
-        let (check, mut rejected) = (Check::new("request_size").server(&self.server), None);
+        let check = Check::new("request_size").server(&self.server);
+        let mut rejected = None;
         let mut accepted = 0;
         for bytes in [FRAME_BYTES_MAX, SEGMENT_REQUEST_BYTES, 256 << 10, 64 << 10, 4 << 10] {
             match self.accepts(address, bytes).await {
@@ -189,7 +195,8 @@ impl Reached {
 
     /// Sends a read of this size. An oversized transaction could instead break the link between two servers.
     async fn accepts(&self, address: &Address, bytes: usize) -> io::Result<bool> {
-        let (mut was_closed, mut has_failed) = (false, false);
+        let mut was_closed = false;
+        let mut has_failed = false;
         loop {
             // A single lost connection or timeout may have another cause.
             match accepts_request(address, &self.server, &self.security, bytes).await {

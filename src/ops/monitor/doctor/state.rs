@@ -18,7 +18,8 @@ const RECOVERED_REMEDY: &str =
     keep it with `bequest group accept ID` or restore a backup";
 
 pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberInfo]) -> Vec<Finding> {
-    let (check, zk) = (|name| Check::new(name).group(&view.name), server.connection.operation());
+    let check = |name| Check::new(name).group(&view.name);
+    let zk = server.connection.operation();
     let mut findings = Vec::new();
     let notes = admin::notes(&zk, view).await.unwrap_or_else(|error| {
         let remedy = "delete that znode, compare the replicas yourself, and hold the version again if it was held";
@@ -54,11 +55,12 @@ pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberI
 }
 
 fn size(check: &Check, view: &GroupView, members: &[MemberInfo], snapshot_bytes: u64) -> Option<Finding> {
-    let (limits, reports) = (view.limits(), members.iter().filter_map(|member| member.replica.as_ref()));
+    let limits = view.limits();
+    let reports = members.iter().filter_map(|member| member.replica.as_ref());
     // The first snapshot of a restored group includes a WAL.
     let stored = snapshot_bytes.saturating_sub(limits.wal_bytes);
-    let (bytes, limit) =
-        (reports.filter_map(|report| report.oversize_bytes).fold(stored, u64::max), limits.state_bytes);
+    let bytes = reports.filter_map(|report| report.oversize_bytes).fold(stored, u64::max);
+    let limit = limits.state_bytes;
     // A reported size may include free space, so it does not show that snapshots are refused.
     let is_failing =
         members.iter().filter_map(|member| member.replica.as_ref()).any(|it| it.snapshot_problem.is_some());

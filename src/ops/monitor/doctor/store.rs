@@ -28,15 +28,13 @@ const REPLACE: &str = "keep the nodes running: the leader finds the object and r
 /// Does nothing for a group without a store. At most about `read_bytes_max` are read.
 pub(super) async fn check(server: &Reached, view: &GroupView, read_bytes_max: u64) -> Vec<Finding> {
     let Some(url) = view.ballot.snapshot_store() else { return Vec::new() };
-    let (examination, mut findings) = (
-        Examination {
-            server,
-            view,
-            url,
-            store: StoreAccess::new(server.connection.credentials()).with_retry_time(RETRY_TIME),
-        },
-        Vec::new(),
-    );
+    let examination = Examination {
+        server,
+        view,
+        url,
+        store: StoreAccess::new(server.connection.credentials()).with_retry_time(RETRY_TIME),
+    };
+    let mut findings = Vec::new();
     match examination.run(read_bytes_max, &mut findings).await {
         Ok(()) => {}
         Err(ExportError::Store(StoreError { cause, .. })) => {
@@ -123,7 +121,8 @@ impl Examination<'_> {
         what: &str,
         is_bad: impl Fn(&ObjectName) -> bool,
     ) -> Result<Option<Finding>, AdminError> {
-        let (check, kept) = (self.check("objects"), self.kept_uploads().await?);
+        let check = self.check("objects");
+        let kept = self.kept_uploads().await?;
         let named = catalog.extents().filter(|extent| kept.contains(&extent.upload));
         let named: Vec<_> = named.flat_map(|extent| extent.objects(self.view.uuid)).collect();
         let bad: Vec<_> = named.iter().filter(|name| is_bad(name)).collect();
@@ -140,7 +139,8 @@ impl Examination<'_> {
     }
 
     async fn read_all(&self) -> Result<Finding, ExportError> {
-        let (zk, mut meter) = (self.server.connection.operation(), Meter::new(&self.view.name));
+        let zk = self.server.connection.operation();
+        let mut meter = Meter::new(&self.view.name);
         let mut count = |part: Part<'_>| {
             match part {
                 Part::Offloaded(entry) => meter.add(entry.data.len() as u64),
@@ -150,7 +150,9 @@ impl Examination<'_> {
             Ok(())
         };
         let read = export(&zk, Some(&self.store), &self.view.name, None, &mut count).await?;
-        let (check, base, end) = (self.check("rebirth"), read.base.index, read.end.index);
+        let check = self.check("rebirth");
+        let base = read.base.index;
+        let end = read.end.index;
         Ok(match read.fallback.filter(|defect| defect.is_object) {
             Some(defect) => {
                 check.error(format!("a rebirth depends on an older snapshot or manifest: {defect}"), REPLACE)
@@ -163,7 +165,8 @@ impl Examination<'_> {
     }
 
     async fn sample_newest(&self, route: &Route, read_bytes_max: u64) -> Result<Finding, ExportError> {
-        let (check, extents) = (self.check("rebirth"), Vec::from_iter(route.extents()));
+        let check = self.check("rebirth");
+        let extents = Vec::from_iter(route.extents());
         Ok(match self.sample(&extents, read_bytes_max).await? {
             Ok(sample) => check.unchecked(format!("a rebirth reads {sample}"), READ_MORE),
             Err(defect) => check.error(format!("a rebirth cannot use the newest snapshot: {defect}"), REPLACE),
@@ -189,8 +192,8 @@ impl Examination<'_> {
         let mut sample =
             Sample { bytes: total_bytes(extents.iter().copied()), objects: objects().count(), verified: 0 };
         let step = usize::try_from(sample.bytes.div_ceil(read_bytes_max.max(1))).unwrap_or(usize::MAX).max(1);
-        let (mut packs, mut meter) =
-            (pin!(fetch(&self.store, self.url, objects().step_by(step))), Meter::new(&self.view.name));
+        let mut packs = pin!(fetch(&self.store, self.url, objects().step_by(step)));
+        let mut meter = Meter::new(&self.view.name);
         while let Some(fetched) = packs.try_next().await? {
             match fetched.pack {
                 Ok(pack) => {

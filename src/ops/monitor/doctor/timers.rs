@@ -36,11 +36,13 @@ pub(super) fn timers(check: &Check, answers: &Answers, tick_max: u64) -> Vec<Fin
         let is_member = answers.mode() != Some("standalone");
         return Vec::from_iter(is_member.then(|| no_setting(check, "syncLimit and initLimit")));
     };
-    let (disk_ms, init_ms) = (tick.saturating_mul(sync), tick.saturating_mul(init));
+    let disk_ms = tick.saturating_mul(sync);
+    let init_ms = tick.saturating_mul(init);
     let silence_ms = mntr.number(LAUNCHER_SILENCE).unwrap_or(disk_ms);
     let fsync_ms = mntr.number("zk_max_fsynctime").unwrap_or(0);
     let slowest_ms = fsync_ms.saturating_mul(FSYNCS_PER_ACKNOWLEDGEMENT).min(DISK_MS_ADVISED_MAX);
-    let (settings, mut findings) = (format!("with tickTime={tick} and syncLimit={sync}"), Vec::new());
+    let settings = format!("with tickTime={tick} and syncLimit={sync}");
+    let mut findings = Vec::new();
     if disk_ms < DISK_MS_MIN.max(slowest_ms) {
         let seen = if disk_ms < slowest_ms { format!(", and one fsync has taken {fsync_ms} ms") } else { "".into() };
         let message =
@@ -57,7 +59,8 @@ pub(super) fn timers(check: &Check, answers: &Answers, tick_max: u64) -> Vec<Fin
         let message = format!(
             "it waits {silence_ms} ms for a heartbeat, so it cannot follow the server with tickTime={tick_max}"
         );
-        let (setting, ticks) = (silence_setting(answers), tick_max.saturating_mul(2).div_ceil(tick));
+        let setting = silence_setting(answers);
+        let ticks = tick_max.saturating_mul(2).div_ceil(tick);
         findings.push(check.warning(message, format!("set {setting}={ticks} until all servers have one tickTime")));
     }
     if init_ms < INIT_LIMIT_MS_MIN {
@@ -126,7 +129,8 @@ pub(super) fn elections(check: &Check, answers: &Answers) -> Option<Finding> {
         return Some(answers.no_counter(check, "the elections"));
     };
     // The first one is the server's own start.
-    let (count, seconds) = (count.saturating_sub(1), uptime_ms / 1000);
+    let count = count.saturating_sub(1);
+    let seconds = uptime_ms / 1000;
     let message = match count {
         0 => "no election since the server joined".to_owned(),
         _ => format!("elections since the server joined: {count}, the last one {seconds} s ago"),

@@ -45,7 +45,8 @@ pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberI
 
 /// Returns the version of each snapshot, newest first. A group without one begins at the start of its log.
 async fn stored_versions(server: &Reached, view: &GroupView) -> Result<Vec<Option<u32>>, ExportError> {
-    let (zk, mut versions) = (server.connection.operation(), Vec::new());
+    let zk = server.connection.operation();
+    let mut versions = Vec::new();
     if let Some((catalog, url)) = admin::catalog(&zk, view).await?.zip(view.snapshot_store()) {
         let store = StoreAccess::new(server.connection.credentials()).with_retry_time(RETRY_TIME);
         let firsts = catalog.snapshots.iter().rev().filter_map(|each| Some((each, each.objects(view.uuid).next()?)));
@@ -60,7 +61,8 @@ async fn stored_versions(server: &Reached, view: &GroupView) -> Result<Vec<Optio
         return Ok(versions);
     }
     for age in 0..admin::snapshots(&zk, view).await?.len().max(1) {
-        let (mut version, mut has_snapshot) = (None, false);
+        let mut version = None;
+        let mut has_snapshot = false;
         let mut sink = |part: Part<'_>| {
             match part {
                 Part::Start { base, .. } => has_snapshot = base.index > 0,

@@ -59,7 +59,8 @@ fn problems(html: &mut String, group: &GroupOverview) -> Result {
         let what = format!("Node {} and another replica have diverged, first at index {}.", found.peer.0, found.index);
         problem("bad", what, DIVERGED_REMEDY)?;
     }
-    let (behind, version) = (group.version_held_back_by(), group.status.version);
+    let behind = group.version_held_back_by();
+    let version = group.status.version;
     if !behind.is_empty() {
         problem("warn", format!("Nodes {behind:?} hold the group at version {version}."), HELD_BACK_REMEDY)?;
     }
@@ -144,7 +145,8 @@ fn phases(html: &mut String, takeover: &Takeover) -> Result {
     write!(html, "<td>{}", takeover.cause.as_str().replace('_', " "))?;
     takeover.phases().iter().try_for_each(|(_, time)| write!(html, "<td class=number>{}", latency(*time)))?;
     write!(html, "<td class=number><b>{}</b><td><svg>", latency(takeover.duration()))?;
-    let (total, mut start) = (takeover.duration().as_secs_f64().max(f64::MIN_POSITIVE), 0.0);
+    let total = takeover.duration().as_secs_f64().max(f64::MIN_POSITIVE);
+    let mut start = 0.0;
     for (phase, time) in takeover.phases() {
         let width = time.as_secs_f64() / total * 100.0;
         write!(html, "<rect class={phase} x='{start:.1}%' width='{width:.1}%' height='100%'/>")?;

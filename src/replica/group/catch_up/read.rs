@@ -328,7 +328,8 @@ fn check_not_rolled_back(shared: &Shared, tail: &Tail) -> Result<(), GroupError>
     }
     let applied = shared.apply.baseline();
     if applied > tail.end.index {
-        let (seen, found) = (format!("index {applied} (applied)"), format!("index {}", tail.end.index));
+        let seen = format!("index {applied} (applied)");
+        let found = format!("index {}", tail.end.index);
         return Err(GroupError::WentBackwards { what: "wal", seen, found });
     }
     Ok(())

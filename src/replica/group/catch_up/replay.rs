@@ -119,7 +119,8 @@ fn continuation<'a>(shared: &Shared, read: &'a [(Entry, EntryHash)]) -> Option<&
     let (held, new) = read.split_at((overlap as usize).min(read.len()));
     let continues = held.last().is_none_or(|(entry, hash)| (entry.index, *hash) == (last.index, last.hash));
     // I6: a node that has seen more than its log holds must keep its data intact, in case ZooKeeper was rolled back.
-    let (known, index) = (shared.log.known(), shared.log.known().position.index);
+    let known = shared.log.known();
+    let index = shared.log.known().position.index;
     let has_seen_more = known.term > shared.ballot.current().term
         || shared.apply.baseline() > last.index
         || (index > 0 && stored.and_then(|entries| entries.position(index)) != Some(known.position));

@@ -131,7 +131,8 @@ impl Restore {
 
     /// Passes chunks to the state machine in order.
     fn deliver(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        let (group, restore) = (shared.info.number(), self.id);
+        let group = shared.info.number();
+        let restore = self.id;
         while let Some(chunk) = self.buffered.remove(&self.delivered) {
             self.delivered += 1;
             cx.push(Effect::RestoreChunk { group, restore, chunk });

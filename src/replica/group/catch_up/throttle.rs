@@ -45,9 +45,11 @@ impl Throttle {
     /// Sends as many requests as the budget allows. The pass has read `read_bytes` so far.
     pub(super) fn release(&mut self, shared: &Shared, cx: &mut Context<'_>, read_bytes: u64) {
         self.retry_at = None;
-        let (group, answer_bytes) = (shared.info.number(), cx.config.segment_bytes as u64);
+        let group = shared.info.number();
+        let answer_bytes = cx.config.segment_bytes as u64;
         while let Some(ask) = self.held.pop_front() {
-            let (memory, reserved) = (&cx.calls.memory, self.reserved_bytes(cx));
+            let memory = &cx.calls.memory;
+            let reserved = self.reserved_bytes(cx);
             // One request at a time needs no room in advance, so a short tail never waits for other groups.
             let needed = if reserved == 0 { read_bytes } else { read_bytes + reserved + answer_bytes };
             if needed > memory.allowance() && !memory.has_overdraft(group) && !self.precedes_takeover(shared, cx) {
@@ -64,7 +66,8 @@ impl Throttle {
 
     /// Whether the group may have no leader. This replica can take over only after the pass, so it must not wait (I8).
     fn precedes_takeover(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let (detector, timeout) = (&shared.detector, shared.detector.timeout(cx));
+        let detector = &shared.detector;
+        let timeout = shared.detector.timeout(cx);
         // A node that has just started has not had time to hear a heartbeat.
         let silence = self.paused_at.map(|at| cx.now.since(at).min(detector.silent_for(cx)));
         let is_silent = silence.is_some_and(|silence| silence >= timeout) && !detector.holder_is_unreachable(cx);

@@ -33,7 +33,9 @@ pub(super) fn send(shared: &mut Shared, cx: &mut Context<'_>) {
 }
 
 fn send_to(shared: &mut Shared, cx: &mut Context<'_>, leader: NodeId, term: u64) {
-    let (timeout, sizes, writes) = (shared.detector.timeout(cx), cx.facts.sizes, &mut shared.forwarder.writes);
+    let timeout = shared.detector.timeout(cx);
+    let sizes = cx.facts.sizes;
+    let writes = &mut shared.forwarder.writes;
     let attempts = |first: Tag, commands: Vec<Bytes>, waits_ms| {
         ForwardBody::Attempts(Attempts { term, origin: first.origin, first: first.number, commands, waits_ms })
     };
@@ -45,7 +47,8 @@ fn send_to(shared: &mut Shared, cx: &mut Context<'_>, leader: NodeId, term: u64)
                 .for_each(|body| shared.info.forward(cx, leader, body));
             continue;
         }
-        let (mut commands, mut waits_ms) = (vec![command], vec![wait_ms]);
+        let mut commands = vec![command];
+        let mut waits_ms = vec![wait_ms];
         while writes.sent_bytes() < limit
             && writes.select_next(cx, term)
             && writes.next_size().is_some_and(|size| !sizes.is_split(size))
@@ -71,9 +74,11 @@ fn fragments(
     bytes: usize,
     wait_ms: u32,
 ) -> impl Iterator<Item = ForwardBody> + '_ {
-    let (Tag { origin, number }, size) = (tag, command.len() as u64);
+    let Tag { origin, number } = tag;
+    let size = command.len() as u64;
     command.chunks(bytes).zip((0..).step_by(bytes)).map(move |(data, offset)| {
-        let (data, wait_ms) = (command.slice_ref(data), Some(wait_ms));
+        let data = command.slice_ref(data);
+        let wait_ms = Some(wait_ms);
         ForwardBody::Fragment(Fragment { term, origin, number, size, offset, data, wait_ms })
     })
 }

@@ -128,7 +128,8 @@ impl RoleState for Follower {
             }
         }
         shed_entries_if_full(shared, cx, &mut message);
-        let (ballot, commit) = (shared.ballot.current(), engine.commit());
+        let ballot = shared.ballot.current();
+        let commit = engine.commit();
         let is_from_holder = message.term == ballot.term && peer.0 == ballot.node;
         shared.log.engine_mut().step(message);
         if is_from_holder {
@@ -186,17 +187,21 @@ fn shed_entries_if_full(shared: &Shared, cx: &mut Context<'_>, message: &mut Mes
     let log = shared.log.engine().log();
     let conflicts = |entry: &Entry| log.position(entry.index).is_some_and(|position| position.term != entry.term);
     let is_full = log.resident_bytes() > cx.config.log_cache_bytes.saturating_add(BACKLOG_BYTES_MAX);
-    let (group, last, memory) = (shared.info.number(), shared.log.last_index(), &mut cx.calls.memory);
+    let group = shared.info.number();
+    let last = shared.log.last_index();
+    let memory = &mut cx.calls.memory;
     let room = memory.allowance().saturating_sub(memory.held_by(group));
     // A follower without a backlog takes one entry whatever the other groups hold, so it always makes progress.
     let guaranteed = if shared.log.settled(&shared.apply) >= last { last + 1 } else { last };
-    let (mut fitting, mut bytes) = (0, 0);
+    let mut fitting = 0;
+    let mut bytes = 0;
     for entry in message.entries.iter().filter(|_| !is_full) {
         let size = if entry.index > last { (entry.data.len() + entry.context.len()) as u64 + ENTRY_MEMORY } else { 0 };
         if entry.index > guaranteed && bytes + size > room {
             break;
         }
-        (fitting, bytes) = (fitting + 1, bytes + size);
+        fitting += 1;
+        bytes += size;
     }
     memory.charge(group, bytes);
     if fitting < message.entries.len() && !message.entries.iter().any(conflicts) {
@@ -216,7 +221,9 @@ fn pointer_outcome(shared: &mut Shared, cx: &mut Context<'_>, outcome: Outcome) 
     let Ok(pointer) = record::open::<Pointer>(&bytes, Some(shared.info.uuid())) else { return };
     shared.snapshots.observe(pointer, stat.version);
     // Everything in a snapshot is committed. A follower without a link to the leader has no other way to learn that.
-    let (newest, ballot, engine) = (shared.snapshots.newest(), shared.ballot.current(), shared.log.engine_mut());
+    let newest = shared.snapshots.newest();
+    let ballot = shared.ballot.current();
+    let engine = shared.log.engine_mut();
     let is_in_log = engine.log().position(newest.index).is_some_and(|position| position.term == newest.term);
     if is_in_log && newest.index > engine.commit() && engine.term() <= ballot.term {
         engine.learn_commit(NodeId(ballot.node), newest.index);

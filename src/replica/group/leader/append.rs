@@ -44,7 +44,8 @@ pub(super) struct Appender {
 
 impl Appender {
     pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
-        let (info, version) = (&shared.info, ballot.version);
+        let info = &shared.info;
+        let version = ballot.version;
         let writer = Writer::new(info.paths().clone(), info.uuid(), ballot.wal(), version, tail.last, tail.end);
         Self {
             group: info.number(),
@@ -60,7 +61,8 @@ impl Appender {
     /// Cuts new entries into segments and sends them, or joins the append queue.
     pub(super) fn append(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         let log = shared.log.engine().log();
-        let (last, mut asks) = (log.last().index, Vec::new());
+        let last = log.last().index;
+        let mut asks = Vec::new();
         while self.writer.end().index < last && self.has_room(cx, true) {
             let low = self.writer.end().index + 1;
             let high = log.reach(low, last, cx.config.segment_bytes as u64);
@@ -179,7 +181,8 @@ impl Appender {
         if self.retry_at.is_some() || self.writer.is_interrupted() {
             return false;
         }
-        let (in_flight, turns) = (self.writer.in_flight(), &cx.calls.turns);
+        let in_flight = self.writer.in_flight();
+        let turns = &cx.calls.turns;
         // A group that is never idle must let the others through too.
         if (in_flight == 0 || turns.has_waiting()) && !self.has_turn(cx) {
             return false;
@@ -201,7 +204,8 @@ impl Appender {
     /// Whether appends have been waiting for so long that another node should lead (I8).
     pub(super) fn is_stalled(&self, shared: &Shared, cx: &Context<'_>) -> bool {
         let timeout = shared.detector.timeout(cx).max(cx.facts.append_timeout());
-        let (own, any) = (cx.now.since(self.progressed_at), cx.now.since(cx.facts.appended));
+        let own = cx.now.since(self.progressed_at);
+        let any = cx.now.since(cx.facts.appended);
         let is_queued = cx.calls.turns.is_waiting(self.group);
         (self.writer.in_flight() > 0 || is_queued) && is_stall(own, any, timeout, is_queued)
     }

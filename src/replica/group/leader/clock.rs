@@ -83,7 +83,8 @@ impl Clock {
     /// Drops the pending time, because proposals are being refused.
     pub(super) fn skip(&mut self, now: Now) {
         self.measured_at = now;
-        (self.pending, self.delayed) = Default::default();
+        self.pending = Default::default();
+        self.delayed = Default::default();
     }
 
     pub(super) fn applied(&mut self, now: Now, index: u64) {
@@ -147,7 +148,8 @@ mod tests {
 
     #[test]
     fn the_interval_doubles_up_to_its_limit_and_ends_at_a_deadline() {
-        let (mut clock, mut ticks) = (started_at(0), Vec::new());
+        let mut clock = started_at(0);
+        let mut ticks = Vec::new();
         for index in 2..11 {
             let due = clock.due_at(Some(TICK_INTERVAL)).expect("there is a deadline");
             ticks.push(clock.tick(due, index).as_millis());

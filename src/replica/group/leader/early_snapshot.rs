@@ -75,7 +75,9 @@ impl EarlySnapshot {
     }
 
     pub(super) fn started(&mut self, now: Now) {
-        (self.started_at, self.held_since, self.wake_at) = (Some(now), None, None);
+        self.started_at = Some(now);
+        self.held_since = None;
+        self.wake_at = None;
         self.delay = Duration::ZERO;
     }
 
@@ -105,7 +107,8 @@ impl EarlySnapshot {
     ) -> bool {
         let Some(rule) = cx.calls.early.rule() else { return false };
         let not_before = self.pace(shared, cx, rule);
-        (self.wake_at, self.is_optional) = (None, false);
+        self.wake_at = None;
+        self.is_optional = false;
         let is_affordable = archive.catalog().is_some() || archive.newest_bytes() <= growth.allowance();
         let is_long = is_affordable && growth.replay_cost() > archive.newest_bytes().max(rule.floor_bytes);
         // While replicas differ, the log is kept for as long as it fits, because it leads to the right state.
@@ -145,7 +148,8 @@ impl EarlySnapshot {
     /// A follower that needs a restore anyway counts only while it is linked. It is restoring then, and would otherwise
     /// find the log trimmed again each time that it finishes.
     fn follower_needs_log(&mut self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let (previous, newest) = (shared.snapshots.previous_index(), shared.snapshots.newest().index);
+        let previous = shared.snapshots.previous_index();
+        let newest = shared.snapshots.newest().index;
         let mut is_needed = false;
         for (peer, reach) in &mut self.followers {
             *reach = Some(shared.log.engine().matched(*peer)).filter(|matched| *matched > 0).unwrap_or(*reach);

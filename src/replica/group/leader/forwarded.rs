@@ -56,7 +56,8 @@ pub(super) fn admit_remote(
         if !may_be_forwarded(&data, shared.info.level()) {
             continue;
         }
-        let (size, caller) = (data.len(), Caller::Forwarded(Tag { origin, number }));
+        let size = data.len();
+        let caller = Caller::Forwarded(Tag { origin, number });
         let wait_ms = waits_ms.get((number - first) as usize).copied();
         let fits = shared.check_size(cx, size).and_then(|()| shared.check_wal_capacity(size, Tag::BYTES));
         if let Err(ProposeError::ProposalTooLarge { limit, .. }) = fits {
@@ -83,7 +84,8 @@ pub(super) fn admit_local(
             Ok(Ok(())) => {
                 let (tag, data, wait_ms) =
                     shared.forwarder.writes.start_attempt(cx, term).expect("there is a next proposal");
-                let (caller, node) = (Caller::Forwarded(tag), cx.config.node);
+                let caller = Caller::Forwarded(tag);
+                let node = cx.config.node;
                 shared.accept(cx, Proposal { caller, node, data, wait_ms: Some(wait_ms) });
             }
             Ok(Err(busy)) => {
@@ -112,7 +114,8 @@ fn may_be_forwarded(data: &Bytes, level: u32) -> bool {
 
 /// Refuses proposals that were in the backlog.
 pub(super) fn refuse(shared: &mut Shared, cx: &mut Context<'_>, proposals: Vec<Proposal>, busy: Busy) {
-    let (error, mut ranges) = (&ProposeError::from(busy), Vec::<(NodeId, Refused)>::new());
+    let error = &ProposeError::from(busy);
+    let mut ranges = Vec::<(NodeId, Refused)>::new();
     for Proposal { caller, node, .. } in proposals {
         shared.status.count_rejection(error);
         caller.reject(cx, error);

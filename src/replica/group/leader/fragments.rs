@@ -73,7 +73,9 @@ mod tests {
 
     #[test]
     fn lost_repeated_and_reordered_fragments_never_form_a_wrong_command() {
-        let (mut random, mut fragments, mut complete) = (StdRng::seed_from_u64(1), Fragments::default(), 0);
+        let mut random = StdRng::seed_from_u64(1);
+        let mut fragments = Fragments::default();
+        let mut complete = 0;
         for _ in 0..5000 {
             let fragment = fragment(random.random_range(0..2), 2 * random.random_range(0..3));
             if let Some(attempts) = fragments.push(NodeId(random.random_range(1..3)), fragment) {

@@ -155,7 +155,8 @@ impl Leader {
         self.snapshotter.count_segments(shared, &mut self.appender);
         self.snapshotter.withhold_reported_state(shared, cx)?;
         // I1: nothing is trimmed before the first append has proved that this leader read the whole WAL.
-        let (term, oldest) = (self.failover.ballot().term, self.snapshotter.oldest_state(shared));
+        let term = self.failover.ballot().term;
+        let oldest = self.snapshotter.oldest_state(shared);
         if self.serving && cx.facts.usable() && divergence::lead(shared, cx, term, oldest) {
             self.snapshotter.advance(shared, cx, self.proposals.snapshot_index(shared))?;
             let unwritable = self.snapshotter.unwritable_bytes(shared, cx.now);
@@ -276,7 +277,8 @@ impl Leader {
     }
 
     fn request_own_read_index(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        let (term, timeout) = (self.failover.ballot().term, shared.detector.timeout(cx));
+        let term = self.failover.ballot().term;
+        let timeout = shared.detector.timeout(cx);
         if let Some(request) = shared.forwarder.reads.request_if_due(cx, term, timeout) {
             self.read_index_request(shared, cx, cx.config.node, request);
             self.reads.serve(shared, cx, &mut self.appender);
@@ -324,7 +326,8 @@ impl Leader {
 
     /// Whether a tick would find nothing to repeat or to time.
     fn is_idle(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let (engine, acknowledged) = (shared.log.engine(), self.appender.writer().acknowledged().index);
+        let engine = shared.log.engine();
+        let acknowledged = self.appender.writer().acknowledged().index;
         cx.facts.connected
             && self.serving
             && self.transfer.is_none()
@@ -467,7 +470,8 @@ impl RoleState for Leader {
 
     fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         self.appender.tick(cx);
-        let (interval, elapsed) = (cx.config.beat * HEARTBEATS_PER_TICK, cx.now.since(self.ticked_at));
+        let interval = cx.config.beat * HEARTBEATS_PER_TICK;
+        let elapsed = cx.now.since(self.ticked_at);
         if elapsed >= interval {
             self.ticked_at = cx.now;
             shared.log.engine_mut().tick();
@@ -703,7 +707,9 @@ impl RoleState for Leader {
     }
 
     fn check_invariants(&self, shared: &Shared) {
-        let (engine, ballot, writer) = (shared.log.engine(), self.failover.ballot(), self.appender.writer());
+        let engine = shared.log.engine();
+        let ballot = self.failover.ballot();
+        let writer = self.appender.writer();
         // W2. No peer can raise the term, because validation drops the terms that the ballot does not show.
         assert!(
             engine.is_leader() && engine.term() == ballot.term,
@@ -713,7 +719,8 @@ impl RoleState for Leader {
         );
         // W1. No peer can speak for a witness. A peer itself may be ahead, if it reads a segment from the WAL before the
         // append has returned.
-        let (witnessed, acknowledged) = (engine.witnessed(), writer.acknowledged().index);
+        let witnessed = engine.witnessed();
+        let acknowledged = writer.acknowledged().index;
         assert!(witnessed <= acknowledged, "a witness is ahead of the WAL: witness={witnessed} wal={acknowledged}");
         if !CHECKS_ALL {
             return;
@@ -722,11 +729,13 @@ impl RoleState for Leader {
         // I2: a leader steps down as soon as it sees a newer ballot.
         assert_eq!(shared.ballot.version(), Some(ballot.version), "the leader's ballot is not the newest");
         // I1: everything that is committed, or that followers may receive, is in ZooKeeper.
-        let (commit, released) = (engine.commit(), self.replication.released());
+        let commit = engine.commit();
+        let released = self.replication.released();
         assert!(commit <= acknowledged, "committed beyond the WAL: commit={commit} wal={acknowledged}");
         assert!(released <= acknowledged, "replicated beyond the WAL: released={released} wal={acknowledged}");
         // I3: the WAL is a prefix of the log. The hashes are chained, so one position stands for all earlier ones.
-        let (sent, last) = (writer.end().index, engine.last());
+        let sent = writer.end().index;
+        let last = engine.last();
         assert!(acknowledged <= sent && sent <= last, "WAL beyond the log: wal={acknowledged} sent={sent} last={last}");
         if let Some(position) = engine.log().position(acknowledged) {
             assert_eq!(position, writer.acknowledged(), "the log differs from the WAL");

@@ -66,20 +66,20 @@ pub(super) struct Snapshotter {
 
 impl Snapshotter {
     pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
-        let (paths, uuid) = (shared.info.paths().clone(), shared.info.uuid());
+        let paths = shared.info.paths().clone();
+        let uuid = shared.info.uuid();
         let archive = Archive::new(paths, uuid, ballot.version, ballot.wal(), wal_header(ballot), tail);
         let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(shared, cx.now, ballot)));
         let schedule = Schedule::new(bytes_since_snapshot(shared));
-        let (znode_repair, requests, queue) = Default::default();
         Self {
             term: ballot.term,
             is_compressed: ballot.is_compressed(),
             archive,
             schedule,
             offloader,
-            znode_repair,
-            requests,
-            queue,
+            znode_repair: Default::default(),
+            requests: Default::default(),
+            queue: Default::default(),
             next_cause: None,
             is_overdue: true,
             elected_at: cx.now,
@@ -148,7 +148,8 @@ impl Snapshotter {
 
     /// The snapshots that a restore chooses from. They are exact only while the archive is idle.
     fn stored_states(&self) -> impl Iterator<Item = SnapshotName> + '_ {
-        let (catalog, pointer) = (self.archive.catalog(), self.archive.pointer());
+        let catalog = self.archive.catalog();
+        let pointer = self.archive.pointer();
         let in_store = catalog.into_iter().flat_map(|catalog| &catalog.snapshots);
         let in_zookeeper = [pointer.newest, pointer.previous].into_iter().flatten().filter(move |_| catalog.is_none());
         in_store.map(|extent| SnapshotName { index: extent.end.index, term: extent.end.term }).chain(in_zookeeper)
@@ -195,7 +196,8 @@ impl Snapshotter {
 
     /// Accounts for the segments that ZooKeeper has acknowledged since the last call.
     pub(super) fn count_segments(&mut self, shared: &Shared, appender: &mut Appender) {
-        let (segments, log) = (appender.writer_mut().take_done(), shared.log.engine().log());
+        let segments = appender.writer_mut().take_done();
+        let log = shared.log.engine().log();
         if segments.first().is_some_and(|segment| segment.ordinal == 0) {
             self.archive.marked(appender.writer().previous());
         }
@@ -255,7 +257,8 @@ impl Snapshotter {
 
     /// Starts a snapshot if one is due, and continues listing and trimming. `index` is the one that it would have.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
-        let (group, is_full) = (shared.info.number(), self.schedule.wal_is_full(shared, &self.archive));
+        let group = shared.info.number();
+        let is_full = self.schedule.wal_is_full(shared, &self.archive);
         self.publish_if_attributed(shared, cx)?;
         if self.archive.idle() {
             trust::review_snapshots(shared, cx, self.stored_states());
@@ -304,7 +307,8 @@ impl Snapshotter {
         if self.queue.is_empty() {
             return;
         }
-        let (group, mut demand) = (shared.info.number(), self.demand(shared, cx));
+        let group = shared.info.number();
+        let mut demand = self.demand(shared, cx);
         // The next snapshot cannot start before the last one's sweep has ended.
         demand.is_hurried |= !self.schedule.is_taking() && self.next_cause.is_some();
         self.queue.send(shared, cx, demand);
@@ -446,7 +450,8 @@ impl Snapshotter {
         if !self.schedule.is_taking() {
             return Ok(());
         }
-        let (archive, current) = (&mut self.archive, shared.snapshots.upload_id());
+        let archive = &mut self.archive;
+        let current = shared.snapshots.upload_id();
         let output = match event {
             MachineEvent::SnapshotTaken { upload, applied } if upload == current && !self.size.is_dry_run() => {
                 let is_new = archive.pointer().newest.is_none_or(|newest| newest.index < applied);
@@ -461,7 +466,8 @@ impl Snapshotter {
                     Ok(()) if self.size.is_dry_run() => (Vec::new(), vec![ArchiveEvent::Credit(1)]),
                     Ok(()) => {
                         let stored = compressed.filter(|_| self.is_compressed).unwrap_or_else(|| chunk.clone());
-                        let (bytes, (asks, events)) = (chunk.len() as u64, archive.chunk_stored_as(chunk, stored));
+                        let bytes = chunk.len() as u64;
+                        let (asks, events) = archive.chunk_stored_as(chunk, stored);
                         // A chunk that exists needs at most a read.
                         let moves =
                             asks.first().map_or(0, |ask| 1 + u64::from(matches!(ask.request, Request::Multi(_))));
@@ -549,7 +555,8 @@ impl Snapshotter {
 }
 
 fn request_snapshot(shared: &mut Shared, cx: &mut Context<'_>) {
-    let (group, upload) = (shared.info.number(), shared.snapshots.next_upload_id());
+    let group = shared.info.number();
+    let upload = shared.snapshots.next_upload_id();
     cx.push(Effect::SnapshotTake { group, upload, credit: REQUESTS_MAX as u32 });
 }
 

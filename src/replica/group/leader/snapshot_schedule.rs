@@ -182,7 +182,8 @@ impl Schedule {
     /// `grown_bytes` is the size of the log after the new snapshot.
     pub(super) fn published(&mut self, grown_bytes: u64) {
         let Self { appended, segments_since_start, not_before, .. } = *self;
-        let (grown_segments, early) = (segments_since_start, std::mem::take(&mut self.early));
+        let grown_segments = segments_since_start;
+        let early = std::mem::take(&mut self.early);
         let fresh = Self { appended, ..Self::new(grown_bytes) };
         *self = Self { grown_segments, segments_since_start, not_before, early, has_published: true, ..fresh };
     }
@@ -234,7 +235,8 @@ mod tests {
 
     #[test]
     fn snapshots_that_fail_are_tried_again_ever_more_rarely_and_other_failures_count_for_nothing() {
-        let (mut schedule, mut now) = (Schedule::default(), 0);
+        let mut schedule = Schedule::default();
+        let mut now = 0;
         for delay in [1, 2, 4, 8, 16, 16] {
             schedule.started(at(now));
             for _ in 0..5 {

@@ -34,7 +34,9 @@ impl SnapshotSize {
     }
 
     pub(super) fn dry_run_succeeded(&mut self, shared: &Shared) {
-        (self.bytes, self.is_dry_run, self.harmless_report) = (0, false, shared.apply.state_bytes());
+        self.bytes = 0;
+        self.is_dry_run = false;
+        self.harmless_report = shared.apply.state_bytes();
     }
 
     /// Whether the state at `index` has already proved too large.
@@ -50,7 +52,8 @@ impl SnapshotSize {
         if !self.is_refused {
             return Ok(());
         }
-        let (bytes, limit) = (bytes_max(shared, archive), shared.info.limits().state_bytes);
+        let bytes = bytes_max(shared, archive);
+        let limit = shared.info.limits().state_bytes;
         Err(format!(
             "the state is too large for zookeeper: its snapshot exceeds bytes={bytes} limit={limit}; raise the limit \
              with `bequest group limits`, or add a snapshot store"

@@ -25,7 +25,8 @@ impl VersionRaiser {
 
     /// Adds a rise to the batch, once the running process of every member supports it and no operator holds it back.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &Context<'_>) {
-        let (current, own) = (self.logged.max(shared.apply.version()), *shared.apply.supported_versions().end());
+        let current = self.logged.max(shared.apply.version());
+        let own = *shared.apply.supported_versions().end();
         let own = own.min(shared.notes.get().version_hold.unwrap_or(own));
         if own <= current || shared.apply.is_replaying() || shared.info.level() < Control::LEVEL {
             return;

@@ -242,7 +242,8 @@ impl Shared {
 
     /// The error for a node that is confirmed not to be a member.
     pub(super) fn not_a_member(&self, cx: &Context<'_>) -> GroupError {
-        let (node, members) = (cx.config.node.0, self.info.voters().iter().map(|voter| voter.0).collect());
+        let node = cx.config.node.0;
+        let members = self.info.voters().iter().map(|voter| voter.0).collect();
         if self.log.is_running() || self.log.stored().is_some() {
             GroupError::Removed { node, members }
         } else {
@@ -285,7 +286,8 @@ impl Shared {
         if trimmed <= engine.log().base().index {
             return;
         }
-        let (has_store, mut index) = (self.ballot.current().snapshot_store().is_some(), trimmed);
+        let has_store = self.ballot.current().snapshot_store().is_some();
+        let mut index = trimmed;
         if has_store && engine.is_leader() && self.info.peers(cx.config.node).any(|peer| engine.matched(peer) < trimmed)
         {
             index = Retention::compaction_index(engine.log(), trimmed, self.info.limits().wal_bytes);
@@ -344,7 +346,8 @@ impl Shared {
     /// The leader's term, once the state machine has received an entry of it. Forwarded calls wait until then: that
     /// entry shows that the leader serves, and settles all attempts of earlier terms.
     pub(super) fn forwarding_term(&self) -> Option<u64> {
-        let (term, engine) = (self.ballot.holder()?.term, self.log.running()?);
+        let term = self.ballot.holder()?.term;
+        let engine = self.log.running()?;
         (engine.log().position(engine.handed())?.term == term).then_some(term)
     }
 
@@ -438,7 +441,8 @@ impl Shared {
 
     /// Tells the peers and the notes what this step has changed.
     fn share_condition(&mut self, cx: &mut Context<'_>, role: &RoleStatus<'_>) {
-        let (applied, commit) = (self.apply.applied(), self.commit());
+        let applied = self.apply.applied();
+        let commit = self.commit();
         let applies = matches!(role.kind, Role::Follower | Role::Successor | Role::Leader);
         let reported = self.reports.commit(cx.facts, self.ballot.holder().map(|holder| NodeId(holder.node)));
         self.lag.update(cx.now, applied, commit, if applies { commit.max(reported) } else { 0 });
@@ -492,7 +496,8 @@ impl Shared {
 
     /// Whether another node holds the ballot, and is not yet known to have committed in its term.
     pub(super) fn awaits_new_leader(&self, cx: &Context<'_>) -> bool {
-        let (ballot, engine) = (self.ballot.current(), self.log.engine());
+        let ballot = self.ballot.current();
+        let engine = self.log.engine();
         let committed_term = engine.log().position(engine.commit()).map_or(0, |position| position.term);
         !ballot.vacant && ballot.node != cx.config.node.0 && committed_term < ballot.term
     }

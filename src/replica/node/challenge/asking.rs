@@ -192,7 +192,8 @@ impl Suspected {
         // A group that fell silent after the challenge began does not wait for the next one.
         let has_new_groups = self.groups.keys().any(|group| !ended.groups.contains_key(group));
         let pause = if has_new_groups { Duration::ZERO } else { ended.wait.timeout() };
-        (self.ended_at, self.repeat_at) = (cx.now, cx.now + pause);
+        self.ended_at = cx.now;
+        self.repeat_at = cx.now + pause;
     }
 }
 
@@ -221,11 +222,13 @@ mod tests {
     #[test]
     fn a_challenge_with_a_long_timeout_does_not_delay_the_next_groups() {
         let at = |millis| Now(Duration::from_millis(millis));
-        let (mut asking, peer) = (Asking::default(), NodeId(1));
+        let mut asking = Asking::default();
+        let peer = NodeId(1);
         let suspect = |timeout| Suspect { group: Uuid([1; 16]), version: 7, incarnation: 1, timeout };
         asking.suspect(peer, GroupNumber(1), suspect(Duration::from_secs(30)));
         let suspected = asking.peers.get_mut(&peer).expect("it is suspected");
-        (suspected.ended_at, suspected.repeat_at) = (at(1_000), at(31_000));
+        suspected.ended_at = at(1_000);
+        suspected.repeat_at = at(31_000);
         asking.trust(peer, GroupNumber(1));
         assert_eq!(asking.wake_at(), None);
         asking.suspect(peer, GroupNumber(2), suspect(Duration::from_millis(150)));

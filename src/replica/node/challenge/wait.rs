@@ -57,7 +57,8 @@ impl Wait {
     pub(super) fn written(&mut self, now: Now) {
         let Stage::Writing(sent) = self.stage else { return };
         let took = now.since(sent);
-        (self.written_at, self.usual_look) = (now, took.min(self.timeout / 2));
+        self.written_at = now;
+        self.usual_look = took.min(self.timeout / 2);
         let needed = if self.follows_outage { Duration::ZERO } else { self.time_to_answer(took) - self.usual_look };
         self.stage = Stage::Waiting(now + self.timeout.max(needed));
     }
@@ -88,7 +89,8 @@ impl Wait {
         let took = now.since(sent);
         // A ZooKeeper that is always this slow extends the wait only once.
         if took > self.timeout / STALL_DIVISOR && took > self.usual_look * 2 {
-            (self.usual_look, self.stage) = (took, Stage::Waiting(now + self.time_to_answer(took)));
+            self.stage = Stage::Waiting(now + self.time_to_answer(took));
+            self.usual_look = took;
             return false;
         }
         let answered_by = self.written_at + self.time_to_answer(took);

@@ -54,7 +54,8 @@ impl Spread {
         let Some(peer) = self.peers.get(&peer).filter(is_calm) else { return 0 };
         // Heartbeats omit a ballot whose holder waits for ZooKeeper, although this node may already have lost it.
         let stated = if planted!(SpreadCountsHeartbeats) { 0 } else { request.leads.min(u32::MAX.into()) as usize };
-        let (mut own, mut theirs) = (0, peer.leads.max(stated));
+        let mut own = 0;
+        let mut theirs = peer.leads.max(stated);
         for replica in replicas.iter().filter(|replica| replica.leads()) {
             if replica.is_transferring() {
                 theirs += 1;

@@ -35,7 +35,8 @@ fn judge(own: Node, peer: Option<Node>, needs_every_group: bool) -> Result<(), &
     let unjoined =
         (0..3).filter(|group| matches!(own[*group], Unjoined | FailedToJoin | Stopped) && serves(*group)).count();
     let view = |group: usize| {
-        let (condition, mut peers) = (own[group], Peers::default());
+        let condition = own[group];
+        let mut peers = Peers::default();
         peers[0] = Some(Peer { node: NodeId(2), serves: serves(group), unjoined: unjoined as u32, needs_every_group });
         let callers = match (condition, peer) {
             (Sound, _) => Callers::Served,

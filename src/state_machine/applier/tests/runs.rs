@@ -13,12 +13,14 @@ fn commands(durable: &Mutex<Durable>) -> Vec<Vec<u8>> {
 
 #[test]
 fn commits_and_snapshots_stay_before_an_unfinished_run() {
-    let ((mut running, durable), run) = (fresh(), run(2, b"1234567"));
+    let (mut running, durable) = fresh();
+    let run = run(2, b"1234567");
     running.apply(vec![plain(1, b"a"), run[0].clone()]).expect("applies");
     running.apply(run[1..2].to_vec()).expect("applies");
     assert_eq!((running.applied(), durable.lock().expect("not poisoned").commits), (3, 1));
 
-    let (recovered, (mut restored, other)) = (recover(&durable), fresh());
+    let recovered = recover(&durable);
+    let (mut restored, other) = fresh();
     restore(&mut restored, running.snapshot().expect("a view"));
     for (mut applier, durable, rest) in [(running, &durable, 2), (recovered, &durable, 0), (restored, &other, 0)] {
         let answers = applier.apply(run[rest..].to_vec()).expect("applies");

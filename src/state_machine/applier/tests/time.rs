@@ -14,7 +14,8 @@ fn every_replica_gets_the_same_calls_whether_it_recovered_restored_or_kept_runni
     let (mut running, durable) = fresh();
     running.apply(vec![plain(1, b"before any tick"), tick(2, 3), tick(3, 4)]).expect("applies");
     assert_eq!(take_times(&durable), [(2, 3), (3, 7)]);
-    let (recovered, (mut restored, other)) = (recover(&durable), fresh());
+    let recovered = recover(&durable);
+    let (mut restored, other) = fresh();
     restore(&mut restored, running.snapshot().expect("a view"));
     for (mut applier, durable) in [(running, &durable), (recovered, &durable), (restored, &other)] {
         applier.apply(vec![plain(4, b"a"), entry(5, Bytes::new()), tick(6, 1)]).expect("applies");

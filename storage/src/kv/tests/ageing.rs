@@ -40,12 +40,14 @@ fn a_queue_steps_over_no_more_tombstones_at_ten_times_the_age() {
 #[test]
 fn scans_between_runs_of_deleted_keys_agree_with_a_model() {
     for seed in 0..4 {
-        let ((_dir, _store, mut machine), mut random) = (scratch(), StdRng::seed_from_u64(seed));
+        let (_dir, _store, mut machine) = scratch();
+        let mut random = StdRng::seed_from_u64(seed);
         let mut model = std::collections::BTreeSet::new();
         // Each odd key directly follows an even one.
         let key = |number: usize| format!("{:03}{}", number / 2, "\0".repeat(number % 2));
         for step in 0..300 {
-            let (first, is_put) = (random.random_range(0..1000), random.random_bool(0.5));
+            let first = random.random_range(0..1000);
+            let is_put = random.random_bool(0.5);
             let count = if is_put && random.random_bool(0.7) { 1 } else { random.random_range(1..400) };
             let keys = Vec::from_iter((first..first + count).map(key));
             change(&mut machine, &keys, is_put);
@@ -81,9 +83,11 @@ fn a_restore_brings_back_keys_that_scans_have_learned_to_skip() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "RocksDB compacts in the background")]
 fn an_idle_store_gives_back_the_files_of_many_small_groups() {
-    let (dir, mut value) = (tempfile::tempdir().expect("scratch directory"), vec![0; 100 << 10]);
+    let dir = tempfile::tempdir().expect("scratch directory");
+    let mut value = vec![0; 100 << 10];
     let options = Options { write_buffer_bytes: 256 << 10, log_file_bytes: 256 << 10, ..Options::default() };
-    let (store, groups) = (Store::open(dir.path(), options).expect("opens").0, (0..30).map(|number| [number; 16]));
+    let store = Store::open(dir.path(), options).expect("opens").0;
+    let groups = (0..30).map(|number| [number; 16]);
     StdRng::seed_from_u64(1).fill_bytes(&mut value);
     for uuid in groups.clone() {
         let entry =
@@ -95,7 +99,8 @@ fn an_idle_store_gives_back_the_files_of_many_small_groups() {
         machine.commit(1, &[]).expect("commits");
     }
     let database = &store.shared.database;
-    let (rocks, family) = (database.rocks().expect("runs"), database.family(STATE).expect("exists"));
+    let rocks = database.rocks().expect("runs");
+    let family = database.family(STATE).expect("exists");
     database.flush_states().expect("flushes");
     groups.for_each(|uuid| store.forget(uuid).expect("forgets"));
     assert_eq!(store.shared.latch.directory().log().read_dir().expect("lists").count(), 2);

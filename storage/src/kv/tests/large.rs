@@ -44,7 +44,8 @@ fn a_large_restore_reaches_the_lowest_level_without_a_compaction() {
     assert!(file_bytes(&store, |file| file.level == 6) > STATE_BYTES * 3 / 4);
     assert_eq!(chunks(&machine), snapshot);
 
-    let (key, size) = ("key-00000900", machine.state_bytes());
+    let key = "key-00000900";
+    let size = machine.state_bytes();
     // The cache may drop any one entry.
     let cached = |number| {
         store.shared.database.recent.length(&machine.live.space.key(PAIR, format!("key-{number:08}").as_bytes()))
@@ -58,7 +59,8 @@ fn a_large_restore_reaches_the_lowest_level_without_a_compaction() {
 
 #[test]
 fn an_abandoned_restore_frees_its_files_and_leaves_nothing_for_the_next_one() {
-    let (abandoned, wanted) = (snapshot_of(KEYS, VALUE_BYTES), snapshot_of(KEYS / 2, VALUE_BYTES + 1));
+    let abandoned = snapshot_of(KEYS, VALUE_BYTES);
+    let wanted = snapshot_of(KEYS / 2, VALUE_BYTES + 1);
     let (dir, store, mut machine) = scratch();
     let mut restoring = machine.restore().expect("begins");
     abandoned.iter().for_each(|chunk| restoring.write(chunk).expect("takes"));

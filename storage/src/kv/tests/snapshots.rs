@@ -129,7 +129,8 @@ fn equal_states_give_equal_chunks_whatever_their_history() {
 fn a_snapshot_shows_the_moment_it_was_taken_while_the_state_goes_on() {
     let (_dir, store, mut machine) = scratch();
     fill(&mut machine, &mut StdRng::seed_from_u64(8), 3000, 500);
-    let (then, expected) = (all(&machine), chunks(&machine));
+    let then = all(&machine);
+    let expected = chunks(&machine);
     let snapshot = machine.snapshot().expect("takes a view");
     assert_eq!(snapshot.applied(), machine.applied());
     let later = machine.snapshot().expect("takes another");
@@ -182,7 +183,8 @@ fn a_damaged_snapshot_is_refused_and_the_old_state_stays() {
     machine.commit(machine.applied() + 1, &[("row".into(), Some("1".into()))]).expect("commits");
     let parts = chunks(&machine);
     assert!(parts.len() > 4, "{}", parts.len());
-    let (then, recovered) = (all(&machine), machine.recover().expect("recovers"));
+    let then = all(&machine);
+    let recovered = machine.recover().expect("recovers");
     let end = parts.len() - 1;
     let without = |place: usize| [&parts[..place], &parts[place + 1..]].concat();
     let altered = |place: usize, byte: usize| {
@@ -292,7 +294,8 @@ fn what_becomes_of_a_state_leaves_those_beside_it_alone() {
     fill(&mut machine, &mut random, 1500, 500);
     let shown = |machine: &KvMachine| (all(machine), chunks(machine), machine.recover().expect("recovers"));
     let before = neighbours.each_ref().map(shown);
-    let (state, parts) = (all(&machine), chunks(&machine));
+    let state = all(&machine);
+    let parts = chunks(&machine);
     for round in 1..=4 {
         let mut restore = machine.restore().expect("begins");
         parts.iter().for_each(|chunk| restore.write(chunk).expect("takes"));

@@ -162,7 +162,8 @@ fn a_flipped_byte_loses_a_suffix_or_is_told_and_is_never_served() {
     }
     drop(store);
     let scratch = tempfile::tempdir().expect("scratch directory");
-    let (mut shorter, mut told) = (0, 0);
+    let mut shorter = 0;
+    let mut told = 0;
     for path in &paths {
         let good = fs::read(path).expect("reads");
         for place in (0..good.len()).step_by(good.len() / 6) {

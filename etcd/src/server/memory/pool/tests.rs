@@ -36,7 +36,8 @@ fn size(random: &mut StdRng, bytes_max: usize) -> usize {
 /// Checks the bound, and that a quiet connection waits only if responses of its own size have used up their reserve.
 fn check(pool: &mut Pool<()>, claims: &[Claim], quiet_bytes: usize, seed: u64) {
     let granted = Vec::from_iter(claims.iter().filter(|claim| !claim.waits(pool)));
-    let (total, reserve) = (granted.iter().map(|claim| claim.bytes).sum::<usize>(), BYTES_MAX / RESERVE_DIVISOR);
+    let total = granted.iter().map(|claim| claim.bytes).sum::<usize>();
+    let reserve = BYTES_MAX / RESERVE_DIVISOR;
     let excess = CLASSES * reserve + CLASS_BYTES_MAX.iter().sum::<usize>() + RESPONSE_BYTES_MAX;
     assert!(total == pool.bytes && total <= BYTES_MAX + excess, "seed={seed} total={total}");
 
@@ -53,8 +54,10 @@ fn check(pool: &mut Pool<()>, claims: &[Claim], quiet_bytes: usize, seed: u64) {
 #[test]
 fn memory_is_bounded_and_every_claim_is_served_but_none_behind_a_larger_holder() {
     for seed in 0..24 {
-        let (random, pool) = (&mut StdRng::seed_from_u64(seed), &mut Pool::new(BYTES_MAX));
-        let (count, weight) = ([1, 2, 7, 40, 300, 2_000][seed as usize % 6], [1, 8][random.random_range(0..2)]);
+        let random = &mut StdRng::seed_from_u64(seed);
+        let pool = &mut Pool::new(BYTES_MAX);
+        let count = [1, 2, 7, 40, 300, 2_000][seed as usize % 6];
+        let weight = [1, 8][random.random_range(0..2)];
         let connections = Vec::from_iter((0..count).map(|_| (random.random_range(0.05..1.0), size(random, 1 << 30))));
         let mut claims = Vec::new();
         for step in 0.. {

@@ -14,7 +14,8 @@ const STICKY: u32 = 0o1000;
 /// Only root can change an owner, and some file systems have none, so a refusal is not an error. A node reports it if
 /// it lacks access.
 pub(super) fn inherit(entry: &File, path: &Path) -> io::Result<()> {
-    let (own, parent) = (entry.metadata()?, fs::metadata(path.parent().unwrap_or(path))?);
+    let own = entry.metadata()?;
+    let parent = fs::metadata(path.parent().unwrap_or(path))?;
     // Root must not give away what a symbolic link leads to.
     let named = fs::symlink_metadata(path)?;
     if (named.dev(), named.ino()) != (own.dev(), own.ino()) {

@@ -40,7 +40,8 @@ pub(super) fn error_code(text: &str) -> Option<String> {
 }
 
 fn require_whole(text: &str, name: &str) -> Result<(), Fault> {
-    let (text, elements) = (text.trim_end(), text.matches('<').count() - text.matches("<?").count());
+    let elements = text.matches('<').count() - text.matches("<?").count();
+    let text = text.trim_end();
     let is_closed = text.ends_with(&format!("</{name}>")) || (elements == 1 && text.ends_with("/>"));
     match root(text) == Some(name) && is_closed {
         true => Ok(()),
@@ -79,7 +80,8 @@ fn element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 #[cfg(any(test, fuzzing))]
 #[cfg_attr(not(fuzzing), allow(unreachable_pub))]
 pub fn fuzz_documents(input: &[u8]) {
-    let (body, text) = (Bytes::copy_from_slice(input), String::from_utf8_lossy(input));
+    let body = Bytes::copy_from_slice(input);
+    let text = String::from_utf8_lossy(input);
     if let Ok(passed) = check("", body.clone()) {
         assert_eq!(passed, body, "an object has changed");
     }
@@ -103,7 +105,8 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..40 {
             let prefix = ["", "a/b/", "é&amp;/SlowDown/"][random.random_range(0..3)];
-            let (mut text, mut failed) = ("<?xml version=\"1.0\"?>\n<DeleteResult xmlns=\"x\">".to_owned(), Vec::new());
+            let mut text = "<?xml version=\"1.0\"?>\n<DeleteResult xmlns=\"x\">".to_owned();
+            let mut failed = Vec::new();
             for pack in 0..random.random_range(0..5) {
                 let name = ObjectName { group: Uuid(random.random()), upload: UploadId::default(), pack };
                 let code = ["", "NoSuchKey", "SlowDown", "AccessDenied"][random.random_range(0..4)];

@@ -36,7 +36,8 @@ pub(super) async fn connect<F: Future<Output = io::Result<Greeted>>>(
     diagnostics: &Diagnostics,
     greet: impl Fn() -> F,
 ) -> io::Result<Greeted> {
-    let (target, mut candidates) = (on_host(service, &server.host), Principal::candidates(service, server));
+    let target = on_host(service, &server.host);
+    let mut candidates = Principal::candidates(service, server);
     let mut rejection = None;
     loop {
         // The ticket comes first, so that a failing KDC costs the ensemble no sessions.

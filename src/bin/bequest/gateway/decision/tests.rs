@@ -43,19 +43,24 @@ struct World {
 impl World {
     /// What a node would answer now. `None` if no packet gets through.
     fn answer(&self, node: usize, now: i64) -> Option<Report> {
-        let (late, mut check) = (self.lateness[node], Check::Passes);
+        let late = self.lateness[node];
+        let mut check = Check::Passes;
         let mut status = Status { id: node as u64, term: 1, leads: node == 0, serves: true, ..Status::default() };
         let succeed = |status: &mut Status, at: i64, took_over: bool| {
             if now >= at {
-                (status.term, status.leads, status.took_over) = (2, node == 1, took_over && node == 1);
+                status.term = 2;
+                status.leads = node == 1;
+                status.took_over = took_over && node == 1;
             }
         };
         match (self.event, node) {
             _ if now < 0 => {}
             (Event::Transfer, 0) => {
-                (status.leads, status.serves) = (false, false);
+                status.leads = false;
+                status.serves = false;
                 if now >= 20 + late {
-                    (status.term, status.serves) = (2, true);
+                    status.term = 2;
+                    status.serves = true;
                 }
             }
             (Event::Transfer, _) => succeed(&mut status, 20, false),
@@ -68,7 +73,8 @@ impl World {
             }
             (Event::ZooKeeperOutage | Event::FailoverAfterOutage, _) => {
                 if (2400 + late..5000 + late).contains(&now) {
-                    (status.serves, status.lacks_zookeeper) = (false, true);
+                    status.serves = false;
+                    status.lacks_zookeeper = true;
                 } else if self.event == Event::FailoverAfterOutage {
                     succeed(&mut status, 5000 + late, true);
                 }
@@ -76,9 +82,16 @@ impl World {
             (Event::GatewayCutOff, _) if now < 8000 + late => return None,
             (Event::LeaderOverloaded, 0) if now < 8000 => return None,
             (Event::LeaderFrozen | Event::PathToLeaderCut, 0) | (Event::FollowerFrozen, 1) => return None,
-            (Event::LeaderLosesZooKeeper, 0) => (status.serves, status.lacks_zookeeper) = (now < 130, now >= 2400),
+            (Event::LeaderLosesZooKeeper, 0) => {
+                status.serves = now < 130;
+                status.lacks_zookeeper = now >= 2400;
+            }
             (Event::LeaderFrozen | Event::LeaderLosesZooKeeper, _) => succeed(&mut status, 130, true),
-            (Event::LeadersDiskHangs, 0) => (status.leads, status.serves, status.has_own_fault) = (false, false, true),
+            (Event::LeadersDiskHangs, 0) => {
+                status.leads = false;
+                status.serves = false;
+                status.has_own_fault = true;
+            }
             (Event::LeadersDiskHangs, _) => succeed(&mut status, 20, false),
             (Event::FollowerFrozen | Event::Partition, 0) => status.lost.extend((now >= 2000).then_some(1)),
             (Event::Partition, 1) => {
@@ -105,13 +118,17 @@ impl World {
 
     /// Every poll, in the order in which they end.
     fn polls(&self, random: &mut StdRng) -> Vec<(i64, usize, Option<Report>)> {
-        let (interval, timeout, mut polls) = (INTERVAL.as_millis() as i64, TIMEOUT.as_millis() as i64, Vec::new());
+        let interval = INTERVAL.as_millis() as i64;
+        let timeout = TIMEOUT.as_millis() as i64;
+        let mut polls = Vec::new();
         for node in 0..self.nodes {
             let mut now = START + random.random_range(0..interval);
             while now < END {
-                let (mut took, mut back_off) = (self.round_trips[node], 200);
+                let mut took = self.round_trips[node];
+                let mut back_off = 200;
                 while random.random_bool(self.loss) {
-                    (took, back_off) = (took + back_off, back_off * 2);
+                    took += back_off;
+                    back_off *= 2;
                 }
                 let answer = self.answer(node, now).filter(|_| took < timeout);
                 let took = if answer.is_some() { took } else { timeout };
@@ -139,7 +156,8 @@ fn only_a_node_that_fails_its_clients_loses_them_and_soon() {
         let (loss, round_trip_max) = if is_clean { (0.0, 10) } else { (0.05, 150) };
         let mut draw = |max| Vec::from_iter((0..nodes).map(|_| random.random_range(0..max)));
         let world = World { event, nodes, loss, round_trips: draw(round_trip_max), lateness: draw(1500) };
-        let (mut seen, mut closed_at) = (Observations::new(nodes), None);
+        let mut seen = Observations::new(nodes);
+        let mut closed_at = None;
         let mut has_notice = false;
         for (now, node, report) in world.polls(random) {
             has_notice |= report.as_ref().is_some_and(|report| report.check == Check::ShuttingDown);
@@ -188,7 +206,9 @@ fn whatever_nodes_say_one_is_left_and_none_is_closed_on_its_own_word_or_anothers
     for seed in 0..300 {
         let random = &mut StdRng::seed_from_u64(seed);
         let nodes = random.random_range(1..=4);
-        let (mut seen, mut last, mut node) = (Observations::new(nodes), vec![None; nodes], 0);
+        let mut seen = Observations::new(nodes);
+        let mut last = vec![None; nodes];
+        let mut node = 0;
         let stickiness = [0.0, 0.8, 0.998][random.random_range(0..3)];
         for _ in 0..500 {
             node = if random.random_bool(stickiness) { node } else { random.random_range(0..nodes) };

@@ -46,7 +46,8 @@ pub(crate) fn log_format(text: &str) -> Result<LogFormat, String> {
 /// Parses a filter. [`EnvFilter`] alone reads every word that is not a level as a target, and then logs nothing.
 pub(crate) fn log_filter(text: &str) -> Result<LogFilter, String> {
     let text = super::text(text)?;
-    let (mut directives, mut unknown_targets) = (Vec::new(), Vec::new());
+    let mut directives = Vec::new();
+    let mut unknown_targets = Vec::new();
     if text.contains('[') {
         // Span and field filters are case-sensitive. `EnvFilter` misreads a directive that starts with a blank, or panics.
         directives.extend(text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned));

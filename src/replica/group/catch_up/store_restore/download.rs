@@ -75,7 +75,8 @@ impl Download {
             self.slots.iter_mut().for_each(|slot| slot.failure = None);
         }
         let Some(slot) = place.checked_sub(self.taken).and_then(|at| self.slots.get_mut(at)) else { return };
-        (slot.state, slot.failure) = (State::RetryAt(now + RETRY_DELAY), None);
+        slot.state = State::RetryAt(now + RETRY_DELAY);
+        slot.failure = None;
         let defect = match reply {
             Reply::Pack(pack) => return slot.state = State::Done(Ok(pack)),
             Reply::Missing => "object missing".to_owned(),

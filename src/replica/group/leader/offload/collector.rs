@@ -101,13 +101,15 @@ impl Collector {
     }
 
     pub(super) fn list(&mut self, shared: &Shared, cx: &mut Context<'_>, keep: Keep) {
-        (self.state, self.has_garbage) = (State::Listing(keep), false);
+        self.state = State::Listing(keep);
+        self.has_garbage = false;
         shared.call_store(cx, StorePurpose::List, Request::List(shared.info.uuid()));
     }
 
     /// Nothing may be deleted while the contents of a manifest are unknown.
     pub(super) fn skip(&mut self, now: Now) {
-        (self.state, self.has_garbage) = (State::Waiting(now + RETRY_DELAY), false);
+        self.state = State::Waiting(now + RETRY_DELAY);
+        self.has_garbage = false;
     }
 
     pub(super) fn reply(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, reply: Reply) {
@@ -128,7 +130,8 @@ impl Collector {
                     (State::Deleting(_), Some((_, delay))) => DELETE_RETRY.after(*delay),
                     _ => RETRY_DELAY,
                 };
-                (self.state, self.failure) = (State::Waiting(cx.now + delay), Some((cause, delay)));
+                self.state = State::Waiting(cx.now + delay);
+                self.failure = Some((cause, delay));
             }
         }
     }
@@ -143,7 +146,8 @@ impl Collector {
     fn delete(&mut self, shared: &Shared, cx: &mut Context<'_>, mut garbage: Vec<ObjectName>) {
         let batch = garbage.split_off(garbage.len().saturating_sub(DELETE_NAMES_MAX));
         if batch.is_empty() {
-            (self.state, self.failure) = (State::Waiting(cx.now + INTERVAL), None);
+            self.state = State::Waiting(cx.now + INTERVAL);
+            self.failure = None;
         } else {
             self.state = State::Deleting(garbage);
             shared.call_store(cx, StorePurpose::Delete, Request::Delete(batch));

@@ -53,7 +53,8 @@ impl LogUpload {
             shared.log.read_committed(cx, next(entries), end.index, entries);
             if next(entries) > end.index {
                 let pack = LogPack { prev: self.packed, entries: std::mem::take(entries), end: *end };
-                (self.packed, self.filling) = (pack.end, None);
+                self.packed = pack.end;
+                self.filling = None;
                 self.packs.push(Pack::Log(pack));
             }
         }

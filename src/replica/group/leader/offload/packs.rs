@@ -80,7 +80,8 @@ impl Packs {
         for (&pack, pending) in &mut self.pending {
             // The back-off is for a store that takes probes but no packs. An outage must end without it.
             if shared.store_probe.problem().is_some() {
-                (pending.failures, pending.send_at) = (0, pending.send_at.and(Some(cx.now)));
+                pending.failures = 0;
+                pending.send_at = pending.send_at.and(Some(cx.now));
             }
             let may_work = pending.failure.as_ref().is_none_or(|(at, _)| {
                 shared.store_probe.has_succeeded_since(*at) || cx.now.since(*at) >= PROBE_WAIT_MAX
@@ -102,7 +103,8 @@ impl Packs {
             _ => "an object could not be read back".to_owned(),
         };
         if let Some(pending) = self.pending.get_mut(&pack) {
-            (pending.send_at, pending.failure) = (Some(now + RETRY.delay(pending.failures)), Some((now, failure)));
+            pending.send_at = Some(now + RETRY.delay(pending.failures));
+            pending.failure = Some((now, failure));
             pending.failures += 1;
         }
         false

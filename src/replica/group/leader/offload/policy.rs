@@ -61,12 +61,15 @@ mod tests {
             let end = Position { index, ..Position::START };
             Extent { upload: UploadId::default(), packs: bytes.div_ceil(PACK_BYTES) as u32, bytes, after, end }
         };
-        let (mut catalog, mut uploaded, mut longest) = (Catalog::new(extent(state_bytes(0), 0, 1)), 0, 0);
+        let mut catalog = Catalog::new(extent(state_bytes(0), 0, 1));
+        let mut uploaded = 0;
+        let mut longest = 0;
         for step in 1..=steps {
             let is_due = snapshot_is_due(&catalog, bytes);
             let is_open =
                 |last: &Extent| last.after >= catalog.snapshot().end.index && has_room(&catalog, last, 256 << 20);
-            let (is_open, mut log) = (catalog.logs.last().is_some_and(is_open), extent(bytes, step, step + 1));
+            let is_open = catalog.logs.last().is_some_and(is_open);
+            let mut log = extent(bytes, step, step + 1);
             if let Some(last) = catalog.logs.pop_if(|_| is_open) {
                 log = Extent { packs: last.packs + log.packs, bytes: last.bytes + bytes, after: last.after, ..log };
             }

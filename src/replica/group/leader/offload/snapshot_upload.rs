@@ -105,7 +105,8 @@ impl SnapshotUpload {
         if !self.filling.is_empty() {
             self.packs.push(Pack::Chunks(std::mem::take(&mut self.filling)));
         }
-        (self.filling_bytes, self.is_reserved) = (0, false);
+        self.filling_bytes = 0;
+        self.is_reserved = false;
     }
 
     /// A pack that has its memory can always be completed, so uploads cannot deadlock on the node's budget.

@@ -26,7 +26,8 @@ pub(super) struct Trigger {
 impl Trigger {
     /// Call this at the start of a term and after each publication.
     pub(super) fn new(shared: &Shared, now: Now) -> Self {
-        let (log, previous) = (shared.log.engine().log(), shared.snapshots.previous_index());
+        let log = shared.log.engine().log();
+        let previous = shared.snapshots.previous_index();
         let bytes = log.bytes_behind(previous) - log.bytes_behind(shared.snapshots.newest().index);
         Self { since: now, fallback_bytes: (previous == 0 || log.base().index <= previous).then_some(bytes) }
     }

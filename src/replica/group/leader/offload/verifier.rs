@@ -81,7 +81,8 @@ impl Verifier {
         }
         let State::Checking(check) = &mut self.state else { return };
         if check.send_at.is_some_and(|at| at <= cx.now) && shared.acquire_pack(cx) {
-            (check.send_at, check.sent_at) = (None, cx.now);
+            check.send_at = None;
+            check.sent_at = cx.now;
             shared.call_store(cx, StorePurpose::Verify, Request::Get(check.name));
         }
     }
