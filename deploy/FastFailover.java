@@ -8,10 +8,13 @@ import java.io.InputStream;
 import java.io.UncheckedIOException;
 import java.lang.reflect.Field;
 import java.net.ConnectException;
+import java.net.Inet4Address;
+import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.NetworkInterface;
 import java.net.Socket;
 import java.net.SocketException;
+import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
 import java.nio.channels.SocketChannel;
 import java.util.ArrayList;
@@ -19,8 +22,10 @@ import java.util.Arrays;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Locale;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CancellationException;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
@@ -57,6 +62,7 @@ import org.apache.zookeeper.server.quorum.QuorumPeerMain;
  * <li>If zoo.cfg sets {@code hostProbePort}, a {@link HostWatch} detects the loss of the leader's host sooner.
  * <li>{@link Votes} ends an election without waiting for the lost leader's vote.
  * <li>A {@link Pacer} spreads out each periodic snapshot, unless zoo.cfg sets {@code paceSnapshots=false}.
+ * <li>{@link Routes} tells {@code bequest doctor} whether this server could follow each of the others.
  * </ul>
  *
  * <p>It runs ZooKeeper's own jars, but overrides methods of their classes and replaces two private fields: the queue of
@@ -215,6 +221,7 @@ public final class FastFailover {
             metrics.registerGauge("host_timeout_ms", () -> watch == null ? 0 : watch.provenTimeoutMs());
             metrics.registerGauge("launcher_fallback", () -> hasFallenBack ? 1 : 0);
             super.start();
+            new Routes(this, metrics).start();
         }
 
         /** Shortens a follower's read timeout. Before this phase, a leader may be silent because it is in an fsync. */
@@ -633,6 +640,82 @@ public final class FastFailover {
                 probe.close();
             }
             probes.clear();
+        }
+    }
+
+    /**
+     * Publishes where this server would look for each member, and whether it gets there. A follower dials only its
+     * leader, so a stale name or a firewall would otherwise go unnoticed until that leader is lost. The results change
+     * nothing in the server.
+     */
+    private static final class Routes extends Thread {
+        private static final int INTERVAL_MS = 2000;
+        private static final int ELECTION_POLL_MS = 100;
+
+        private final Peer peer;
+        private final MetricsContext metrics;
+        private final Map<String, Long> gauges = new ConcurrentHashMap<>();
+
+        Routes(Peer peer, MetricsContext metrics) {
+            super("Routes");
+            setDaemon(true);
+            this.peer = peer;
+            this.metrics = metrics;
+        }
+
+        @Override
+        public void run() {
+            try {
+                while (peer.isRunning()) {
+                    // During an election, a probe could hit the new leader, which would take it for a follower.
+                    if (peer.getZabState() != QuorumPeer.ZabState.BROADCAST) {
+                        sleep(ELECTION_POLL_MS);
+                        continue;
+                    }
+                    peer.getVotingView().values().stream().filter(member -> member.addr.size() == 1)
+                        .forEach(this::examine);
+                    sleep(INTERVAL_MS);
+                }
+            } catch (InterruptedException error) {
+                interrupt();
+            }
+        }
+
+        private void examine(QuorumPeer.QuorumServer member) {
+            // The member's own address holds the result of an earlier lookup.
+            InetSocketAddress listed = member.addr.getOne();
+            InetSocketAddress target = new InetSocketAddress(listed.getHostString(), listed.getPort());
+            InetAddress address = target.getAddress();
+            boolean isLoopback = address != null && address.isLoopbackAddress();
+            boolean isOwn = member.id == peer.ownId;
+            boolean isIrrelevant = isOwn && isLoopback && peer.getQuorumListenOnAllIPs();
+            boolean isReached = isOwn || isLoopback || member.id == peer.getLeaderId() || answers(target);
+            publish("server_" + member.id + "_ipv4", isIrrelevant ? 0 : number(address));
+            publish("server_" + member.id + "_reachable", isReached ? 1 : 0);
+        }
+
+        /** Only a leader listens on this port, so a refusal is the usual answer. */
+        private static boolean answers(InetSocketAddress target) {
+            try (Socket probe = new Socket()) {
+                probe.connect(target, INTERVAL_MS);
+                return true;
+            } catch (IOException error) {
+                return error instanceof ConnectException;
+            }
+        }
+
+        /** A gauge holds only a number. It is 0 for anything but an IPv4 address. */
+        private static long number(InetAddress address) {
+            if (!(address instanceof Inet4Address)) {
+                return 0;
+            }
+            return Integer.toUnsignedLong(ByteBuffer.wrap(address.getAddress()).getInt());
+        }
+
+        private void publish(String name, long value) {
+            if (gauges.put(name, value) == null) {
+                metrics.registerGauge(name, () -> gauges.get(name));
+            }
         }
     }
 

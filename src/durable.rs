@@ -5,6 +5,8 @@
 //!
 //! A plain [`StateMachine`](crate::StateMachine) gets the same file snapshots from [`Staging`].
 
+pub use bequest_storage::SyncingWriter;
+
 pub use crate::state_machine::durable::{adapter::Durable, DurableStateMachine};
 pub use crate::state_machine::files::{CopyJob, Error, Received, Result, Staging};
 

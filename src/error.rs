@@ -122,7 +122,7 @@ pub enum ReadError {
         /// A description of the limit.
         reason: &'static str,
     },
-    /// The state machine rejected the query.
+    /// The state machine rejected the query, or panicked in it.
     #[error("query refused: {message}")]
     Query {
         /// The underlying error message.

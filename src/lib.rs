@@ -202,10 +202,19 @@ pub use {
 /// What the programs and the simulator need from the library. It may change in any release.
 #[doc(hidden)]
 pub mod unstable {
+    #[cfg(feature = "node-lite")]
+    pub use crate::ops::monitor::doctor::gateway::{add_foreign_node, add_gateway, Destination};
     #[cfg(feature = "http")]
     pub use crate::port::announce_shutdown;
-    pub use crate::replica::safeguard::{safeguard, Safeguard};
+    pub use crate::replica::report_custody::{FiledReport, ReportCustody};
+    pub use crate::replica::safeguard::Safeguard;
     pub use crate::replica::status::service::{BalancerCheck, Service};
+    pub use crate::state_machine::applier::without_panic_text;
     #[cfg(feature = "node-lite")]
     pub use crate::{node::listen, ops::monitor::doctor::members::add_missing_links};
+
+    /// The copy that must precede a restore that begins in the step of these details.
+    pub fn safeguard(details: &crate::replica::output::GroupDetails) -> Option<Safeguard> {
+        details.safeguard
+    }
 }

@@ -34,5 +34,6 @@ pub use crate::driver::net::counters::PeerCounters;
 pub use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, NO_ROUTES_REMEDY};
 #[doc(inline)]
 pub use crate::replica::status::{
-    Divergence, FailoverCause, RestoreProgress, StoreContents, StoreStatus, SuccessionReport as FailoverReport,
+    Divergence, FailoverCause, RecoveredEntries, RestorePhase, RestoreProgress, StoreContents, StoreStatus,
+    SuccessionReport as FailoverReport,
 };

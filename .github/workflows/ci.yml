@@ -14,7 +14,7 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ github.event_name == 'schedule' && 240 || 120 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 350 || 120 }}
     # The scripts install Debian's packages, and some tests create namespaces and mounts.
     container:
       # Pinned, because each release of Rust adds lints.
@@ -24,8 +24,10 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The steps `upgrade` and `api` build the released commits.
+          fetch-depth: 0
       # For the prebuilt RocksDB and the linters.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: rustup component add clippy rustfmt
       # Debian 12 has only 3.8.0, which is not fit for production.
       - name: Install ZooKeeper
@@ -44,4 +46,4 @@ jobs:
       - if: github.event_name != 'schedule'
         run: .ci/run
       - if: github.event_name == 'schedule'
-        run: scripts/nightly --sample
+        run: scripts/nightly --daily

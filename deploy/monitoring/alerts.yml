@@ -126,12 +126,13 @@ groups:
           description: Check the disks of ZooKeeper's transaction logs, and its garbage collection.
 
       - alert: BequestSnapshotsFailing
-        expr: bequest_reason{code="snapshot_failing"} == 1
+        # By group and with a short memory, because leaders may change faster than the alert could fire for one of them.
+        expr: max by (job, group) (max_over_time(bequest_reason{code="snapshot_failing"}[70s])) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "Snapshots of group {{ $labels.group }} fail, so writes will stop when the WAL is full."
-          description: Read the reason in /status on the leader.
+          description: Read the reason in /status on each node.
 
       - alert: BequestStoreUnavailable
         expr: bequest_store_available == 0

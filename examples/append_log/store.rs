@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -148,12 +148,13 @@ impl DurableStateMachine for Log {
 
     fn snapshot(&mut self, to: PathBuf) -> durable::Result<CopyJob> {
         // Later commits write only behind this part of the file, and a restore replaces the file instead of changing it.
-        let mut view = File::open(&self.path)?.take(self.end);
-        Ok(Box::new(move || Ok(io::copy(&mut view, &mut File::create(to)?).map(drop)?)))
+        let view = File::open(&self.path)?.take(self.end);
+        Ok(Box::new(move || Ok(durable::SyncingWriter::new(File::create(to)?).copy_from(view).map(drop)?)))
     }
 
     fn verify_copy(path: &Path) -> durable::Result<()> {
-        let (file, mut position) = (File::open(path)?, 0);
+        let file = File::open(path)?;
+        let mut position = 0;
         while position < file.metadata()?.len() {
             (_, position) = read_frame(&file, position)?.ok_or_else(|| corrupt(position))?;
         }

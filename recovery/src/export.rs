@@ -19,11 +19,13 @@ mod pass;
 mod pin;
 
 use std::collections::BTreeMap;
+use std::future::{poll_fn, Future};
 use std::io;
 use std::pin::pin;
 
 use bytes::Bytes;
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::future::{Fuse, FusedFuture, FutureExt};
+use futures::stream::{self, StreamExt};
 
 use crate::admin::transport::{exists, get};
 use crate::admin::{self, AdminError, GroupView, Transport};
@@ -33,7 +35,7 @@ use crate::format::entry::{Entry, Position};
 use crate::format::pack::{ObjectName, Pack};
 use crate::format::record::ChunkName;
 use crate::wal::reader::{End, Pass};
-use crate::zk::keeper::{Reason, SessionNumber};
+use crate::zk::keeper::{Outcome, Reason, Request, SessionNumber};
 pub use defect::Defect;
 pub use objects::{fetch, Fetched, ObjectStore, Route, StoreError};
 use pass::{Batch, Chosen, Horizon, Passing};
@@ -50,6 +52,13 @@ const MISFIT: &str = "object does not fit its manifest";
 pub trait Session: Transport {
     /// The session that connected last.
     fn session(&self) -> SessionNumber;
+
+    /// Sends a request that the export can do without. If it is not answered, that must not shorten the time limit of
+    /// the other requests.
+    #[doc(hidden)]
+    fn optional_request(&self, request: Request) -> impl Future<Output = Result<Outcome, AdminError>> {
+        self.request(request)
+    }
 }
 
 /// What an export hands to its sink: a `Start`, the WAL's entries, the offloaded entries, and then the chunks.
@@ -242,7 +251,7 @@ struct Export<'a, Z, O, S> {
 
 impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Export<'a, Z, O, S> {
     fn new(zk: &'a Z, store: Option<&'a O>, sink: &'a mut S, view: GroupView, pin: Option<u64>) -> Self {
-        let (pin, unreadable) = (Pin::new(&view, pin), BTreeMap::new());
+        let pin = Pin::new(&view, pin);
         Self {
             zk,
             store,
@@ -252,13 +261,15 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
             read: None,
             skips_newest: false,
             previous: None,
-            unreadable,
+            unreadable: BTreeMap::new(),
             horizon: Horizon::Unknown,
         }
     }
 
     async fn run(&mut self) -> Result<Summary, ExportError> {
-        let (mut last_path, mut repeats, mut races) = (String::new(), 0, 0);
+        let mut last_path = String::new();
+        let mut repeats = 0;
+        let mut races = 0;
         loop {
             let attempt = match self.read_wal().await? {
                 Attempt::Complete => self.read_contents().await?,
@@ -286,7 +297,8 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
                     if let Some(newest) = self.previous.replace(defect) {
                         return Err(newest.into());
                     }
-                    (self.read, repeats) = (None, 0);
+                    self.read = None;
+                    repeats = 0;
                 }
             }
         }
@@ -357,7 +369,7 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
 
     async fn start(&mut self, wal_base: Position, contents: Contents) -> Result<(), ExportError> {
         if wal_base.index > 0 {
-            self.pin.hold(self.zk, wal_base).await?;
+            self.pin.hold(self.zk, wal_base).await;
         }
         let read = self.read.insert(Received { wal_base, contents, end: wal_base, wal_bytes: 0 });
         let (base, mut bytes) = read.snapshot();
@@ -401,7 +413,8 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
     }
 
     async fn read_chunks(&mut self, base: Position, names: &[ChunkName]) -> Result<Attempt, ExportError> {
-        let (zk, paths) = (self.zk, self.view.paths());
+        let zk = self.zk;
+        let paths = self.view.paths();
         let reads = names.iter().map(|name| read_chunk(zk, paths.chunk(&name.hash), name, base.index));
         let mut chunks = stream::iter(reads).buffered(CHUNKS_IN_FLIGHT).enumerate();
         while let Some((number, chunk)) = chunks.next().await {
@@ -410,7 +423,7 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
                 Err(defect) => return Ok(Attempt::Snapshot(defect)),
             }
             if number % pin::CHUNKS_PER_RENEWAL == 0 {
-                self.pin.hold(zk, base).await?;
+                self.pin.hold(zk, base).await;
             }
         }
         Ok(Attempt::Complete)
@@ -421,15 +434,24 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
         let Some(url) = self.view.ballot.snapshot_store().map(str::to_owned) else {
             return Err(AdminError::Inconsistent { path: self.view.paths().ballot() }.into());
         };
-        let (mut packs, mut reached) = (pin!(fetch(store, &url, route.objects(self.view.uuid))), route.snapshot.end);
-        while let Some(Fetched { extent, name, pack }) = packs.try_next().await? {
+        let mut packs = pin!(fetch(store, &url, route.objects(self.view.uuid)));
+        let mut reached = route.snapshot.end;
+        // The objects do not wait for a renewal, so they are also read while ZooKeeper is unavailable.
+        let mut renewal = pin!(Fuse::terminated());
+        loop {
+            let next = poll_fn(|context| {
+                let _ = renewal.poll_unpin(context);
+                packs.poll_next_unpin(context)
+            });
+            let Some(Fetched { extent, name, pack }) = next.await.transpose()? else { return Ok(Attempt::Complete) };
             let misfit = || Ok(Attempt::Object(name, Defect::object(&url, extent, name, MISFIT)));
             match pack {
                 Ok(Pack::Chunks(chunks)) if *extent == route.snapshot => {
                     chunks.into_iter().try_for_each(|chunk| (self.sink)(Part::Chunk(chunk)))?;
                 }
                 Ok(Pack::Log(log)) if *extent != route.snapshot => {
-                    let (end, is_last) = (log.end, name.pack + 1 == extent.packs);
+                    let end = log.end;
+                    let is_last = name.pack + 1 == extent.packs;
                     let Some(entries) = log.after(reached).filter(|_| !is_last || end == extent.end) else {
                         return misfit();
                     };
@@ -439,19 +461,22 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
                 Ok(_) => return misfit(),
                 Err(defect) => return Ok(Attempt::Object(name, defect)),
             }
-            self.pin.hold(self.zk, pinned).await?;
+            if renewal.is_terminated() {
+                renewal.set(self.pin.hold(self.zk, pinned).fuse());
+            }
         }
-        Ok(Attempt::Complete)
     }
 
     fn summary(&mut self) -> Summary {
         let read = self.read.take().expect("a complete pass has started");
-        let ((base, snapshot_bytes), Received { contents, end, wal_bytes, .. }) = (read.snapshot(), read);
+        let (base, snapshot_bytes) = read.snapshot();
+        let Received { contents, end, wal_bytes, .. } = read;
         let (catalog, detour) = match contents {
             Contents::Chunks(_) => (None, None),
             Contents::Objects(catalog, route) => (Some(catalog), route.detour),
         };
-        let (view, fallback) = (self.view.clone(), self.previous.take().or(detour));
+        let view = self.view.clone();
+        let fallback = self.previous.take().or(detour);
         Summary { view, base, end, snapshot_bytes, wal_bytes, catalog, fallback }
     }
 }

@@ -12,12 +12,12 @@ use tokio::sync::{watch, Notify, Semaphore};
 use super::admission::{Admission, Flow, Refusal, Request, Waiting};
 use super::gate::Gate;
 use super::quota::Quota;
+use super::replica_calls::ReplicaCalls;
 use super::reporter::Reporter;
 use crate::busy::{Busy, BusyCause};
 use crate::command::{Command, Control, SessionRequest, COMMAND_OVERHEAD_BYTES_MAX};
 use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
 use crate::driver::event_loop::call::Call;
-use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::ReplicaRole;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
@@ -63,23 +63,6 @@ pub(crate) struct Shared {
     pub(crate) status: watch::Receiver<Observations>,
     pub(crate) role_changed: Arc<Notify>,
     pub(crate) reporter: Arc<Reporter>,
-}
-
-/// One replica's way to the event loop.
-pub(crate) struct ReplicaCalls {
-    calls: Calls,
-    status: watch::Receiver<Observations>,
-}
-
-impl ReplicaCalls {
-    pub(crate) fn new(calls: Calls, status: watch::Receiver<Observations>) -> Self {
-        Self { calls, status }
-    }
-
-    /// Queues a call. Drops it and returns `false` if the event loop has exited or has forgotten the replica.
-    pub(crate) fn send(&self, call: Call) -> bool {
-        self.status.has_changed().is_ok() && self.calls.send(call)
-    }
 }
 
 impl std::fmt::Debug for Group {

@@ -253,6 +253,9 @@ impl Client {
     /// an empty state or [`Admin::accept_state`](crate::Admin::accept_state) ends it. So report only what a checksum or
     /// the engine's integrity check confirms, and never an error that a request can provoke.
     ///
+    /// The process may exit at once, but the other nodes learn of the report only from ZooKeeper. [`Node::shutdown`](crate::Node::shutdown)
+    /// waits up to 3 s for that. Otherwise this node's next start stores it, even if the state is then empty.
+    ///
     /// A report through the handle of an earlier join counts against the state that this node has now.
     pub fn report_corruption(&self, cause: impl std::fmt::Display) {
         self.group.report_corruption(cause.to_string());

@@ -12,6 +12,7 @@ pub(crate) mod health;
 pub(crate) mod kv_client;
 pub(crate) mod messages;
 pub(crate) mod quota;
+pub(crate) mod replica_calls;
 pub(crate) mod reporter;
 mod sequence;
 pub mod session;

@@ -7,18 +7,19 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 
-use super::group::ReplicaCalls;
+use super::replica_calls::ReplicaCalls;
 use crate::driver::event_loop::call::Call;
 use crate::driver::report_file::ReportFile;
 use crate::driver::sync::lock;
 use crate::replica::event::GroupNumber;
+use crate::replica::report_custody::FiledReport;
 
 /// By the path of their file. Each lives as long as some handle of its group does.
 static REPORTERS: Mutex<BTreeMap<PathBuf, Weak<Reporter>>> = Mutex::new(BTreeMap::new());
 
 /// All handles of one group on one data directory share it.
 pub(crate) struct Reporter {
-    file: ReportFile,
+    file: Arc<ReportFile>,
     /// The replica that joined last.
     replica: Mutex<Option<(ReplicaCalls, GroupNumber)>>,
 }
@@ -26,32 +27,31 @@ pub(crate) struct Reporter {
 impl Reporter {
     pub(crate) fn of(file: ReportFile) -> Arc<Self> {
         let mut reporters = lock(&REPORTERS);
-        let known = reporters.entry(file.0.clone()).or_default();
+        let known = reporters.entry(file.path().to_owned()).or_default();
         known.upgrade().unwrap_or_else(|| {
-            let reporter = Arc::new(Self { file, replica: Mutex::new(None) });
+            let reporter = Arc::new(Self { file: Arc::new(file), replica: Mutex::new(None) });
             *known = Arc::downgrade(&reporter);
             reporter
         })
     }
 
-    /// Starts a replica whose state is at `applied`, and returns whether `join` has queued it. A concurrent report is
-    /// either passed to `join`, or sent behind it.
+    /// Starts a replica, and returns whether `join` has queued it. A concurrent report is either passed to `join`, or
+    /// sent behind it.
     pub(crate) fn join(
         &self,
         replica: (ReplicaCalls, GroupNumber),
-        applied: u64,
-        join: impl FnOnce(Option<String>) -> bool,
+        join: impl FnOnce(Arc<ReportFile>, Option<FiledReport>) -> bool,
     ) -> bool {
         let mut current = lock(&self.replica);
         *current = Some(replica);
-        join(self.file.recover(applied))
+        join(self.file.clone(), self.file.read())
     }
 
     pub(super) fn report(&self, cause: String) {
         let current = lock(&self.replica);
-        self.file.create(&cause);
+        let report = self.file.create(cause);
         if let Some((calls, group)) = &*current {
-            calls.send(Call::ReportCorruption { group: *group, cause });
+            calls.send(Call::ReportCorruption { group: *group, report });
         }
     }
 }
@@ -60,8 +60,8 @@ impl Drop for Reporter {
     fn drop(&mut self) {
         let mut reporters = lock(&REPORTERS);
         // A later join may have registered another one meanwhile.
-        if reporters.get(&self.file.0).is_some_and(|known| known.strong_count() == 0) {
-            reporters.remove(&self.file.0);
+        if reporters.get(self.file.path()).is_some_and(|known| known.strong_count() == 0) {
+            reporters.remove(self.file.path());
         }
     }
 }

@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn a_waiter_can_read_the_status_while_the_node_publishes_the_next_one() {
-        let node = Publisher::new("orders", 1);
+        let node = Publisher::new("orders", crate::Uuid([7; 16]), 1);
         let mut waiting = StatusWatch { status: node.subscribe() };
         let (done, is_done) = std::sync::mpsc::channel();
         std::thread::spawn(move || {

@@ -2,47 +2,94 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use super::sync::lock;
+use crate::replica::report_custody::FiledReport;
+
+/// The path of a group's file in the `diverged` directory of a node.
+pub(crate) fn diverged_path(data_dir: &Path, group: &str, uuid: &[u8], suffix: &str) -> PathBuf {
+    // A name can be reused by another group, whose indexes begin again.
+    let uuid = String::from_iter(uuid.iter().take(4).map(|byte| format!("{byte:02x}")));
+    data_dir.join("diverged").join(format!("{group}.{uuid}.{suffix}"))
+}
 
 /// The file exists while the report lasts, and holds its cause as text. An empty one is a report too.
-#[derive(Clone, Debug)]
-pub(crate) struct ReportFile(pub(crate) PathBuf);
+#[derive(Debug)]
+pub(crate) struct ReportFile {
+    path: PathBuf,
+    /// The number of the latest report. It is locked while the file changes.
+    serial: Mutex<u64>,
+}
 
 impl ReportFile {
+    pub(crate) fn new(data_dir: &Path, group: &str, uuid: &[u8]) -> Self {
+        Self { path: diverged_path(data_dir, group, uuid, "report"), serial: Mutex::new(0) }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Stores a report durably, unless there is one. The disk may be what has failed, so an error is only logged.
-    pub(crate) fn create(&self, cause: &str) {
-        let dir = self.0.parent().expect("the path has a directory");
+    pub(crate) fn create(&self, cause: String) -> FiledReport {
+        let mut serial = lock(&self.serial);
+        *serial += 1;
+        let dir = self.path.parent().expect("the path has a directory");
         let created = fs::create_dir_all(dir).and_then(|()| {
-            let mut file = File::create_new(&self.0)?;
+            let mut file = File::create_new(&self.path)?;
             file.write_all(cause.as_bytes())?;
             file.sync_all()?;
             [dir, &dir.join("..")].iter().try_for_each(|dir| File::open(dir)?.sync_all())
         });
         self.log_failure("store", created, ErrorKind::AlreadyExists);
+        FiledReport::new(cause, *serial)
     }
 
-    /// Returns the report against a state that was recovered at `applied`. An empty state is not the reported one.
-    pub(crate) fn recover(&self, applied: u64) -> Option<String> {
-        let cause = match fs::read(&self.0) {
+    /// Returns the stored report, if there is one.
+    pub(crate) fn read(&self) -> Option<FiledReport> {
+        let serial = lock(&self.serial);
+        let cause = match fs::read(&self.path) {
             Ok(cause) => String::from_utf8_lossy(&cause).into_owned(),
-            Err(error) => self.0.exists().then(|| format!("the report is unreadable: {error}"))?,
+            Err(error) if self.path.exists() => format!("the report is unreadable: {error}"),
+            Err(_) => return None,
         };
-        if applied == 0 {
-            self.remove();
-        }
-        (applied > 0).then_some(cause)
+        Some(FiledReport::new(cause, *serial))
     }
 
-    /// Removes a report durably, because one that a power loss brought back would count against a sound state.
-    pub(crate) fn remove(&self) {
-        let dir = self.0.parent().expect("the path has a directory");
-        let removed = fs::remove_file(&self.0).and_then(|()| File::open(dir)?.sync_all());
+    /// Removes the report with this number, unless a later one needs the file. The removal is durable, because a report
+    /// that a power loss brought back would count against a sound state.
+    pub(crate) fn remove(&self, ended: u64) {
+        let serial = lock(&self.serial);
+        if *serial != ended {
+            return;
+        }
+        let dir = self.path.parent().expect("the path has a directory");
+        let removed = fs::remove_file(&self.path).and_then(|()| File::open(dir)?.sync_all());
         self.log_failure("remove", removed, ErrorKind::NotFound);
     }
 
     fn log_failure(&self, action: &str, result: io::Result<()>, expected: ErrorKind) {
         if let Some(error) = result.err().filter(|error| error.kind() != expected) {
-            tracing::error!(path = %self.0.display(), %error, "cannot {action} the corruption report on this node's disk");
+            tracing::error!(path = %self.path.display(), %error, "cannot {action} the corruption report on this node's disk");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_report_leaves_the_file_to_a_later_one() {
+        let dir = tempfile::tempdir().expect("creates");
+        let file = ReportFile::new(dir.path(), "group", &[7; 16]);
+        file.create("first".into());
+        file.create("second".into());
+        file.remove(1);
+        assert!(file.read().is_some());
+        file.remove(2);
+        assert!(file.read().is_none());
     }
 }

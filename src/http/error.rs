@@ -4,9 +4,10 @@ use axum::http::{header, StatusCode};
 use axum::response::{IntoResponse, Response};
 
 use crate::busy::BusyCause;
+use crate::state_machine::applier::without_panic_text;
 #[cfg(feature = "node")]
 use crate::KvClientError;
-use crate::{ProposeError, ReadError, TypedError};
+use crate::{GroupError, ProposeError, ReadError, TypedError};
 
 /// A failed request. Return it from a handler, in which `?` then converts the errors of every client.
 ///
@@ -18,12 +19,13 @@ use crate::{ProposeError, ReadError, TypedError};
 /// | 413 | `ProposalTooLarge` | No |
 /// | 500 | `AnswerLost` | Yes, so it must not be repeated |
 /// | 500 | `WrongMachine` | Possibly |
+/// | 500 | `Query`, if the query panicked | No |
 /// | 503 | `NotLeader`, `Busy`, `Stopped`, `ShuttingDown`, `LevelTooLow`, `Unreadable`, an empty [slot](super::ClientSlot) | No |
 /// | 504 | `Unknown` | Possibly |
 /// | 507 | `StateFull` | No |
 ///
-/// The response is the message as one line of plain text. It has `Retry-After` for `Busy` and for an empty slot. For
-/// another format, build your own from [`status`](Self::status) and `to_string`.
+/// The response is the message as one line of plain text, without the text of a state machine's panic. It has
+/// `Retry-After` for `Busy` and for an empty slot. For another format, build your own from [`status`](Self::status) and `to_string`.
 ///
 /// The status describes one call, and says nothing about an earlier attempt of the same request. A handler that makes
 /// several writes must not report a refusal once one has succeeded.
@@ -59,6 +61,14 @@ impl HttpError {
         self.busy_cause
     }
 
+    /// `error` makes the call's error from the cause of the stop.
+    fn stopped<E: ToString>(error: impl FnOnce(GroupError) -> E, mut cause: GroupError) -> Self {
+        if let GroupError::Failed { message } = &mut cause {
+            *message = without_panic_text(message).unwrap_or(message).to_owned();
+        }
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error(cause).to_string())
+    }
+
     pub(super) fn starting() -> Self {
         let message = "node is starting; try again later, or use another node";
         Self { is_starting: true, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, message) }
@@ -75,10 +85,10 @@ impl IntoResponse for HttpError {
 impl From<ProposeError> for HttpError {
     fn from(error: ProposeError) -> Self {
         let status = match error {
+            ProposeError::Stopped(cause) => return Self::stopped(ProposeError::Stopped, cause),
             ProposeError::Unknown => StatusCode::GATEWAY_TIMEOUT,
             ProposeError::NotLeader { .. }
             | ProposeError::Busy { .. }
-            | ProposeError::Stopped(_)
             | ProposeError::ShuttingDown
             | ProposeError::LevelTooLow { .. } => StatusCode::SERVICE_UNAVAILABLE,
             ProposeError::SessionGone { .. }
@@ -94,13 +104,16 @@ impl From<ProposeError> for HttpError {
 
 impl From<ReadError> for HttpError {
     fn from(error: ReadError) -> Self {
-        let status = match error {
+        let status = match &error {
+            ReadError::Stopped(cause) => return Self::stopped(ReadError::Stopped, cause.clone()),
             ReadError::NotLeader { .. }
             | ReadError::Busy { .. }
             | ReadError::Unreadable { .. }
-            | ReadError::Stopped(_)
             | ReadError::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
-            ReadError::Query { .. } => StatusCode::BAD_REQUEST,
+            ReadError::Query { message } => match without_panic_text(message) {
+                Some(message) => return Self::new(StatusCode::INTERNAL_SERVER_ERROR, message),
+                None => StatusCode::BAD_REQUEST,
+            },
         };
         Self { busy_cause: error.busy_cause(), ..Self::new(status, error.to_string()) }
     }

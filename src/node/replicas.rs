@@ -142,7 +142,10 @@ impl Replica {
     }
 
     fn cause(&self) -> Option<GroupError> {
-        self.status.as_ref().filter(|_| !self.runs())?.borrow().status().stopped
+        if self.runs() {
+            return None;
+        }
+        self.status.as_ref()?.borrow().status().stopped
     }
 
     fn dismissal(&self) -> Option<GroupError> {

@@ -21,8 +21,9 @@ use super::threads::Threads;
 use super::{cluster, history, local_store, standby};
 use crate::client::admission::{common_origin, Admission, Load};
 use crate::client::gate::Gate;
-use crate::client::group::{Group, ReplicaCalls, Shared};
+use crate::client::group::{Group, Shared};
 use crate::client::quota::Quota;
+use crate::client::replica_calls::ReplicaCalls;
 use crate::client::typed_client::TypedClient;
 use crate::driver::monitor::health::Observations;
 use crate::driver::runtime;
@@ -40,6 +41,7 @@ use crate::driver::event_loop::state::NodeState;
 use crate::driver::inbox::Inbox;
 use crate::driver::monitor::publisher::Publisher;
 use crate::driver::monitor::status::ReplicaRole;
+use crate::driver::report_file::ReportFile;
 use crate::driver::requester::Requester;
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
@@ -282,7 +284,7 @@ impl Node {
             prepared.inspect_err(|error| self.monitor.remove_group(&name, error.to_string()))?;
         let Recovery { applied, audit, uses_time } = recovery;
         let limits = genesis.limits.unwrap_or_else(default_limits);
-        let publisher = Publisher::new(&name, limits.state_bytes);
+        let publisher = Publisher::new(&name, uuid, limits.state_bytes);
         let description = backup::Metadata {
             name: name.clone(),
             uuid: uuid.to_bytes(),
@@ -292,7 +294,8 @@ impl Node {
             limits,
             ..backup::Metadata::default()
         };
-        let (status, role_changed) = (publisher.subscribe(), publisher.role_changed());
+        let status = publisher.subscribe();
+        let role_changed = publisher.role_changed();
         reserved.replica_started(status.clone());
         lock(&self.cleaner.stored).insert(name.clone(), uuid.0);
         if let Some(loaded) = loaded {
@@ -300,8 +303,8 @@ impl Node {
         }
         self.monitor.add_group(&name, status.clone());
         let safekeeping = Safekeeping::new(&self.settings.data_dir, self.id(), description);
-        let reporter = Reporter::of(safekeeping.report_file());
-        let join = |report| Join {
+        let reporter = Reporter::of(ReportFile::new(&self.settings.data_dir, &name, &uuid.0));
+        let join = |report_file, report| Join {
             group: number,
             uuid,
             name: name.clone(),
@@ -311,12 +314,13 @@ impl Node {
             machine: machine.clone(),
             status: publisher,
             safekeeping,
+            report_file,
             report,
             is_candidate: self.settings.is_candidate,
             uses_time,
         };
         let replica = (ReplicaCalls::new(self.calls.clone(), status.clone()), number);
-        if !reporter.join(replica, applied, |report| self.calls.send(Call::Join(Box::new(join(report))))) {
+        if !reporter.join(replica, |file, report| self.calls.send(Call::Join(Box::new(join(file, report))))) {
             return Err(self.why_ended().await);
         }
         // A candidate may not have read the WAL yet.

@@ -32,7 +32,10 @@ pub(super) async fn wait_for_all(groups: Vec<(String, watch::Receiver<Observatio
 
 /// The takeover time of the best standby, if this node leads and all of them lag.
 fn shortest_lag(seen: &Observations) -> Option<Duration> {
-    let own = seen.status().leader.filter(|_| seen.role() == ReplicaRole::Leader)?.node;
+    if seen.role() != ReplicaRole::Leader {
+        return None;
+    }
+    let own = seen.status().leader?.node;
     let peers = seen.statistics.members.iter().filter(|link| link.node != own).filter_map(|link| link.readiness());
     // Waiting helps only against lag.
     let lag =

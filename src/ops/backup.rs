@@ -45,6 +45,7 @@ mod log_entry;
 mod output;
 mod paced;
 mod pipe;
+mod progress_log;
 mod rescue;
 mod restore;
 mod save;

@@ -268,4 +268,8 @@ impl Session for Operation<'_> {
     fn session(&self) -> SessionNumber {
         SessionNumber(lock(&self.connection.state).session)
     }
+
+    async fn optional_request(&self, request: Request) -> Result<Outcome, AdminError> {
+        self.connection.operation().request(request).await
+    }
 }

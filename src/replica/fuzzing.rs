@@ -6,7 +6,7 @@ use prost::Message as _;
 use raft::eraftpb::{Entry as RaftEntry, EntryType, Message, MessageType};
 
 use super::event::{Entries, NodeId};
-use super::group::Report;
+use super::group::RepairRequest;
 use super::message::{Body, Envelope};
 use super::raft::engine::{conf_state, Engine};
 use super::raft::log::Log;
@@ -18,7 +18,7 @@ const OWN: NodeId = NODES[0];
 
 /// Decodes `data` as a link's envelope, down to the Raft message in it, and as a peer's report in ZooKeeper.
 pub fn envelopes(data: &[u8]) -> bool {
-    if let Ok(report) = Report::decode(data) {
+    if let Ok(report) = RepairRequest::decode(data) {
         assert!(report.objects().count() <= data.len(), "a report names more objects than it has bytes");
     }
     let Ok(envelope) = Envelope::decode(data) else { return false };
@@ -197,8 +197,9 @@ fn message(source: &mut Source<'_>, engine: &Engine, holder: Holder, peer: NodeI
 mod tests {
     use super::super::event::Incarnation;
     use super::super::message::{
-        Attempts, Beat, EntryDigests, Forward, ForwardBody, Fragment, FreshSnapshot, GroupLast, GroupVersion, HandOver,
-        Hello, LeadRequest, RaftBytes, ReadIndex, Refused, ReplicaReport, StoreCheck, StoreChecked, WalEnd,
+        Attempts, EntryDigests, Forward, ForwardBody, Fragment, FreshSnapshot, GroupLast, GroupVersion, Heartbeat,
+        Hello, LeadRequest, RaftBytes, ReadIndex, Refused, ReplicaReport, StoreCheck, StoreChecked, TransferRequest,
+        WalEnd,
     };
     use super::*;
     use crate::command::Command;
@@ -214,11 +215,11 @@ mod tests {
         let forward = |body| Body::Forward(Forward { group: group.clone(), body: Some(body) });
         let commands = vec![Command::Internal.encode(), Bytes::new()];
         let bodies = [
-            Body::Beat(Beat {
+            Body::Heartbeat(Heartbeat {
                 fast_timeout_micros: Some(30_000),
                 leading: vec![version.clone()],
                 succeeding: vec![version.clone()],
-                ..Beat::default()
+                ..Heartbeat::default()
             }),
             Body::Raft(RaftBytes {
                 group: group.clone(),
@@ -236,7 +237,7 @@ mod tests {
                 groups: vec![GroupLast { group: group.clone(), last: u64::MAX }],
                 newborns: vec![GroupLast { group: group.clone(), last: u64::MAX }],
             }),
-            Body::HandOver(HandOver { group: group.clone(), version: 4, is_placement: false }),
+            Body::TransferRequest(TransferRequest { group: group.clone(), version: 4, is_placement: false }),
             Body::Fetch(version.clone()),
             Body::StoreCheck(StoreCheck { group: group.clone(), version: 1, bytes: u64::MAX }),
             Body::StoreChecked(StoreChecked { group: group.clone(), version: 1, is_writable: true }),
@@ -266,9 +267,9 @@ mod tests {
             })),
             forward(ForwardBody::ReadRequest(ReadIndex { origin: 9, number: 1, index: 0 })),
             forward(ForwardBody::ReadReply(ReadIndex { origin: 9, number: 1, index: u64::MAX })),
-            Body::Beat(Beat { best_latency_micros: Some(22_000), ..Beat::default() }),
-            Body::LeadRequest(LeadRequest { ballots: vec![version], median_latency_micros: 11_000, leads: 0 }),
-            Body::HandOver(HandOver { group: group.clone(), version: 4, is_placement: true }),
+            Body::Heartbeat(Heartbeat { best_latency_micros: Some(22_000), ..Heartbeat::default() }),
+            Body::LeadRequest(LeadRequest { ballots: vec![version.clone()], median_latency_micros: 11_000, leads: 0 }),
+            Body::TransferRequest(TransferRequest { group: group.clone(), version: 4, is_placement: true }),
             Body::Report(ReplicaReport {
                 group: group.clone(),
                 wants_report: true,
@@ -315,7 +316,12 @@ mod tests {
                 }),
                 ..ReplicaReport::default()
             }),
-            Body::Beat(Beat { number: Some(90_000), echo: Some(u64::MAX), ..Beat::default() }),
+            Body::Heartbeat(Heartbeat { number: Some(90_000), echo: Some(u64::MAX), ..Heartbeat::default() }),
+            Body::Heartbeat(Heartbeat {
+                succeeding: vec![version.clone()],
+                restoring: vec![version],
+                ..Heartbeat::default()
+            }),
         ];
         let seeds = bodies.map(|body| Envelope::new(Incarnation(3), Incarnation(4), body).encoded().to_vec());
         replay("envelopes", envelopes, &seeds);

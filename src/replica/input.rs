@@ -60,6 +60,9 @@ pub enum MachineReport {
     Corrupt(String),
     /// The application has found the state corrupt, for this reason. A copy of it may still pass verification.
     ReportedCorrupt(String),
+    /// The same, but found on the disk at the join. It must be in the same step as [`Event::Join`].
+    #[doc(hidden)]
+    ReportedBeforeJoin(String),
     /// Replaces a [`SnapshotChunk`](super::event::MachineEvent::SnapshotChunk) that has been compressed outside the core.
     #[doc(hidden)]
     CompressedChunk { upload: u64, chunk: Bytes, compressed: Bytes },

@@ -2,9 +2,16 @@
 
 use std::time::Duration;
 
-use bequest_recovery::record::{Doubt, Testimony, Uuid};
+use bequest_recovery::record::{ProbeAnswer, ProbeQuestion, Uuid};
 
 use super::event::NodeId;
+
+/// A candidate's progress counter is at least this high while it restores a snapshot or replays log from a store, and
+/// lower while it reads the WAL. Every release stores it so in its answers to challenges.
+pub(crate) const RESTORE_PROGRESS_MIN: u64 = 1_000_000_000;
+/// An answer adds this to the counter while the restore waits for the state machine, whose work can take any time and
+/// shows no progress. Releases up to 0.1.6 cannot overtake a candidate, so they still take that for a stall.
+pub(crate) const AWAITS_STATE_MACHINE: u64 = 4 * RESTORE_PROGRESS_MIN;
 
 /// A ballot whose holder has been silent for too long.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +54,7 @@ pub(crate) enum Verdict {
     Silent,
 }
 
-/// The values of [`Testimony::stand`] in record format 1.
+/// The values of [`ProbeAnswer::stand`] in record format 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 enum Stand {
@@ -57,20 +64,20 @@ enum Stand {
 }
 
 /// Encodes the answer to a challenge of one ballot.
-pub(crate) fn testimony(doubt: &Doubt, claim: Option<Claim>) -> Testimony {
+pub(crate) fn probe_answer(asked: &ProbeQuestion, claim: Option<Claim>) -> ProbeAnswer {
     let (stand, progress) = match claim {
         None => (Stand::No, 0),
         Some(Claim::Applying | Claim::Serving) => (Stand::Leading, 0),
         Some(Claim::Candidate { progress }) => (Stand::Succeeding, progress),
     };
-    Testimony { group: doubt.group.clone(), version: doubt.version, stand: stand as u32, progress }
+    ProbeAnswer { group: asked.group.clone(), version: asked.version, stand: stand as u32, progress }
 }
 
-impl From<&Testimony> for Verdict {
-    fn from(testimony: &Testimony) -> Self {
-        match Stand::try_from(testimony.stand as i32) {
+impl From<&ProbeAnswer> for Verdict {
+    fn from(answer: &ProbeAnswer) -> Self {
+        match Stand::try_from(answer.stand as i32) {
             Ok(Stand::Leading) => Self::Leading,
-            Ok(Stand::Succeeding) => Self::Succeeding(testimony.progress),
+            Ok(Stand::Succeeding) => Self::Succeeding(answer.progress),
             Ok(Stand::No) | Err(_) => Self::No,
         }
     }

@@ -34,7 +34,7 @@ pub(crate) struct Envelope {
 pub(crate) enum Body {
     /// A heartbeat, with the ballots that the sender holds.
     #[prost(message, tag = "3")]
-    Beat(Beat),
+    Heartbeat(Heartbeat),
     /// A Raft message of one group.
     #[prost(message, tag = "4")]
     Raft(RaftBytes),
@@ -43,7 +43,7 @@ pub(crate) enum Body {
     Hello(Hello),
     /// The leader asks the receiver to seal.
     #[prost(message, tag = "6")]
-    HandOver(HandOver),
+    TransferRequest(TransferRequest),
     /// The leader's log starts after the receiver's ends, so the receiver must restore the stored snapshot.
     #[prost(message, tag = "7")]
     Fetch(GroupVersion),
@@ -137,7 +137,7 @@ pub(crate) struct EntryDigests {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct HandOver {
+pub(crate) struct TransferRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) group: Bytes,
     /// The version of the leader's ballot.
@@ -296,7 +296,7 @@ pub(crate) struct ReadIndex {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Beat {
+pub(crate) struct Heartbeat {
     /// The ballots under which the sender leads.
     #[prost(message, repeated, tag = "1")]
     pub(crate) leading: Vec<GroupVersion>,
@@ -315,6 +315,9 @@ pub(crate) struct Beat {
     /// The last number that the sender has received from the receiver.
     #[prost(uint64, optional, tag = "6")]
     pub(crate) echo: Option<u64>,
+    /// Those of `succeeding` for which it must copy the state before it can lead.
+    #[prost(message, repeated, tag = "7")]
+    pub(crate) restoring: Vec<GroupVersion>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -38,12 +38,12 @@
 //! # One write
 //!
 //! 1. A `Client` sends `GroupInput::Submit`, which queues the command until a leader can take it
-//!    (`group/shared/forward/writes.rs`). On the leader, it is admitted in the same step (`group/leader/forwarded.rs`).
+//!    (`group/shared/writes/forward/writes.rs`). On the leader, it is admitted in the same step (`group/leader/forwarded.rs`).
 //!    A follower sends it there first (`group/follower/forward.rs`). The leader checks the limits, tags the command
-//!    with its origin, and adds it to a batch (`group/shared/batch.rs`). With a rate cap or a takeover bound, it first
-//!    waits for its turn (`group/shared/backlog.rs`).
+//!    with its origin, and adds it to a batch (`group/shared/writes/batch.rs`). With a rate cap or a takeover bound, it first
+//!    waits for its turn (`group/shared/writes/backlog.rs`).
 //! 2. At the end of the step, the leader gives the batch to raft-rs (`group/leader/proposals.rs`). The new entries go
-//!    to the local disk (`group/shared/local_log.rs`).
+//!    to the local disk (`group/shared/log/local_log.rs`).
 //! 3. In parallel, they go to ZooKeeper as a segment, in a transaction that also checks the ballot's version
 //!    (`group/leader/append.rs`). A deposed leader fails that check (I2).
 //! 4. When ZooKeeper confirms the transaction, the witnesses acknowledge the entries (W1), and raft-rs commits them.
@@ -87,7 +87,7 @@
 //! # Leaving and rebuilding
 //!
 //! `group/operations.rs` stops one replica, which the next join replaces. It also starts a rebuild, whose steps are in
-//! `group/shared/rebuild.rs`.
+//! `group/shared/repair/rebuild.rs`.
 //!
 //! # Modules
 //!
@@ -115,6 +115,7 @@ pub(crate) mod notice;
 mod options;
 pub mod output;
 mod raft;
+pub(crate) mod report_custody;
 pub(crate) mod safeguard;
 pub mod status;
 

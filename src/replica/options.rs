@@ -47,6 +47,9 @@ pub struct Options {
     pub entry_bytes_max: Option<usize>,
     /// Lowers the size of the objects in a snapshot store, so that tests need no large states.
     pub pack_bytes: Option<u64>,
+    /// Lowers the number of log extents that a catalog holds, so that tests can fill one.
+    #[doc(hidden)]
+    pub log_extents_max: Option<usize>,
     /// Lowers the size from which segments are compressed, so that tests need no large commands.
     #[doc(hidden)]
     pub compression_bytes_min: Option<usize>,

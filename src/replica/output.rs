@@ -61,14 +61,16 @@ pub struct GroupDetails {
     pub divergence: Option<Divergence>,
     /// The `Busy` error for the limit that delays or refuses writes at the leader, if any. It needs replica reports.
     pub bottleneck: Option<ProposeError>,
+    /// The entries that the replica has recovered since it was joined.
+    pub recovered: super::status::RecoveredEntries,
     /// This node's caps on bytes and on transactions per second.
     pub(crate) rate_caps: [Option<u64>; 2],
     /// What a copy of the state must carry, once the notes have been read.
     pub(crate) marks: Option<Marks>,
     /// Which members serve the group. It needs replica reports.
     pub(crate) service: Service,
-    /// The application has reported this replica's state as corrupt.
-    pub(crate) is_reported: bool,
+    /// A corruption report lasts, or the notes may not have its consequences yet.
+    pub(crate) needs_report_file: bool,
     /// The copy of the state that must precede an [`Effect::RestoreBegin`] of this step.
     pub(crate) safeguard: Option<Safeguard>,
     /// Set while the state may be better than the stored snapshots. It names the copy that a graceful stop makes.

@@ -1,7 +1,5 @@
 //! The copy that the driver makes of a replica's state before a snapshot replaces it. `group/trust.rs` chooses it.
 
-use super::output::GroupDetails;
-
 /// Why a state is saved. Each index names one file, which is never overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -12,9 +10,4 @@ pub enum Safeguard {
     Precaution(u64),
     /// The state is in doubt. Its replacement may be corrupt in another place.
     Discarded,
-}
-
-/// The copy that must precede a restore that begins in the step of these details.
-pub fn safeguard(details: &GroupDetails) -> Option<Safeguard> {
-    details.safeguard
 }

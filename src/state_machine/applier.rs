@@ -137,11 +137,9 @@ impl Applier {
         let sessions = SessionTable::from_rows(&recovered.rows, recovered.applied).map_err(|error| failure(&error))?;
         let applied = if planted!(AppliedIndexLost) { 0 } else { recovered.applied };
         let audit = bind_to.map_or(Ok(None), |group| binding::verify(stored, group, applied, &sessions))?;
-        let (audit, run) =
-            (audit.map(|audit| audit.with_rows(time.now().is_some(), version.current())), Run::default());
+        let audit = audit.map(|audit| audit.with_rows(time.now().is_some(), version.current()));
         let has_found_data = bind_to.is_some()
             && guard("has_data", || machine.secure_found_data(applied))?.map_err(|error| failure(&error))?;
-        let (digests, failed) = (None, None);
         let applier = Self {
             machine,
             sessions,
@@ -151,10 +149,10 @@ impl Applier {
             uses_stamps,
             version,
             snapshot_floor: has_found_data.then_some(1),
-            digests,
-            run,
+            digests: None,
+            run: Run::default(),
             applied,
-            failed,
+            failed: None,
             bind_to,
         };
         Ok((applier, audit))
@@ -546,8 +544,18 @@ fn guard_with<T>(what: impl FnOnce() -> String, run: impl FnOnce() -> T) -> Resu
     catch_unwind(AssertUnwindSafe(run)).map_err(|payload| {
         let what = what();
         let message = panic_message(&*payload);
-        GroupError::Failed { message: format!("state machine panicked in {what}: {message}") }
+        GroupError::Failed { message: format!("{PANICKED} {what}: {message}") }
     })
+}
+
+/// Begins the message of an error that a panic has caused.
+const PANICKED: &str = "state machine panicked in";
+
+/// If an error's message describes a state machine's panic, returns it without the panic's text. That text can quote
+/// the state, so it is not for remote callers.
+pub fn without_panic_text(message: &str) -> Option<&str> {
+    let rest = message.strip_prefix(PANICKED)?;
+    Some(&message[..PANICKED.len() + rest.find(": ")?])
 }
 
 pub(crate) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {

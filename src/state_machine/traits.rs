@@ -380,7 +380,7 @@ pub trait Snapshot: Send {
     }
 }
 
-/// Returns a number that changes while a snapshot makes progress, and `None` once it has ended.
+/// Returns a number that changes while a snapshot makes progress, and `None` once it has ended. It may be slow.
 pub(crate) type ProgressProbe = Box<dyn Fn() -> Option<u64> + Send>;
 
 /// Rebuilds a state machine's state from the chunks of a snapshot.

@@ -49,6 +49,7 @@ mod log;
 mod options;
 mod record;
 mod store;
+mod syncing;
 
 pub use error::{Remedy, StorageError};
 pub use ids::{GroupMeta, GroupUuid, Identity};
@@ -66,6 +67,7 @@ pub use options::Options;
 #[doc(hidden)]
 pub use store::copy::copy_store;
 pub use store::{Opened, Store};
+pub use syncing::SyncingWriter;
 
 /// What the other crates of bequest need from this one. It may change in any release.
 #[doc(hidden)]

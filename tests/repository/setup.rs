@@ -16,6 +16,11 @@ fn run(dir: &Path, commands: &str, arguments: &[&str]) -> (i32, String) {
     (output.status.code().expect("an exit status"), String::from_utf8(output.stdout).expect("text"))
 }
 
+fn write(dir: &Path, file: &str, content: &str) {
+    let path = dir.join(file);
+    fs::create_dir_all(path.parent().expect("a parent")).and_then(|()| fs::write(path, content)).expect("a file");
+}
+
 #[test]
 fn bad_options_are_usage_errors_that_name_the_remedy() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -49,6 +54,7 @@ fn a_host_is_empty_until_its_server_has_been_in_a_quorum_or_its_node_has_run() {
         ("data/myid", "1", "empty"),
         ("data/version-2/snapshot.0", "x", "empty"),
         ("data/version-2/currentEpoch", "0", "empty"),
+        ("data/version-2/currentEpoch", "-1", "empty"),
         ("data/old-version-2/snapshot.100000001", "x", "empty"),
         ("data/version-2/currentEpoch", "1", "data"),
         ("data/version-2/currentEpoch", "", "data"),
@@ -57,8 +63,7 @@ fn a_host_is_empty_until_its_server_has_been_in_a_quorum_or_its_node_has_run() {
         ("node/rocksdb/CURRENT", "x", "data"),
     ] {
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join(file);
-        fs::create_dir_all(path.parent().expect("a parent")).and_then(|()| fs::write(path, content)).expect("a file");
+        write(dir.path(), file, content);
         assert_eq!(run(dir.path(), "answer me", &[]), (0, format!("{answer} me\n")), "{file}={content}");
     }
 }
@@ -131,5 +136,119 @@ fn a_group_is_created_only_by_a_host_that_saw_a_new_cluster() {
         let dir = tempfile::tempdir().expect("a directory");
         let found = run(dir.path(), &format!("{NEW}; {setup}; {mocks}"), &[status]);
         assert_eq!(found, (0, output.to_owned()), "{setup}, {status}");
+    }
+}
+
+#[test]
+fn a_server_that_never_joined_loses_its_epochs_before_it_may_vote() {
+    let commands = "systemctl() { :; }; mkdir log; allow_vote; ls data/version-2 log";
+    for (epoch, kept) in [("-1", ""), ("0", "acceptedEpoch\ncurrentEpoch\n")] {
+        let dir = tempfile::tempdir().expect("a directory");
+        write(dir.path(), "data/version-2/currentEpoch", epoch);
+        write(dir.path(), "data/version-2/acceptedEpoch", epoch);
+        assert_eq!(run(dir.path(), commands, &[]), (0, format!("data/version-2:\n{kept}\nlog:\ninitialize\n")));
+    }
+}
+
+#[test]
+fn an_archive_that_differs_from_its_checksum_is_neither_unpacked_nor_run() {
+    let commands = r#"mkdir -p work z/lib; touch z/lib/zookeeper-3.9.5.jar; tar -czf z.tgz z; eval "$1"
+        check_java() { echo runs; }
+        work=work home=absent source=z.tgz number=1 hosts=('' a) addresses=('' b)
+        check_zookeeper"#;
+    for (publish, status, message) in [
+        ("sha512sum z.tgz >z.tgz.sha512", 0, "verified"),
+        ("sha512sum <z.tgz | tr a-f A-F | fold -w 40 | sed 's/$/\\r/' >z.tgz.sha512", 0, "verified"),
+        (":", 0, "warning: 'z.tgz' is not verified"),
+        ("sha512sum z.tgz >z.tgz.sha512; echo >>z.tgz", 1, "download both again"),
+        ("sha256sum z.tgz >z.tgz.sha512", 1, "download both again"),
+        ("touch z.tgz.sha512", 1, "download both again"),
+        ("ln -s absent z.tgz.sha512", 1, "cannot read"),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (found, output) = run(dir.path(), commands, &[publish]);
+        assert!(found == status && output.contains(message), "{publish}: {output}");
+        assert_eq!(output.contains("runs"), status == 0, "{publish}: {output}");
+        assert_eq!(dir.path().join("work/release").exists(), status == 0, "{publish}");
+    }
+}
+
+#[test]
+fn every_needed_port_must_be_free_on_every_address_or_held_by_its_own_unit() {
+    let commands = format!(
+        r#"{NEW} --gateway
+        deploy=${{SCRIPT%/*}} work=. proc=proc config=own.cfg settings=own.env gateway_settings=own-gateway.env
+        number=2 addresses=('' '' 192.0.2.2)
+        property() {{ [[ $2 != MainPID ]] || echo 7; }}
+        mkdir -p proc/{{net,7/fd,8/fd}}; echo etcd >proc/8/comm; touch proc/net/tcp
+        printf '0: 0200007F:%04X 0:0 0A 0 0 0 0 0 55\n' "$1" >proc/net/tcp6
+        ln -s 'socket:[55]' proc/8/fd/3
+        eval "$2"; render_files; choose_units; check_ports "${{units[@]}}""#
+    );
+    let free = ["2182", "2380"].map(|port| (port, ":", false));
+    let taken = ["2181", "2888", "2889", "3888", "7101", "8101", "2379"].map(|port| (port, ":", true));
+    let special = [
+        ("2379", "mv proc/8/fd/3 proc/7/fd", false),
+        ("2379", "sed -i s/0A/06/ proc/net/tcp6", false),
+        ("2379", "has_gateway=", false),
+        ("2379", "echo BEQUEST_GATEWAY_LISTEN=127.0.0.1:2479 >own-gateway.env", false),
+        ("2479", "echo 'BEQUEST_GATEWAY_LISTEN=\"[::1]:2479\"' >own-gateway.env", true),
+        ("8101", "number=1 addresses[1]=192.0.2.1", false),
+        ("8102", "echo BEQUEST_HTTP=:8102 >own.env", true),
+        ("3999", "echo server.2=b:2999:3999:participant >own.cfg", true),
+        ("2889", "touch own.cfg", true),
+    ];
+    for (port, setup, is_refused) in free.into_iter().chain(taken).chain(special) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (status, output) = run(dir.path(), &commands, &[port, setup]);
+        assert_eq!(status, i32::from(is_refused), "{port}, {setup}: {output}");
+        assert_eq!(output.contains(&format!("process 8 (etcd) listens on port {port}")), is_refused, "{output}");
+    }
+}
+
+#[test]
+fn the_command_succeeds_only_without_a_finding_that_puts_a_failover_in_doubt() {
+    let commands = r#"said=$1; eval "$2"; wait_seconds=0 units=(zookeeper)
+        cluster_is_whole() { :; }; check_ports() { :; }; property() { echo "${state:-active}"; }
+        bequest() { echo "$said"; }
+        check_result"#;
+    for (finding, setup, status) in [
+        ("ok        ensemble: three", ":", 0),
+        ("warning   acl: open", ":", 0),
+        ("unchecked routes: no launcher", ":", 0),
+        ("warning   ensemble: different members", ":", 1),
+        ("unchecked ensemble: unreadable", ":", 1),
+        ("warning   routes server=a: unreachable", ":", 1),
+        ("warning   members group=kv: down", ":", 1),
+        ("warning   links group=kv: none", ":", 1),
+        ("warning   standby group=kv: restoring", ":", 1),
+        ("warning   gateway group=kv: one node", ":", 1),
+        ("error     rebirth group=kv: corrupt", ":", 1),
+        ("ok        ensemble: three", "state=activating", 1),
+        ("ok        ensemble: three", "said=crashed", 1),
+        ("error     cluster: no such cluster", "has_group=", 0),
+        ("error     server server=a: down", "has_group=", 1),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let said = format!("{finding}\n\nsummary: error={} warning=1", u8::from(finding.starts_with("error")));
+        let (found, output) = run(dir.path(), commands, &[&said, setup]);
+        assert_eq!(found, status, "{finding}, {setup}: {output}");
+    }
+}
+
+#[test]
+fn the_doctor_gets_the_settings_of_the_running_gateway() {
+    let commands = r#"proc=.; property() { echo 7; }; mkdir 7; printf '%s\0' "$@" >7/environ; gateway_options"#;
+    for (variable, options) in [
+        ("HOME=/", "--gateway=127.0.0.1:2379\n"),
+        ("BEQUEST_GATEWAY_LISTEN=0.0.0.0:1", "--gateway=127.0.0.1:1\n"),
+        ("BEQUEST_GATEWAY_LISTEN=:1", "--gateway=127.0.0.1:1\n"),
+        ("BEQUEST_GATEWAY_LISTEN=[::]:1", "--gateway=[::1]:1\n"),
+        ("BEQUEST_GATEWAY_LISTEN=localhost:1", "--gateway=localhost:1\n"),
+        ("BEQUEST_ENDPOINTS=a:1, b:1", "--gateway-endpoints=a:1, b:1\n--gateway=127.0.0.1:2379\n"),
+        ("BEQUEST_TOKEN_FILE=/a b", "--token-file=/a b\n--gateway=127.0.0.1:2379\n"),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory");
+        assert_eq!(run(dir.path(), commands, &[variable]), (0, options.to_owned()));
     }
 }

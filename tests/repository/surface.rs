@@ -1,8 +1,10 @@
-//! Checks the sources for the size of the documented API, and for uses of superseded calls.
+//! Checks the sources for the size of the documented API, for uses of superseded calls, and for folded statements.
 
 use std::path::{Path, PathBuf};
 
 const ROOT_NAMES_MAX: usize = 50;
+/// Leaves room for swaps and natural pairs.
+const TUPLE_BINDINGS_MAX: usize = 40;
 /// The superseded calls and types whose names nothing else has.
 const SUPERSEDED: [&str; 15] = [
     ".keeper(",
@@ -74,4 +76,28 @@ fn examples_and_programs_use_no_superseded_call() {
         let found: Vec<_> = SUPERSEDED.iter().filter(|name| source.contains(*name)).collect();
         assert!(found.is_empty(), "{} uses {found:?}; src/compat names the replacements", file.display());
     }
+}
+
+/// Whether a line begins a statement like `let (a, b) = (x, y);`.
+fn binds_a_tuple(line: &str) -> bool {
+    let statement = line.trim_start();
+    let pattern = statement.strip_prefix("let ").unwrap_or(statement);
+    pattern.starts_with('(') && pattern.contains(") = (") && !pattern.contains(" else ")
+}
+
+#[test]
+fn few_statements_bind_several_values_at_once() {
+    assert!(binds_a_tuple("    let (a, b) = (x, y);") && binds_a_tuple("(self.a, self.b) = (x, y);"));
+    assert!(!binds_a_tuple("let (a, b) = pair();"));
+    assert!(!binds_a_tuple("let (Some(a), Some(b)) = (x, y) else { return };"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let folders = ["src", "recovery/src", "recovery/security/src", "storage/src", "etcd/src", "tools/harness/src"];
+    let mut found = Vec::new();
+    for file in folders.iter().flat_map(|folder| sources(&root.join(folder))) {
+        let source = std::fs::read_to_string(&file).expect("a readable file");
+        let lines = source.lines().filter(|line| binds_a_tuple(line));
+        found.extend(lines.map(|line| format!("{}: {}", file.display(), line.trim())));
+    }
+    println!("{} statements bind a tuple", found.len());
+    assert!(found.len() <= TUPLE_BINDINGS_MAX, "write one statement per value:\n{}", found.join("\n"));
 }

@@ -5,6 +5,7 @@
 pub mod accounts;
 pub mod balancer;
 pub mod configurations;
+pub mod copies;
 pub mod corruption;
 pub mod coverage;
 pub mod fault_coverage;

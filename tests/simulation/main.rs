@@ -39,6 +39,8 @@
 //! | I16 | No sound state is replaced without a copy | `checkers/corruption.rs` | `replace`, `check_status` |
 //! | I17 | An unreported snapshot counts as sound | `checkers/corruption.rs` | `check_status` |
 //! | I18 | Writes resume while a sound member runs | `suites/operator/latent.rs` | `write_through_sound_member` |
+//! | I19 | A node with the state does not wait for a copy | `checkers/copies.rs` | `check_copies` |
+//! | I20 | A restart repeats no download | `checkers/copies.rs` | `check_download` |
 //! | W1 | Witnesses acknowledge only what ZooKeeper has | `checkers/history.rs` | `acknowledged` |
 //! | | | `environment/clients.rs` | `check_applied` |
 //! | W2 | Only the ballot's holder leads, with a full log | `checkers/history.rs` | `leads` |
@@ -47,8 +49,8 @@
 //! The witnesses are internal to the core, so W1 and W2 are checked by their consequences: nothing is applied or
 //! acknowledged beyond the log in ZooKeeper, a term has one leader, and its first segment continues that log.
 //!
-//! I11 and I15 to I18 need an operator or a corrupt state, and I13 needs a lasting fault, so the random runs do not
-//! check them. Their own suites do.
+//! I11 and I15 to I18 need an operator or a corrupt state, I13 needs a lasting fault, and I19 and I20 need slow copies, so
+//! the ordinary random runs do not check them. Their own suites and mixes do.
 //!
 //! # Selecting and replaying runs
 //!

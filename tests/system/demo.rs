@@ -54,6 +54,11 @@ async fn run(program: ProcessBuilder, dir: &Path, arguments: &[&str]) -> Value {
     let results: Value = serde_json::from_str(&results).expect("the results are JSON");
     let rebirth = |field: &str| results["rebirths"][0][field].as_u64().unwrap_or(0);
     assert!(rebirth("snapshot") > 0 && rebirth("wal_first") > 1 && rebirth("tail_entries") > 0, "{output}");
+    assert_eq!(output.matches("no node lives, and ZooKeeper holds:").count(), 1, "{output}");
+    let steps = results["steps"].as_array().expect("a list of steps");
+    let step_f = steps.iter().find(|step| step["step"] == "f").expect("step f has run");
+    let home = if results["snapshot_store"].is_string() { "store" } else { "snapshot" };
+    assert!(step_f["outages"][0]["recovered"][home].as_u64() > Some(0), "{output}");
     let source = match results["snapshot_store"].as_str() {
         Some(url) => {
             assert!(results["rebirths"][0]["objects"]["count"].as_u64() > Some(0), "{output}");

@@ -1,8 +1,10 @@
 //! The benchmarks: one module for each subcommand.
 
+mod endurance;
 mod etcd;
 mod failover;
 mod groups;
+mod large;
 mod overload;
 mod rebirth;
 mod sites;
@@ -25,8 +27,10 @@ pub(crate) enum Benchmark {
     Append(throughput::Options),
     /// Linearizable reads, alone and with writes, compared with ZooKeeper's checks and etcd's reads.
     Read(throughput::Options),
-    /// Downtime when the leader, its host or ZooKeeper's leader fails, compared with etcd and a bare client.
+    /// Downtime when all nodes die, or the leader, its host or ZooKeeper's leader fails, compared with etcd and a bare client.
     Failover(failover::Options),
+    /// 3,000 mixed deaths under load: downtime, znodes, disk and memory over the run. Fails on a lost write.
+    Endurance(endurance::Options),
     /// Three sites 10 ms apart: latency, and downtime when a site is lost or partitioned, compared with etcd.
     Sites(sites::Options),
     /// Ten minutes at full load with snapshots and no fault. Fails on any failover or ZooKeeper election.
@@ -43,6 +47,8 @@ pub(crate) enum Benchmark {
     Etcd(etcd::Options),
     /// A state beyond ZooKeeper's heap, in an object store: uploads, failover, memory, and rebirth beside a bare download.
     Store(store::Options),
+    /// A large state in SQLite and behind etcd's API: the time and disk of each step of its life, beside a plain copy.
+    Large(large::Options),
 }
 
 impl Benchmark {
@@ -60,6 +66,7 @@ impl Benchmark {
             Self::Append(options) => ("append", &options.common),
             Self::Read(options) => ("read", &options.common),
             Self::Failover(options) => ("failover", &options.common),
+            Self::Endurance(options) => ("endurance", &options.common),
             Self::Sites(options) => ("sites", &options.common),
             Self::Soak(options) => ("soak", &options.common),
             Self::Steady(options) => ("steady", &options.common),
@@ -68,6 +75,7 @@ impl Benchmark {
             Self::Groups(options) => ("groups", &options.common),
             Self::Etcd(options) => ("etcd", &options.common),
             Self::Store(options) => ("store", &options.common),
+            Self::Large(options) => ("large", &options.common),
         }
     }
 
@@ -77,6 +85,7 @@ impl Benchmark {
             Self::Append(options) => Box::pin(throughput::run(Kind::Append, options, run, report)).await,
             Self::Read(options) => Box::pin(throughput::run(Kind::Read, options, run, report)).await,
             Self::Failover(options) => Box::pin(failover::run(options, run, report)).await,
+            Self::Endurance(options) => Box::pin(endurance::run(options, run, report)).await,
             Self::Sites(options) => Box::pin(sites::run(options, run, report)).await,
             Self::Soak(options) => Box::pin(soak::run(options, run, report)).await,
             Self::Steady(options) => Box::pin(steady::run(options, run, report)).await,
@@ -85,6 +94,7 @@ impl Benchmark {
             Self::Groups(options) => Box::pin(groups::run(options, run, report)).await,
             Self::Etcd(options) => Box::pin(etcd::run(options, run, report)).await,
             Self::Store(options) => Box::pin(store::run(options, run, report)).await,
+            Self::Large(options) => Box::pin(large::run(options, run, report)).await,
         }
     }
 }

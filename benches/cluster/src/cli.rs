@@ -25,7 +25,7 @@ pub(crate) struct Options {
 pub(crate) enum Command {
     #[command(flatten)]
     Benchmark(Benchmark),
-    /// Runs all benchmarks except sites, soak, steady and overload, and writes one report.
+    /// Runs all benchmarks except endurance, sites, soak, steady, overload and large, and writes one report.
     All(All),
     /// Runs node 1. Started by this program.
     #[command(hide = true)]

@@ -84,6 +84,12 @@ fn time<T>(work: impl FnOnce() -> T) -> (u32, T) {
     (began.elapsed().as_micros().try_into().unwrap_or(u32::MAX), result)
 }
 
+/// The free space of the file system of `dir`.
+pub(crate) fn free_bytes(dir: &Path) -> Result<u64> {
+    let stats = rustix::fs::statvfs(dir).with_context(|| format!("cannot read the free space of {}", dir.display()))?;
+    Ok(stats.f_bavail * stats.f_frsize)
+}
+
 /// A process's resident memory. Like the other figures of a process, it is 0 once the process has exited.
 pub(crate) fn resident_kib(pid: u32) -> u64 {
     field(&read(&format!("/proc/{pid}/status")), "VmRSS:", 0) as u64

@@ -101,6 +101,14 @@ pub(crate) fn size(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| "expected a number of bytes, like 512KiB or 64MiB".to_owned())
 }
 
+/// Parses a [`size`] from `min` to `max`.
+pub(crate) fn sized(min: u64, max: u64) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
+    move |text| match size(text)? {
+        bytes if (min..=max).contains(&bytes) => Ok(bytes),
+        _ => Err(format!("expected {} to {}", size_in_words(min), size_in_words(max))),
+    }
+}
+
 /// A size with at most one decimal, like `819.2 MiB`.
 pub(crate) fn size_in_words(bytes: u64) -> String {
     let unit = (bytes.max(1).ilog(1024) as usize).min(UNITS.len() - 1);

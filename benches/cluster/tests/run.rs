@@ -56,7 +56,7 @@ async fn bench(arguments: &[&str]) -> (String, Value) {
     println!("{output}");
     assert!(!["goal", "met: ", "missed: "].iter().any(|word| output.contains(word)), "goals are printed");
     let report = std::fs::read_to_string(&report).expect("the report is written");
-    assert!(report.contains("<svg") || ["etcd", "sites"].contains(&arguments[0]), "the report has plots");
+    assert!(report.contains("<svg") || ["etcd", "sites", "large"].contains(&arguments[0]), "the report has plots");
     for outside in ["http:", "https:", "<script"] {
         assert!(!report.contains(outside), "the report reaches outside by {outside}");
     }
@@ -148,6 +148,9 @@ async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts(
     assert_eq!(links, rows.contains(&["host".to_owned(), "bequest".to_owned()]), "{rows:?}");
     for row in json["measurements"].as_array().expect("measurements") {
         assert_eq!(row["deaths"], 1, "{row}");
+        if row["contender"] != "bequest" && (row["death"] == "alone" || row["death"] == "disks") {
+            continue;
+        }
         assert!(row["median_ms"].as_f64().is_some_and(|millis| millis > 0.0), "{row}");
         let is_balanced = row["contender"] != "zookeeper" && !output.contains("HAProxy is missing");
         assert_eq!(row["haproxy_downtimes_ms"][0].is_number(), is_balanced, "{row}");
@@ -161,6 +164,29 @@ async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts(
             assert!(rows.contains(&[death.to_owned(), (*rival).to_owned()]), "{death} of {rival}: {rows:?}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: a benchmark run"]
+async fn the_death_of_all_nodes_ends_in_downtime_no_service_or_lost_keys() {
+    let only = contenders(&["bequest", "etcd"]).join(",");
+    let (output, json) =
+        bench(&["failover", "--kinds", "alone,all,disks", "--only", &only, "--program", &node_program()]).await;
+    for row in json["measurements"].as_array().expect("measurements") {
+        let is_etcd = row["contender"] == "etcd";
+        assert_eq!(row["downtimes_ms"][0].is_null(), is_etcd && row["death"] == "alone", "{output}");
+        assert_eq!(row["lost_keys"][0] != 0, is_etcd && row["death"] == "disks", "{output}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn endurance_checks_the_writes_after_every_kind_of_death() {
+    let (output, json) = bench(&["endurance", "--program", &node_program()]).await;
+    let deaths = json["measurements"].as_array().expect("measurements");
+    let kinds: std::collections::BTreeSet<_> = deaths.iter().filter_map(|death| death["kind"].as_str()).collect();
+    assert_eq!(kinds.len(), 7, "{output}");
+    assert!(deaths.iter().all(|death| death["znodes"].as_f64() > Some(0.0)), "{json}");
+    assert!(json["checked_writes"].as_u64() > Some(0), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -291,6 +317,26 @@ async fn a_state_in_s3_is_reborn_and_verified_beside_a_bare_download() {
 }
 
 #[tokio::test]
+#[ignore = "nightly: a benchmark run"]
+async fn a_large_state_goes_through_every_step_beside_a_plain_copy() {
+    let services = contenders(&["sqlite", "etcd"]);
+    let (output, json) = bench(&["large", "--only", &services.join(","), "--program", &node_program()]).await;
+    for (at, service) in services.iter().enumerate() {
+        let measured = &json["measurements"][at];
+        assert!(measured["service"] == *service && measured["file_bytes"].as_u64() > Some(32 << 20), "{output}");
+        let steps = measured["steps"].as_array().expect("steps");
+        let step = |name: &str| steps.iter().find(|step| step["name"] == name).unwrap_or_else(|| panic!("no {name}"));
+        for name in ["copy", "import", "rebirth", "rebirth after a kill", "backup", "restore"] {
+            assert!(step(name)["seconds"].as_f64() > Some(0.0), "{name}: {output}");
+        }
+        for name in ["new standby", "rebuild", "failover"] {
+            assert!(step(name)["pause_ms"].as_f64() > Some(0.0), "{name}: {output}");
+        }
+    }
+    assert_eq!(json["ratios"].as_array().map(Vec::len), Some(5 * services.len()), "{output}");
+}
+
+#[tokio::test]
 #[ignore = "starts three ZooKeeper servers and three members of etcd"]
 async fn the_etcd_api_is_measured_on_both_systems_with_one_client() {
     let (output, json) = bench(&["etcd", "--bequest", &node_program()]).await;
@@ -299,6 +345,7 @@ async fn the_etcd_api_is_measured_on_both_systems_with_one_client() {
         assert!(answered(&json, system) > 0 && json["memory_mib"][at].as_u64() > Some(0), "{output}");
         assert_eq!(json["deliveries"][at][0]["deliveries"], 20 * 5, "{output}");
     }
+    assert!(answered(&json, "zookeeper") > 0, "{output}");
     assert_eq!((wrong_answers(&json), json["ratios"].as_array().map(Vec::len)), (Vec::new(), Some(9)), "{output}");
 }
 

@@ -81,6 +81,11 @@ impl Index {
         })
     }
 
+    /// An upper bound on the number of keys that exist at any readable revision.
+    pub(super) fn key_count(&self) -> usize {
+        self.keys.len() + self.buried.len()
+    }
+
     /// How many deletions are due for [`Self::bury`].
     pub(super) fn to_bury(&self) -> usize {
         self.unburied.len().saturating_sub(UNBURIED_MAX)

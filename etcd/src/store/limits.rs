@@ -15,7 +15,8 @@ pub const LEASES_MAX: usize = 100_000;
 /// Leases in one [`Command::LeaseRenew`](super::Command::LeaseRenew).
 pub const RENEWALS_MAX: usize = 10_000;
 
-/// Keys that one request may visit. Each 64 bytes of a value that it reads count as one more.
+/// Keys that one command may visit. Each 64 bytes of a value that it reads count as one more. A read may also visit
+/// every key once.
 pub(super) const WORK_MAX: usize = 1 << 24;
 /// Size of the values that one request copies with `ignore_value`. A tiny request could otherwise copy the whole state.
 pub(super) const KEPT_BYTES_MAX: usize = 8 << 20;

@@ -76,8 +76,7 @@ impl Reader {
     /// # Errors
     /// If the request is invalid, its revision is not readable, or the response would exceed `bytes_max`.
     pub fn range(&self, request: &RangeRequest, bytes_max: usize) -> Result<RangeResponse, StoreError> {
-        check::range(request)?;
-        self.view(|view| view.range(request, &mut Budget::new(bytes_max)))
+        self.read_range(request, &mut Budget::new(bytes_max), &mut |_| true)
     }
 
     /// Like [`range`](Self::range), within an allowance.
@@ -86,10 +85,25 @@ impl Reader {
         request: &RangeRequest,
         allowance: Allowance<'_>,
     ) -> Result<Fit<RangeResponse>, StoreError> {
-        check::range(request)?;
         let mut budget = Budget::new(allowance.bytes_max);
         budget.page_bytes_max = allowance.shortens.then_some(allowance.bytes_max);
-        self.view(|view| view.range_with(request, &mut budget, allowance.reserve)).map(|response| budget.fit(response))
+        self.read_range(request, &mut budget, allowance.reserve).map(|response| budget.fit(response))
+    }
+
+    fn read_range(
+        &self,
+        request: &RangeRequest,
+        budget: &mut Budget,
+        reserve: Reserve<'_>,
+    ) -> Result<RangeResponse, StoreError> {
+        check::range(request)?;
+        self.view(|view| {
+            // A read of one key is the most frequent request, and need not lock the index for this.
+            if !request.range_end.is_empty() {
+                budget.allow_full_scan(view);
+            }
+            view.range_with(request, budget, reserve)
+        })
     }
 
     /// Runs a transaction that [only reads](super::is_read_only).
@@ -126,6 +140,7 @@ impl Reader {
     ) -> Result<TxnResponse, StoreError> {
         check::txn(request)?;
         self.view(|view| {
+            budget.allow_full_scan(view);
             let plan = Plan::choose(request, view, budget)?;
             plan.check_revisions(view)?;
             if let Some(bytes_max) = pages_bytes_max {

@@ -177,7 +177,8 @@ impl Located {
         if crc32c::crc32c(&encoded) != self.checksum {
             return Err(corrupt("the file changed while it was read"));
         }
-        let (found, bytes): (KeyValue, _) = (decode(encoded)?, self.bytes);
+        let found: KeyValue = decode(encoded)?;
+        let bytes = self.bytes;
         if bytes as usize > RECORD_BYTES_MAX {
             let key = found.key[..found.key.len().min(200)].escape_ascii();
             return Err(invalid(format!(

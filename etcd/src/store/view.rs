@@ -19,20 +19,28 @@ use crate::proto::{Compare, KeyValue, RangeRequest, RangeResponse};
 /// An upper bound on the encoded size of a [`KeyValue`] without its key and value.
 pub(super) const FRAMING_BYTES: usize = 64;
 
-/// What one request has used of its limits. It counts only what is the same on all replicas.
+/// What one request has used of its limits. For a command, it counts only what is the same on all replicas.
 pub(super) struct Budget {
     answer_bytes_max: usize,
     answer_bytes: usize,
     /// If set, a range with a limit returns only the first keys that fit into this size, and at least one.
     pub(super) page_bytes_max: Option<usize>,
     work: usize,
+    work_max: usize,
     /// Memory was denied, so ranges only add up their sizes.
     is_denied: bool,
 }
 
 impl Budget {
     pub(super) fn new(answer_bytes_max: usize) -> Self {
-        Self { answer_bytes_max, answer_bytes: 0, page_bytes_max: None, work: 0, is_denied: false }
+        Self { answer_bytes_max, answer_bytes: 0, page_bytes_max: None, work: 0, work_max: WORK_MAX, is_denied: false }
+    }
+
+    /// Adds one visit of every key to the limit on work, because even a range with a limit counts all its keys.
+    ///
+    /// Commands must not use this: the size of the index differs between replicas.
+    pub(super) fn allow_full_scan(&mut self, view: &View<'_>) {
+        self.work_max = WORK_MAX + view.state.index().key_count();
     }
 
     /// Discards a response whose ranges lack their keys.
@@ -54,8 +62,9 @@ impl Budget {
 
     fn add_work(&mut self, work: usize) -> Result<(), StoreError> {
         self.work += work;
-        if self.work > WORK_MAX {
-            let message = format!("request reads too much: limit={WORK_MAX} keys or 1 GiB; use narrower ranges");
+        if self.work > self.work_max {
+            let limit = self.work_max;
+            let message = format!("request reads too much: limit={limit} keys or 1 GiB; use narrower ranges");
             return Err(StoreError::other(Code::ResourceExhausted, message));
         }
         Ok(())

@@ -1,10 +1,12 @@
 //! Limits and alarms.
 
 use bequest_etcd::proto::alarm_request::AlarmAction;
+use bequest_etcd::proto::compare::{CompareResult, CompareTarget, TargetUnion};
 use bequest_etcd::proto::range_request::{SortOrder, SortTarget};
 use bequest_etcd::proto::request_op::Request as Operation;
+use bequest_etcd::proto::response_op::Response;
 use bequest_etcd::proto::{AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest, LeaseRevokeRequest};
-use bequest_etcd::proto::{PutRequest, RangeRequest};
+use bequest_etcd::proto::{Compare, PutRequest, RangeRequest, TxnRequest};
 use bequest_etcd::store::{Command, StoreError, ANSWER_BYTES_MAX, LEASES_MAX, NESTING_MAX, RENEWALS_MAX};
 use tonic::Code;
 
@@ -122,4 +124,27 @@ fn the_number_of_leases_is_limited() {
     let mut replica = Replica::new(AMPLE);
     (1..=LEASES_MAX as i64).for_each(|id| drop(replica.apply(&grant(id, 5)).expect("below the limit")));
     assert_refused(replica.apply(&grant(0, 5)), Code::ResourceExhausted, "too many leases: limit=100000");
+}
+
+#[test]
+fn a_read_may_visit_every_key_once_beyond_the_limit_on_work() {
+    let mut replica = Replica::new(AMPLE);
+    // A key and its value count as 2^14 keys, so 64 comparisons of 16 keys use up the limit of 2^24.
+    (0..16).for_each(|key| drop(replica.run(put(&format!("{key:02}"), vec![key; (1 << 20) - 64]))));
+    let compare = Compare {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        target: CompareTarget::Value as i32,
+        result: CompareResult::NotEqual as i32,
+        target_union: Some(TargetUnion::Value(Default::default())),
+    };
+    let first = Operation::RequestRange(RangeRequest { limit: 1, keys_only: true, ..everything() });
+    let ranges = |count| TxnRequest { compare: vec![compare.clone(); 64], ..txn_request(vec![first.clone(); count]) };
+
+    let response = replica.reader.txn(&ranges(1), usize::MAX).expect("one pass over the keys");
+    let Some(Response::ResponseRange(range)) = &response.responses[0].response else { panic!("{response:?}") };
+    assert_eq!((range.kvs.len(), range.count, range.more), (1, 16, true));
+    assert_refused(replica.reader.txn(&ranges(2), usize::MAX), Code::ResourceExhausted, "reads too much");
+    // The limit decides the effect of a command, so it must be the same in every release.
+    assert_refused(replica.try_run(Command::Txn(ranges(1))), Code::ResourceExhausted, "reads too much");
 }

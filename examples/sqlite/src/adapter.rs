@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use bequest::durable::{self, CopyJob, DurableStateMachine, Received};
 use bequest::{RowChange, Stamp};
-use rusqlite::backup::{Backup, Progress};
-use rusqlite::{Connection, MAIN_DB};
+use rusqlite::OpenFlags;
 
-use crate::{digest, readers, verify, Database, Outcome, Statement};
+use crate::{digest, live, pages, readers, verify, Database, Outcome, Statement};
 
 impl DurableStateMachine for Database {
     type Command = Vec<Statement>;
@@ -41,14 +40,9 @@ impl DurableStateMachine for Database {
     }
     fn snapshot(&mut self, to: PathBuf) -> durable::Result<CopyJob> {
         // The read pins the current state, while later commits go to SQLite's own WAL.
-        let view = Connection::open(&self.path)?;
+        let view = live::connect(&self.path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         view.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema")?;
-        Ok(Box::new(move || {
-            let mut copy = Connection::open(to)?;
-            copy.execute_batch("PRAGMA synchronous = OFF")?;
-            let backup = Backup::new(&view, &mut copy)?;
-            Ok(backup.run_to_completion(i32::MAX, Default::default(), None)?)
-        }))
+        Ok(Box::new(move || pages::copy(&view, &to)))
     }
     fn verify_copy(path: &Path) -> durable::Result<()> {
         verify::copy(path)
@@ -57,10 +51,11 @@ impl DurableStateMachine for Database {
         Ok(Self::open(path, self.settings)?)
     }
     fn restore(&mut self, copy: Received) -> durable::Result<()> {
-        // This is one SQLite transaction, so open readers see either the old database or the new one.
-        self.connection.restore(MAIN_DB, copy.path(), None::<fn(Progress)>)?;
-        drop(copy);
-        Ok(self.finish_restore()?)
+        live::keep_journal(&self.connection)?;
+        copy.move_to(&live::replacement(&self.path))?;
+        // This puts the file in place, and makes the readers reconnect.
+        *self = Self::open(&self.path, self.settings)?;
+        Ok(())
     }
     fn supported_versions(&self) -> std::ops::RangeInclusive<u32> {
         1..=self.settings.version_max

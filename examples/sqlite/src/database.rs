@@ -11,7 +11,7 @@ use crate::limits::Limits;
 use crate::sandbox::Sandbox;
 use crate::sql::{self, has_code, Error, Outcome, Statement};
 use crate::transaction::Transaction;
-use crate::wal;
+use crate::{live, wal};
 
 pub(crate) const PAGE_BYTES: u64 = 4096;
 /// Truncating the WAL takes the write lock, which must not stop the replica even on a slow disk.
@@ -60,8 +60,12 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens or creates the file at `path`.
+    /// Opens or creates the file at `path`. If a restore has left a new file beside it, that replaces it first.
     pub fn open(path: &Path, settings: Settings) -> rusqlite::Result<Self> {
+        live::finish_replacement(path).map_err(|error| {
+            let message = format!("cannot put the restored database in place: path={}: {error}", path.display());
+            rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_IOERR), Some(message))
+        })?;
         let connection = Connection::open(path)?;
         connection.set_prepared_statement_cache_capacity(64);
         sql::restrict(&connection)?;
@@ -73,12 +77,6 @@ impl Database {
         let mut database = Self { connection, path: path.into(), settings, sandbox, version: 1, batch: Vec::new() };
         database.load_version()?;
         Ok(database)
-    }
-
-    /// Frees the WAL, through which a restore has passed the whole database, and adopts the restored version.
-    pub(crate) fn finish_restore(&mut self) -> rusqlite::Result<()> {
-        wal::try_truncate(&self.path)?;
-        self.load_version()
     }
 
     fn load_version(&mut self) -> rusqlite::Result<()> {

@@ -4,12 +4,13 @@
 //! to end. Short ones continue, except while the file is truncated.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tokio::sync::{oneshot, RwLock, Semaphore};
 
+use crate::live::{self, Pool};
 use crate::sql::{self, has_code, Error, Outcome, Room, Statement};
 use crate::{verify, wal};
 
@@ -29,7 +30,7 @@ pub struct Readers {
     long_queries: RwLock<()>,
     truncation: Semaphore,
     verification: Semaphore,
-    idle: Mutex<Vec<Connection>>,
+    connections: Arc<Pool>,
 }
 
 impl Readers {
@@ -43,7 +44,7 @@ impl Readers {
             long_queries: RwLock::default(),
             truncation: Semaphore::new(1),
             verification: Semaphore::new(1),
-            idle: Mutex::default(),
+            connections: Pool::new(),
         })
     }
 
@@ -97,13 +98,12 @@ impl Readers {
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             let started = Instant::now();
-            let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-            let connection = idle().pop();
-            let connection = connection.map_or_else(|| open(&self.path), Ok).map_err(Error::Local)?;
-            connection.progress_handler(1000, Some(move || abandoned.is_closed() || started.elapsed() > timeout))?;
-            let result = run(&connection, &statement);
-            idle().push(connection);
-            result
+            let query = |connection: &Connection| {
+                connection
+                    .progress_handler(1000, Some(move || abandoned.is_closed() || started.elapsed() > timeout))?;
+                run(connection, &statement)
+            };
+            self.connections.with(|| open(&self.path), query).map_err(Error::Local)?
         });
         task.await.unwrap_or_else(|error| Err(Error::Local(rusqlite::Error::UserFunctionError(error.into()))))
     }
@@ -115,7 +115,7 @@ pub(crate) fn query_once(path: &Path, statement: &Statement) -> rusqlite::Result
 }
 
 fn open(path: &Path) -> rusqlite::Result<Connection> {
-    let connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    let connection = live::connect(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     sql::restrict(&connection)?;
     connection.authorizer(Some(sql::authorize))?;
     Ok(connection)

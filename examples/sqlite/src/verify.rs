@@ -9,6 +9,7 @@ use bequest::durable;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use crate::database::PAGE_BYTES;
+use crate::live;
 use crate::sql::{self, Error};
 
 /// Checks a closed copy of the state, without writing to it or beside it.
@@ -17,22 +18,31 @@ pub(crate) fn copy(path: &Path) -> durable::Result<()> {
     if !bytes.is_multiple_of(PAGE_BYTES) {
         return Err(format!("database is corrupt: its last page is incomplete: bytes={bytes}").into());
     }
-    let escaped: String = path.as_os_str().as_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
-    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
-    let connection = Connection::open_with_flags(format!("file:{escaped}?immutable=1"), flags)?;
+    let connection = open_closed(path)?;
     sql::restrict(&connection)?;
     connection.query_row("SELECT version FROM _bequest_version", [], |row| row.get::<_, u32>(0))?;
     structure(&connection)
 }
 
+/// Opens a database that has no journal and no writer, without writing to it or beside it.
+pub(crate) fn open_closed(path: &Path) -> rusqlite::Result<Connection> {
+    let escaped: String = path.as_os_str().as_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
+    Connection::open_with_flags(format!("file:{escaped}?immutable=1"), flags)
+}
+
 /// Returns the first fault of a database that is in use. A check that fails for another reason finds none.
 pub(crate) fn live(path: &Path) -> Option<String> {
+    let began_in = live::generation();
     let check = || {
-        let connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        let connection = live::connect(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         sql::restrict(&connection)?;
         structure(&connection)
     };
-    check().err().filter(|error| error.downcast_ref().is_none_or(is_corruption)).map(|error| error.to_string())
+    let fault = check().err()?;
+    // A restore may have replaced the file meanwhile.
+    let is_current = live::generation() == began_in;
+    (is_current && fault.downcast_ref().is_none_or(is_corruption)).then(|| fault.to_string())
 }
 
 pub(crate) fn is_corruption(error: &rusqlite::Error) -> bool {

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::OpenFlags;
+
+use crate::live;
 
 /// Twice the size at which the writer checkpoints. The writer cuts the file to this size when it reuses it.
 pub(crate) const BYTES_MAX: u32 = 32 << 20;
@@ -21,7 +23,7 @@ pub(crate) fn is_oversized(database: &Path) -> bool {
 
 /// Empties the WAL unless it is in use. Returns false if a reader needs it, such as that of a snapshot.
 pub(crate) fn try_truncate(database: &Path) -> rusqlite::Result<bool> {
-    let connection = Connection::open_with_flags(database, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    let connection = live::connect(database, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     // This copies the pages without blocking the writer.
     let (_, frames, copied): (i64, i64, i64) =
         connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| row.try_into())?;

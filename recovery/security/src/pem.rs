@@ -67,7 +67,10 @@ fn split_block(text: &str) -> Option<(&str, &str, &str)> {
     let (label, rest) = text.split_once(DASHES)?;
     let is_label =
         label.len() <= LABEL_BYTES_MAX && label.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | ' ' | '.'));
-    let (body, rest) = rest.split_once(DASHES).filter(|_| is_label)?;
+    if !is_label {
+        return None;
+    }
+    let (body, rest) = rest.split_once(DASHES)?;
     Some((label, body, rest.strip_prefix("END ")?.strip_prefix(label)?.strip_prefix(DASHES)?))
 }
 

@@ -145,8 +145,25 @@ pub async fn release_store(zk: &impl Transport, name: &str, uuid: Uuid) -> Resul
     }
 }
 
+/// Purges the deleted group `uuid`, and then marks its ballot as not compressed. Release 0.1.5 cannot list any group
+/// while one ballot has the format of a compressed group.
+pub(super) async fn finish(zk: &impl Transport, name: &str, uuid: Uuid) -> Result<(), AdminError> {
+    loop {
+        let view = read(zk, name).await?;
+        if view.uuid != uuid {
+            return Ok(());
+        }
+        // The write below must follow the last compressed znode. It also fences concurrent purges.
+        purge(zk, &view).await?;
+        let Some(old) = view.ballot.config.clone().filter(|old| old.is_compressed) else { return Ok(()) };
+        if set_configuration(zk, &view, Configuration { is_compressed: false, ..old }).await? {
+            return Ok(());
+        }
+    }
+}
+
 /// Removes a deleted group's data. Nodes need its genesis, ballot and anchor to find the tombstone.
-pub(super) async fn purge(zk: &impl Transport, view: &GroupView) -> Result<(), AdminError> {
+async fn purge(zk: &impl Transport, view: &GroupView) -> Result<(), AdminError> {
     if !view.ballot.is_deleted() {
         return Err(AdminError::Conflict { name: view.name.clone() });
     }
@@ -168,7 +185,7 @@ pub(super) async fn purge(zk: &impl Transport, view: &GroupView) -> Result<(), A
             Progress::HasChildren(path) if path != *parent => stack.push(path),
             // The listing was stale.
             Progress::Missing(_) | Progress::HasChildren(_) => {}
-            // The store has been released or the name reused. Both require a complete purge.
+            // Every write to the ballot of a deleted group requires a complete purge.
             Progress::Fenced => return Ok(()),
         }
     }

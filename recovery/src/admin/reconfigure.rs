@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::deletion::purge;
+use super::deletion::finish;
 use super::error::AdminError;
 use super::rules::Change;
 use super::transport::{conflict, get, refused_path, Transport};
@@ -30,10 +30,7 @@ pub async fn change(zk: &impl Transport, name: &str, change: &Change, id: u64) -
         commit(zk, view, change, id).await?;
     }
     if let Change::Delete(uuid) = change {
-        let view = read(zk, name).await?;
-        if view.uuid == *uuid {
-            purge(zk, &view).await?;
-        }
+        finish(zk, name, *uuid).await?;
     }
     Ok(is_needed)
 }

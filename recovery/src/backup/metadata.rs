@@ -5,9 +5,9 @@ use bytes::Bytes;
 use crate::admin::GroupView;
 use crate::format::api::is_valid_api;
 use crate::format::level::{are_limits, are_members};
-use crate::format::notes::{Difference, Notes};
+use crate::format::notes::{trust, Difference, Notes};
 use crate::format::path::valid_group_name;
-use crate::format::record::{Limits, Uuid};
+use crate::format::record::{Limits, SnapshotName, Uuid};
 use crate::genesis::DEFAULT_LIMITS;
 
 /// The identity and configuration of a backup's group.
@@ -66,15 +66,20 @@ pub struct Marks {
 impl Marks {
     /// Takes them from a group's notes.
     pub fn of(notes: &Notes) -> Self {
-        let (version_hold, snapshot_floor) = (notes.version_hold, notes.snapshot_floor);
+        let version_hold = notes.version_hold;
+        let snapshot_floor = notes.snapshot_floor;
         Self { version_hold, divergence: notes.divergence(), snapshot_floor, is_in_doubt: false }
     }
 
     /// The notes of a group that is restored from the snapshot at `base`, and begins at `first_index`.
     pub(super) fn restore(self, base: u64, first_index: u64) -> Notes {
         let mut notes = Notes::default();
-        (notes.version_hold, notes.divergences) = (self.version_hold, Vec::from_iter(self.divergence));
+        notes.version_hold = self.version_hold;
+        notes.divergences = Vec::from_iter(self.divergence);
         notes.snapshot_floor = if base < self.snapshot_floor { first_index + 1 } else { 0 };
+        if self.is_in_doubt {
+            trust::begin_in_doubt(&mut notes, SnapshotName { index: first_index, term: first_index });
+        }
         notes
     }
 }

@@ -1,56 +1,76 @@
 //! Asks the leader to keep a snapshot while it is exported. Safety does not depend on it.
 
-use crate::admin::transport::transact;
-use crate::admin::{AdminError, GroupView, Transport};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Session;
+use crate::admin::transport::{conflict, transact};
+use crate::admin::GroupView;
 use crate::format::entry::Position;
 use crate::format::record::{self, SnapshotName, Uuid, FORMAT};
-use crate::zk::keeper::Op;
+use crate::zk::keeper::{Op, Outcome, Request};
 
 /// A pin lasts two minutes, so this suffices for any sink that takes a chunk every seven seconds. With a store, it is
 /// renewed after every object.
 pub(super) const CHUNKS_PER_RENEWAL: usize = 16;
+/// Enough to find out whether the pin exists, after one lost reply.
+const ATTEMPTS: usize = 3;
 
+/// Its flags are atomic because a renewal runs beside the reads of the export.
 pub(super) struct Pin {
     /// `None` if the export may not write.
     path: Option<String>,
     uuid: Uuid,
-    is_held: bool,
+    /// Whether the pin existed according to the last reply.
+    is_held: AtomicBool,
+    /// A request may have created the pin, even if it got no reply.
+    was_requested: AtomicBool,
+    is_refused: AtomicBool,
 }
 
 impl Pin {
     pub(super) fn new(view: &GroupView, id: Option<u64>) -> Self {
-        // No node has an id with the highest bit set.
-        Self { path: id.map(|id| view.paths().pin(id | 1 << 63)), uuid: view.uuid, is_held: false }
+        Self {
+            // No node has an id with the highest bit set.
+            path: id.map(|id| view.paths().pin(id | 1 << 63)),
+            uuid: view.uuid,
+            is_held: AtomicBool::new(false),
+            was_requested: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
+        }
     }
 
-    /// Creates the pin, or renews it.
-    pub(super) async fn hold(&mut self, zk: &impl Transport, base: Position) -> Result<(), AdminError> {
-        let Some(path) = self.path.clone() else { return Ok(()) };
+    /// Tries to create the pin, or to renew it. If ZooKeeper does not answer, that is left to the next call.
+    pub(super) async fn hold(&self, zk: &impl Session, base: Position) {
+        let Some(path) = self.path.clone() else { return };
+        if self.is_refused.load(Relaxed) {
+            return;
+        }
         let snapshot = Some(SnapshotName { index: base.index, term: base.term });
         let data = record::seal(&record::Pin { format: FORMAT, uuid: self.uuid.to_bytes(), snapshot, incarnation: 0 });
-        let ops = [Op::Delete { path: path.clone(), version: None }, Op::Create { path, data, ephemeral: true }];
-        // The pin may have expired with its session, or exist after a lost reply.
-        for _ in 0..2 {
-            match transact(zk, &ops[usize::from(!self.is_held)..]).await {
-                Ok(Ok(())) => {
-                    self.is_held = true;
-                    break;
-                }
-                Ok(Err(_)) => self.is_held = !self.is_held,
-                // Read-only credentials and a full quota must not prevent a backup.
-                Err(AdminError::Refused { .. }) => {
-                    self.path = None;
-                    break;
-                }
-                Err(error) => return Err(error),
+        let renewal = [Op::Delete { path: path.clone(), version: None }, Op::Create { path, data, ephemeral: true }];
+        self.was_requested.store(true, Relaxed);
+        for _ in 0..ATTEMPTS {
+            let is_held = self.is_held.load(Relaxed);
+            let ops = &renewal[usize::from(!is_held)..];
+            match zk.optional_request(Request::Multi(ops.to_vec())).await {
+                Ok(Outcome::Ok(_)) => return self.is_held.store(true, Relaxed),
+                Ok(Outcome::Refused(refusal)) => match conflict(ops, refusal) {
+                    // The pin has expired with its session, or exists after a lost reply.
+                    Ok(_) => self.is_held.store(!is_held, Relaxed),
+                    // Read-only credentials and a full quota must not prevent a backup.
+                    Err(_) => return self.is_refused.store(true, Relaxed),
+                },
+                Ok(Outcome::Unknown(_)) => {}
+                Err(_) => return,
             }
         }
-        Ok(())
     }
 
     /// If this fails, the pin expires with its session.
-    pub(super) async fn release(self, zk: &impl Transport) {
-        if let Some(path) = self.path.filter(|_| self.is_held) {
+    pub(super) async fn release(self, zk: &impl Session) {
+        let Some(path) = self.path else { return };
+        if self.was_requested.into_inner() && !self.is_refused.into_inner() {
             drop(transact(zk, &[Op::Delete { path, version: None }]).await);
         }
     }

@@ -6,8 +6,7 @@
 
 use bytes::Bytes;
 
-use super::record::ChunkName;
-use super::segment::REQUEST_BYTES_MAX;
+use super::record::{ChunkName, REQUEST_BYTES_MAX};
 
 /// No record begins with a zero, which is not a protobuf tag. The last byte is the version of this form.
 const MAGIC: [u8; 4] = *b"\0bz\x01";

@@ -280,7 +280,9 @@ impl Notes {
         let copies = self.sides.iter_mut().filter(|(node, side)| **side == split && **node != split);
         copies.for_each(|(_, side)| *side = UNKNOWN);
         self.terms.retain(|_, side| *side != split);
-        self.chosen.take_if(|side| *side == split);
+        if self.chosen == Some(split) {
+            self.chosen = None;
+        }
     }
 
     fn side(&self, node: u64) -> u64 {

@@ -12,6 +12,9 @@ use crate::format::entry::Entry;
 /// The format of every record but a level-2 ballot, which is a [`StoredBallot`](crate::ballot::StoredBallot).
 pub const FORMAT: u32 = 1;
 
+/// ZooKeeper's default `jute.maxbuffer`: a larger request makes the server drop the connection.
+pub(crate) const REQUEST_BYTES_MAX: usize = 0xf_ffff;
+
 /// The upper bound of counters such as terms and indexes. No writer reaches it, and incrementing a valid counter cannot
 /// overflow.
 pub const COUNT_MAX: u64 = u64::MAX / 2;
@@ -233,9 +236,12 @@ pub struct Limits {
     pub state_bytes: u64,
 }
 
+#[doc(hidden)]
+pub use {ProbeAnswer as Testimony, ProbeQuestion as Doubt};
+
 /// A group whose leader a liveness probe suspects.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Doubt {
+pub struct ProbeQuestion {
     /// Uuid of the group.
     #[prost(bytes = "bytes", tag = "1")]
     pub group: Bytes,
@@ -246,7 +252,7 @@ pub struct Doubt {
 
 /// The probed node's answer for one group.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Testimony {
+pub struct ProbeAnswer {
     /// Uuid of the group.
     #[prost(bytes = "bytes", tag = "1")]
     pub group: Bytes,
@@ -308,7 +314,7 @@ records! {
         incarnation: u64,
         /// The groups whose leader is suspected.
         #[prost(message, repeated, tag = "5")]
-        doubts: Vec<Doubt>,
+        doubts: Vec<ProbeQuestion>,
     }
     /// The answer to a liveness probe.
     Answer("answer" []) {
@@ -317,7 +323,7 @@ records! {
         nonce: u64,
         /// One answer for each group in the probe.
         #[prost(message, repeated, tag = "4")]
-        testimonies: Vec<Testimony>,
+        testimonies: Vec<ProbeAnswer>,
     }
     /// A group's metadata, written when the group is created.
     Genesis("genesis" []) {

@@ -7,16 +7,13 @@ use prost::Message;
 
 use crate::format::compression::plain_record;
 use crate::format::entry::{Entry, EntryHash, Position};
-use crate::format::record::{self, RecordError, Segment, Uuid, FORMAT};
+use crate::format::record::{self, RecordError, Segment, Uuid, FORMAT, REQUEST_BYTES_MAX};
 
 /// The default limit on the size of a segment's entries. A segment with a single entry may exceed it.
 pub const SEGMENT_BYTES: usize = 256 * 1024;
 
 /// The maximum size of an entry's data and context, so that its segment always fits in one request.
 pub const ENTRY_BYTES_MAX: usize = 512 * 1024;
-
-/// ZooKeeper's default `jute.maxbuffer`: a larger request makes the server drop the connection.
-pub(crate) const REQUEST_BYTES_MAX: usize = 0xf_ffff;
 
 // A request needs room for paths, checks, an end marker and the record's own fields, besides the largest entry.
 const _: () = assert!(ENTRY_BYTES_MAX + 16 * 1024 < REQUEST_BYTES_MAX);
@@ -91,7 +88,10 @@ pub(crate) fn seal(segment: &Segment, saved_before: u64) -> Bytes {
 /// end marker.
 pub(crate) fn savings(stored: &Bytes, uuid: Uuid) -> Option<Range<u64>> {
     let plain = plain_record(stored)?;
-    record::open::<Segment>(&plain, Some(uuid)).ok().filter(|segment| segment.closed_by == 0)?;
+    let segment = record::open::<Segment>(&plain, Some(uuid)).ok()?;
+    if segment.closed_by != 0 {
+        return None;
+    }
     let own = plain.len().saturating_sub(stored.len()) as u64;
     Savings::decode(plain).ok().map(|Savings { saved_before }| saved_before..saved_before.saturating_add(own))
 }

@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bequest_recovery::genesis::cluster_record;
 use bequest_recovery::record::{
-    open, seal, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Doubt, Genesis, Limits, Manifest, Pin,
-    Pointer, RecordError, Registration, SnapshotName, Testimony, Uuid, WalHeader, FORMAT,
+    open, seal, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Genesis, Limits, Manifest, Pin, Pointer,
+    ProbeAnswer, ProbeQuestion, RecordError, Registration, SnapshotName, Uuid, WalHeader, FORMAT,
 };
 use bequest_recovery::replicas::{self, ReplicaReport, RECORD_BYTES_MAX};
 use bequest_recovery::segment;
@@ -54,8 +54,8 @@ fn records() -> Vec<(&'static str, Bytes)> {
         served: false,
     };
     let registration = Registration { format, uuid: uuid.clone(), incarnation: 7, nonce: 42, addresses: addresses() };
-    let doubts = vec![Doubt { group: group.clone(), version: 9 }];
-    let testimonies = vec![Testimony { group, version: 9, stand: 2, progress: 17 }];
+    let doubts = vec![ProbeQuestion { group: group.clone(), version: 9 }];
+    let testimonies = vec![ProbeAnswer { group, version: 9, stand: 2, progress: 17 }];
     let chunks = vec![ChunkName { hash: Bytes::from_static(&[0xaa; 32]), length: 4096 }];
     let hash = end.hash.to_bytes();
     vec![

@@ -279,7 +279,8 @@ fn caveats(info: &BackupInfo) -> impl Iterator<Item = String> {
     });
     let doubted =
         "THE STATE MAY BE CORRUPT: it stems from a node whose state was reported as corrupt. Check its data, and \
-                   keep the earlier backups until then.";
+                   keep the earlier backups until then. A group that is restored from this backup stays in doubt \
+                   until you run `bequest group accept ID`.";
     diverged
         .into_iter()
         .chain(info.is_in_doubt.then(|| doubted.to_owned()))
@@ -289,7 +290,10 @@ fn caveats(info: &BackupInfo) -> impl Iterator<Item = String> {
 }
 
 fn dropped_caveat(Dropped { indexes, commands, .. }: &Dropped) -> Option<String> {
-    let first = indexes.first().filter(|_| *commands > 0)?.start();
+    if *commands == 0 {
+        return None;
+    }
+    let first = indexes.first()?.start();
     Some(format!(
         "COMMANDS WERE DROPPED: {commands}, from index {first} on. Any that a replica had applied may have been \
          acknowledged. Keep the backup: `bequest entries --input FILE --from {first}` lists them."

@@ -8,11 +8,12 @@ use anyhow::{ensure, Result};
 use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::{self, Diagnosis, Finding, Severity};
 use bequest::security::Credentials;
+use bequest::unstable::Destination;
 use bytes::Bytes;
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde_json::{json, Value};
 
-use crate::drill::{parse, NoRoutes, Nodes};
+use crate::drill::{parse, NoRoutes, Nodes, Refused};
 use crate::logging::print;
 use crate::options::{ClientSecurity, Doctor, Inspect};
 
@@ -21,11 +22,22 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 const SEVERITIES: [Severity; 4] = [Severity::Error, Severity::Warning, Severity::Unchecked, Severity::Ok];
 
 pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
-    let Doctor { inspect: Inspect { cluster, group, format }, strict, store_read_bytes, security } = options;
+    let Doctor {
+        inspect: Inspect { cluster, group, format },
+        strict,
+        store_read_bytes,
+        gateway,
+        gateway_endpoints,
+        security,
+    } = options;
     let store_read_bytes = store_read_bytes.unwrap_or(monitor::STORE_READ_BYTES);
     let mut diagnosis =
         monitor::doctor_with(&cluster.zk, group.as_deref(), store_read_bytes, &Credentials::new()).await?;
     ask_nodes(&cluster.zk, &security, &mut diagnosis).await?;
+    if let Some(group) = &group {
+        let endpoints = gateway_endpoints.as_deref();
+        ask_gateway(&cluster.zk, group, gateway.as_deref(), endpoints, &security, &mut diagnosis).await?;
+    }
     if format.json {
         print(&to_json(&diagnosis).to_string());
     } else {
@@ -46,7 +58,8 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
         let findings = diagnosis.findings.iter().filter(|finding| finding.check == check);
         findings.filter_map(|finding| finding.group.clone()).collect()
     };
-    let (groups, with_store) = (groups_with("members"), groups_with("store"));
+    let groups = groups_with("members");
+    let with_store = groups_with("store");
     if groups.is_empty() {
         return Ok(());
     }
@@ -55,13 +68,20 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
     for group in groups {
         // The check `members` has reported a failure to read them, and the nodes that are down.
         let all = admin.members(&group).await.unwrap_or_default();
+        let uuid = admin.group(&group).await.map(|info| info.uuid.to_string()).ok();
         let leader = all.iter().find(|member| member.is_leader).map(|member| member.node);
         let members: Vec<_> = all.iter().filter(|member| !without_routes.contains_key(&member.node)).collect();
         let statuses = futures::future::join_all(members.iter().map(|node| status(&group, node, security))).await;
-        let (mut latencies, mut unlinked) = (Vec::new(), Vec::new());
+        let mut latencies = Vec::new();
+        let mut unlinked = Vec::new();
         for (member, status) in members.iter().zip(statuses) {
             if let Some(NoRoutes(cause)) = status.as_ref().err().and_then(|error| error.downcast_ref()) {
                 without_routes.insert(member.node, cause.clone());
+                continue;
+            }
+            let found = status.as_ref().ok().and_then(group_uuid);
+            if let Some(found) = found.filter(|found| uuid.as_ref().is_some_and(|uuid| uuid != found)) {
+                bequest::unstable::add_foreign_node(diagnosis, &group, member, &found);
                 continue;
             }
             let status = status.map_err(|error| format!("{error:#}"));
@@ -92,6 +112,58 @@ async fn status(group: &str, member: &MemberInfo, security: &ClientSecurity) -> 
     );
     ensure!(status["group"] == group && status["node"] == member.node, "its address serves another node");
     Ok(status)
+}
+
+/// Asks where a gateway and its endpoints lead.
+async fn ask_gateway(
+    zk: &str,
+    group: &str,
+    gateway: Option<&str>,
+    endpoints: Option<&[String]>,
+    security: &ClientSecurity,
+    diagnosis: &mut Diagnosis,
+) -> Result<()> {
+    // Without the check `members`, the group was not found, and an error says why.
+    let is_found = diagnosis.findings.iter().any(|finding| finding.check == "members");
+    if !is_found || (gateway.is_none() && endpoints.is_none()) {
+        return Ok(());
+    }
+    let info = Admin::connect(zk).await?.group(group).await?;
+    let nodes = Nodes { group, credentials: security.load()? };
+    let addresses = gateway.into_iter().chain(endpoints.into_iter().flatten().map(String::as_str));
+    let asked = addresses.map(async |address| (address, destination(&nodes, address).await));
+    let found = futures::future::join_all(asked).await;
+    let (through, behind) = found.split_at(gateway.iter().len());
+    bequest::unstable::add_gateway(diagnosis, &info, through.first(), behind);
+    Ok(())
+}
+
+async fn destination(nodes: &Nodes<'_>, address: &str) -> Destination {
+    let path = format!("/status?group={}", nodes.group);
+    let response = nodes.send_to(address, Method::GET, &path, Bytes::new(), STATUS_TIMEOUT).await;
+    let error = match response.and_then(|body| parse::<Value>(&body)) {
+        Ok(status) => {
+            return match status["node"].as_u64() {
+                Some(node) if status["group"] == nodes.group => Destination::Node { node, uuid: group_uuid(&status) },
+                _ => Destination::Nowhere("its /status is not that of this group".to_owned()),
+            }
+        }
+        Err(error) => error,
+    };
+    if let Some(NoRoutes(cause)) = error.downcast_ref() {
+        return Destination::Nowhere(cause.clone());
+    }
+    match error.downcast_ref() {
+        Some(Refused { status: StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, .. }) => {
+            Destination::Denied(format!("{error:#}"))
+        }
+        _ => Destination::Nowhere(format!("{error:#}")),
+    }
+}
+
+/// Older releases do not publish it.
+fn group_uuid(status: &Value) -> Option<String> {
+    status["group_uuid"].as_str().map(|uuid| uuid.replace(char::is_control, " "))
 }
 
 fn unlinked_peers(status: &Value) -> impl Iterator<Item = u64> + '_ {

@@ -65,6 +65,14 @@ pub(crate) async fn drill(Drill { place, to, format, security }: Drill) -> Resul
 #[error("{0}; {NO_ROUTES_REMEDY}")]
 pub(crate) struct NoRoutes(pub(crate) String);
 
+/// A node's response that is not a success.
+#[derive(Debug, thiserror::Error)]
+#[error("{status}: {reason}")]
+pub(crate) struct Refused {
+    pub(crate) status: StatusCode,
+    reason: String,
+}
+
 /// Parses a successful response, which may come from a service's own route of the same path.
 pub(crate) fn parse<T: DeserializeOwned>(response: &[u8]) -> Result<T> {
     Ok(serde_json::from_slice(response).map_err(|error| NoRoutes(format!("unexpected response: {error}")))?)
@@ -123,6 +131,18 @@ impl Nodes<'_> {
         let address =
             node.addresses.as_ref().map(|addresses| addresses.client.as_str()).filter(|text| !text.is_empty());
         let address = address.ok_or_else(|| NoRoutes("it has no client address".to_owned()))?;
+        self.send_to(address, method, path, body, limit).await
+    }
+
+    /// Like [`Self::send`], but to any address.
+    pub(crate) async fn send_to(
+        &self,
+        address: &str,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes> {
         let host = address.split_once("://").map_or(address, |(_, host)| host);
         let mut request = Request::builder().method(method).uri(path).header(HOST, host);
         if let Some(token) = self.credentials.current_token() {
@@ -138,7 +158,7 @@ impl Nodes<'_> {
         if !status.is_success() {
             let refusal: Value = serde_json::from_slice(&body).unwrap_or_default();
             let reason = refusal["reason"].as_str().or(refusal["error"].as_str()).unwrap_or_default();
-            bail!("{status}: {}", reason.replace(char::is_control, " "));
+            bail!(Refused { status, reason: reason.replace(char::is_control, " ") });
         }
         Ok(body)
     }

@@ -1,14 +1,18 @@
 //! `bequest gateway`: a TCP proxy that gives clients without failover logic one address for a group.
 //!
-//! A task per node polls its status (`poll`, `report`). After each poll, `decision` says where new connections go and
-//! whose connections are closed. A task per client dials a node (`router`, `address`) and copies bytes (`relay`).
+//! A task per node polls its status (`poll`, `report`). After each poll, `identity` says whether the node belongs to
+//! the group, `decision` where new connections go and whose connections are closed, and `coverage` which members have
+//! no endpoint. A task per client dials a node (`router`, `target`, `address`) and copies bytes (`relay`).
 
 mod address;
+mod coverage;
 mod decision;
+mod identity;
 mod poll;
 mod relay;
 mod report;
 mod router;
+mod target;
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -25,8 +29,9 @@ use tokio::sync::{mpsc, Semaphore};
 use tokio::time::{sleep, timeout, Instant};
 
 use self::address::Address;
-use self::poll::Poller;
+use self::poll::{Poller, Requests};
 use self::router::Router;
+use self::target::Target;
 use crate::options::Gateway;
 use crate::signals;
 
@@ -67,13 +72,17 @@ async fn run(options: Gateway) -> Result<()> {
     let own = listener.local_addr().context("cannot listen for clients")?;
     let resolve = |all: Vec<&str>| all.into_iter().map(|it| Address::new(it, own)).collect::<Result<Vec<_>>>();
     let endpoints = resolve(endpoints)?;
-    let router = Arc::new(Router::new(targets.map_or_else(|| Ok(endpoints.clone()), resolve)?));
+    let addresses = targets.map_or_else(|| Ok(endpoints.clone()), resolve)?;
 
     let (reports, received) = mpsc::channel(endpoints.len());
-    for (node, endpoint) in endpoints.into_iter().enumerate() {
-        let poller = Poller::new(endpoint, options.group.as_deref(), credentials.clone(), tls.clone());
+    let mut targets = Vec::new();
+    for (node, (endpoint, address)) in endpoints.into_iter().zip(addresses).enumerate() {
+        let requests = Requests::default();
+        targets.push(Target::new(endpoint.clone(), address, requests.clone()));
+        let poller = Poller::new(endpoint, requests, options.group.as_deref(), credentials.clone(), tls.clone());
         tokio::spawn(poller.run(node, reports.clone()));
     }
+    let router = Arc::new(Router::new(targets));
     let connections_max = connections_max(options.connections);
     tracing::info!(address = %own, connections_max, "listening");
     tokio::select! {
@@ -123,8 +132,10 @@ fn connections_max(wanted: u64) -> usize {
 }
 
 async fn accept(listener: TcpListener, router: &Arc<Router>, connections_max: usize) -> Infallible {
+    router.polled_all().await;
     let _ = timeout(STARTUP_WAIT, router.found_leader()).await;
-    let (places, mut warned_at) = (Arc::new(Semaphore::new(connections_max)), None::<Instant>);
+    let places = Arc::new(Semaphore::new(connections_max));
+    let mut warned_at = None::<Instant>;
     let mut warn = |message: String| {
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             warned_at = Some(Instant::now());

@@ -71,6 +71,11 @@ pub(crate) fn print(text: &str) {
     let _ = writeln!(io::stdout(), "{text}");
 }
 
+/// Like [`print()`], to stderr.
+pub(crate) fn print_progress(text: &str) {
+    let _ = writeln!(io::stderr(), "{text}");
+}
+
 fn log_panic(queue: &Queue, panic: &PanicHookInfo<'_>) {
     let mut message = format!("thread '{}' {panic}\n", std::thread::current().name().unwrap_or("<unnamed>"));
     let backtrace = Backtrace::capture();

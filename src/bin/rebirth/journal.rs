@@ -6,6 +6,7 @@ use bequest_harness::client::Succession;
 
 use super::clock::{Clock, Moment};
 use super::options::Step;
+use super::recovery::Recovered;
 use super::stored::Objects;
 
 /// One line of the journal.
@@ -15,6 +16,12 @@ pub(crate) struct Event {
     pub(crate) at: Moment,
     /// Its description.
     pub(crate) what: String,
+}
+
+impl Event {
+    fn line(&self) -> String {
+        format!("{:>7.2} s  {}", self.at.seconds(), self.what)
+    }
 }
 
 /// The period without an acknowledged write that one fault caused.
@@ -30,6 +37,8 @@ pub(crate) struct Outage {
     pub(crate) to: Moment,
     /// The timing of the failover, if there was one.
     pub(crate) succession: Option<Succession>,
+    /// What the new leader lacked, if there was a failover.
+    pub(crate) recovered: Option<Recovered>,
 }
 
 impl Outage {
@@ -72,11 +81,36 @@ pub(crate) struct StepRecord {
     pub(crate) failure: Option<String>,
 }
 
+impl StepRecord {
+    /// Its longest downtime, and what its new leaders have recovered.
+    fn summary(&self) -> String {
+        let downtime = self.outages.iter().map(Outage::downtime).max().unwrap_or_default();
+        let downtime = format!("downtime {:.1} ms", downtime.as_secs_f64() * 1e3);
+        let counts = self.outages.iter().filter_map(|outage| outage.recovered).map(Recovered::total);
+        match counts.sum::<u64>() {
+            0 => downtime,
+            entries => format!("{downtime}, entries recovered by new leaders {entries}"),
+        }
+    }
+}
+
+/// Which events are printed. The report has all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verbosity {
+    #[cfg(test)]
+    Silent,
+    /// Each later step gets one line, unless it fails.
+    FirstCycle,
+    Full,
+}
+
 /// The record of a run's events and steps.
 #[derive(Debug)]
 pub(crate) struct Journal {
     clock: Clock,
-    prints: bool,
+    verbosity: Verbosity,
+    /// The events from this one on have not been printed, because their step gets one line.
+    withheld_from: Option<usize>,
     /// The events, in order.
     pub(crate) events: Vec<Event>,
     /// The steps, in order.
@@ -90,9 +124,18 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Creates an empty journal. With `prints`, it also prints each event.
-    pub(crate) fn new(clock: Clock, prints: bool) -> Self {
-        Self { clock, prints, events: Vec::new(), steps: Vec::new(), snapshot: 0, rebirths: Vec::new(), store: None }
+    /// Creates an empty journal.
+    pub(crate) fn new(clock: Clock, verbosity: Verbosity) -> Self {
+        Self {
+            clock,
+            verbosity,
+            withheld_from: None,
+            events: Vec::new(),
+            steps: Vec::new(),
+            snapshot: 0,
+            rebirths: Vec::new(),
+            store: None,
+        }
     }
 
     /// Records that the group has this object store.
@@ -103,19 +146,27 @@ impl Journal {
 
     /// Records an event at the current time.
     pub(crate) fn log(&mut self, what: impl Into<String>) {
-        let (at, what) = (self.clock.now(), what.into());
-        if self.prints {
-            println!("{:>7.2} s  {what}", at.seconds());
+        let event = Event { at: self.clock.now(), what: what.into() };
+        if self.withheld_from.is_none() {
+            self.print(&event.line());
         }
-        self.events.push(Event { at, what });
+        self.events.push(event);
+    }
+
+    fn print(&self, line: &str) {
+        if matches!(self.verbosity, Verbosity::FirstCycle | Verbosity::Full) {
+            println!("{line}");
+        }
     }
 
     /// Begins a step.
     pub(crate) fn begin(&mut self, cycle: u64, step: Step) {
         let began = self.clock.now();
-        if self.prints {
-            println!();
+        let is_brief = cycle > 1 && self.verbosity == Verbosity::FirstCycle;
+        if !is_brief || self.steps.last().is_some_and(|last| last.cycle < cycle) {
+            self.print("");
         }
+        self.withheld_from = is_brief.then_some(self.events.len());
         self.log(format!("cycle {cycle}, step {}: {}", step.letter(), step.title()));
         let letter = step.letter();
         let record =
@@ -134,9 +185,17 @@ impl Journal {
     /// Ends the latest step.
     pub(crate) fn end(&mut self, failure: Option<String>) {
         let ended = self.clock.now();
+        let has_failed = failure.is_some();
         let step = self.step();
         step.ended = ended;
         step.failure = failure;
+        let summary = step.summary();
+        let Some(first) = self.withheld_from.take() else { return };
+        if has_failed {
+            self.events[first..].iter().for_each(|event| self.print(&event.line()));
+        } else {
+            self.print(&format!("{}; {summary}", self.events[first].line()));
+        }
     }
 
     /// All outages.

@@ -11,6 +11,7 @@ mod load;
 mod options;
 mod password;
 mod picture;
+mod recovery;
 mod register;
 mod report;
 mod schedule;
@@ -30,7 +31,7 @@ use bequest_harness::{data_folder, interruption};
 use clap::{CommandFactory, Parser};
 
 use clock::Clock;
-use journal::Journal;
+use journal::{Journal, Verbosity};
 use ledger::Ledger;
 use load::LoadSettings;
 use options::{Options, Step};
@@ -123,7 +124,8 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64, store: Option<&St
     for node in 0..2 {
         world.start(node)?;
     }
-    let mut journal = Journal::new(clock, true);
+    let verbosity = if options.verbose { Verbosity::Full } else { Verbosity::FirstCycle };
+    let mut journal = Journal::new(clock, verbosity);
     if let Some(store) = store {
         journal.use_store(store.url());
     }

@@ -10,7 +10,7 @@ use clap::Parser;
 ///
 /// Starts a private ZooKeeper ensemble and two `bequest serve` processes. Clients write and read through the HTTP API while the
 /// steps run. Exits with 0 only if no acknowledged write was lost, no read was stale, the cluster recovered from every
-/// step, and step f showed a rebirth from a snapshot plus a WAL tail.
+/// step, A recovered B's writes from ZooKeeper in step c, and step f showed a rebirth from a snapshot plus a WAL tail.
 #[derive(Clone, Parser)]
 #[command(name = "rebirth", version, after_help = STEPS_HELP)]
 pub(crate) struct Options {
@@ -23,6 +23,9 @@ pub(crate) struct Options {
     /// Steps of each cycle, in order.
     #[arg(long, value_delimiter = ',', default_value = "a,b,c,d,e,f,g,h,i,j")]
     pub(crate) steps: Vec<Step>,
+    /// Prints every event of every cycle. By default, each step after the first cycle gets one line.
+    #[arg(long)]
+    pub(crate) verbose: bool,
     /// Writes the results as JSON to this file.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,

@@ -76,10 +76,17 @@ mod tests {
     #[test]
     fn the_picture_names_each_fault_with_its_downtime_and_admits_a_failure() {
         let clock = Clock::start();
-        let mut journal = Journal::new(clock, false);
+        let mut journal = Journal::new(clock, crate::journal::Verbosity::Silent);
         journal.begin(1, Step::F);
         let (from, to) = (Moment(1_000_000), Moment(51_000_000));
-        journal.step().outages.push(Outage { kind: "f: <disks> deleted", fault: from, from, to, succession: None });
+        journal.step().outages.push(Outage {
+            kind: "f: <disks> deleted",
+            fault: from,
+            from,
+            to,
+            succession: None,
+            recovered: None,
+        });
         journal.end(Some("not served".to_owned()));
         let svg = svg(&Summary::new(&journal, &Ledger::new(clock, 1, 1), 1, 7), &journal, &[from, to]);
         assert!(svg.contains(">&lt;disks&gt; deleted: 50 ms<") && svg.contains(">FAILED: 0 writes"), "{svg}");

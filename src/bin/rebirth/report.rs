@@ -86,11 +86,11 @@ mod tests {
     #[test]
     fn the_report_needs_nothing_from_elsewhere_and_shows_every_outage() {
         let clock = Clock::start();
-        let mut journal = Journal::new(clock, false);
+        let mut journal = Journal::new(clock, crate::journal::Verbosity::Silent);
         journal.begin(1, Step::F);
         let kind = "f: both <disks> deleted";
         let (from, to) = (Moment(1_000_000), Moment(51_000_000));
-        journal.step().outages.push(Outage { kind, fault: from, from, to, succession: None });
+        journal.step().outages.push(Outage { kind, fault: from, from, to, succession: None, recovered: None });
         journal.end(None);
         let summary = Summary::new(&journal, &Ledger::new(clock, 1, 1), 1, 7);
         let html = html(&summary, &journal, &[from, to]);

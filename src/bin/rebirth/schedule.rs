@@ -8,13 +8,14 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use bequest_harness::client::{Client, Status, Succession};
-use bequest_harness::Mode;
+use bequest_harness::{HttpClient, Mode};
 
 use super::clock::Moment;
 use super::journal::{Journal, Outage, Rebirth};
 use super::ledger::Ledger;
 use super::load::{fill, Load, LoadSettings, Loader};
 use super::options::{Options, Step};
+use super::recovery::Recovered;
 use super::stored::Stored;
 use super::summary::{bytes, objects_text};
 use super::value::{FILLER_BYTES, PADDING};
@@ -41,6 +42,10 @@ const ZOOKEEPER_POLL: Duration = Duration::from_millis(200);
 pub(crate) struct Run<W> {
     world: W,
     kv: Client,
+    http: HttpClient,
+    /// What each node's process had recovered when that was last reported.
+    recovered: [Recovered; 2],
+    has_shown_zookeeper: bool,
     verifier: Verifier,
     ledger: Arc<Ledger>,
     journal: Journal,
@@ -70,6 +75,9 @@ impl<W: World> Run<W> {
         Self {
             world,
             kv: Client::new(STATUS_TIMEOUT),
+            http: HttpClient::new(STATUS_TIMEOUT),
+            recovered: Default::default(),
+            has_shown_zookeeper: false,
             verifier: Verifier::new(options.patience),
             ledger,
             journal,
@@ -217,10 +225,26 @@ impl<W: World> Run<W> {
         let alone = self.ledger.clock().now();
         self.acknowledged_since(alone, ALONE_ACKS, self.patience).await?;
         let fault = self.kill(second, "B, which committed alone").await?;
+        self.show_zookeeper_once().await?;
         self.restart(first)?;
         self.wait_for_failover("c: B killed, A returns alone", fault).await?;
+        let recovered = self.journal.step().outages.last().and_then(|outage| outage.recovered);
+        ensure!(recovered.is_none_or(|it| it.total() > 0), "A has recovered none of B's writes from ZooKeeper");
         self.verify_leader().await?;
         self.restart(second)
+    }
+
+    /// Neither node may be running.
+    async fn show_zookeeper_once(&mut self) -> Result<()> {
+        if std::mem::replace(&mut self.has_shown_zookeeper, true) {
+            return Ok(());
+        }
+        let stored = self.stored().await?;
+        self.journal.log("no node lives, and ZooKeeper holds:");
+        for line in stored.lines() {
+            self.journal.log(format!("    {line}"));
+        }
+        Ok(())
     }
 
     async fn both_killed(&mut self) -> Result<()> {
@@ -283,7 +307,8 @@ impl<W: World> Run<W> {
         self.world.wipe(1)?;
         self.journal.log("killed both nodes and deleted both disks");
         // With both nodes down, this is all that they can recover from.
-        let Stored { snapshot, wal_first, objects } = self.stored().await?;
+        self.show_zookeeper_once().await?;
+        let Stored { snapshot, wal_first, objects, .. } = self.stored().await?;
         let acknowledged = self.ledger.index_max();
         let held = match objects {
             Some(objects) => {
@@ -422,6 +447,7 @@ impl<W: World> Run<W> {
 
     fn restart(&mut self, node: usize) -> Result<()> {
         self.world.start(node)?;
+        self.recovered[node] = Recovered::default();
         self.journal.log(format!("started node {}", self.id(node)));
         Ok(())
     }
@@ -447,19 +473,27 @@ impl<W: World> Run<W> {
         let mut line = format!("serving after {:.1} ms of downtime; leader is node {id}", downtime.as_secs_f64() * 1e3);
         let is_new = |status: &Status| term.is_some_and(|term| status.term > term);
         let succession = self.status(leader).await.filter(is_new).map(|status| status.succession);
-        if let Some(Succession { entries, bytes: replayed, detect_us, seal_us, read_us, replay_us, stand_us }) =
-            succession
-        {
-            line += &format!(", replayed {entries} entries, {}", bytes(replayed));
-            let [detect, seal, read, replay, stand] =
-                [detect_us, seal_us, read_us, replay_us, stand_us].map(|us| us as f64 / 1e3);
-            line += &format!(
-                " (detect {detect:.1}, seal {seal:.1}, read {read:.1}, replay {replay:.1}, first commit {stand:.1} ms)"
-            );
-        }
+        line.extend(succession.map(phases_text));
         self.journal.log(line);
-        self.journal.step().outages.push(Outage { kind, fault, from, to, succession });
+        let is_failover = term == Some(0) || succession.is_some();
+        let recovered = if is_failover { self.take_recovered(leader).await? } else { None };
+        if let Some(recovered) = recovered {
+            self.journal.log(recovered.text(id, "the former leader's WAL"));
+        }
+        self.journal.step().outages.push(Outage { kind, fault, from, to, succession, recovered });
         Ok(())
+    }
+
+    /// What a node has recovered since it started, or since the last call.
+    async fn take_recovered(&mut self, node: usize) -> Result<Option<Recovered>> {
+        let started = Instant::now();
+        let total = loop {
+            match Recovered::read(&self.http, self.address(node).http).await {
+                Err(_) if started.elapsed() < self.patience => tokio::time::sleep(POLL).await,
+                result => break result?,
+            }
+        };
+        Ok(total.map(|total| total.since(std::mem::replace(&mut self.recovered[node], total))))
     }
 
     /// Waits until a write that began after `moment` was acknowledged.
@@ -494,6 +528,9 @@ impl<W: World> Run<W> {
         for node in 0..2 {
             verified += self.verifier.own_state(&self.ledger, self.address(node)).await?;
             self.world.check()?;
+            if let Some(recovered) = self.take_recovered(node).await?.filter(|it| it.total() > 0) {
+                self.journal.log(recovered.text(self.id(node), "the WAL"));
+            }
         }
         self.verified(verified, "on the leader and in both nodes' local state")
     }
@@ -559,6 +596,13 @@ impl<W: World> Run<W> {
     fn id(&self, node: usize) -> u64 {
         self.address(node).id
     }
+}
+
+fn phases_text(failover: Succession) -> String {
+    let Succession { detect_us, seal_us, read_us, replay_us, stand_us, .. } = failover;
+    let [detect, seal, read, replay, stand] =
+        [detect_us, seal_us, read_us, replay_us, stand_us].map(|us| us as f64 / 1e3);
+    format!(" (detect {detect:.1}, seal {seal:.1}, read {read:.1}, replay {replay:.1}, first commit {stand:.1} ms)")
 }
 
 fn snapshot_text(index: u64) -> String {

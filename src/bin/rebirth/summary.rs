@@ -187,11 +187,11 @@ mod tests {
         let (number, _) = ledger.register_write_began(0, 0);
         ledger.register_write_acknowledged(0, 0, number, 1);
         ledger.write_unknown();
-        let mut journal = Journal::new(clock, false);
+        let mut journal = Journal::new(clock, crate::journal::Verbosity::Silent);
         journal.begin(1, Step::A);
         for ms in [10, 40, 20] {
             let (from, to) = (Moment(0), Moment(ms * 1_000_000));
-            journal.step().outages.push(Outage { kind: "a", fault: from, from, to, succession: None });
+            journal.step().outages.push(Outage { kind: "a", fault: from, from, to, succession: None, recovered: None });
         }
         journal.end(None);
         let summary = Summary::new(&journal, &ledger, 1, 7);
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn a_failed_step_is_a_failure_though_nothing_was_lost() {
         let clock = Clock::start();
-        let mut journal = Journal::new(clock, false);
+        let mut journal = Journal::new(clock, crate::journal::Verbosity::Silent);
         journal.begin(1, Step::F);
         journal.end(Some("not served".to_owned()));
         let summary = Summary::new(&journal, &Ledger::new(clock, 1, 1), 0, 7);

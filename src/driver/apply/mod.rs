@@ -9,6 +9,7 @@ mod hosted;
 mod job;
 mod pool;
 mod safekeeping;
+mod upload;
 mod worker;
 
 pub(crate) use change_log::{ChangeLog, Page};

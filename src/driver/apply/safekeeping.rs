@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use bequest_recovery::backup::{FileWriter, Marks, Metadata, Survivor};
 use bequest_recovery::record::Uuid;
+use bequest_storage::SyncingWriter;
 use prost::Message;
 
 use crate::driver::disk::DiskJob;
-use crate::driver::report_file::ReportFile;
+use crate::driver::report_file::diverged_path;
 use crate::replica::output::GroupDetails;
 use crate::replica::safeguard::Safeguard;
 use crate::state_machine::applier::{Applier, SnapshotStream};
@@ -30,12 +31,11 @@ pub(crate) enum Occasion {
 /// Where a replica's copies go, and the group that they describe.
 #[derive(Debug)]
 pub(crate) struct Safekeeping {
-    dir: PathBuf,
+    data_dir: PathBuf,
     node: u64,
     metadata: Metadata,
     diverged_at: Option<u64>,
     marks: Option<Marks>,
-    is_reported: bool,
     safeguard: Option<Safeguard>,
     saves_at_stop: Option<u64>,
 }
@@ -43,31 +43,18 @@ pub(crate) struct Safekeeping {
 impl Safekeeping {
     pub(crate) fn new(data_dir: &Path, node: u64, metadata: Metadata) -> Self {
         Self {
-            dir: data_dir.join("diverged"),
+            data_dir: data_dir.to_owned(),
             node,
             metadata,
             diverged_at: None,
             marks: None,
-            is_reported: false,
             safeguard: None,
             saves_at_stop: None,
         }
     }
 
     fn path(&self, suffix: &str) -> PathBuf {
-        // A name can be reused by another group, whose indexes begin again.
-        let uuid = String::from_iter(self.metadata.uuid.iter().take(4).map(|byte| format!("{byte:02x}")));
-        self.dir.join(format!("{}.{uuid}.{suffix}", self.metadata.name))
-    }
-
-    pub(crate) fn report_file(&self) -> ReportFile {
-        ReportFile(self.path("report"))
-    }
-
-    /// Returns the job that removes the [`ReportFile`], if the details show that the report has ended.
-    pub(crate) fn track_reports(&mut self, details: &GroupDetails) -> Option<DiskJob> {
-        let was_reported = std::mem::replace(&mut self.is_reported, details.is_reported);
-        (was_reported && !self.is_reported).then(|| DiskJob::EndReport(self.report_file()))
+        diverged_path(&self.data_dir, &self.metadata.name, &self.metadata.uuid, suffix)
     }
 
     /// Returns whether the details show a new divergence.
@@ -167,7 +154,7 @@ impl StateCopy {
         fs::create_dir_all(dir)?;
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(partial)?;
         let survivor = Some(Survivor { node: self.node, committed: view.applied() });
-        let mut writer = FileWriter::new(BufWriter::new(file.try_clone()?), view.applied())?;
+        let mut writer = FileWriter::new(BufWriter::new(SyncingWriter::new(&file)), view.applied())?;
         view.write_to(&mut |chunk| writer.chunk(&chunk).map_err(|error| MachineError::new(error.to_string())))
             .map_err(io::Error::other)?;
         writer.marked(self.marks).finish(&Metadata { survivor, ..self.metadata.clone() })?;

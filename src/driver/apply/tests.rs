@@ -1,5 +1,5 @@
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bequest_recovery::entry::Entry;
@@ -16,9 +16,11 @@ use crate::driver::inbox::tests::{inbox, Waiting};
 use crate::driver::inbox::Input;
 use crate::error::ReadError;
 use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent, Token};
+use crate::replica::input::MachineReport;
 use crate::state_machine::applier::Answer;
-use crate::state_machine::traits::{MachineError, Restore, Snapshot, StateMachine};
+use crate::state_machine::traits::{MachineError, ProgressProbe, Restore, Snapshot, StateMachine};
 
+mod snapshots;
 mod threads;
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -33,6 +35,8 @@ struct Register {
     leading: Arc<AtomicBool>,
     /// While this is locked, snapshots and the query `GATE` block.
     gate: Arc<Mutex<()>>,
+    /// If set, snapshots have a probe, which reports each call here, and then blocks while `gate` is locked.
+    probed: Arc<OnceLock<Sender<()>>>,
 }
 
 #[expect(clippy::disallowed_methods, reason = "a slow machine is what is tested")]
@@ -78,6 +82,16 @@ impl Snapshot for Register {
         let written = (0..10).try_for_each(|_| chunk(self.value.clone()));
         drop(self.gate.lock());
         written
+    }
+
+    fn progress(&self) -> Option<ProgressProbe> {
+        let probed = self.probed.get()?.clone();
+        let gate = self.gate.clone();
+        Some(Box::new(move || {
+            probed.send(()).ok()?;
+            drop(gate.lock());
+            Some(1)
+        }))
     }
 }
 
@@ -152,7 +166,8 @@ impl Bench {
         let event = match self.inputs.recv_timeout(wait)? {
             Input::Event(Event::Machine(GROUP, event)) => event,
             Input::MachineFailed(GROUP, error) => return Some(format!("stop: {error}")),
-            Input::Machine(GROUP, crate::replica::input::MachineReport::Worked(..)) => return self.next_within(wait),
+            Input::Machine(GROUP, MachineReport::Worked(..)) => return self.next_within(wait),
+            Input::Machine(GROUP, MachineReport::SnapshotProgress) => return Some("progress".to_owned()),
             _ => panic!("a machine tells nothing else"),
         };
         Some(match event {
@@ -306,7 +321,7 @@ fn a_state_that_gives_no_view_because_it_is_unreadable_is_reported_as_corrupt() 
     drop(bench.apply(1, b"rotten"));
     bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1, compresses: false });
     let mut inputs = std::iter::from_fn(|| bench.inputs.recv_timeout(LIMIT));
-    assert!(inputs.any(|input| matches!(input, Input::Machine(_, crate::replica::input::MachineReport::Corrupt(_)))));
+    assert!(inputs.any(|input| matches!(input, Input::Machine(_, MachineReport::Corrupt(_)))));
 }
 
 #[test]

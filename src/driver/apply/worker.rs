@@ -1,7 +1,7 @@
 //! Executes the jobs of one state machine, in order.
 //!
 //! A restore consumes chunks while the old state remains intact, unless it [replays](replay) a backup. Each snapshot is
-//! written and compressed on its own thread, as fast as the core grants credit.
+//! written on [its own thread](super::upload), and begins only once the previous one has ended.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -12,7 +12,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::vec::IntoIter;
 
-use bequest_recovery::unstable::compress;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
 use tokio::sync::watch;
@@ -21,6 +20,7 @@ use super::activity::Activity;
 use super::change_log::{ChangeLog, Recorder};
 use super::job::{MachineJob, ProposeAnswer};
 use super::safekeeping::{Occasion, StateCopy};
+use super::upload::{report_failure, ChunkSender};
 use crate::busy::Busy;
 use crate::driver::inbox::{Inbox, Input};
 use crate::driver::sync::lock;
@@ -28,9 +28,8 @@ use crate::driver::ticket::{Applied, Served};
 use crate::error::{GroupError, ReadError};
 use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent};
 use crate::replica::input::{MachineReport, TICK_INTERVAL};
-use crate::state_machine::applier::{Applier, SnapshotStream};
+use crate::state_machine::applier::Applier;
 use crate::state_machine::replay::{self, Interruption, Piece};
-use crate::state_machine::traits::MachineError;
 use crate::state_machine::version::FIRST_VERSION;
 
 // Queued jobs are merged up to this many entries, which bounds the latency of the first.
@@ -84,6 +83,10 @@ pub(super) struct Worker {
     replaced_index: Option<u64>,
     // Snapshot threads, including abandoned ones. They still use the state machine's storage.
     writers: Vec<JoinHandle<()>>,
+    // Shared with the thread of the last upload, while that has a view or a copy of the state.
+    copying: Arc<()>,
+    // The `SnapshotTake` that waits for that thread. Each poll tries it again.
+    postponed: Option<MachineJob>,
     activity: Activity,
     commit_time: Duration,
     totals: Applied,
@@ -131,12 +134,11 @@ impl Shared {
 
 impl Worker {
     pub(super) fn new(group: GroupNumber, inbox: Inbox, jobs: Receiver<MachineJob>, shared: Arc<Shared>) -> Self {
-        let (next, writers) = (VecDeque::new(), Vec::new());
         Self {
             group,
             inbox,
             jobs,
-            next,
+            next: VecDeque::new(),
             joined: false,
             ready: None,
             time_to_deadline: None,
@@ -145,7 +147,9 @@ impl Worker {
             leads: false,
             poll_deferred: false,
             replaced_index: None,
-            writers,
+            writers: Vec::new(),
+            copying: Arc::default(),
+            postponed: None,
             activity: Activity::default(),
             commit_time: Duration::ZERO,
             totals: Applied::default(),
@@ -171,6 +175,9 @@ impl Worker {
                     poll_pending.store(false, Ordering::Release);
                     self.report_ready(applier);
                     self.report_activity(applier);
+                    if let Some(job) = self.postponed.take() {
+                        self.next.push_front(job);
+                    }
                 }
                 MachineJob::Save(copy) => {
                     // Nothing that is queued may replace a state without a copy.
@@ -344,22 +351,23 @@ impl Worker {
 
     fn take_snapshot(&mut self, applier: &mut Applier, upload: u64, credit: u32, compresses: bool) {
         *lock(&self.shared.upload) = None;
+        // An abandoned copy cannot be interrupted, and the disk may have room for only one.
+        if Arc::strong_count(&self.copying) > 1 {
+            self.postponed = Some(MachineJob::SnapshotTake { upload, credit, compresses });
+            return;
+        }
+        self.postponed = None;
         let stream = match applier.snapshot() {
             Ok(stream) => stream,
-            Err(error) => return snapshot_failed(&self.inbox, self.group, upload, &error),
+            Err(error) => return report_failure(&self.inbox, self.group, upload, &error),
         };
         self.report(MachineEvent::SnapshotTaken { upload, applied: stream.applied() });
-        self.activity.watch_snapshot(stream.progress());
         let (sender, credits) = crossbeam_channel::unbounded();
         let _ = sender.send(credit);
         // Set this before the thread starts, because more credit may arrive as soon as the first chunk is sent.
         *lock(&self.shared.upload) = Some(Upload { number: upload, credit: sender });
-        let (group, inbox) = (self.group, self.inbox.clone());
-        let spawned = std::thread::Builder::new()
-            .name("snapshot".into())
-            .spawn(move || send_chunks(stream, upload, compresses, group, &inbox, &credits));
-        match spawned {
-            // The thread exits after the last chunk, or when it needs credit after being abandoned.
+        let chunks = ChunkSender { group: self.group, inbox: self.inbox.clone(), upload, compresses, credits };
+        match chunks.spawn(stream, self.copying.clone()) {
             Ok(writer) => {
                 self.writers.retain(|writer| !writer.is_finished());
                 self.writers.push(writer);
@@ -371,7 +379,10 @@ impl Worker {
         }
     }
 
-    fn abandon(&self, upload: u64) {
+    fn abandon(&mut self, upload: u64) {
+        if matches!(self.postponed, Some(MachineJob::SnapshotTake { upload: waiting, .. }) if waiting == upload) {
+            self.postponed = None;
+        }
         lock(&self.shared.upload).take_if(|current| current.number == upload);
     }
 
@@ -379,7 +390,9 @@ impl Worker {
     pub(super) fn restore(&mut self, applier: &mut Applier, restore: u64) {
         // A change of leadership is delivered after the restore has released the state machine.
         let mut leading = None;
-        let (before, mut has_chunk, mut is_disturbed) = (applier.applied(), false, false);
+        let before = applier.applied();
+        let mut has_chunk = false;
+        let mut is_disturbed = false;
         let loaded = replay::load(applier, &mut || {
             if std::mem::replace(&mut has_chunk, true) {
                 self.report(MachineEvent::RestoreTook { restore });
@@ -527,7 +540,7 @@ impl Worker {
     fn report_activity(&mut self, applier: &mut Applier) {
         self.report_digests(applier, 1);
         let work = self.activity.take_work(*lock(&self.shared.state_bytes));
-        for report in work.into_iter().chain(self.activity.take_snapshot_progress()) {
+        if let Some(report) = work {
             self.inbox.put(Input::Machine(self.group, report));
         }
     }
@@ -556,48 +569,4 @@ fn encode_index(index: u64) -> Bytes {
 
 pub(super) fn restoring_now() -> ReadError {
     Busy::Restoring.into()
-}
-
-fn send_chunks(
-    stream: SnapshotStream,
-    upload: u64,
-    compresses: bool,
-    group: GroupNumber,
-    inbox: &Inbox,
-    credits: &Receiver<u32>,
-) {
-    let report = |event| inbox.event(Event::Machine(group, event));
-    let mut credit = 0u64;
-    let mut abandoned = false;
-    let written = stream.write_to(&mut |chunk| {
-        // This comes before the wait for credit, so that it overlaps with the upload of earlier chunks.
-        let compressed = compresses.then(|| compress(&chunk)).flatten();
-        while credit == 0 {
-            match credits.recv() {
-                Ok(more) => credit += u64::from(more),
-                Err(_) => {
-                    abandoned = true;
-                    return Err(MachineError::new("snapshot abandoned"));
-                }
-            }
-        }
-        credit -= 1;
-        inbox.put(match compressed {
-            Some(compressed) => Input::Machine(group, MachineReport::CompressedChunk { upload, chunk, compressed }),
-            None => Input::Event(Event::Machine(group, MachineEvent::SnapshotChunk { upload, chunk })),
-        });
-        Ok(())
-    });
-    match written {
-        Ok(()) => report(MachineEvent::SnapshotEnd { upload }),
-        Err(_) if abandoned => {}
-        Err(error) => snapshot_failed(inbox, group, upload, &error),
-    }
-}
-
-fn snapshot_failed(inbox: &Inbox, group: GroupNumber, upload: u64, error: &MachineError) {
-    if error.is_unreadable() {
-        inbox.put(Input::Machine(group, MachineReport::Corrupt(error.to_string())));
-    }
-    inbox.event(Event::Machine(group, MachineEvent::SnapshotFailed { upload, message: error.to_string() }));
 }

@@ -53,7 +53,7 @@ pub(crate) enum DiskJob {
     Identity(Uuid),
     /// Stores the part of a group's notes that a rescue needs.
     Marks(Uuid, Vec<u8>),
-    EndReport(super::report_file::ReportFile),
+    EndReport(Arc<super::report_file::ReportFile>, u64),
     Persist(GroupNumber, Box<Persist>),
     Fetch {
         group: GroupNumber,
@@ -150,7 +150,7 @@ impl Writer {
                 DiskJob::Identity(cluster) => {
                     self.store.set_identity(Identity { cluster: cluster.0, node: self.node })?;
                 }
-                DiskJob::EndReport(file) => file.remove(),
+                DiskJob::EndReport(file, ended) => file.remove(ended),
                 DiskJob::Marks(group, bytes) => self.store.set_marks(group.0, &bytes)?,
                 DiskJob::Persist(group, persist) => next = self.write(group, persist, jobs)?,
                 DiskJob::Fetch { group, low, high } => self.fetch(group, low, high)?,

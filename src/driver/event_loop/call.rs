@@ -1,5 +1,6 @@
 //! Requests from the API to the event loop.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use bequest_recovery::record::Uuid;
@@ -8,9 +9,11 @@ use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
 use crate::driver::apply::{Machine, ProposeAnswer, ReadAnswer, Safekeeping};
 use crate::driver::monitor::publisher::Publisher;
+use crate::driver::report_file::ReportFile;
 use crate::error::RebuildError;
 use crate::replica::event::{GroupNumber, LocalGroup};
 use crate::replica::input::GroupInput;
+use crate::replica::report_custody::FiledReport;
 use crate::replica::MemberLink;
 use crate::state_machine::audit::SessionAudit;
 
@@ -58,7 +61,7 @@ pub(crate) enum Call {
     },
     ReportCorruption {
         group: GroupNumber,
-        cause: String,
+        report: FiledReport,
     },
     Join(Box<Join>),
     /// Forgets a stopped replica. Answered once the local log has all its writes.
@@ -91,8 +94,9 @@ pub(crate) struct Join {
     pub(crate) machine: Machine,
     pub(crate) status: Publisher,
     pub(crate) safekeeping: Safekeeping,
-    /// The cause of a corruption report from before this join.
-    pub(crate) report: Option<String>,
+    pub(crate) report_file: Arc<ReportFile>,
+    /// A corruption report from before this join.
+    pub(crate) report: Option<FiledReport>,
     pub(crate) is_candidate: bool,
     pub(crate) uses_time: bool,
 }

@@ -12,11 +12,13 @@ use crate::driver::apply::{Machine, MachineJob, Occasion, ReadAnswer, Safekeepin
 use crate::driver::disk::DiskJob;
 use crate::driver::monitor::notice_log::NoticeLog;
 use crate::driver::monitor::publisher::Publisher;
+use crate::driver::report_file::ReportFile;
 use crate::error::{GroupError, NodeError};
 use crate::replica::event::{Effect, Event, GroupNumber, MachineEvent, Now, Persist};
 use crate::replica::input::{GroupInput, Input, MachineReport};
 use crate::replica::notice::Notice;
 use crate::replica::output::GroupDetails;
+use crate::replica::report_custody::{FiledReport, ReportCustody};
 use crate::replica::status::{GroupStatus, ReasonCode};
 use crate::state_machine::audit::SessionAudit;
 
@@ -39,6 +41,8 @@ struct Group {
     audit: Option<SessionAudit>,
     catch_up: CatchUp,
     safekeeping: Safekeeping,
+    report_file: Arc<ReportFile>,
+    reports: ReportCustody,
     /// The state was empty at the join, so it may exist in memory only.
     may_be_volatile: bool,
     compresses_chunks: bool,
@@ -46,8 +50,13 @@ struct Group {
 
 impl Groups {
     pub(super) fn new(compare_digests: bool) -> Self {
-        let (queries, groups, notice_log) = Default::default();
-        Self { queries, query_group: GroupNumber(0), groups, notice_log, compare_digests }
+        Self {
+            queries: Default::default(),
+            query_group: GroupNumber(0),
+            groups: Default::default(),
+            notice_log: Default::default(),
+            compare_digests,
+        }
     }
 
     pub(super) fn numbers(&self) -> impl Iterator<Item = GroupNumber> + '_ {
@@ -66,6 +75,7 @@ impl Groups {
             machine,
             status,
             safekeeping,
+            report_file,
             report,
             is_candidate,
             uses_time,
@@ -74,7 +84,8 @@ impl Groups {
         inputs.push(Event::Join { group, name, local, applied }.into());
         inputs.push(Input::Group(group, GroupInput::Expect(uuid)));
         inputs.push(Input::Machine(group, MachineReport::Supports(machine.declared().versions.clone())));
-        inputs.extend(report.map(|cause| Input::Machine(group, MachineReport::ReportedCorrupt(cause))));
+        let mut reports = ReportCustody::default();
+        inputs.extend(report.map(|report| Input::Machine(group, reports.found(report))));
         if uses_time {
             inputs.push(Input::Group(group, GroupInput::UseTime));
         }
@@ -94,6 +105,8 @@ impl Groups {
             audit,
             catch_up: CatchUp::default(),
             safekeeping,
+            report_file,
+            reports,
             may_be_volatile: applied == 0,
             compresses_chunks: false,
         };
@@ -103,6 +116,12 @@ impl Groups {
 
     pub(super) fn release(&mut self, number: GroupNumber) {
         self.groups.remove(&number);
+    }
+
+    /// Returns the input for an application's corruption report. Without a replica, the next join finds its file.
+    pub(super) fn take_report(&mut self, number: GroupNumber, report: FiledReport) -> Option<Input> {
+        let group = self.groups.get_mut(&number)?;
+        Some(Input::Machine(number, group.reports.made(report)))
     }
 
     pub(super) fn machine_failed(&mut self, number: GroupNumber, error: GroupError) {
@@ -128,7 +147,9 @@ impl Groups {
         for (number, details) in details {
             let Some(group) = self.groups.get_mut(number) else { continue };
             writes.extend(group.safekeeping.store_marks(details));
-            writes.extend(group.safekeeping.track_reports(details));
+            if let Some(ended) = group.reports.release(details) {
+                writes.push(DiskJob::EndReport(group.report_file.clone(), ended));
+            }
             if group.safekeeping.observe(details) {
                 group.save(Occasion::Found);
             }

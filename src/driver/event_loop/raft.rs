@@ -34,7 +34,7 @@ use crate::driver::sandbox::Sandbox;
 use crate::driver::store::Stores;
 use crate::error::NodeError;
 use crate::replica::event::{Config, Effect, Event, GroupNumber, LinkEvent, NodeId, Now};
-use crate::replica::input::{GroupInput, Input as CoreInput, MachineReport};
+use crate::replica::input::{GroupInput, Input as CoreInput};
 use crate::replica::output::GroupDetails;
 use crate::replica::{Core, Options};
 use crate::wire::handshake::Identity;
@@ -319,9 +319,7 @@ impl EventLoop<'_> {
                 let token = self.callers.add_rebuild(answer);
                 self.inputs.push(CoreInput::Group(group, GroupInput::Rebuild(token)));
             }
-            Call::ReportCorruption { group, cause } => {
-                self.inputs.push(CoreInput::Machine(group, MachineReport::ReportedCorrupt(cause)));
-            }
+            Call::ReportCorruption { group, report } => self.inputs.extend(self.groups.take_report(group, report)),
             Call::Join(join) => {
                 self.writes.extend(join.local.as_ref().map(|local| DiskJob::Attach(join.group, local.uuid)));
                 self.watchdog.add_group(&self.groups.join(*join, &mut self.inputs));

@@ -9,7 +9,7 @@ use super::latency::latency_histogram;
 use crate::replica::status::{FailoverCause, GroupStatus, Mode, Role, SuccessionReport};
 
 const RECENT_MAX: usize = 16;
-const CAUSES: [FailoverCause; 7] = [
+const CAUSES: [FailoverCause; 8] = [
     FailoverCause::Transfer,
     FailoverCause::Vacant,
     FailoverCause::LeaderDied,
@@ -17,6 +17,7 @@ const CAUSES: [FailoverCause; 7] = [
     FailoverCause::LeaderSilent,
     FailoverCause::LeaderStalled,
     FailoverCause::NearZooKeeper,
+    FailoverCause::CandidateRestoring,
 ];
 
 /// A change of leader, as this node saw it.

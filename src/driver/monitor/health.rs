@@ -118,7 +118,7 @@ mod tests {
             (Ok, Some(800), true, CoreStalled),
             (Stopped, None, true, Stopped),
         ] {
-            let reported = Status { reason_code, state_bytes, ..Status::starting(1000) };
+            let reported = Status { reason_code, state_bytes, ..Status::starting(crate::Uuid([7; 16]), 1000) };
             assert_eq!(Observations { core_stalled, ..Observations::new(reported) }.status().reason_code, expected);
         }
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use bequest_recovery::record::Uuid;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{watch, Notify};
 
@@ -34,8 +35,8 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    pub(crate) fn new(name: &str, state_bytes_limit: u64) -> Self {
-        let observations = Observations::new(Status::starting(state_bytes_limit));
+    pub(crate) fn new(name: &str, uuid: Uuid, state_bytes_limit: u64) -> Self {
+        let observations = Observations::new(Status::starting(uuid, state_bytes_limit));
         Self {
             name: name.to_owned(),
             size_warned: AtomicBool::new(false),
@@ -112,16 +113,21 @@ impl Publisher {
         }
         let known = self.sender.borrow().reported.version;
         if details.version > known {
-            let (group, version) = (self.name.as_str(), details.version);
+            let group = self.name.as_str();
+            let version = details.version;
             tracing::info!(group, version, "state machine reached a new version");
         }
         self.sender.send_if_modified(|current| {
             if let Some((level, limits)) = &details.level_and_limits {
                 current.reported.state_bytes_limit = limits.state_bytes;
-                (current.reported.level, current.reported.limits) = (*level, limits.clone());
+                current.reported.level = *level;
+                current.reported.limits = limits.clone();
             }
-            (current.version_min, current.reported.version_hold) = (details.version_min, details.version_hold);
-            (current.marks, current.service) = (details.marks, details.service);
+            current.version_min = details.version_min;
+            current.reported.version_hold = details.version_hold;
+            current.marks = details.marks;
+            current.service = details.service;
+            current.reported.recovered = details.recovered;
             current.bottleneck.clone_from(&details.bottleneck);
             [current.reported.zk_bytes_per_second, current.reported.zk_transactions_per_second] = details.rate_caps;
             if let Some(members) = &details.members {

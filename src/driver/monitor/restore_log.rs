@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::replica::status::{RestoreProgress, StoreStatus};
+use crate::replica::status::{RestorePhase, RestoreProgress, StoreStatus};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -22,6 +22,7 @@ pub(super) enum Line {
     Began { total_bytes: u64 },
     Progress { progress: RestoreProgress, mib_per_second: u64 },
     Waiting { progress: RestoreProgress, cause: String },
+    Installing { elapsed: Duration },
     Ended { took: Duration },
 }
 
@@ -38,6 +39,9 @@ impl RestoreLog {
         };
         let elapsed = Some(now - previous.logged_at).filter(|elapsed| *elapsed >= INTERVAL)?;
         self.0 = Some(Running { began: previous.began, ..latest });
+        if progress.phase == RestorePhase::Installing {
+            return Some(Line::Installing { elapsed: now - previous.began });
+        }
         // A restore starts again from zero if it falls back to an older snapshot.
         let mib = progress.done_bytes.saturating_sub(previous.logged_bytes) as f64 / f64::from(1 << 20);
         // A store that refuses only writes does not delay a restore.
@@ -53,12 +57,25 @@ impl Line {
         match self {
             Self::Began { total_bytes } => tracing::info!(group, store, total_bytes, "restore began"),
             Self::Progress { progress, mib_per_second } => {
-                let RestoreProgress { done_bytes, total_bytes } = progress;
+                let RestoreProgress { done_bytes, total_bytes, phase } = progress;
                 let percent = progress.percent();
-                tracing::info!(group, percent, done_bytes, total_bytes, mib_per_second, "restoring");
+                tracing::info!(
+                    group,
+                    phase = phase.as_str(),
+                    percent,
+                    done_bytes,
+                    total_bytes,
+                    mib_per_second,
+                    "restoring"
+                );
             }
             Self::Waiting { progress, cause } => {
                 tracing::warn!(group, store, percent = progress.percent(), cause, "restore is waiting for the store");
+            }
+            Self::Installing { elapsed } => {
+                let phase = RestorePhase::Installing.as_str();
+                let elapsed = format!("{elapsed:.0?}");
+                tracing::info!(group, phase, %elapsed, "restoring: the state machine is verifying and installing the snapshot");
             }
             Self::Ended { took } => tracing::info!(group, took = format_args!("{took:.1?}"), "restore ended"),
         }
@@ -88,6 +105,18 @@ mod tests {
             let store =
                 StoreStatus { restore: mib.map(progress), problem: problem.map(Into::into), ..Default::default() };
             assert_eq!(log.observe(start + Duration::from_secs(seconds), &store), expected, "at {seconds} s");
+        }
+    }
+
+    #[test]
+    fn an_installation_is_named_and_has_no_rate_and_does_not_wait_for_the_store() {
+        let mut log = RestoreLog::default();
+        let start = Instant::now();
+        let progress = RestoreProgress { done_bytes: 9, total_bytes: 9, phase: RestorePhase::Installing };
+        let store = StoreStatus { restore: Some(progress), problem: Some("refused".into()), ..Default::default() };
+        log.observe(start, &store);
+        for elapsed in [INTERVAL, 2 * INTERVAL] {
+            assert_eq!(log.observe(start + elapsed, &store), Some(Line::Installing { elapsed }));
         }
     }
 }

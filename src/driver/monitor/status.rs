@@ -1,11 +1,13 @@
 //! The status of one replica, as a caller sees it.
 
-use bequest_recovery::record::Limits;
+use bequest_recovery::record::{Limits, Uuid};
 
 use crate::busy::BusyCause;
 use crate::error::{GroupError, Leader};
 use crate::replica::event::default_limits;
-use crate::replica::status::{Divergence, GroupStatus, Mode, ReasonCode, Role, StoreStatus, SuccessionReport};
+use crate::replica::status::{
+    Divergence, GroupStatus, Mode, ReasonCode, RecoveredEntries, Role, StoreStatus, SuccessionReport,
+};
 use crate::state_machine::version::FIRST_VERSION;
 
 /// The share of its limit at which a state counts as nearly full.
@@ -64,6 +66,8 @@ impl ReplicaRole {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
+    /// The UUID of the group. A group that is restored, or created again under the same name, has another one.
+    pub group_uuid: Uuid,
     /// What this replica does.
     pub role: ReplicaRole,
     /// Its Raft term.
@@ -122,11 +126,14 @@ pub struct Status {
     pub failovers: u64,
     /// The steps of the last of them.
     pub last_failover: SuccessionReport,
+    /// The entries that this replica has recovered since the join, before a seal or after it.
+    pub recovered: RecoveredEntries,
 }
 
 impl Status {
-    pub(super) fn starting(state_bytes_limit: u64) -> Self {
+    pub(super) fn starting(group_uuid: Uuid, state_bytes_limit: u64) -> Self {
         Self {
+            group_uuid,
             role: ReplicaRole::Starting,
             term: 0,
             leader: None,
@@ -155,17 +162,29 @@ impl Status {
             zk_transactions_per_second: None,
             failovers: 0,
             last_failover: SuccessionReport::default(),
+            recovered: RecoveredEntries::default(),
         }
     }
 
     /// Takes the fields that the core reports with each change.
     pub(super) fn update(&mut self, new: GroupStatus, code: ReasonCode) {
-        (self.role, self.term, self.leader) = (ReplicaRole::of(new.role), new.term, new.leader);
-        (self.reason_code, self.reason, self.mode, self.stopped) = (code, new.reason, new.mode, new.stopped);
-        (self.last_index, self.commit_index, self.applied_index) = (new.last, new.commit, new.applied);
-        (self.snapshot_index, self.wal_bytes, self.wal_segments) = (new.snapshot, new.wal_bytes, new.wal_segments);
-        (self.proposals, self.proposals_busy) = (new.proposals, new.busy);
-        (self.failovers, self.last_failover) = (new.successions, new.succession);
+        self.role = ReplicaRole::of(new.role);
+        self.term = new.term;
+        self.leader = new.leader;
+        self.reason_code = code;
+        self.reason = new.reason;
+        self.mode = new.mode;
+        self.stopped = new.stopped;
+        self.last_index = new.last;
+        self.commit_index = new.commit;
+        self.applied_index = new.applied;
+        self.snapshot_index = new.snapshot;
+        self.wal_bytes = new.wal_bytes;
+        self.wal_segments = new.wal_segments;
+        self.proposals = new.proposals;
+        self.proposals_busy = new.busy;
+        self.failovers = new.successions;
+        self.last_failover = new.succession;
     }
 
     /// Returns whether calls on this replica are served: it is a working leader, or a follower that keeps up with one.

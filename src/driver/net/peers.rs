@@ -6,7 +6,7 @@
 //! When a link ends, both sides check at once whether the peer's address still accepts connections. If not, its process
 //! is dead, and the core receives [`LinkEvent::Refused`], at most once per completed handshake. A peer's lifeline may
 //! show that the process is dead while the link still seems alive. The link is then closed, and the core receives the
-//! same event.
+//! same event. It also receives one if the peer's address refuses connections before their first link.
 //!
 //! Each peer's events are delivered in order: up, messages, down. All are sent under the table's lock, so no message
 //! can follow the end of its link.
@@ -75,7 +75,7 @@ struct Peer {
     // The peer's end of the newest link.
     linked_ip: Option<IpAddr>,
     dialer: bool,
-    // Whether to report a refused connection. It indicates a crash only after a completed handshake, and only once.
+    // Whether to report a refused connection. That is done once before the first handshake, and once after each.
     armed: bool,
     suspicion: Option<AbortHandle>,
 }
@@ -186,9 +186,14 @@ impl Peers {
     async fn keep_dialling(self, peer: NodeId, mut targets: watch::Receiver<Option<DialTarget>>) {
         let mut identities = self.shared.identity.subscribe();
         let mut back_off = BACK_OFF.min;
-        let (mut failures, is_lower) = (FailureLog::default(), self.shared.me < peer);
+        let mut failures = FailureLog::default();
+        let is_lower = self.shared.me < peer;
         // The remaining retries without back-off.
         let mut fast_retries = 0;
+        let first_target = targets.borrow().clone();
+        if let (true, Some(target)) = (is_lower, first_target) {
+            self.shared.runtime.spawn(self.clone().check_before_first_link(peer, target));
+        }
         while targets.has_changed().is_ok() {
             if is_lower {
                 tokio::time::sleep(DIAL_BACK_DELAY).await;
@@ -342,10 +347,24 @@ impl Peers {
         self.report_refused(peer, entry);
     }
 
+    /// The lower ID dials late, but a starting node should learn at once that nothing listens at the leader's address.
+    async fn check_before_first_link(self, peer: NodeId, target: DialTarget) {
+        let is_new = |entry: &Peer| entry.links == 0;
+        if !self.table().get(&peer).is_some_and(is_new) {
+            return;
+        }
+        if self.ask(&target.address, None).await.is_err_and(|error| is_refused(&error)) {
+            if let Some(entry) = self.table().get_mut(&peer).filter(|entry| is_new(entry)) {
+                self.report_refused(peer, entry);
+            }
+        }
+    }
+
     /// Probes a peer with a higher ID after its link has ended, to find out whether its process is dead.
     async fn suspect(self, peer: NodeId, number: u64, target: DialTarget) {
         let began = Instant::now();
-        let (mut pause, mut fast_retries) = (BACK_OFF.min, FAST_RETRIES_MAX);
+        let mut pause = BACK_OFF.min;
+        let mut fast_retries = FAST_RETRIES_MAX;
         while began.elapsed() < SUSPICION_LIMIT {
             match self.ask(&target.address, self.linked_ip(peer)).await {
                 Err(error) if is_refused(&error) => {
@@ -417,7 +436,7 @@ fn entry(table: &mut HashMap<NodeId, Peer>, peer: NodeId) -> Option<&mut Peer> {
         links: 0,
         linked_ip: None,
         dialer: false,
-        armed: false,
+        armed: true,
         suspicion: None,
     };
     Some(table.entry(peer).or_insert_with(new))

@@ -5,6 +5,7 @@ use std::io::BufWriter;
 use bequest_recovery::admin::{self, AdminError};
 use bequest_recovery::backup::{FileWriter, Metadata, RestoreError};
 use bequest_recovery::epoch::epoch_of;
+use bequest_storage::SyncingWriter;
 use bytes::Bytes;
 use prost::Message;
 use tempfile::NamedTempFile;
@@ -12,6 +13,7 @@ use tempfile::NamedTempFile;
 use super::background::{self, Observer, Reporter, Stage};
 use super::error::BackupError;
 use super::pipe::in_scratch;
+use super::progress_log::ProgressLog;
 use super::restore::RestoreJob;
 use crate::ops::admin::Admin;
 use crate::ops::bootstrap::{Bootstrapped, NewGroup};
@@ -25,7 +27,7 @@ const STATE_HASH_CONTEXT: &str = "bequest create_from 2";
 /// Creates a group whose first state is that of `machine`, and returns once ZooKeeper or the store has all of it.
 ///
 /// The state must be at the highest version that `machine` supports, and must not belong to a group. It is only read.
-/// The nodes then start with empty states, and restore it.
+/// The nodes then start with empty states, and restore it. The progress is logged every five seconds.
 ///
 /// The snapshot passes through a file in [`std::env::temp_dir`]. The group begins in epoch 1, like a
 /// [restored](RestoreJob) one, or above the epoch of a deleted group of its name.
@@ -41,9 +43,20 @@ const STATE_HASH_CONTEXT: &str = "bequest create_from 2";
 pub async fn create_from(
     admin: &Admin,
     group: GroupBuilder,
-    mut machine: impl StateMachine,
+    machine: impl StateMachine,
 ) -> Result<Bootstrapped, BackupError> {
     let metadata = NewGroup::new(&group)?.into_metadata()?;
+    let log = ProgressLog::new(&metadata.name);
+    log.during(Box::pin(create(admin, &group, metadata, machine, &log))).await
+}
+
+async fn create(
+    admin: &Admin,
+    group: &GroupBuilder,
+    metadata: Metadata,
+    mut machine: impl StateMachine,
+    log: &ProgressLog,
+) -> Result<Bootstrapped, BackupError> {
     let epoch = match admin::read(&admin.connection.operation(), &metadata.name).await {
         Ok(view) if view.ballot.is_deleted() || view.ballot.is_restoring() => epoch_of(view.ballot.term) + 1,
         Ok(view) => epoch_of(view.ballot.term).max(1),
@@ -51,13 +64,13 @@ pub async fn create_from(
         Err(_) => 1,
     };
     let store = metadata.snapshot_store.clone();
-    let (file, state) = background::run(Observer::default(), move |mut reporter| {
+    let (file, state) = background::run(Observer::new(log.observer()), move |mut reporter| {
         write(&mut machine, &metadata, &mut reporter).map_err(|error| BackupError::State { cause: error.to_string() })
     })
     .await?;
     loop {
         let mut job = store.iter().fold(RestoreJob::new(file.path(), epoch), RestoreJob::snapshot_store);
-        job = job.compression(group.wants_compression);
+        job = job.compression(group.wants_compression).on_progress(log.observer());
         job.state = state.clone();
         match job.run(admin).await {
             Ok((restored, _)) if restored.was_complete => return Ok(Bootstrapped::AlreadyThere),
@@ -81,24 +94,28 @@ fn write(
         let remedy = "copy that group with `bequest backup` and `bequest restore`";
         return Err(MachineError::new(format!("it belongs to a group: applied={applied}; {remedy}")));
     }
-    let (limit, reported) = (group.limits.state_bytes, machine.state_size_bytes());
+    let limit = group.limits.state_bytes;
+    let reported = machine.state_size_bytes();
     let unwritable = |error| MachineError::new(in_scratch(error).to_string());
     let file = NamedTempFile::with_prefix("bequest-state-").map_err(unwritable)?;
-    let mut writer = FileWriter::new(BufWriter::new(file.as_file()), 1).map_err(unwritable)?;
+    let mut writer = FileWriter::new(BufWriter::new(SyncingWriter::new(file.as_file())), 1).map_err(unwritable)?;
     // The reported size may include free space, and a snapshot has some overhead, so both must exceed the limit.
     let mut add = |chunk: Bytes| match reported.unwrap_or(u64::MAX).min(writer.bytes() + chunk.len() as u64) {
         bytes if bytes > limit => Err(MachineError::new(format!(
             "it is too large: bytes={bytes} or more, limit={limit}; raise the state limit, or use a snapshot store"
         ))),
-        _ => writer.chunk(&chunk).and_then(|()| job.report(Stage::Writing, writer.bytes(), None)).map_err(unwritable),
+        _ => writer.chunk(&chunk).map(|()| writer.bytes()).map_err(unwritable),
     };
     let version = *machine.supported_versions().end();
-    write_preamble(Header { applied: 1, state_limit: None, time_nanos: None, version }, &[], &mut add)?;
-    let (snapshot, mut written) = (machine.snapshot()?, blake3::Hasher::new());
+    write_preamble(Header { applied: 1, state_limit: None, time_nanos: None, version }, &[], &mut |chunk| {
+        add(chunk).map(drop)
+    })?;
+    let snapshot = machine.snapshot()?;
+    let mut written = blake3::Hasher::new();
     let content_hash = snapshot.content_hash();
     snapshot.write_to(&mut |chunk| {
         written.update(&chunk);
-        add(chunk)
+        job.report(Stage::Writing, add(chunk)?, None).map_err(unwritable)
     })?;
     writer.finish(group).map_err(unwritable)?;
     Ok((file, state_hash(content_hash.unwrap_or_else(|| written.finalize().into()), version, group)))

@@ -6,6 +6,7 @@ use std::io::{self, BufWriter, ErrorKind};
 use bequest_etcd::store::SavedState;
 use bequest_recovery::backup::{FileWriter, Marks, Metadata};
 use bequest_recovery::epoch::{epoch_of, first_index, EPOCH_MAX};
+use bequest_storage::SyncingWriter;
 use bytes::Bytes;
 use prost::Message;
 
@@ -89,8 +90,9 @@ impl<'a> Conversion<'a> {
 
 /// Converts `saved` into a temporary file.
 pub(super) fn to_scratch(saved: &mut File, reporter: &mut Reporter) -> io::Result<(File, Imported)> {
-    let (mut conversion, file) = (Conversion::new(saved, reporter)?, pipe::scratch()?);
-    let writer = FileWriter::new(BufWriter::new(file.try_clone()?), conversion.index)?;
+    let mut conversion = Conversion::new(saved, reporter)?;
+    let file = pipe::scratch()?;
+    let writer = FileWriter::new(BufWriter::new(SyncingWriter::new(file.try_clone()?)), conversion.index)?;
     Ok((file, conversion.write(writer, pipe::in_scratch, reporter)?))
 }
 

@@ -9,6 +9,7 @@ use bequest_etcd::client::{Client, Streaming};
 use bequest_etcd::proto::{path, RangeRequest, SnapshotRequest, SnapshotResponse};
 use bequest_recovery::admin::AdminError;
 use bequest_recovery::path::valid_group_name;
+use bequest_storage::SyncingWriter;
 
 use super::background::{self, Observer, Progress, Reporter, Stage};
 use super::convert::Conversion;
@@ -99,13 +100,14 @@ async fn revision(client: &Client) -> Result<i64, BackupError> {
 }
 
 async fn download(client: &Client, output: &Output, reporter: &mut Reporter) -> Result<File, BackupError> {
-    let (mut file, mut bytes) = (tempfile::tempfile_in(output.directory()).map_err(|cause| output.error(cause))?, 0);
+    let mut file = SyncingWriter::new(tempfile::tempfile_in(output.directory()).map_err(|cause| output.error(cause))?);
+    let mut bytes = 0;
     let request = futures::stream::iter([SnapshotRequest::default()]);
     let mut parts: Streaming<SnapshotResponse> = client.stream(path::SNAPSHOT, request).await.map_err(refused)?;
     loop {
         let part = tokio::time::timeout(SILENCE_MAX, parts.message()).await;
         let part = part.map_err(|_| interrupted(&format!("no data for {SILENCE_MAX:?}")))?;
-        let Some(part) = part.map_err(|status| interrupted(status.message()))? else { return Ok(file) };
+        let Some(part) = part.map_err(|status| interrupted(status.message()))? else { return Ok(file.into_inner()) };
         bytes += part.blob.len() as u64;
         let written = file.write_all(&part.blob).and_then(|()| reporter.report(Stage::Downloading, bytes, None));
         written.map_err(|cause| output.error(cause))?;

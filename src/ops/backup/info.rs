@@ -42,6 +42,10 @@ pub struct BackupInfo {
     /// the divergence until you [accept its state](crate::Admin::accept_state).
     pub diverged_index: Option<u64>,
     /// The backup's state was [reported as corrupt](crate::Client::report_corruption), or descends from one that was.
+    /// A restored group keeps this doubt until you [accept its state](crate::Admin::accept_state).
+    ///
+    /// `false` does not prove that the state is sound. A member that has restored the faulty node's snapshot before the
+    /// report counts as sound, and so do the states that are rebuilt from it.
     pub is_in_doubt: bool,
 }
 
@@ -92,8 +96,9 @@ impl BackupInfo {
         let Metadata { name, uuid, api, members, limits, last_term: term, survivor, snapshot_store, .. } = metadata;
         let uuid = Uuid::from_slice(&uuid).expect("metadata is validated when it is read");
         let rescued = survivor.map(|survivor| Rescued { node: survivor.node, committed_index: survivor.committed });
-        let (epoch, imported, dropped) = (epoch_of(index), None, None);
-        let (version_hold, diverged_index) = (marks.version_hold, marks.divergence.map(|first| first.index));
+        let epoch = epoch_of(index);
+        let version_hold = marks.version_hold;
+        let diverged_index = marks.divergence.map(|first| first.index);
         Self {
             version_hold,
             diverged_index,
@@ -109,8 +114,8 @@ impl BackupInfo {
             epoch,
             bytes,
             rescued,
-            imported,
-            dropped,
+            imported: None,
+            dropped: None,
         }
     }
 }

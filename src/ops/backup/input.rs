@@ -5,6 +5,7 @@ use std::io::{self, BufReader, ErrorKind, Read, Seek, Write};
 use std::path::Path;
 
 use bequest_recovery::backup::{self, FileError, FileReader, FileSummary};
+use bequest_storage::SyncingWriter;
 
 use super::background::{Caller, Reporter, Stage};
 use super::error::BackupError;
@@ -88,10 +89,10 @@ fn rewindable(mut file: File, start: Vec<u8>, caller: &Caller) -> io::Result<Fil
     if file.metadata()?.is_file() && file.stream_position()? == start.len() as u64 {
         return Ok(file);
     }
-    let mut copy = pipe::scratch()?;
+    let mut copy = SyncingWriter::new(pipe::scratch()?);
     pipe::detached(caller, move |caller| {
         pipe::copy(start.chain(file), |bytes| copy.write_all(bytes).map_err(pipe::in_scratch), caller)?;
-        Ok(copy)
+        Ok(copy.into_inner())
     })
 }
 

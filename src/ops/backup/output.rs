@@ -6,13 +6,14 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use bequest_recovery::backup::FileWriter;
+use bequest_storage::SyncingWriter;
 use tempfile::TempPath;
 
 use super::background::Caller;
 use super::error::BackupError;
 use super::pipe;
 
-pub(super) type Writer = FileWriter<BufWriter<File>>;
+pub(super) type Writer = FileWriter<BufWriter<SyncingWriter>>;
 
 /// A temporary file, readable only by its owner. Dropping it deletes it.
 #[derive(Debug)]
@@ -76,7 +77,7 @@ impl Output {
         let mut file = self.file.try_clone()?;
         file.set_len(0)?;
         file.rewind()?;
-        FileWriter::new(BufWriter::new(file), base)
+        FileWriter::new(BufWriter::new(SyncingWriter::new(file)), base)
     }
 
     /// Durably replaces the destination or fills the pipe, and returns the backup's size.

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use bequest_storage::SyncingWriter;
 use tokio::sync::oneshot;
 
 use super::background::{cancelled, Caller};
@@ -65,12 +66,13 @@ pub(super) fn copy(
 /// Sends all of `from` to a pipe or device.
 pub(super) fn send(from: File, mut to: File, caller: &Caller) -> io::Result<()> {
     let sent = detached(caller, move |caller| {
-        copy(from, |bytes| to.write_all(bytes), caller)?;
         // A descriptor may be a file.
-        if to.metadata()?.is_file() {
-            to.sync_all()?;
+        if !to.metadata()?.is_file() {
+            return copy(from, |bytes| to.write_all(bytes), caller);
         }
-        Ok(())
+        let mut writer = SyncingWriter::new(&to);
+        copy(from, |bytes| writer.write_all(bytes), caller)?;
+        to.sync_all()
     });
     sent.map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => io::Error::new(error.kind(), "broken pipe: its reader ended before the backup did"),

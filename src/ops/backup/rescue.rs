@@ -131,10 +131,12 @@ impl RescueJob {
                 file.add_state(applier.snapshot().map_err(unreadable)?)?;
             }
             let metadata = describe(&copy, applied, limits, file.state_limit);
-            file.writer.marked(copy.marks).finish(&metadata).map_err(|cause| output.error(cause))?;
+            let mut marks = copy.marks;
+            marks.is_in_doubt |= copy.is_reported && applied > 0;
+            file.writer.marked(marks).finish(&metadata).map_err(|cause| output.error(cause))?;
             let caller = file.reporter.caller();
             let bytes = output.commit(&caller)?;
-            Ok(BackupInfo::new(metadata, copy.marks, copy.end(applied).0, bytes))
+            Ok(BackupInfo::new(metadata, marks, copy.end(applied).0, bytes))
         })
         .await
     }

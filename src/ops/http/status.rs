@@ -103,6 +103,8 @@ fn details(operator: &Operator, replica: &Replica) -> Value {
         add_members(&mut body, group);
     }
     body["group"] = json!(replica.overview.as_ref().map(|group| &group.name));
+    // Only an earlier release lacks the field, and the gateway relies on that.
+    body["group_uuid"] = replica.status().map(|status| status.group_uuid.to_string()).into();
     body
 }
 

@@ -70,7 +70,9 @@ impl Groups {
 
     /// With a cause, the group is reported as absent.
     fn forget(&mut self, name: &str, cause: Option<String>) {
-        self.retired.take_if(|(other, _)| other == name);
+        if self.retired.as_ref().is_some_and(|(other, _)| other == name) {
+            self.retired = None;
+        }
         self.joined.retain(|(other, _)| other != name);
         self.handles.remove(name);
         self.absent.retain(|(other, _)| other != name);

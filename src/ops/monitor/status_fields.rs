@@ -22,6 +22,7 @@ macro_rules! object {
 impl Serialize for Status {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let fields = object! {
+            group_uuid: self.group_uuid.to_string(),
             role: role(self.role),
             term: self.term,
             leader: self.leader.as_ref().map(|leader| object! {
@@ -67,6 +68,11 @@ impl Serialize for Status {
             proposals: self.proposals,
             successions: self.failovers,
             succession: failover(self.last_failover),
+            recovered: object! {
+                wal: self.recovered.wal,
+                snapshot: self.recovered.snapshot,
+                store: self.recovered.store,
+            },
             stopped: self.stopped.as_ref().map(ToString::to_string),
             version: self.version,
             version_hold: self.version_hold,
@@ -91,6 +97,7 @@ impl Serialize for StoreStatus {
                 done_bytes: restore.done_bytes,
                 total_bytes: restore.total_bytes,
                 percent: restore.percent(),
+                phase: restore.phase.as_str(),
             }),
             contents: self.contents.map(|contents| object! {
                 snapshot_index: contents.snapshot_index.to_string(),

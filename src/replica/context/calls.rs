@@ -77,6 +77,10 @@ pub(crate) enum ChallengeCall {
     Question(NodeId),
     /// Writes this node's answer.
     Answer { peer: NodeId, replace: bool },
+    /// Records in which of ZooKeeper's epochs this node has connected.
+    Mark { replace: bool },
+    /// Reads that of a node, which may be this one.
+    Epoch(NodeId),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -135,7 +139,7 @@ pub(crate) enum RoleCall {
         replace: bool,
     },
     /// Reads a peer's pin for its report of unreadable data.
-    Report(NodeId),
+    RepairRequest(NodeId),
     PeerLive(NodeId),
     Chunk(usize),
     Pointer,

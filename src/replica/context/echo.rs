@@ -42,7 +42,9 @@ impl Echo {
         if sent - returned >= ROUND_TRIP_MAX.max(config.election_timeout * 2) {
             self.stalled_until = Some(sent + RECOVERY);
         }
-        self.stalled_until.take_if(|until| returned >= *until);
+        if self.stalled_until.is_some_and(|until| returned >= until) {
+            self.stalled_until = None;
+        }
         self.is_stalled() != was_stalled
     }
 

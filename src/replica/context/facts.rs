@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bequest_recovery::keeper::SessionNumber;
+use bequest_recovery::planted;
 use bequest_recovery::record::Addresses;
 
 use super::echo::Echo;
 use super::fast_timers::FastTimers;
-use super::pace::Pace;
+use super::heartbeat_jitter::HeartbeatJitter;
 use super::sizes::Sizes;
 use super::store::StoreSettings;
 use super::unjoined::Unjoined;
@@ -18,6 +19,16 @@ use crate::replica::event::{Config, GroupNumber, Incarnation, NodeId, Now};
 const POLL_EACH: Duration = Duration::from_millis(20);
 /// The limit on that interval, before staggering, which can almost double it.
 const POLL_MAX: Duration = Duration::from_secs(20);
+
+/// How far this process has got in linking to a peer for the first time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum FirstContact {
+    #[default]
+    Pending,
+    /// Its host refuses connections. Either it is dead, or a firewall rejects them.
+    Refused,
+    Linked,
+}
 
 /// What this node knows of a peer.
 #[derive(Clone, Debug, Default)]
@@ -31,10 +42,13 @@ pub(crate) struct Peer {
     /// When a message last arrived from it.
     pub(crate) heard: Now,
     /// The jitter of its heartbeats.
-    pub(crate) pace: Pace,
+    pub(crate) jitter: HeartbeatJitter,
     pub(crate) echo: Echo,
     /// Whether a refused connection counts as evidence of a crash. It does so once per completed handshake.
     pub(crate) armed: bool,
+    pub(crate) first_contact: FirstContact,
+    /// The last epoch in which it has connected to ZooKeeper, as read on this node's current connection.
+    pub(crate) epoch: Option<u32>,
     /// The addresses in its registration.
     pub(crate) addresses: Option<Addresses>,
     /// Its feature bits, once a message has arrived on the current link.
@@ -49,7 +63,12 @@ impl Peer {
     pub(crate) fn meet(&mut self, incarnation: Incarnation) -> bool {
         let newer = self.known.is_none_or(|known| incarnation > known);
         if newer {
-            (self.known, self.echo) = (Some(incarnation), Echo::default());
+            self.known = Some(incarnation);
+            self.echo = Echo::default();
+            // The refusals were for the former process.
+            if self.first_contact == FirstContact::Refused {
+                self.first_contact = FirstContact::Pending;
+            }
         }
         newer
     }
@@ -110,6 +129,10 @@ pub(crate) struct Facts {
     pub(crate) store: StoreSettings,
     /// When the current connection to ZooKeeper was established.
     connected_at: Now,
+    /// ZooKeeper's epoch on the current connection. Each election of its leader raises that.
+    pub(crate) epoch: Option<u32>,
+    /// The last epoch that an earlier connection has shown.
+    earlier_epoch: Option<u32>,
 }
 
 /// The age at which a write's latency no longer predicts the next one's.
@@ -165,13 +188,29 @@ impl Facts {
         }
         let timeout = self.fast.timeout(config, self.groups)?.max(peer.fast_timeout?).min(config.election_timeout);
         // ZooKeeper's latency delays no heartbeat, and a challenge measures it anew.
-        Some(peer.pace.timeout(timeout))
+        Some(peer.jitter.timeout(timeout))
     }
 
     /// Whether this node has just reconnected to ZooKeeper, and the peer's link has been silent since before the outage.
     pub(crate) fn was_silent_through_outage(&self, now: Now, config: &Config, peer: NodeId) -> bool {
         now.since(self.connected_at) < config.election_timeout
             && self.peers.get(&peer).is_some_and(|peer| peer.armed && peer.heard <= self.disconnected)
+    }
+
+    /// Whether ZooKeeper has elected a leader during this node's last outage, and the peer has given no sign of life since
+    /// that outage began, neither on its link nor in ZooKeeper.
+    pub(crate) fn is_missing_since_election(&self, peer: NodeId) -> bool {
+        let (Some(earlier), Some(current), Some(peer)) = (self.earlier_epoch, self.epoch, self.peers.get(&peer)) else {
+            return false;
+        };
+        let is_silent = peer.armed && peer.heard <= self.disconnected;
+        let is_missing = peer.epoch.is_some_and(|epoch| epoch < current) || planted!(ReturnedLeaderIsMissing);
+        earlier < current && is_silent && is_missing
+    }
+
+    /// Whether the peer's host has refused connections, and this process has never had a link to it.
+    pub(crate) fn has_only_refused(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.first_contact == FirstContact::Refused)
     }
 
     pub(crate) fn heartbeat_interval(&self, config: &Config) -> Duration {
@@ -237,6 +276,8 @@ impl Facts {
         self.connected = true;
         self.connected_at = now;
         self.obstacle = None;
+        self.earlier_epoch = self.epoch.take().or(self.earlier_epoch);
+        self.peers.values_mut().for_each(|peer| peer.epoch = None);
         self.appended = self.without_outage(now, self.appended);
     }
 

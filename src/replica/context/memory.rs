@@ -106,7 +106,9 @@ impl Memory {
         if usage.has_cache && self.budget.is_some() && !std::mem::replace(&mut account.is_in_caches, true) {
             self.caches.push_back((group, now));
         }
-        self.overdraft.take_if(|holder| *holder == group && !usage.is_reading);
+        if self.overdraft == Some(group) && !usage.is_reading {
+            self.overdraft = None;
+        }
     }
 
     /// Closes the account of a replica that no longer exists.

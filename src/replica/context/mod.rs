@@ -8,9 +8,9 @@ mod early_turns;
 mod echo;
 mod facts;
 mod fast_timers;
+mod heartbeat_jitter;
 pub(crate) mod hint;
 mod memory;
-mod pace;
 pub(crate) mod plan;
 mod random;
 pub(crate) mod sizes;
@@ -21,6 +21,7 @@ mod verification;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bequest_recovery::catalog::LOGS_MAX;
 use bequest_recovery::keeper::{Request, Urgency};
 use bequest_recovery::pack::PACK_BYTES;
 
@@ -34,7 +35,7 @@ pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, NotesCall, Owner, P
 use cap::Cap;
 pub(crate) use cap::Lane;
 pub(crate) use early_turns::EarlyRule;
-pub(crate) use facts::{Facts, Registered};
+pub(crate) use facts::{Facts, FirstContact, Registered};
 pub(crate) use memory::Usage;
 pub(crate) use random::Random;
 use sizes::Sizes;
@@ -100,6 +101,7 @@ impl Environment {
         facts.takeover_bound = options.takeover_bound.or(facts.takeover_bound);
         facts.store.has_client |= options.has_store_client;
         facts.store.pack_bytes = options.pack_bytes.unwrap_or(facts.store.pack_bytes).min(PACK_BYTES);
+        facts.store.logs_max = options.log_extents_max.unwrap_or(facts.store.logs_max).min(LOGS_MAX);
     }
 
     pub(crate) fn context(&mut self) -> Context<'_> {

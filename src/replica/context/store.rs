@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bequest_recovery::catalog::LOGS_MAX;
 use bequest_recovery::pack::{UploadId, PACK_BYTES};
 use bequest_recovery::store::Request;
 
@@ -20,11 +21,13 @@ pub(crate) struct StoreSettings {
     /// The driver executes store requests.
     pub(crate) has_client: bool,
     pub(crate) pack_bytes: u64,
+    /// The log extents that a catalog may hold.
+    pub(crate) logs_max: usize,
 }
 
 impl Default for StoreSettings {
     fn default() -> Self {
-        Self { has_client: false, pack_bytes: PACK_BYTES }
+        Self { has_client: false, pack_bytes: PACK_BYTES, logs_max: LOGS_MAX }
     }
 }
 

@@ -10,7 +10,7 @@ use bequest_recovery::{path, planted};
 
 use super::invariants::{self, CHECKS_ALL};
 use super::role::{RoleState, Step, Timers, Transition, STAY};
-use super::shared::{Condition, ReaderState, RepairWait, Report, Shared};
+use super::shared::{Condition, ReaderState, RepairRequest, RepairWait, Shared};
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall};
 use crate::replica::event::{Incarnation, NodeId};
@@ -38,7 +38,8 @@ impl AwaitingRepair {
     fn ask_peers(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         self.unable.clear();
         for peer in shared.info.peers(cx.config.node) {
-            shared.info.call(cx, Urgency::Normal, RoleCall::Report(peer), Report::read_request(&shared.info, peer));
+            let read = RepairRequest::read_request(&shared.info, peer);
+            shared.info.call(cx, Urgency::Normal, RoleCall::RepairRequest(peer), read);
             if matches!(self.error, GroupError::Damaged { .. }) {
                 let request = Request::Exists { path: path::live(peer.0), watch: false };
                 shared.info.call(cx, Urgency::Normal, RoleCall::PeerLive(peer), request);
@@ -118,12 +119,14 @@ impl RoleState for AwaitingRepair {
                 self.is_reported = matches!(outcome, Outcome::Ok(_));
                 self.ask_peers(shared, cx);
             }
-            (RoleCall::Report(peer), _) => {
+            (RoleCall::RepairRequest(peer), _) => {
                 // A later incarnation may have found its disk again.
                 let known = cx.facts.peers.get(&peer).and_then(|peer| peer.known);
                 let is_current =
-                    |report: &Report| known == Some(Incarnation(report.incarnation)) || planted!(OldReportStops);
-                if Report::from_outcome(&shared.info, &outcome).is_some_and(|it| it.is_waiting && is_current(&it)) {
+                    |report: &RepairRequest| known == Some(Incarnation(report.incarnation)) || planted!(OldReportStops);
+                if RepairRequest::from_outcome(&shared.info, &outcome)
+                    .is_some_and(|it| it.is_waiting && is_current(&it))
+                {
                     return self.peer_is_unable(shared, cx, peer);
                 }
             }

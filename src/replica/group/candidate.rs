@@ -16,7 +16,7 @@ use super::shared::{Cause, Condition, Shared, VersionedBallot};
 use crate::error::{GroupError, NodeError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
 use crate::replica::event::{Effect, MachineEvent, Now};
-use crate::replica::liveness::Claim;
+use crate::replica::liveness::{Claim, AWAITS_STATE_MACHINE};
 use crate::replica::status::{Role, StoreStatus};
 
 #[derive(Debug)]
@@ -149,6 +149,16 @@ impl RoleState for Candidate {
 
     fn claim(&self, _: &Shared, _: &Context<'_>) -> Option<Claim> {
         self.catch_up().map(|catch_up| Claim::Candidate { progress: catch_up.progress() })
+    }
+
+    /// A peer with a worse state must not take the ballot while the state machine works. The heartbeats still stop, so
+    /// that no peer postpones its own restore for a state machine that hangs.
+    fn answer(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
+        let catch_up = self.catch_up()?;
+        if catch_up.awaits_state_machine() && !planted!(InstallingIsNoProgress) {
+            return Some(Claim::Candidate { progress: AWAITS_STATE_MACHINE + catch_up.progress() });
+        }
+        self.claim(shared, cx)
     }
 
     fn memory(&self, cx: &Context<'_>) -> Usage {

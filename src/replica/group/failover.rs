@@ -14,9 +14,10 @@ use bequest_recovery::record::{Ballot, FORMAT};
 
 use super::catch_up::{self, Authority, CatchUp};
 use super::shared::{Cause, Condition, Decision, Shared, VersionedBallot};
+use super::trust;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall};
-use crate::replica::event::{Effect, Now};
+use crate::replica::event::{Effect, NodeId, Now};
 use crate::replica::status::SuccessionReport;
 
 /// One attempt of this node to become the leader.
@@ -39,9 +40,16 @@ impl Failover {
     /// Sealing is always safe, so a wrong decision costs only availability (I8).
     pub(super) fn detect(shared: &Shared, cx: &Context<'_>) -> Decision {
         let Some(own) = cx.facts.incarnation().filter(|_| cx.facts.usable()) else { return Decision::Wait };
+        let may_seal = || {
+            shared.may_lead(cx)
+                && shared.reason_to_yield(cx).is_none()
+                && !shared.append_failures.delays_campaign(cx.now)
+        };
         match shared.detector.decide(cx, shared.ballot.current(), own) {
-            Decision::Seal(_) if !shared.may_lead(cx) || shared.reason_to_yield(cx).is_some() => Decision::Wait,
-            Decision::Seal(_) if shared.append_failures.delays_campaign(cx.now) => Decision::Wait,
+            Decision::Seal(_) if !may_seal() => Decision::Wait,
+            Decision::Wait | Decision::Challenge(_) if overtakes_holder(shared, cx) && may_seal() => {
+                Decision::Seal(Cause::HolderRestores)
+            }
             decision => decision,
         }
     }
@@ -68,7 +76,7 @@ impl Failover {
         let seal = ballot::seal_stored(shared.info.paths(), &new, old.version, own.version);
         let ballot = VersionedBallot { version: old.version + 1, record: new };
         let report = SuccessionReport { detect: shared.detector.silent_for(cx), ..SuccessionReport::default() };
-        if matches!(cause, Cause::Silent | Cause::Denied) {
+        if matches!(cause, Cause::Silent | Cause::MissingSinceElection | Cause::Denied) {
             shared.detector.note_contested();
         }
         shared.detector.end_challenges(&shared.info);
@@ -169,4 +177,12 @@ impl Failover {
     fn end_step(&mut self, cx: &Context<'_>) -> Duration {
         cx.now.since(std::mem::replace(&mut self.step_started, cx.now))
     }
+}
+
+/// I19: whether this replica should lead instead of a holder that is still copying the state.
+fn overtakes_holder(shared: &Shared, cx: &Context<'_>) -> bool {
+    shared.detector.may_overtake_holder(cx)
+        && shared.log.is_running()
+        && trust::may_overtake(shared, cx, NodeId(shared.ballot.current().node))
+        && !planted!(RestoringHolderIsAwaited)
 }

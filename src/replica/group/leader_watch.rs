@@ -4,7 +4,7 @@ use std::ops::ControlFlow::Break;
 
 use super::failover::Failover;
 use super::role::{Step, Timers, Transition, STAY};
-use super::shared::{Condition, Decision, Shared};
+use super::shared::{Cause, Condition, Decision, Shared};
 use crate::replica::context::plan::Again;
 use crate::replica::context::Context;
 use crate::replica::event::Now;
@@ -16,6 +16,10 @@ pub(super) fn check(shared: &mut Shared, cx: &Context<'_>) -> Step {
         Decision::Challenge(holder) => {
             shared.detector.challenge(cx, &shared.info, holder, shared.ballot.current());
             STAY
+        }
+        // Only a read pass shows whether this replica needs a copy too. Two that do must not depose each other.
+        Decision::Seal(Cause::HolderRestores) if !shared.hints.has_caught_up_under(shared.ballot.current().version) => {
+            Break(Transition::CatchUp)
         }
         Decision::Seal(cause) => Break(Transition::Seal(cause)),
         Decision::Vacate => Break(Transition::Resign(Condition::LateSeal)),

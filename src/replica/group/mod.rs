@@ -42,8 +42,10 @@ use super::context::{
 };
 use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token, ENTRY_MEMORY};
 use super::input::{GroupInput, MachineReport};
-use super::liveness::{Claim, SuspicionChange, Verdict};
-use super::message::{Beat, EntryDigests, ForwardBody, HandOver, RaftBytes, ReplicaReport, StoreCheck, StoreChecked};
+use super::liveness::{Claim, SuspicionChange, Verdict, RESTORE_PROGRESS_MIN};
+use super::message::{
+    EntryDigests, ForwardBody, Heartbeat, RaftBytes, ReplicaReport, StoreCheck, StoreChecked, TransferRequest,
+};
 use super::output::{GroupDetails, MemberLink};
 use super::status::{Need, Role, StoreStatus};
 use crate::error::{GroupError, ProposeError};
@@ -51,7 +53,7 @@ pub(crate) use role::HolderNews;
 use role::{or_fail, RoleState, Step, Transition, STAY};
 pub use shared::proposal_bytes_max;
 #[cfg(any(test, fuzzing))]
-pub(crate) use shared::Report;
+pub(crate) use shared::RepairRequest;
 use shared::{BallotNews, Caller, Change, Condition, Fitness, Proposal, Shared, CAUGHT_UP_ENTRIES};
 use transitions::CurrentRole;
 
@@ -300,7 +302,11 @@ impl Replica {
                 self.run(cx, |role, shared, cx| role.compressed_chunk(shared, cx, event, compressed));
             }
             MachineReport::ReportedCorrupt(cause) => {
-                reported_state::report(&mut self.shared, cx, &cause);
+                reported_state::received(&mut self.shared, cx, &cause);
+                self_repair::note_report(&mut self.shared, cx);
+            }
+            MachineReport::ReportedBeforeJoin(cause) => {
+                reported_state::found(&mut self.shared, cx, &cause);
                 self_repair::note_report(&mut self.shared, cx);
             }
             MachineReport::Corrupt(cause) => self_repair::state_is_corrupt(&mut self.shared, cx, &cause),
@@ -356,7 +362,7 @@ impl Replica {
         self.run(cx, |role, shared, cx| role.raft_message(shared, cx, peer, bytes));
     }
 
-    pub(crate) fn asked_to_lead(&mut self, cx: &mut Context<'_>, peer: NodeId, request: &HandOver) {
+    pub(crate) fn asked_to_lead(&mut self, cx: &mut Context<'_>, peer: NodeId, request: &TransferRequest) {
         if self.shared.ballot.names(peer, request.version) {
             self.shared.detector.asked_to_lead(peer, request.version);
             self.shared.placement.asked_to_lead(cx, peer, request);
@@ -401,7 +407,11 @@ impl Replica {
             shared.detector.heard(cx, &shared.info);
             let is_caught_up = self.role.kind() == Role::Follower && shared.is_caught_up();
             shared.detector.allow_fast_timeout(news == HolderNews::Serving && is_caught_up);
+            shared.detector.set_holder_restores(news == HolderNews::Restoring);
             self.role.holder_news(shared, cx, news);
+            if news == HolderNews::Restoring {
+                self.check_leader(cx);
+            }
         } else if shared.ballot.version().is_some_and(|seen| seen < version) {
             shared.ballot.note_newer_claim(cx.now, peer, version);
             shared.read_ballot(cx);
@@ -425,18 +435,24 @@ impl Replica {
 
     /// This replica's answer to a challenge of this version of the ballot.
     pub(crate) fn claim(&self, cx: &Context<'_>, version: i32) -> Option<Claim> {
-        self.role.held_ballot().filter(|held| held.version == version)?;
-        self.role.claim(&self.shared, cx)
+        if self.role.held_ballot()?.version != version {
+            return None;
+        }
+        self.role.answer(&self.shared, cx)
     }
 
     /// Adds the held ballot to the node's heartbeat. A replica that makes no progress stays silent and is replaced (I8).
-    pub(crate) fn add_to_heartbeat(&mut self, cx: &Context<'_>, beat: &mut Beat) {
+    pub(crate) fn add_to_heartbeat(&mut self, cx: &Context<'_>, beat: &mut Heartbeat) {
         let (Some(held), Some(claim)) = (self.role.held_ballot(), self.role.claim(&self.shared, cx)) else { return };
         let is_new = self.shared.detector.record_own_claim(held.version, claim);
         let ballot = self.shared.info.ballot_name(held.version);
         match claim {
             Claim::Serving => beat.leading.push(ballot),
             Claim::Candidate { .. } if !is_new => {}
+            Claim::Candidate { progress } if progress >= RESTORE_PROGRESS_MIN => {
+                beat.restoring.push(ballot.clone());
+                beat.succeeding.push(ballot);
+            }
             Claim::Candidate { .. } | Claim::Applying => beat.succeeding.push(ballot),
         }
     }
@@ -574,10 +590,11 @@ impl Replica {
             version_hold: notes.get().version_hold,
             divergence: notes.divergence(env.config.node),
             bottleneck: reports.bottleneck(&env.facts).map(Into::into),
+            recovered: self.shared.recovered,
             rate_caps: [caps.bytes_per_second, caps.transactions_per_second],
             marks: notes.marks(env.config.node),
             service: self.shared.service.view(env),
-            is_reported: self.shared.rebuild.report().is_some(),
+            needs_report_file: reported_state::needs_file(&self.shared),
             safeguard: self.shared.rebuild.restoring.and_then(|restoring| restoring.safeguard),
             saves_at_stop: trust::saves_at_stop(&self.shared, env.config.node),
             store: self.store_status(),
@@ -678,6 +695,11 @@ impl Replica {
     /// Whether this replica follows another node that is not yet known to have committed in its term.
     pub(crate) fn awaits_new_leader(&self, cx: &Context<'_>) -> bool {
         self.role.kind() == Role::Follower && self.shared.awaits_new_leader(cx)
+    }
+
+    /// Whether a corruption report has yet to reach ZooKeeper, and can. The peers learn of it only there.
+    pub(crate) fn awaits_stored_report(&self, cx: &Context<'_>) -> bool {
+        self.shared.rebuild.report().is_some() && !self.shared.notes.are_stored() && cx.facts.usable()
     }
 
     /// Whether a forwarded write has an open outcome, and a leader that can decide it is linked and sends heartbeats.

@@ -1,4 +1,4 @@
-//! A replica whose state is suspect waits for a fresh snapshot from the leader. `shared/rebuild.rs` has all steps.
+//! A replica whose state is suspect waits for a fresh snapshot from the leader. `shared/repair/rebuild.rs` has all steps.
 //!
 //! It takes no entries meanwhile. The snapshot is therefore ahead of its state, whose index never goes back (I5). It
 //! still watches the leader, and takes over with its old state if that fails.

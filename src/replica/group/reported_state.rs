@@ -3,19 +3,47 @@
 //! The application can see faults that no check of a copy finds, so its report needs no confirmation. The report ends
 //! when a snapshot with less doubt replaces the state, with a start on an empty state, or when an operator accepts the state.
 //! If the replica has taken the fault over from a snapshot, only a snapshot without doubt ends its report.
+//!
+//! However it ends, the report's file stays until the notes have put this node's snapshots in doubt (I16).
 
+use bequest_recovery::planted;
 use bequest_recovery::unstable::Trust;
 
-use super::shared::{Change, Shared, CAUSE_CHARS_MAX};
+use super::shared::{Change, Shared, UnnotedReport, CAUSE_CHARS_MAX};
 use crate::replica::context::Context;
 
+/// Takes the application's report against the present state.
+pub(super) fn received(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
+    shared.rebuild.unnoted_report.get_or_insert(UnnotedReport::OfPresentState);
+    report(shared, cx, cause);
+}
+
+/// Takes a report from before the join. An empty state is not the reported one, but that one's snapshots remain.
+pub(super) fn found(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
+    if shared.apply.was_recovered() {
+        received(shared, cx, cause);
+    } else if !planted!(EmptyStartDropsTheReport) {
+        shared.rebuild.unnoted_report = Some(UnnotedReport::OfLostState { cause: printable(cause) });
+    }
+}
+
+/// Whether a crash would lose a report or its consequences, if there were no file.
+pub(super) fn needs_file(shared: &Shared) -> bool {
+    shared.rebuild.report().is_some() || shared.rebuild.unnoted_report.is_some() || !shared.notes.are_stored()
+}
+
+fn printable(cause: &str) -> String {
+    format!("{cause:.CAUSE_CHARS_MAX$}").replace(char::is_control, " ")
+}
+
 /// Takes a report. A repetition counts only if an operator has accepted the state, which the notes may not show yet.
-pub(super) fn report(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
+fn report(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
     if shared.rebuild.report().is_some() && !is_only_a_warning(shared, cx) {
         shared.rebuild.is_report_repeated = true;
         return shared.notes.refresh();
     }
-    let (cause, node) = (format!("{cause:.CAUSE_CHARS_MAX$}").replace(char::is_control, " "), cx.config.node.0);
+    let cause = printable(cause);
+    let node = cx.config.node.0;
     let is_warning = is_only_a_warning(shared, cx) && shared.notes.get().report(node) == Some(&cause);
     let withholds = if is_warning { "" } else { "takes no snapshots, and " };
     let status = format!(
@@ -29,7 +57,33 @@ pub(super) fn report(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
 
 /// Makes the replica and the notes agree. Returns the cause if the report was new to either.
 pub(super) fn reconcile(shared: &mut Shared, cx: &mut Context<'_>) -> Option<String> {
-    let (node, index) = (cx.config.node.0, shared.apply.applied());
+    let of_lost_state = doubt_snapshots(shared, cx);
+    reconcile_present_state(shared, cx).or(of_lost_state)
+}
+
+/// Puts this node's snapshots in doubt, whatever becomes of the report itself. Returns the cause if the state is lost.
+fn doubt_snapshots(shared: &mut Shared, cx: &mut Context<'_>) -> Option<String> {
+    if !shared.notes.are_known(cx) {
+        return None;
+    }
+    let report = shared.rebuild.unnoted_report.take()?;
+    cx.add_details(shared.info.number(), false);
+    match report {
+        UnnotedReport::OfPresentState => {
+            shared.note(cx, Change::SnapshotsReported { until: 0 });
+            None
+        }
+        UnnotedReport::OfLostState { cause } => {
+            // Only the local log still shows how far that state got.
+            shared.note(cx, Change::SnapshotsReported { until: shared.log.last_index() });
+            Some(cause)
+        }
+    }
+}
+
+fn reconcile_present_state(shared: &mut Shared, cx: &mut Context<'_>) -> Option<String> {
+    let node = cx.config.node.0;
+    let index = shared.apply.applied();
     match (shared.notes.get().is_accepted(node), shared.rebuild.is_report_repeated) {
         (true, true) => shared.note(cx, Change::ReportEnded { index }),
         (true, false) => end(shared, cx),

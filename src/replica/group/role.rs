@@ -91,7 +91,10 @@ impl Timers {
 /// What a peer link has revealed about the holder of the ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HolderNews {
+    /// It reads or applies the WAL.
     Recovering,
+    /// It copies the state, which can take any time.
+    Restoring,
     Serving,
     Dead,
 }
@@ -131,6 +134,11 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     /// What to tell peers about the held ballot. `None` invites them to take over.
     fn claim(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
         None
+    }
+
+    /// The claim in an answer to a challenge.
+    fn answer(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
+        self.claim(shared, cx)
     }
 
     /// Whether raft-rs leads, even if nothing of its term is committed yet.

@@ -1,4 +1,4 @@
-//! Decides when a replica rebuilds its state (`shared/rebuild.rs`) without an operator.
+//! Decides when a replica rebuilds its state (`shared/repair/rebuild.rs`) without an operator.
 //!
 //! It does so if a copy of its state fails verification, if the leader's state has less doubt (`trust.rs`), or if it
 //! cannot restore a snapshot.

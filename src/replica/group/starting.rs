@@ -5,12 +5,14 @@
 //! whole log first, they would compete for ZooKeeper's bandwidth. So they exchange the lengths of their logs, the one
 //! with the longest log seals before it reads, and the others postpone their reads until it serves. This is only an
 //! optimization: if a message is lost, every replica reads, follows and detects the missing leader as usual.
+//!
+//! A candidate's restore can take any time. A replica waits for it only if it needs the same snapshot from ZooKeeper.
 
 use std::ops::ControlFlow::Break;
 
 use bequest_recovery::keeper::{Outcome, Reason, Refusal, Reply, Request, SessionNumber, Urgency};
 use bequest_recovery::reader::Tail;
-use bequest_recovery::store;
+use bequest_recovery::{planted, store};
 
 use super::catch_up::{self, Authority, CatchUp, Progress};
 use super::failover::Failover;
@@ -118,7 +120,10 @@ impl Starting {
     }
 }
 
-fn replay_and_follow(shared: &mut Shared, cx: &mut Context<'_>, mut tail: Tail) -> Step {
+fn replay_and_follow(catch_up: &CatchUp, shared: &mut Shared, cx: &mut Context<'_>, mut tail: Tail) -> Step {
+    if let Some(version) = catch_up.ballot_version() {
+        shared.hints.caught_up_under(version);
+    }
     // A later catch-up says nothing about the leader, so only the first one resets the timeout.
     if !shared.log.is_running() {
         shared.detector.start_listening(cx);
@@ -216,7 +221,7 @@ impl RoleState for Starting {
             }
             Progress::Read(tail) => {
                 let ready = or_await_repair(catch_up.restore_if_needed(shared, cx, tail), shared)?;
-                ready.map_or(STAY, |tail| replay_and_follow(shared, cx, *tail))
+                ready.map_or(STAY, |tail| replay_and_follow(catch_up, shared, cx, *tail))
             }
         }
     }
@@ -230,7 +235,7 @@ impl RoleState for Starting {
     ) -> Step {
         let Self::CatchingUp(catch_up) = self else { return STAY };
         let restored = or_fail(catch_up.store_reply(shared, cx, purpose, reply))?;
-        restored.map_or(STAY, |tail| replay_and_follow(shared, cx, *tail))
+        restored.map_or(STAY, |tail| replay_and_follow(catch_up, shared, cx, *tail))
     }
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
@@ -273,9 +278,17 @@ impl RoleState for Starting {
 
     fn holder_news(&mut self, shared: &mut Shared, cx: &mut Context<'_>, news: HolderNews) {
         if let (true, Self::CatchingUp(catch_up)) = (self.is_cold(shared), self) {
-            match news {
-                HolderNews::Recovering => catch_up.postpone(shared, cx),
-                HolderNews::Serving | HolderNews::Dead => catch_up.resume_if_postponed(shared, cx),
+            let has_store = shared.ballot.current().snapshot_store().is_some();
+            let waits = match news {
+                HolderNews::Recovering => true,
+                HolderNews::Restoring if planted!(RestoringHolderIsAwaited) => true,
+                HolderNews::Restoring => !has_store && catch_up.needs_snapshot(shared, cx),
+                HolderNews::Serving | HolderNews::Dead => false,
+            };
+            if waits {
+                catch_up.postpone(shared, cx);
+            } else {
+                catch_up.resume_if_postponed(shared, cx);
             }
         }
     }
@@ -286,7 +299,7 @@ impl RoleState for Starting {
         if matches!(restored, Err(GroupError::Failed { .. })) && self_repair::begin_once(shared, cx) {
             return Break(Transition::Rebuild);
         }
-        or_fail(restored)?.map_or(STAY, |tail| replay_and_follow(shared, cx, *tail))
+        or_fail(restored)?.map_or(STAY, |tail| replay_and_follow(catch_up, shared, cx, *tail))
     }
 
     fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {

@@ -46,6 +46,13 @@ pub(super) fn prevails(shared: &Shared, cx: &Context<'_>, peer: NodeId) -> bool 
     doubt(shared, peer) < doubt(shared, cx.config.node) && is_source(shared, peer)
 }
 
+/// Whether this replica's state is good enough to take the ballot from a `holder` that works, but is still restoring.
+pub(super) fn may_overtake(shared: &Shared, cx: &Context<'_>, holder: NodeId) -> bool {
+    let is_suspect = shared.rebuild.corruption().is_some() || shared.rebuild.is_running() || is_reported(shared, cx);
+    let is_worse = !shared.notes.get().is_trusted(cx.config.node.0) || prevails(shared, cx, holder);
+    !(is_suspect || is_worse) || planted!(ReportedStateOvertakes)
+}
+
 /// The follower to which this leader should yield. A corrupt leader yields to any source, because it may be unable to trim the WAL.
 pub(super) fn better_leader(shared: &Shared, cx: &Context<'_>) -> Option<NodeId> {
     if planted!(DivergedLeaderNeverYields) && shared.divergence(cx).is_some() {

@@ -2,6 +2,7 @@
 //!
 //! One heartbeat per link covers all groups. Those of raft-rs go only to followers that may have missed a message.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bequest_recovery::planted;
@@ -11,10 +12,10 @@ use prost::Message as _;
 
 use super::placement::Placement;
 use super::replicas::Replicas;
-use crate::replica::context::Environment;
+use crate::replica::context::{Environment, FirstContact};
 use crate::replica::event::{Effect, Incarnation, LinkEvent, NodeId};
 use crate::replica::group::{HolderNews, Replica};
-use crate::replica::message::{Beat, Body, Envelope, Forward};
+use crate::replica::message::{Body, Envelope, Forward, GroupVersion, Heartbeat};
 
 /// Dials a peer if its registration shows a new incarnation.
 pub(super) fn peer_registered(
@@ -54,6 +55,10 @@ pub(super) fn event(
         }
         LinkEvent::Refused => {
             state.link = None;
+            if state.first_contact == FirstContact::Pending {
+                state.first_contact = FirstContact::Refused;
+                return replicas.each(env, Replica::check_leader);
+            }
             // A refusal counts once per handshake, or a firewall would make two live nodes depose each other forever.
             if let (true, Some(incarnation)) = (std::mem::take(&mut state.armed), state.known) {
                 replicas.each(env, |replica, cx| replica.connection_refused(cx, peer, incarnation));
@@ -83,7 +88,7 @@ pub(super) fn send_heartbeats(env: &mut Environment, replicas: &mut Replicas, pl
     beat.best_latency_micros = latency.map(|latency| latency.as_micros() as u64);
     beat.number = Some(facts.heartbeat_number.as_micros() as u64);
     for (node, peer) in facts.peers.iter().filter(|(_, peer)| peer.link.is_some()) {
-        cx.send(*node, Body::Beat(Beat { echo: peer.echo.received(), ..beat.clone() }));
+        cx.send(*node, Body::Heartbeat(Heartbeat { echo: peer.echo.received(), ..beat.clone() }));
     }
 }
 
@@ -100,10 +105,12 @@ fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarna
     }
     state.link = Some(incarnation);
     state.heard = env.now;
-    state.pace.begin(env.now);
+    state.jitter.begin(env.now);
     state.echo.relinked(env.facts.heartbeat_number);
     state.armed = true;
-    (state.features, state.unjoined) = Default::default();
+    state.first_contact = FirstContact::Linked;
+    state.features = Default::default();
+    state.unjoined = Default::default();
     env.facts.fast.relinked(peer);
     replicas.each(env, |replica, cx| replica.link_up(cx, peer, incarnation));
 }
@@ -126,16 +133,13 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
         Some(Body::Forward(Forward { group, body: Some(body) })) => {
             replicas.with_uuid(env, &group, |replica, cx| replica.forward_message(cx, peer, body));
         }
-        Some(Body::Beat(beat)) => {
+        Some(Body::Heartbeat(beat)) => {
             state.fast_timeout = beat.fast_timeout_micros.map(Duration::from_micros);
             state.echo.receive(env.facts.heartbeat_number, beat.number, beat.echo);
-            state.pace.beat(env.now, interval, env.config.election_timeout);
+            state.jitter.beat(env.now, interval, env.config.election_timeout);
             placement.heartbeat(&mut env.context(), replicas, peer, &beat);
-            for (ballots, news) in [(beat.leading, HolderNews::Serving), (beat.succeeding, HolderNews::Recovering)] {
-                for ballot in ballots {
-                    replicas
-                        .with_uuid(env, &ballot.group, |replica, cx| replica.heartbeat(cx, peer, ballot.version, news));
-                }
+            for (ballot, news) in holder_news(&beat) {
+                replicas.with_uuid(env, &ballot.group, |replica, cx| replica.heartbeat(cx, peer, ballot.version, news));
             }
         }
         Some(Body::Raft(raft)) => {
@@ -151,7 +155,7 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
                 replicas.with_uuid(env, &log.group, |replica, cx| replica.peer_is_cold(cx, peer, sender, log.last));
             }
         }
-        Some(Body::HandOver(request)) => {
+        Some(Body::TransferRequest(request)) => {
             replicas.with_uuid(env, &request.group, |replica, cx| replica.asked_to_lead(cx, peer, &request));
         }
         Some(Body::LeadRequest(request)) => placement.request(env, replicas, peer, &request),
@@ -173,4 +177,14 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
             replicas.with_uuid(env, &answer.group, |replica, cx| replica.store_checked(cx, peer, &answer));
         }
     }
+}
+
+/// What a heartbeat says about each ballot that its sender holds.
+fn holder_news(beat: &Heartbeat) -> impl Iterator<Item = (&GroupVersion, HolderNews)> {
+    let restoring = BTreeSet::from_iter(beat.restoring.iter().map(|ballot| &ballot.group));
+    let succeeding = beat.succeeding.iter().map(move |ballot| {
+        let news = if restoring.contains(&ballot.group) { HolderNews::Restoring } else { HolderNews::Recovering };
+        (ballot, news)
+    });
+    beat.leading.iter().map(|ballot| (ballot, HolderNews::Serving)).chain(succeeding)
 }

@@ -15,17 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, RequestId, SessionNumber};
-use bequest_recovery::record::Doubt;
+use bequest_recovery::record::ProbeQuestion;
 use bequest_recovery::{path, planted};
 
 use super::context::{ChallengeCall, Environment, Lane, Owner, Registered};
 use super::event::{Config, Effect, Event, GroupNumber, MachineEvent, NodeId, Now};
 use super::group::Replica;
 use super::input::Input;
-use super::liveness::{testimony, SuspicionChange, Verdict};
+use super::liveness::{probe_answer, SuspicionChange, Verdict};
 use super::output::{GroupDetails, Output};
 use super::Options;
-use challenge::{Challenges, Question};
+use challenge::{epoch_of_mark, Challenges, Question};
 use placement::Placement;
 use registry::{News, Registry};
 use replicas::Replicas;
@@ -281,6 +281,15 @@ impl Core {
                 let news = self.registry.outcome(&mut env.context(), call, session, outcome);
                 self.registry_news(news);
             }
+            Owner::Challenge(ChallengeCall::Epoch(node)) if node == env.config.node => {
+                env.facts.epoch = epoch_of_mark(&outcome).filter(|epoch| *epoch > 0);
+                self.replicas.each(env, Replica::check_leader);
+            }
+            Owner::Challenge(ChallengeCall::Epoch(node)) => {
+                if let Some(peer) = env.facts.peers.get_mut(&node) {
+                    peer.epoch = epoch_of_mark(&outcome);
+                }
+            }
             Owner::Challenge(call) => {
                 let (verdicts, question) = self.challenges.outcome(&mut env.context(), call, outcome);
                 if let (ChallengeCall::LastLook { peer, .. }, Some((_, _, Verdict::Silent))) = (call, verdicts.first())
@@ -325,11 +334,14 @@ impl Core {
     fn answer_challenge(&mut self, question: &Question) {
         let cx = &mut self.env.context();
         let is_for_us = question.incarnation == cx.facts.incarnation().map_or(0, |own| own.0);
-        let claim = |doubt: &Doubt| {
-            let group = self.replicas.roster().group(&doubt.group).filter(|_| is_for_us)?;
-            self.replicas.get(group)?.claim(cx, doubt.version)
+        let claim = |asked: &ProbeQuestion| {
+            if !is_for_us {
+                return None;
+            }
+            let group = self.replicas.roster().group(&asked.group)?;
+            self.replicas.get(group)?.claim(cx, asked.version)
         };
-        let testimonies = question.doubts.iter().map(|doubt| testimony(doubt, claim(doubt))).collect();
+        let testimonies = question.doubts.iter().map(|asked| probe_answer(asked, claim(asked))).collect();
         self.challenges.answering.answer(cx, question, testimonies);
     }
 

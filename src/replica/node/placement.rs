@@ -12,7 +12,7 @@ use super::latency::Latency;
 use super::replicas::Replicas;
 use crate::replica::context::{Context, Environment};
 use crate::replica::event::NodeId;
-use crate::replica::message::{Beat, Body, GroupVersion, LeadRequest};
+use crate::replica::message::{Body, GroupVersion, Heartbeat, LeadRequest};
 use crate::replica::Options;
 use near::Near;
 use spread::Spread;
@@ -57,7 +57,7 @@ impl Placement {
     }
 
     /// Asks the sender of a heartbeat for the groups that it leads, if the policy says so.
-    pub(super) fn heartbeat(&mut self, cx: &mut Context<'_>, replicas: &Replicas, peer: NodeId, beat: &Beat) {
+    pub(super) fn heartbeat(&mut self, cx: &mut Context<'_>, replicas: &Replicas, peer: NodeId, beat: &Heartbeat) {
         let due = match self {
             Self::Off => None,
             Self::Near(near) => near.heartbeat(cx, peer, beat).map(|latency| latency.as_micros() as u64),

@@ -19,7 +19,7 @@ use crate::replica::event::{Effect, GroupNumber, NodeId, Now, Token};
 use crate::replica::group::Replica;
 use crate::replica::input::GroupInput;
 use crate::replica::liveness::SuspicionChange;
-use crate::replica::message::{Beat, Body, ReplicaReport};
+use crate::replica::message::{Body, Heartbeat, ReplicaReport};
 
 /// Without its last report, a peer finds after a few polls on a new link that this node has not joined the group.
 const LAST_REPORTS_MAX: usize = 256;
@@ -232,8 +232,8 @@ impl Replicas {
     }
 
     /// Builds one heartbeat for all groups.
-    pub(super) fn heartbeat(&mut self, cx: &Context<'_>) -> Beat {
-        let mut beat = Beat::default();
+    pub(super) fn heartbeat(&mut self, cx: &Context<'_>) -> Heartbeat {
+        let mut beat = Heartbeat::default();
         for group in self.roster.active() {
             if let Some(replica) = self.all.get_mut(group) {
                 replica.add_to_heartbeat(cx, &mut beat);
@@ -272,8 +272,8 @@ impl Replicas {
     /// Schedules the next tick of every replica that this step affected.
     pub(super) fn plan(&mut self, cx: &Context<'_>) {
         // If two changes cancel out in the sum, one leader is suspected slightly late.
-        let paces = cx.facts.peers.values().map(|peer| peer.pace.timeout(cx.config.election_timeout));
-        let timeouts = cx.facts.base_timeout(cx.config) + paces.sum::<Duration>();
+        let timeouts = cx.facts.peers.values().map(|peer| peer.jitter.timeout(cx.config.election_timeout));
+        let timeouts = cx.facts.base_timeout(cx.config) + timeouts.sum::<Duration>();
         if timeouts != std::mem::replace(&mut self.timeouts, timeouts) {
             self.touch_all();
         }

@@ -11,7 +11,8 @@ use crate::replica::group::Replica;
 
 /// How long to wait for the new leaders to serve. Exiting uses disk and CPU, which they may share with this node.
 const LINGER: Duration = Duration::from_millis(300);
-/// How long to wait for the outcome of forwarded writes. The driver's limit for the whole shutdown is longer.
+/// How long to wait for the outcome of forwarded writes, and for ZooKeeper to store a corruption report. The driver's
+/// limit for the whole shutdown is longer.
 const DRAIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +40,9 @@ impl Shutdown {
         let wait = |limit: Duration, awaits: fn(&Replica, &Context<'_>) -> bool| {
             Some(since + limit).filter(|until| cx.now < *until && replicas.iter().any(|replica| awaits(replica, cx)))
         };
-        let until = wait(LINGER, Replica::awaits_new_leader).or_else(|| wait(DRAIN, Replica::awaits_forwarded_writes));
+        let until = wait(LINGER, Replica::awaits_new_leader)
+            .or_else(|| wait(DRAIN, Replica::awaits_forwarded_writes))
+            .or_else(|| wait(DRAIN, Replica::awaits_stored_report));
         if let Some(until) = until {
             *self = Self::Lingering { since, until };
         } else {

@@ -18,6 +18,8 @@ pub enum FailoverCause {
     LeaderStalled,
     /// The leader transferred its leadership because this node's ZooKeeper transactions were clearly faster.
     NearZooKeeper,
+    /// Another node had begun to take over, but had to copy the state first. This node had it already.
+    CandidateRestoring,
 }
 
 impl FailoverCause {
@@ -31,6 +33,7 @@ impl FailoverCause {
             Self::LeaderSilent => "leader_silent",
             Self::LeaderStalled => "leader_stalled",
             Self::NearZooKeeper => "near_zookeeper",
+            Self::CandidateRestoring => "candidate_restoring",
         }
     }
 }

@@ -4,6 +4,7 @@ mod cause;
 mod divergence;
 mod readiness;
 mod reason;
+mod recovered;
 pub(crate) mod service;
 mod store;
 
@@ -15,7 +16,8 @@ pub use divergence::Divergence;
 pub use readiness::Unready;
 pub(crate) use readiness::{Need, Readiness};
 pub use reason::ReasonCode;
-pub use store::{RestoreProgress, StoreContents, StoreStatus};
+pub use recovered::RecoveredEntries;
+pub use store::{RestorePhase, RestoreProgress, StoreContents, StoreStatus};
 
 /// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

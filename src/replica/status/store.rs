@@ -22,6 +22,32 @@ pub struct RestoreProgress {
     pub done_bytes: u64,
     /// The size of the snapshot and the log that the restore reads.
     pub total_bytes: u64,
+    /// What the restore is doing.
+    pub phase: RestorePhase,
+}
+
+/// A step of a restore from the snapshot store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestorePhase {
+    /// The state machine is receiving the snapshot.
+    #[default]
+    Downloading,
+    /// The state machine is verifying the snapshot and putting it in place. No bytes are read meanwhile.
+    Installing,
+    /// The state machine is applying the log from the store.
+    Replaying,
+}
+
+impl RestorePhase {
+    /// The name in logs and JSON, such as `installing`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Downloading => "downloading",
+            Self::Installing => "installing",
+            Self::Replaying => "replaying",
+        }
+    }
 }
 
 impl RestoreProgress {

@@ -82,7 +82,7 @@ impl<M: DurableStateMachine> Durable<M> {
     }
 
     fn staging(&mut self) -> Result<Staging, MachineError> {
-        let staging = self.staging.take().map_or_else(|| Staging::open(&self.dir), Ok)?;
+        let staging = self.staging.take().map_or_else(|| Staging::open_without_waiting(&self.dir), Ok)?;
         Ok(self.staging.insert(staging).clone())
     }
 

@@ -89,7 +89,8 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// Takes a cheap view of the state, such as a read transaction or a checkpoint, and returns a job that copies it.
     ///
     /// The job runs on another thread while commands are applied. It must leave a closed copy at `to`, as described by
-    /// [`Staging::snapshot`](crate::durable::Staging::snapshot).
+    /// [`Staging::snapshot`](crate::durable::Staging::snapshot). Write large files through a
+    /// [`SyncingWriter`](crate::durable::SyncingWriter).
     ///
     /// A restore can also run beside the job. Unchanged blocks of the copy are stored only once in ZooKeeper, but a
     /// snapshot store always receives full snapshots.

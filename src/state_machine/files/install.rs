@@ -1,9 +1,10 @@
 //! Atomically puts a received copy in the place of a state.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use bequest_storage::SyncingWriter;
 use rustix::fs::{renameat_with, RenameFlags, CWD};
 
 use super::{failed, sync, walk, Result, COPY_NAME, FILE, STAGING_NAME};
@@ -42,11 +43,18 @@ fn replace_across_devices(copy: &Path, target: &Path) -> Result<()> {
     let beside = dir.join(COPY_NAME);
     let moved = walk(copy, COPY_NAME, &mut |from, name, kind| {
         let to = dir.join(name);
-        if kind == FILE { fs::copy(from, &to).map(drop) } else { fs::create_dir(&to) }.map_err(failed("write", &to))
+        if kind == FILE { copy_file(from, &to) } else { fs::create_dir(&to) }.map_err(failed("write", &to))
     })
     .and_then(|()| walk(&beside, "", &mut |path, _, _| sync(path)))
     .and_then(|()| replace(&beside, target).map_err(failed("move a received snapshot to", target)))
     .and_then(|()| target.parent().map_or(Ok(()), sync));
     drop(fs::remove_dir_all(&dir));
     moved
+}
+
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    let from = File::open(from)?;
+    let to = File::create_new(to)?;
+    to.set_permissions(from.metadata()?.permissions())?;
+    SyncingWriter::new(to).copy_from(from).map(drop)
 }

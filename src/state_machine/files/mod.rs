@@ -12,17 +12,20 @@
 //! each after its directory. There are no links, so no name can lead out of the root.
 
 mod install;
+mod leftovers;
 mod pack;
 mod unpack;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use tempfile::TempDir;
 
+use self::leftovers::Leftovers;
 use self::unpack::Unpacker;
 use super::traits::{MachineError, ProgressProbe, Restore, Snapshot};
 
@@ -53,6 +56,8 @@ pub type CopyJob = Box<dyn FnOnce() -> Result<()> + Send>;
 #[derive(Clone, Debug)]
 pub struct Staging {
     dir: PathBuf,
+    /// A new copy waits for their deletion, because the disk may have room for only one.
+    leftovers: Arc<Leftovers>,
 }
 
 impl Staging {
@@ -69,7 +74,17 @@ impl Staging {
             _ => fs::create_dir_all(&dir),
         }
         .map_err(|error| machine_error(failed("clear", &dir)(error)))?;
-        Ok(Self { dir })
+        Ok(Self { dir, leftovers: Arc::default() })
+    }
+
+    /// Like [`open`](Self::open), but deletes in the background, so that a restart does not take longer for a large state.
+    pub(crate) fn open_without_waiting(parent: &Path) -> Result<Self, MachineError> {
+        let dir = parent.join(STAGING_NAME);
+        match Leftovers::delete(&dir) {
+            Ok(leftovers) => Ok(Self { dir, leftovers: Arc::new(leftovers) }),
+            // The directory may not exist yet, or the disk may be too full to move anything aside.
+            Err(_) => Self::open(parent),
+        }
     }
 
     /// Takes a snapshot of a file or directory.
@@ -95,7 +110,7 @@ impl Staging {
     ) -> Result<Box<dyn Snapshot>, MachineError> {
         let dir = self.temporary("snapshot-")?;
         let job = view(dir.path().join(COPY_NAME)).map_err(machine_error)?;
-        Ok(Box::new(FileSnapshot { job, dir, verify }))
+        Ok(Box::new(FileSnapshot { job, dir, verify, leftovers: self.leftovers.clone() }))
     }
 
     /// Starts receiving a snapshot that [`snapshot`](Self::snapshot) took.
@@ -109,6 +124,7 @@ impl Staging {
         &self,
         install: impl FnOnce(Received, u64, &[(Bytes, Bytes)]) -> Result<()> + 'a,
     ) -> Result<Box<dyn Restore + 'a>, MachineError> {
+        self.leftovers.wait();
         let dir = self.temporary("restore-")?;
         let path = dir.path().join(COPY_NAME);
         Ok(Box::new(FileRestore { unpacker: Unpacker::new(path.clone()), copy: Received { path, _dir: dir }, install }))
@@ -116,6 +132,7 @@ impl Staging {
 
     /// Keeps a copy of the state at `to`, which appears only once it is complete.
     pub(crate) fn keep(&self, view: impl FnOnce(PathBuf) -> Result<CopyJob>, to: &Path) -> Result<()> {
+        self.leftovers.wait();
         let dir = self.temporary("snapshot-")?;
         let copy = Received { path: dir.path().join(COPY_NAME), _dir: dir };
         view(copy.path.clone())?()?;
@@ -162,6 +179,7 @@ struct FileSnapshot {
     job: CopyJob,
     dir: TempDir,
     verify: fn(&Path) -> Result<()>,
+    leftovers: Arc<Leftovers>,
 }
 
 /// Whether the host lacked a resource, which says nothing about the copy that was being verified.
@@ -174,7 +192,8 @@ fn is_host_fault(error: &(dyn std::error::Error + 'static)) -> bool {
 
 impl Snapshot for FileSnapshot {
     fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
-        let Self { job, dir, verify } = *self;
+        self.leftovers.wait();
+        let Self { job, dir, verify, .. } = *self;
         job().and_then(|()| check_alone(dir.path())).map_err(machine_error)?;
         let copy = dir.path().join(COPY_NAME);
         verify(&copy).map_err(|error| match is_host_fault(&*error) {

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
 
+use bequest_storage::SyncingWriter;
 use bytes::Buf;
 
 use super::{failed, Result, DIRECTORY, END, ENTRY_HEADER_BYTES, FILE, FORMAT, MAGIC};
@@ -26,7 +27,7 @@ enum Part {
         data_bytes: u64,
     },
     Data {
-        file: File,
+        file: SyncingWriter,
         path: PathBuf,
         missing: u64,
     },
@@ -127,7 +128,7 @@ impl Unpacker {
         if kind == DIRECTORY {
             return fs::create_dir(&path).map(|()| Part::Header).map_err(failed("create", &path));
         }
-        let file = File::create_new(&path).map_err(failed("create", &path))?;
+        let file = SyncingWriter::new(File::create_new(&path).map_err(failed("create", &path))?);
         Ok(if data_bytes == 0 { Part::Header } else { Part::Data { file, path, missing: data_bytes } })
     }
 }

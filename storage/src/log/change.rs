@@ -194,12 +194,16 @@ impl Record {
         let (crc, lengths) = rest.get(..HEADER_BYTES)?.split_first_chunk()?;
         let (blocks, changes) = lengths.split_first_chunk()?;
         let length = |bytes: &[u8; 8]| usize::try_from(u64::from_le_bytes(*bytes)).ok();
-        let (blocks, changes) = (length(blocks)?, length(changes.first_chunk()?)?);
+        let blocks = length(blocks)?;
+        let changes = length(changes.first_chunk()?)?;
         let behind_blocks = HEADER_BYTES.checked_add(blocks)?;
         let end = behind_blocks.checked_add(changes)?;
         let changes = rest.get(behind_blocks..end)?;
         let whole = u32::from_le_bytes(*crc) == checksum(Place { file, offset: offset as u64 }, lengths, changes);
-        let record = Self::decode(changes).ok().filter(|_| whole)?;
+        if !whole {
+            return None;
+        }
+        let record = Self::decode(changes).ok()?;
         Some((record, offset + end))
     }
 

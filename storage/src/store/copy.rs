@@ -8,6 +8,7 @@ use rustix::fs::{flock, FlockOperation};
 
 use crate::directory::{exists, io_error, CONDEMNED_FILE, DATABASE, FORMAT_FILE, LOCK_FILE};
 use crate::error::StorageError;
+use crate::syncing::SyncingWriter;
 
 /// Copies the store in `from` into the empty directory `to`. Writes nothing to `from`, which may be read-only.
 ///
@@ -38,8 +39,9 @@ fn copy(from: &Path, to: &Path) -> Result<(), StorageError> {
             return Ok(());
         }
         // Unlike `fs::copy`, this leaves the copy of a read-only file writable.
-        let (mut from, mut to) = (File::open(from).map_err(unreadable)?, File::create(to).map_err(unwritable)?);
-        return std::io::copy(&mut from, &mut to).map(drop).map_err(unwritable);
+        let from = File::open(from).map_err(unreadable)?;
+        let to = File::create(to).map_err(unwritable)?;
+        return SyncingWriter::new(to).copy_from(from).map(drop).map_err(unwritable);
     }
     fs::create_dir(to).map_err(unwritable)?;
     fs::read_dir(from).map_err(unreadable)?.try_for_each(|entry| {

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use bequest::admin::RebuildError;
-use bequest::backup::{verify, BackupJob};
+use bequest::backup::{verify, BackupJob, RescueJob};
 use bequest::durable::Result;
 use bequest::{ReasonCode, ReplicaRole};
 
-use super::{Pair, SECOND};
+use super::{List, Pair, SECOND};
 
 /// Starts a pair whose state should be `[7]`, and is `[0]` on the given nodes.
 async fn garbled(nodes: &[u64]) -> Result<Pair> {
@@ -76,6 +76,61 @@ async fn a_report_that_never_reached_zookeeper_keeps_a_lone_node_from_publishing
     pair.cluster.restart(1).await?;
     both_hold(&pair, 7).await;
     pair.fill(2).await
+}
+
+/// Node 1 publishes `[0]` beside a sound node 2, reports it, and exits before ZooKeeper has the report.
+/// Also returns the term in which it led.
+async fn reported_and_gone() -> Result<(Pair, u64)> {
+    let mut pair = garbled(&[1]).await?;
+    // Through the follower, so that it never falls behind a snapshot.
+    pair.fill(2).await?;
+    pair.until("a snapshot", async || pair.stored().await.is_ok_and(|found| !found.snapshots.is_empty())).await;
+    let term = pair.status(1).term;
+    pair.cluster.partition_from_zookeeper(1);
+    report(&pair, 1);
+    pair.cluster.kill(1).await;
+    pair.cluster.heal();
+    Ok((pair, term))
+}
+
+#[tokio::test]
+async fn a_report_just_before_an_exit_doubts_the_snapshots_although_the_state_is_gone() -> Result<()> {
+    let (mut pair, term) = reported_and_gone().await?;
+    std::fs::remove_file(pair.host(1).dir.join("list"))?;
+    pair.cluster.restart(1).await?;
+    both_hold(&pair, 7).await;
+    pair.until("the report is removed", async || saved(&pair, 1, ".report").is_none()).await;
+    let are_new = async || pair.stored().await.is_ok_and(|found| found.snapshots.iter().all(|it| it.term > term));
+    pair.until("the snapshots are replaced", are_new).await;
+    assert_eq!(pair.rebirth().await?, Some(vec![7]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_rescue_is_in_doubt_if_only_the_disk_has_the_report() -> Result<()> {
+    let (pair, _) = reported_and_gone().await?;
+    let dir = pair.host(1).dir.clone();
+    let job = RescueJob::open(dir.with_file_name("node"), "test", dir.with_file_name("rescued.backup")).await?;
+    assert!(job.run(move |_| Ok(List::open(&dir, &Default::default()))).await?.is_in_doubt);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restored_backup_keeps_its_doubt_until_an_operator_accepts_the_state() -> Result<()> {
+    let mut pair = faulty_snapshots().await?;
+    let backup = pair.host(1).dir.join("../group.backup");
+    let is_in_doubt =
+        async |pair: &Pair| BackupJob::new("test", &backup).run(&pair.cluster.admin()).await.map(|it| it.is_in_doubt);
+    assert!(is_in_doubt(&pair).await?);
+    assert_eq!(pair.restore(&backup).await?, Some(vec![0]));
+    assert!(is_in_doubt(&pair).await?);
+    pair.fill(1).await?;
+    pair.rebirth().await?;
+    assert!(is_in_doubt(&pair).await?, "the new snapshots descend from the restored one");
+    assert!(pair.cluster.admin().accept_state("test", 1).await?);
+    pair.fill(2).await?;
+    pair.until("the doubt ends", async || is_in_doubt(&pair).await.is_ok_and(|is_in_doubt| !is_in_doubt)).await;
+    Ok(())
 }
 
 #[tokio::test]

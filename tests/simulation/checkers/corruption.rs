@@ -1,7 +1,10 @@
 //! Knows which states are really faulty, and checks what becomes of the sound ones (I16, I17).
 //!
 //! The checker applies none of the product's rules. It watches the state machines, the published snapshots, the reports
-//! that reach ZooKeeper and the replicas' statuses.
+//! and the replicas' statuses.
+//!
+//! A report counts from the moment that its call returns. The only excuse for ignoring it is that it has not left its
+//! node's disk yet, or was lost with that disk. That excuse never holds for the node itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +46,7 @@ enum Standing {
     Clean,
     /// A report may or may not count against it: it is in flight, or an operator has overruled it.
     Unclear,
-    /// ZooKeeper has had a report against it since this time.
+    /// A report against it could be known since this time.
     Reported(Micros),
 }
 
@@ -56,8 +59,10 @@ struct Member {
     /// The files in its data directory.
     copies: Vec<(Safeguard, StateFacts)>,
     took_chunk_at: Micros,
-    /// The application has made a report that ZooKeeper does not have yet.
+    /// The application has made a report against the present state that ZooKeeper does not have yet.
     is_reporting: bool,
+    /// The node's snapshots at the time of its last report, while the report's file exists.
+    filed_against: Vec<u64>,
     /// The replica has restored a snapshot, and not yet followed or led with it.
     is_restored: bool,
     /// The origins of the states that took a reported fault over.
@@ -133,8 +138,25 @@ pub struct CorruptionChecker {
 impl CorruptionChecker {
     /// The application of `node` reports its state.
     pub fn reporting(&mut self, node: u64) {
-        self.members.entry(node).or_default().is_reporting = true;
+        let published = self.snapshots.iter().filter(|(_, (author, _))| *author == node).map(|(index, _)| *index);
+        let member = self.members.entry(node).or_default();
+        member.is_reporting = true;
+        member.filed_against = published.collect();
         self.change(node, |standing| if standing == Standing::Clean { Standing::Unclear } else { standing });
+    }
+
+    /// The report's file is gone, so the group will never know more of that report than it does now.
+    pub fn file_removed(&mut self, node: u64, now: Micros) {
+        for index in std::mem::take(&mut self.members.entry(node).or_default().filed_against) {
+            if let Some((_, standing @ Standing::Unclear)) = self.snapshots.get_mut(&index) {
+                *standing = Standing::Reported(now);
+            }
+        }
+    }
+
+    /// The node's data directory is gone, and with it any report that only that directory had.
+    pub fn disk_lost(&mut self, node: u64) {
+        self.members.entry(node).or_default().filed_against.clear();
     }
 
     /// An operator accepts a state, and with it whatever that state has taken over.
@@ -145,7 +167,10 @@ impl CorruptionChecker {
                 *standing = Standing::Unclear;
             }
         }
-        self.members.values_mut().for_each(|member| member.is_reporting = false);
+        for member in self.members.values_mut() {
+            member.is_reporting = false;
+            member.filed_against.clear();
+        }
     }
 
     /// Whether no report concerns the state of `node`.
@@ -180,7 +205,13 @@ impl CorruptionChecker {
             match fact {
                 Fact::Saved(safeguard, state) => member.save(safeguard, state),
                 Fact::TookChunk => member.took_chunk_at = now,
-                Fact::Replaced { old, new } => member.replace(node, old, new, self.snapshot(new.origin), counts),
+                Fact::Replaced { old, new } => {
+                    let standing = match self.snapshot(new.origin) {
+                        Standing::Unclear if member.filed_against.contains(&new.origin) => Standing::Reported(0),
+                        standing => standing,
+                    };
+                    member.replace(node, old, new, standing, counts);
+                }
             }
         }
         let state = replica.machine.state();

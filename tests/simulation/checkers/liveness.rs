@@ -43,6 +43,7 @@ impl World {
         self.groups.iter_mut().for_each(|group| group.clients.stop());
         let began = self.now;
         self.must_serve();
+        self.copies.are_fast = true;
         let took = self.now - began;
         self.counts.one(match took {
             0..=300_000 => "healed within 0.3 s",

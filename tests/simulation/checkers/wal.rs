@@ -250,7 +250,13 @@ impl Mirror {
         }
     }
 
-    /// After the tombstone, nothing but the release of the store is written until the name is reused.
+    /// Whether a ballot keeps the tombstone, and releases the store or ends the compression.
+    fn ends_deletion(&self, ballot: &StoredBallot) -> bool {
+        let ends_compression = self.configurations.current().is_compressed && !ballot.is_compressed();
+        ballot.is_deleted() && (ends_compression || ballot.config.as_ref().is_some_and(|it| it.is_store_released))
+    }
+
+    /// After the tombstone, nothing but the last steps of the deletion is written until the name is reused.
     /// The new group's member never runs.
     fn take_after_deletion(&mut self, ops: &[Op], counts: &mut Counts) {
         let genesis = self.paths.genesis();
@@ -260,10 +266,10 @@ impl Mirror {
         }
         for op in ops.iter().filter(|op| !matches!(op, Op::Check { .. }) && op.path().starts_with(genesis)) {
             assert!(!self.is_reused, "I2: the deleted group changed the new one: {op:?}");
-            let releases_store = matches!(op, Op::Set { data, .. } if StoredBallot::decode(data, Some(self.uuid))
-                .is_ok_and(|ballot| ballot.is_deleted() && ballot.config.is_some_and(|it| it.is_store_released)));
+            let ends_deletion = matches!(op, Op::Set { data, .. } if StoredBallot::decode(data, Some(self.uuid))
+                .is_ok_and(|ballot| self.ends_deletion(&ballot)));
             let is_harmless =
-                releases_store || matches!(op, Op::Delete { .. }) || op.path().starts_with(&self.paths.pins());
+                ends_deletion || matches!(op, Op::Delete { .. }) || op.path().starts_with(&self.paths.pins());
             assert!(is_harmless, "I2: a write followed the tombstone: {op:?}");
         }
     }

@@ -177,6 +177,10 @@ impl ApplyThread {
         self.jobs.push_back(job);
     }
 
+    pub fn next_job(&self) -> Option<&Job> {
+        self.jobs.front()
+    }
+
     pub fn idle(&self) -> bool {
         self.jobs.is_empty()
     }

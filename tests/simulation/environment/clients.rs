@@ -375,7 +375,9 @@ impl World {
             return;
         }
         self.machine_output(pid, group, output);
-        let delay = self.draw_latency(&mut rng, self.mix.machine);
+        let next = self.processes.get(&pid).and_then(|process| process.replicas[group].machine.next_job());
+        let copy_time = self.copy_time_of_job(&mut rng, next);
+        let delay = self.draw_latency(&mut rng, self.mix.machine) + copy_time;
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let replica = &mut process.replicas[group];
         replica.machine_busy = !replica.machine.idle();

@@ -58,6 +58,8 @@ pub struct Disk {
     /// The state machines' batches among this many first writes of `log` are flushed. A crash loses the later ones.
     pub machines: usize,
     copies: Vec<Files>,
+    /// By group: the number of the latest corruption report, while its file exists. The file is always synced.
+    pub reports: BTreeMap<usize, u64>,
 }
 
 // A sync folds a longer log into the data files.

@@ -8,6 +8,7 @@ use bequest::replica::input::{GroupInput, Input};
 use bequest::replica::output::{GroupDetails, Output};
 use bequest::replica::status::{GroupStatus, Role};
 use bequest::replica::{Core, Options};
+use bequest::unstable::ReportCustody;
 use bequest_recovery::keeper::KeeperEvent;
 use bequest_recovery::record::Addresses;
 use rand::Rng;
@@ -77,6 +78,8 @@ pub struct Process {
 pub struct Replica {
     pub number: GroupNumber,
     pub joined: bool,
+    /// The index of its state at the join.
+    pub joined_at: u64,
     pub lifecycle: Lifecycle,
     pub machine: ApplyThread,
     pub machine_busy: bool,
@@ -86,6 +89,7 @@ pub struct Replica {
     pub tokens: BTreeSet<Token>,
     pub status: Option<Box<GroupStatus>>,
     pub details: GroupDetails,
+    pub reports: ReportCustody,
 }
 
 impl Replica {
@@ -94,12 +98,14 @@ impl Replica {
             number,
             lifecycle: Lifecycle::default(),
             joined: false,
+            joined_at: 0,
             machine,
             machine_busy: false,
             writes: VecDeque::new(),
             tokens: BTreeSet::new(),
             status: None,
             details: GroupDetails::default(),
+            reports: ReportCustody::default(),
         }
     }
 
@@ -114,6 +120,7 @@ impl Replica {
 pub enum DiskJob {
     Persist(Box<bequest::replica::event::Persist>),
     Fetch { low: u64, high: u64 },
+    EndReport(u64),
 }
 
 impl World {
@@ -139,6 +146,7 @@ impl World {
                 self.installed_release(place.node),
                 &disk.group(group).machine,
             )
+            .sized_for(self.mix)
         };
         let replicas: Vec<Replica> =
             (0..self.groups.len()).map(|group| Replica::new(number(group), machine(group))).collect();
@@ -243,6 +251,7 @@ impl World {
         let applied = replica.machine.applied();
         let mut local = self.disks.entry(process.place).or_default().group(group).log;
         replica.joined = true;
+        replica.joined_at = applied;
         // The payloads of applied entries need not be loaded from the disk.
         if let Some(local) = &mut local {
             if rng.random_bool(0.5) {
@@ -260,6 +269,7 @@ impl World {
             Event::Join { group: number(group), name: bootstrap::name(group), local: local.map(Box::new), applied },
         );
         self.report_versions(pid, group);
+        self.find_report_file(pid, group);
         if self.mix.uses_time {
             self.send_group_input(pid, group, GroupInput::UseTime);
         }
@@ -326,6 +336,7 @@ impl World {
         };
         process.meter.record(self.now, &output);
         let Output { effects, store_calls, groups, rebuilds, wake_at, forgotten_peers, .. } = output;
+        let detailed = Vec::from_iter(groups.keys().copied());
         for (group, details) in groups {
             process.replicas[group_of(group)].details = details;
         }
@@ -335,6 +346,12 @@ impl World {
         }
         let wake_in = wake_at.map(|at| process.clock.until(at.since(now).as_micros() as Micros));
         assert!(wake_at.is_none_or(|at| at > now), "liveness: {pid:?} wants to be woken at once, and spins");
+        for number in detailed {
+            // A replica that has left may still store its notes, but knows nothing of later reports.
+            if self.replica_mut(pid, group_of(number)).number == number {
+                self.release_report_file(pid, group_of(number));
+            }
+        }
         self.steps += 1;
         self.note(("step", pid.0, effects.len(), wake_in), String::new);
         if let Some(wake_in) = wake_in {
@@ -398,11 +415,11 @@ impl World {
             Effect::SnapshotTake { group, upload, credit } => {
                 self.push_machine(pid, group, Job::Take { upload, credit });
             }
-            Effect::SnapshotCredit { group, upload, credit } => {
-                let group = group_of(group);
-                let output = process.replicas[group].machine.grant(upload, credit);
-                self.machine_output(pid, group, output);
+            Effect::SnapshotCredit { group, upload, credit } if self.mix.copy_step.is_some() => {
+                let Some(mut rng) = self.rng_of(pid, Component::Machine(group_of(group))) else { return };
+                self.after(self.copy_step(&mut rng), SimEvent::Credit { pid, group, upload, credit });
             }
+            Effect::SnapshotCredit { group, upload, credit } => self.grant_credit(pid, group, upload, credit),
             Effect::SnapshotAbandon { group, upload } => process.replicas[group_of(group)].machine.drop_upload(upload),
             Effect::RestoreBegin { group, restore } => {
                 let safeguard = bequest::unstable::safeguard(&process.replicas[group_of(group)].details);
@@ -436,7 +453,16 @@ impl World {
         }
     }
 
-    fn push_disk(&mut self, pid: Pid, group: GroupNumber, job: DiskJob) {
+    pub fn grant_credit(&mut self, pid: Pid, number: GroupNumber, upload: u64, credit: u32) {
+        let group = group_of(number);
+        let Some(process) = self.processes.get_mut(&pid) else { return };
+        if process.replicas[group].number == number {
+            let output = process.replicas[group].machine.grant(upload, credit);
+            self.machine_output(pid, group, output);
+        }
+    }
+
+    pub(super) fn push_disk(&mut self, pid: Pid, group: GroupNumber, job: DiskJob) {
         let group = group_of(group);
         let Some(mut rng) = self.rng_of(pid, Component::Disk(group)) else { return };
         let delay = self.draw_latency(&mut rng, self.mix.disk);
@@ -499,6 +525,10 @@ impl World {
                     entries.truncate(most);
                     Event::LogFetched { group: number(group), entries }
                 }
+                DiskJob::EndReport(serial) => {
+                    self.remove_report_file(place, group, serial);
+                    continue;
+                }
             };
             self.send_event(pid, event);
         }
@@ -524,7 +554,7 @@ impl World {
     fn push_machine(&mut self, pid: Pid, group: GroupNumber, job: Job) {
         let group = group_of(group);
         let Some(mut rng) = self.rng_of(pid, Component::Machine(group)) else { return };
-        let delay = self.draw_latency(&mut rng, self.mix.machine);
+        let delay = self.draw_latency(&mut rng, self.mix.machine) + self.copy_time_of_job(&mut rng, Some(&job));
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let replica = &mut process.replicas[group];
         replica.machine.push(job);

@@ -107,6 +107,9 @@ impl World {
         let (Some(mut rng), Some(mix)) = (self.rng_of(pid, Component::Store), self.mix.store) else { return };
         assert_eq!(url, URL, "a call goes to another store");
         let group = self.check_store_request(&request);
+        if let Request::Get(name) = request {
+            self.check_download(pid, name);
+        }
         self.trace.add_line(self.now, || {
             format!("{pid:?} -> store call {id}: {}", crate::environment::trace_format::store_request(&request))
         });
@@ -121,6 +124,7 @@ impl World {
         if matches!(request, Request::Put(_, Pack::Chunks(_))) {
             delay *= mix.snapshot_slowdown;
         }
+        delay += self.copy_time_of_request(&mut rng, &request);
         // Listings and deletions are rare, and the most dangerous when they are late.
         let is_collection = matches!(request, Request::List(_) | Request::Delete(_));
         let is_late = self.draw_fault(&mut rng, "late", if is_collection { 8 * mix.late } else { mix.late });

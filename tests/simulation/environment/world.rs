@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bequest::replica::event::{Event, NodeId, Token};
+use bequest::replica::event::{Event, GroupNumber, NodeId, Token};
 use bequest::replica::input::GroupInput;
 use bequest_recovery::keeper::{Request, RequestId};
 use bequest_recovery::model::{Delivery, SessionId, ZooModel};
@@ -83,6 +83,8 @@ pub enum SimEvent {
     DiskSync(Place),
     /// A state machine runs its oldest job.
     MachineJob(Pid, usize),
+    /// A slow snapshot may send more chunks.
+    Credit { pid: Pid, group: GroupNumber, upload: u64, credit: u32 },
     /// A process joins a group.
     Join(Pid, usize),
     /// A group that was left is joined again.
@@ -209,6 +211,7 @@ pub struct World {
     pub transcript: Option<Transcript>,
     /// Which states and snapshots are really faulty, in runs that corrupt them.
     pub corruption: Option<crate::checkers::corruption::CorruptionChecker>,
+    pub copies: crate::checkers::copies::Copies,
     // The events by time and serial number. They are boxed, because a B-tree moves its entries.
     queue: BTreeMap<(Micros, u64), Box<SimEvent>>,
     serial: u64,
@@ -281,6 +284,7 @@ impl World {
             held: Held::default(),
             transcript: None,
             corruption: None,
+            copies: Default::default(),
             queue: BTreeMap::new(),
             serial: 0,
             rng_streams,
@@ -325,6 +329,7 @@ impl World {
             self.check_balancer();
             self.transcribe_transactions();
             self.check_corruption();
+            self.check_copies();
             if done(self) {
                 return true;
             }
@@ -345,6 +350,7 @@ impl World {
             SimEvent::DiskWrite(pid, group) => self.disk_write(pid, group),
             SimEvent::DiskSync(place) => self.disk_sync(place),
             SimEvent::MachineJob(pid, group) => self.machine_job(pid, group),
+            SimEvent::Credit { pid, group, upload, credit } => self.grant_credit(pid, group, upload, credit),
             SimEvent::Join(pid, group) => self.join(pid, group),
             SimEvent::Rejoin(pid, group) => self.rejoin(pid, group),
             SimEvent::Reconnect(pid, serial) => self.reconnect(pid, serial),

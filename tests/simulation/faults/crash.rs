@@ -68,6 +68,7 @@ impl World {
         self.note(("death", pid.0, termination), || {
             format!("{pid:?} at {place:?} dies ({termination:?}) as {roles:?}")
         });
+        self.note_torn_disk(pid, termination);
         self.abandon_session(pid, termination);
         self.close_links(pid, termination);
         if termination != Termination::Exit {

@@ -224,6 +224,17 @@ impl World {
         }
     }
 
+    /// Where copies are slow, a process often wakes up far behind and without a leader, so that it seals and restores.
+    fn kill_leader_before_resuming(&mut self, sleeper: Pid) {
+        let Some(leader) = self.leader().filter(|leader| *leader != sleeper && self.mix.copy_step.is_some()) else {
+            return;
+        };
+        let mut rng = self.rng(StreamId::Faults);
+        if self.draw_fault(&mut rng, "kill before a resume", 5_000) {
+            self.kill(leader, Termination::Process);
+        }
+    }
+
     /// Asks a replica to transfer its leadership.
     fn hand_over(&mut self, pid: Pid, group: usize) {
         if self.leaders(group).contains_key(&pid) {
@@ -366,7 +377,10 @@ impl World {
 
     pub fn end(&mut self, fault: LastingFault) {
         match fault {
-            LastingFault::Pause(pid) => self.resume(pid),
+            LastingFault::Pause(pid) => {
+                self.kill_leader_before_resuming(pid);
+                self.resume(pid);
+            }
             LastingFault::Isolate(node) => {
                 self.ensemble.isolated.remove(&node);
             }

@@ -95,7 +95,7 @@ impl World {
         }
         let state = self.disks.entry(process.place).or_default().group(group).machine;
         let release = (!self.mix.is_legacy).then(|| old.machine.version_max());
-        let machine = ApplyThread::new(self.durable, self.mix.uses_time, release, &state);
+        let machine = ApplyThread::new(self.durable, self.mix.uses_time, release, &state).sized_for(self.mix);
         let mut new = Replica::new(GroupNumber(old.number.0 + GROUPS_MAX), machine);
         // Calls that are still in the inbox are answered in the old replica's name.
         let old = self.replica_mut(pid, group);

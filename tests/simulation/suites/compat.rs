@@ -49,7 +49,10 @@ fn the_released_calls_give_the_same_run() {
         let mut world = World::new(seed, Box::leak(Box::new(mix)), false);
         world.run(3_000, Micros::MAX, |_| false);
         let replicas = world.processes.values().flat_map(|process| &process.replicas);
-        (world.trace.hash(), replicas.map(|replica| replica.details.clone()).collect::<Vec<_>>())
+        let mut details: Vec<_> = replicas.map(|replica| replica.details.clone()).collect();
+        // No released call has these counts.
+        details.iter_mut().for_each(|details| details.recovered = Default::default());
+        (world.trace.hash(), details)
     };
     for seed in 0..3 {
         assert_eq!(run(seed, true), run(seed, false), "seed {seed}");

@@ -13,7 +13,7 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::time::Duration;
 
 use bequest::replica::event::NodeId;
-use bequest::replica::input::{GroupInput, MachineReport};
+use bequest::replica::input::GroupInput;
 use bequest::{ReasonCode, Role};
 use bequest_recovery::admin::{accept_state, Change};
 use bequest_recovery::record::Pointer;
@@ -22,7 +22,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::checkers::corruption::{CorruptionChecker, CAUSE};
+use crate::checkers::corruption::CorruptionChecker;
 use crate::checkers::coverage::Counts;
 use crate::environment::admin::call::Call;
 use crate::environment::apply_thread::ApplyThread;
@@ -179,7 +179,7 @@ impl Operator {
             Action::Kill | Action::Restart => self.kill(node),
             Action::Wipe => {
                 self.kill(node);
-                self.world.disks.remove(&place(node));
+                self.wipe_disk(node);
             }
             Action::Rejoin => {
                 let pid = pid.expect("it runs");
@@ -251,9 +251,6 @@ impl Operator {
         while !self.unreported.is_empty() {
             self.write(members[0]);
         }
-        // Until then, it is the driver that carries a report across a crash.
-        let is_noted = |this: &Self, node: u64| this.is_reported(node) || !this.is_corrupt(node);
-        self.until("the reports are stored", |this| victims.iter().all(|node| is_noted(this, *node)));
     }
 
     fn is_corrupt(&self, node: u64) -> bool {
@@ -276,8 +273,7 @@ impl Operator {
 
     fn report(&mut self, node: u64) {
         self.corruption().reporting(node);
-        let report = MachineReport::ReportedCorrupt(CAUSE.to_owned());
-        self.world.report_machine(self.pid(node).expect("it runs"), 0, report);
+        self.world.report_corruption(self.pid(node).expect("it runs"), 0);
     }
 
     /// Brings at least two members back, and resolves a divergence by accepting one and rebuilding the others.
@@ -421,6 +417,11 @@ impl Operator {
         let Some(pid) = self.pid(node) else { return };
         let termination = self.pick(&[Termination::Process, Termination::Power, Termination::Exit]);
         self.world.terminate(pid, termination);
+    }
+
+    fn wipe_disk(&mut self, node: u64) {
+        self.world.disks.remove(&place(node));
+        self.corruption().disk_lost(node);
     }
 
     fn write(&mut self, node: u64) {

@@ -28,6 +28,8 @@ enum By {
     RunsOf(&'static str),
     /// By one of the first runs in which faults spread before their report.
     LatentFaults,
+    /// By one of the first runs in which copies are slow.
+    SlowCopies,
     /// By this schedule, in which an invariant breaks.
     Schedule(&'static str),
     /// By this golden script, whose transcript changes.
@@ -101,7 +103,7 @@ fn by(bug: Bug) -> By {
         DiscardedStateReturns => By::Schedule("a_discarded_state_does_not_return_from_an_old_disk"),
         DivergenceIgnoresSnapshots => By::Schedule("a_rebuild_ends_a_divergence"),
         RebuildNeedsNoEvidence => By::Schedule("a_failure_is_stored_and_a_repeated_one_replaces_only_a_corrupt_state"),
-        SnapshotsOutliveTheirDoubt | AuthorIsGuessed | RecoveryClearsTheDoubt | DivergedLeaderNeverYields => {
+        EmptyStartDropsTheReport | SnapshotsOutliveTheirDoubt | AuthorIsGuessed | RecoveryClearsTheDoubt | DivergedLeaderNeverYields => {
             By::LatentFaults
         }
         ReportedStateIsPublished => By::Schedule("a_reported_state_is_not_published_whenever_the_report_arrives"),
@@ -153,6 +155,12 @@ fn by(bug: Bug) -> By {
         ReplayKeepsItsSide => By::Schedule("a_replayed_state_is_not_taken_for_a_copy"),
         RebuildKeepsTheState => By::Schedule("a_rebuild_ends_a_divergence"),
         RebuildSurvivesItsSeal => By::Schedule("a_rebuild_makes_way_whenever_the_leader_dies"),
+        RestoringHolderIsAwaited | RestartForgetsTheCatchUp => By::SlowCopies,
+        FirstRefusalIsDeath => By::Schedule("a_node_that_restarts_behind_a_rejecting_firewall_deposes_no_leader"),
+        ReturnedLeaderIsMissing => By::Schedule("an_election_of_zookeeper_deposes_no_working_leader"),
+        InstallingIsNoProgress => By::Schedule("only_a_sound_node_replaces_a_candidate_whose_state_machine_is_slow"),
+        ReportedStateOvertakes => By::Schedule("a_reported_state_waits_for_a_restoring_candidate"),
+        CoveredStateNeedsNoProof => By::Schedule("an_interrupted_catch_up_is_not_continued_in_another_history"),
         BacklogOutOfOrder => By::RunsOf("caps"),
         RefusalSpansAGap => By::Schedule("at_a_cap_each_write_waits_for_its_own_timeout"),
         _ => By::Runs,
@@ -207,7 +215,7 @@ fn searched(bug: Bug) -> (Option<&'static str>, u64) {
     match by(bug) {
         By::Runs => (None, RUNS_MAX),
         By::RunsOf(kind) => (Some(kind), RUNS_MAX),
-        By::LatentFaults | By::Script(_) | By::Schedule(_) | By::Masked(..) | By::Mask => (None, 0),
+        By::LatentFaults | By::SlowCopies | By::Script(_) | By::Schedule(_) | By::Masked(..) | By::Mask => (None, 0),
     }
 }
 
@@ -245,6 +253,11 @@ fn every_planted_bug_is_found() {
                 let play = || crate::suites::operator::play_latent_faults(seed);
                 let failure = with(&[bug], play).err().filter(|_| with(&[], play).is_ok())?;
                 Some(format!("seed {seed}: {failure}"))
+            }),
+            By::SlowCopies => (0..RUNS_MAX).find_map(|seed| {
+                let trial = crate::suites::random::with_slow_copies(seed);
+                let failure = with(&[bug], || trial.run(false)).ok()?.failure?;
+                trial.run(false).failure.is_none().then(|| format!("seed {seed} ({}): {failure}", trial.mix.name))
             }),
             By::Schedule(name) => failing_schedule(&[bug], Some(name)),
             By::Script(name) => differing_script(&[bug], Some(name)),

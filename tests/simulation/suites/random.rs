@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::checkers::coverage::Counts;
 use crate::faults::decisions::Allowed;
 use crate::faults::mix::{self, SEEDS};
 use crate::faults::replay_script;
@@ -9,8 +10,12 @@ use crate::faults::shrink::{class, RunResult, Trial};
 use crate::suites::nightly;
 use crate::{failure_message, of_seed, setting, THREADS};
 
+// A prime, so that it does not fall in step with a list of mixes.
+const SAMPLE_INTERVAL: usize = 13;
 const SPREAD_SEEDS: u64 = 16;
 const SPREAD_STEPS: u64 = 30_000;
+const COPY_SEEDS: u64 = 36;
+const COPY_STEPS: u64 = 30_000;
 // The most failures that are shrunk, each of another class.
 const SHRUNK_MAX: usize = 3;
 
@@ -36,6 +41,16 @@ fn every_seed_keeps_the_invariants() {
     assert!(impossible.is_empty(), "faults that cannot strike in a step, and did: {impossible:?}");
 }
 
+/// For the quick tier. Its seeds follow those of the test above, so it repeats no run.
+#[test]
+fn a_sample_of_seeds_keeps_the_invariants() {
+    for seed in (SEEDS..2 * SEEDS).step_by(SAMPLE_INTERVAL) {
+        if let Some(what) = of_seed(seed).run(false).failure {
+            panic!("{}", failure_message(seed, &what));
+        }
+    }
+}
+
 #[test]
 fn leaders_spread_after_random_faults() {
     let seeds = 0..setting("BEQUEST_SEEDS").unwrap_or(SPREAD_SEEDS);
@@ -46,6 +61,30 @@ fn leaders_spread_after_random_faults() {
             failure, None,
             "replay one_seed with BEQUEST_MIX={name} BEQUEST_STEPS={SPREAD_STEPS} BEQUEST_SEED={seed}"
         );
+    }
+}
+
+/// The run of a seed in which copies outlast the time between faults.
+pub fn with_slow_copies(seed: u64) -> Trial {
+    Trial { mix: &mix::COPIES[seed as usize % mix::COPIES.len()], steps: COPY_STEPS, ..of_seed(seed) }
+}
+
+#[test]
+fn slow_copies_delay_no_leader_and_are_not_repeated() {
+    let first = setting("BEQUEST_FIRST_SEED").unwrap_or(0);
+    let seeds = setting("BEQUEST_SEEDS").unwrap_or(COPY_SEEDS);
+    let mut total = Counts::default();
+    let mut failed = Vec::new();
+    for trial in (first..first + seeds).map(with_slow_copies) {
+        let RunResult { failure, counts, .. } = trial.run(false);
+        total.merge(&counts);
+        let replay = format!("BEQUEST_MIX={} BEQUEST_STEPS={COPY_STEPS} BEQUEST_SEED={}", trial.mix.name, trial.seed);
+        failed.extend(failure.map(|what| format!("replay one_seed with {replay}: {what}")));
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    for what in ["restore beside a node with the state, without a leader", "download resumed after a restart"] {
+        println!("{what}: {}", total.get(what));
+        assert!(seeds < COPY_SEEDS || total.get(what) > 0, "never reached: {what}");
     }
 }
 

@@ -10,6 +10,7 @@ mod backup;
 mod balancer;
 mod busy;
 mod cap;
+mod copies;
 mod elections;
 mod forwarding;
 mod incarnations;
@@ -112,6 +113,11 @@ schedules! {
     elections::a_group_without_candidates_waits_for_one,
     elections::fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link,
     elections::an_outage_with_a_silent_link_replaces_only_a_dead_leader,
+    elections::a_node_that_returns_alone_waits_for_one_probe_only,
+    elections::a_node_that_restarts_behind_a_rejecting_firewall_deposes_no_leader,
+    elections::a_leader_that_is_lost_with_zookeepers_is_replaced_without_a_probe,
+    elections::a_leader_that_never_dates_its_connections_is_probed_after_an_election,
+    elections::an_election_of_zookeeper_deposes_no_working_leader,
     elections::a_needless_fast_failover_slows_both_nodes_down,
     elections::fast_timers_apply_during_a_small_snapshot,
     placement::leadership_follows_zookeepers_leader_without_failing_a_call,
@@ -218,6 +224,17 @@ schedules! {
     repair::an_outage_replaces_no_object,
     repair::an_idle_group_makes_few_requests,
     repair::the_leader_replaces_corrupt_znodes,
+    copies::a_restoring_candidate_gives_way_to_a_node_with_the_state,
+    copies::a_reported_state_waits_for_a_restoring_candidate,
+    copies::only_a_sound_node_replaces_a_candidate_whose_state_machine_is_slow,
+    copies::two_empty_nodes_do_not_depose_each_other,
+    copies::an_interrupted_catch_up_continues_from_its_state,
+    copies::an_interrupted_catch_up_is_not_continued_in_another_history,
+    copies::a_state_ahead_of_its_commit_index_is_continued,
+    copies::snapshots_that_failovers_cut_short_are_reported,
+    copies::offloads_that_failovers_cut_short_are_reported,
+    copies::a_full_catalog_recovers,
+    copies::a_state_that_has_shrunk_gets_a_snapshot,
     store_failover::a_leader_that_alone_cannot_write_is_replaced,
     store_failover::a_general_outage_moves_no_leadership,
     store_failover::the_end_of_an_outage_moves_no_leadership,

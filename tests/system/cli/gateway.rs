@@ -1,5 +1,7 @@
 //! `bequest gateway` in front of real nodes.
 
+mod identity;
+mod names;
 mod relay;
 
 use std::net::SocketAddr;

@@ -7,6 +7,7 @@ use serde_json::json;
 use crate::support::http::{ask, get_until, send};
 use crate::support::noise::noise;
 use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::json_of;
 use crate::support::wait::TIMEOUT;
 use crate::support::zookeeper::ZooKeeper;
 
@@ -31,6 +32,22 @@ async fn only_the_leader_passes_the_leader_check() {
     old.resume().expect("the old leader resumes");
     let response = send(leader.http, "GET", "/leader", &[], b"").await;
     assert_eq!((response.status, &response.json()["is_leader"]), (503, &json!(false)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_status_has_the_groups_uuid_once_the_node_knows_it() {
+    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &["--api", "etcd"]).await;
+    let uuid = json_of(&cluster.zk, "group list").await["groups"][0]["uuid"].clone();
+    assert!(uuid.is_string(), "{uuid}");
+    cluster.zookeeper.server().pause().await.expect("ZooKeeper pauses");
+    cluster.nodes[0].start();
+    let waiting = get_until(cluster.http(), "/status", |status| status.status == 200).await.json();
+    assert_eq!(waiting.get("group_uuid"), Some(&json!(null)), "{waiting}");
+    cluster.zookeeper.server().resume().expect("ZooKeeper resumes");
+    for path in ["/status", "/status?group=kv"] {
+        let leading = get_until(cluster.http(), path, |status| status.json()["role"] == "leader").await.json();
+        assert_eq!(leading["group_uuid"], uuid);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

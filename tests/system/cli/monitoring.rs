@@ -6,6 +6,7 @@ pub(crate) mod doctor;
 mod drill;
 mod embedded;
 mod etcd;
+mod failover;
 mod metrics;
 mod page;
 mod replicas;

@@ -8,6 +8,7 @@ use axum::Router;
 use bequest::admin::GroupBuilder;
 use bequest::config::HttpPort;
 use bequest::http::{ClientSlot, HttpError};
+use bequest::testkit::Cluster;
 use bequest::{Admin, KvClientError, Node, ProposeError, ReadError, Typed, TypedClient, TypedError, TypedStateMachine};
 
 use crate::support::http::send;
@@ -59,6 +60,37 @@ async fn a_status_says_whether_the_write_may_have_taken_effect() -> TestResult {
         assert_eq!(head.headers["content-type"], "text/plain; charset=utf-8");
         assert_eq!(to_bytes(body, usize::MAX).await?, text);
     }
+    Ok(())
+}
+
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+struct Panicking;
+
+impl TypedStateMachine for Panicking {
+    type Command = ();
+    type Answer = ();
+    type Query = ();
+    type QueryAnswer = ();
+
+    fn apply(&mut self, (): ()) {
+        panic!("secret: of the state");
+    }
+
+    fn query(&self, (): ()) {
+        panic!("secret: of the state");
+    }
+}
+
+#[tokio::test]
+async fn a_panic_is_a_server_error_without_its_text() -> TestResult {
+    let cluster = Cluster::builder(|_, _: &_| Typed::new(Panicking)).members(&[1]).start().await?;
+    let client = cluster.typed_client(1)?;
+    let error = HttpError::from(client.read(()).await.expect_err("the query panics"));
+    assert_eq!((error.status().as_u16(), &*error.to_string()), (500, "state machine panicked in query"));
+
+    client.propose(()).await.expect_err("the command panics");
+    let error = HttpError::from(client.read(()).await.expect_err("the replica has stopped"));
+    assert_eq!((error.status().as_u16(), &*error.to_string()), (503, "group stopped: state machine panicked in apply"));
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use bequest::{KvClient, KvClientError, Limits, ProposeError, ReplicaRole, TypedC
 use serde::{de::DeserializeOwned, Deserialize, Serialize};
 use serde_json::json;
 
-use crate::support::embedded::{await_status, group_of, leads, within, Cluster};
+use crate::support::embedded::{await_status, group_of, leads, within, Cluster, GROUP};
 use crate::support::wait::TIMEOUT;
 use crate::support::TestResult;
 
@@ -144,6 +144,7 @@ async fn a_status_serializes_with_the_names_of_the_status_route() -> TestResult 
     (status.role, status.applied_index, status.wal_bytes) = (ReplicaRole::Candidate, u64::MAX, 7);
     let found = serde_json::to_value(&status)?;
     for (path, expected) in [
+        ("/group_uuid", json!(cluster.admin().await?.group(GROUP).await?.uuid.to_string())),
         ("/role", json!("successor")),
         ("/healthy", json!(false)),
         ("/leader/peer", json!(node.peer_address())),

@@ -251,6 +251,7 @@ async fn reborn_nodes_wait_for_an_unreachable_store() {
     for node in &stage.cluster.nodes {
         let status = waiting_for_store(node).await;
         assert!(status["role"] == "birth" && status["store"]["restore"]["done_bytes"] == 0, "{status}");
+        assert_eq!(status["store"]["restore"]["phase"], "downloading", "{status}");
         for path in ["/kv/k/00001", "/kv/k/00001?stale=true"] {
             let answer = node.ask("GET", path, b"").await;
             assert!(answer.as_ref().is_none_or(|answer| answer.status == 503), "{path}: {answer:?}");

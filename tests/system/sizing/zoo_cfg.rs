@@ -122,6 +122,7 @@ fn prepare(server: &ZooKeeperServerBuilder, config: &str, id: u32) -> TestResult
     let server = server.clone().prepare()?;
     let client = format!("clientPortAddress=127.0.0.1\nclientPort={}", server.address().port());
     let config = replace(config, "clientPort=2181", &client);
+    let config = replace(&config, "quorumListenOnAllIPs=true", "");
     // The server's working directory is its temporary one.
     let config = replace(&config, "/var/lib/zookeeper", ".");
     for command in config.lines().filter_map(|line| line.strip_prefix("#   ")) {

@@ -66,14 +66,15 @@ impl Authority {
         self.dir.join("ca.pem")
     }
 
-    /// Issues a certificate for these DNS names and IP addresses. It replaces the files of an earlier one of that `name`.
+    /// Issues a certificate for these DNS names and IP addresses. It replaces an earlier one with the same `name`.
     pub fn issue(&self, name: &str, names: &[&str]) -> Issued {
         self.issue_until(name, names, 2099)
     }
 
     /// Issues a certificate that expires when `year` begins.
     pub fn issue_until(&self, name: &str, names: &[&str], year: i32) -> Issued {
-        let (mut parameters, key) = (parameters(name, names), new_key());
+        let mut parameters = parameters(name, names);
+        let key = new_key();
         parameters.not_after = date_time_ymd(year, 1, 1);
         let certificate = parameters.signed_by(&key, &self.issuer).expect("valid parameters");
         let issued =

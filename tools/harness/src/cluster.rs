@@ -76,7 +76,8 @@ impl Cluster {
         self.nodes.each_ref().map(|node| node.http)
     }
 
-    /// The nodes' addresses as `etcdctl --endpoints` takes them. Pass `--api etcd` to [`init`](Self::init) for such a group.
+    /// The nodes' addresses as `etcdctl --endpoints` takes them. The group must have been created by passing
+    /// `--api etcd` to [`init`](Self::init).
     pub fn endpoints(&self) -> String {
         self.addresses().map(|address| address.to_string()).join(",")
     }

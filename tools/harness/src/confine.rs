@@ -35,11 +35,13 @@ pub fn enter() -> Result<(), String> {
         }
         Ok(_) => {}
     }
-    let own = std::env::current_exe().map_err(|error| format!("cannot find out where this program is: {error}"))?;
+    let executable =
+        std::env::current_exe().map_err(|error| format!("cannot find out where this program is: {error}"))?;
+    let mut command = Command::new("unshare");
+    command.args(unshare).arg(executable).args(std::env::args_os().skip(1)).env(INSIDE, "1");
     // `exec` replaces this process, and returns only on failure.
-    let failed =
-        Command::new("unshare").args(unshare).arg(own).args(std::env::args_os().skip(1)).env(INSIDE, "1").exec();
-    Err(format!("cannot run unshare: {failed}"))
+    let error = command.exec();
+    Err(format!("cannot run unshare: {error}"))
 }
 
 /// Runs a command, and discards its output.
@@ -47,11 +49,11 @@ pub fn enter() -> Result<(), String> {
 /// # Errors
 /// A message, if it fails or cannot be run.
 pub fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
-    let words = || format!("{program} {}", arguments.join(" "));
+    let command_line = || format!("{program} {}", arguments.join(" "));
     match Command::new(program).args(arguments).stdin(Stdio::null()).output() {
         Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(format!("{}: {}", words(), String::from_utf8_lossy(&output.stderr).trim())),
-        Err(error) => Err(format!("{}: {error}", words())),
+        Ok(output) => Err(format!("{}: {}", command_line(), String::from_utf8_lossy(&output.stderr).trim())),
+        Err(error) => Err(format!("{}: {error}", command_line())),
     }
 }
 

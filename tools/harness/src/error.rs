@@ -35,10 +35,12 @@ pub enum Error {
     /// etcd is not installed.
     #[error("no etcd in PATH: run `scripts/install bench` or `apt-get install etcd-server`, or measure without it")]
     NoEtcd,
-    /// The node program is not where it should be.
-    #[error("no bequest executable at {}: install or build it next to this program, or pass --program", .program.display())]
+    /// The `bequest` executable was not found.
+    #[error(
+        "no bequest executable at {}: install or build it next to this program, or pass --program", .program.display()
+    )]
     NoNodeProgram {
-        /// Where it was looked for.
+        /// The path that was tried.
         program: PathBuf,
     },
     /// A program could not be started.
@@ -124,7 +126,7 @@ pub enum Error {
     /// No free port was found.
     #[error("no free port below the ephemeral range after {tried} attempts")]
     NoFreePort {
-        /// How many were tried.
+        /// The number of ports that were tried.
         tried: u32,
     },
     /// An ensemble has no leader, or several servers claim to lead.

@@ -60,7 +60,7 @@ impl EtcdBuilder {
             Some(path) => path.canonicalize().map_err(|source| Error::File { action: "find", path, source })?,
             None => find_program(PROGRAM).ok_or(Error::NoEtcd)?,
         };
-        let mut places = Vec::new();
+        let mut endpoints = Vec::new();
         for at in 0..self.size {
             let (ip, prefix, ports) = match self.hosts.get(at) {
                 Some((ip, prefix)) => (*ip, prefix.clone(), HOST_PORTS),
@@ -69,13 +69,13 @@ impl EtcdBuilder {
                     (ip, Vec::new(), [free_port(ip)?, free_port(ip)?])
                 }
             };
-            places.push((ports.map(|port| SocketAddr::new(ip, port)), prefix));
+            endpoints.push((ports.map(|port| SocketAddr::new(ip, port)), prefix));
         }
         let name = |at: usize| format!("etcd-{}", at + 1);
-        let peers = places.iter().enumerate().map(|(at, ([_, peer], _))| format!("{}=http://{peer}", name(at)));
+        let peers = endpoints.iter().enumerate().map(|(at, ([_, peer], _))| format!("{}=http://{peer}", name(at)));
         let cluster = peers.collect::<Vec<_>>().join(",");
         let mut members = Vec::new();
-        for (at, ([client, peer], prefix)) in places.into_iter().enumerate() {
+        for (at, ([client, peer], prefix)) in endpoints.into_iter().enumerate() {
             let name = name(at);
             let dir = self.dir.join(&name);
             std::fs::create_dir_all(&dir).map_err(|source| Error::File {
@@ -97,7 +97,7 @@ impl EtcdBuilder {
                 .args(&self.args)
                 .dir(&dir)
                 .log(dir.join("etcd.log"));
-            members.push(EtcdMember { process: command.spawn()?, command, address: client });
+            members.push(EtcdMember { process: command.spawn()?, command, address: client, data: dir.join("data") });
         }
         let etcd = Etcd { members, http: HttpClient::new(ANSWER_LIMIT) };
         for member in &etcd.members {
@@ -120,6 +120,7 @@ pub struct EtcdMember {
     command: ProcessBuilder,
     process: Process,
     address: SocketAddr,
+    data: PathBuf,
 }
 
 impl EtcdMember {
@@ -152,10 +153,11 @@ impl Etcd {
 
     /// Its version, like `3.4.23`.
     ///
-    /// # Errors [`Error::Answer`] if its first member does not report it.
+    /// # Errors
+    /// [`Error::Answer`] if the first member does not report it.
     pub async fn version(&self) -> Result<String, Error> {
         let address = self.members[0].address;
-        let (_, text) = self.ask(address, "/version").await?;
+        let (_, text) = self.get(address, "/version").await?;
         let version = text.split("\"etcdserver\":\"").nth(1).and_then(|rest| rest.split('"').next());
         let failed = || Error::Answer { address, command: "/version".to_owned(), answer: text.clone() };
         version.map(str::to_owned).ok_or_else(failed)
@@ -166,10 +168,29 @@ impl Etcd {
     /// # Errors
     /// As [`EtcdBuilder::start`].
     pub async fn restart(&mut self, member: usize) -> Result<(), Error> {
+        self.launch(member).await?;
+        self.wait_until_healthy(&self.members[member]).await
+    }
+
+    /// Restarts a member without waiting for it, since it may lack a quorum.
+    ///
+    /// # Errors
+    /// As [`Process`].
+    pub async fn launch(&mut self, member: usize) -> Result<(), Error> {
         let restarted = &mut self.members[member];
         restarted.process.kill().await?;
         restarted.process = restarted.command.spawn()?;
-        self.wait_until_healthy(&self.members[member]).await
+        Ok(())
+    }
+
+    /// Kills a member, and deletes its data.
+    ///
+    /// # Errors
+    /// [`Error::File`], or as [`Process`].
+    pub async fn wipe(&self, member: usize) -> Result<(), Error> {
+        let EtcdMember { process, data, .. } = &self.members[member];
+        process.kill().await?;
+        std::fs::remove_dir_all(data).map_err(|source| Error::File { action: "delete", path: data.clone(), source })
     }
 
     /// Waits until a member reports that it is healthy, which means that it knows a leader and can serve.
@@ -177,7 +198,7 @@ impl Etcd {
         let started = Instant::now();
         loop {
             member.process.check_running()?;
-            let answer = match self.ask(member.address, "/health").await {
+            let answer = match self.get(member.address, "/health").await {
                 Ok((StatusCode::OK, text)) if text.contains("true") => return Ok(()),
                 Ok((_, text)) => text,
                 Err(error) => error.to_string(),
@@ -189,7 +210,7 @@ impl Etcd {
         }
     }
 
-    async fn ask(&self, address: SocketAddr, path: &str) -> Result<(StatusCode, String), Error> {
+    async fn get(&self, address: SocketAddr, path: &str) -> Result<(StatusCode, String), Error> {
         let answer = self.http.exchange(Method::GET, address, path, String::new()).await;
         let failed = |answer| Error::Answer { address, command: path.to_owned(), answer };
         let answer = answer.map_err(|failure| failed(format!("{failure:?}")))?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 const DEBIAN_JAR: &str = "/usr/share/java/zookeeper.jar";
 // Debian's class path has no logger. This one writes the server's log to standard error.
 const DEBIAN_LOGGER: &str = "/usr/share/java/slf4j-simple.jar";
-// Nor does it have all of Netty, which TLS needs.
+// Debian's class path also lacks parts of Netty, which TLS needs.
 const DEBIAN_NETTY: [&str; 2] = ["/usr/share/java/netty-codec.jar", "/usr/share/java/netty-resolver.jar"];
 const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 const HOME_VARIABLE: &str = "ZOOKEEPER_HOME";
@@ -63,7 +63,7 @@ impl Installation {
     /// # Errors
     /// As [`Installation::below`] and [`Installation::debian`].
     pub fn find(home: Option<&Path>) -> Result<Self, Error> {
-        match home.map(Path::to_owned).or_else(named_by_environment) {
+        match home.map(Path::to_owned).or_else(home_from_environment) {
             Some(home) => Self::below(&home),
             None => Self::debian(),
         }
@@ -105,7 +105,7 @@ impl Installation {
     }
 }
 
-fn named_by_environment() -> Option<PathBuf> {
+fn home_from_environment() -> Option<PathBuf> {
     std::env::var_os(HOME_VARIABLE).filter(|home| !home.is_empty()).map(PathBuf::from)
 }
 

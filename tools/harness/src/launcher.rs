@@ -32,7 +32,8 @@ impl Launcher {
     }
 
     fn compile(installation: &Installation) -> io::Result<Self> {
-        let (dir, source) = (tempfile::tempdir()?, format!("{CLASS}.java"));
+        let dir = tempfile::tempdir()?;
+        let source = format!("{CLASS}.java");
         let java = |arguments: &[&str], failure: &str| {
             let mut java = Command::new(installation.java());
             java.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(class_path(installation));

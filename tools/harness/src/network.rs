@@ -42,7 +42,8 @@ pub fn add_switch(near: IpAddr) -> Result<(), String> {
 
 /// Connects a cable's near end to the switch.
 ///
-/// # Errors A message, if `ip` fails.
+/// # Errors
+/// A message, if `ip` fails.
 pub fn plug(device: &str) -> Result<(), String> {
     run("ip", &["link", "set", device, "master", "bridge", "up"])
 }

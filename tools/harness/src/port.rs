@@ -24,7 +24,7 @@ pub fn free_port(ip: IpAddr) -> Result<u16, Error> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let span = ephemeral_min().saturating_sub(PORT_MIN).max(1);
     // Concurrent processes start at scattered offsets, and one process never returns the same port twice in a row.
-    let _ = NEXT.compare_exchange(0, scattered(), Ordering::Relaxed, Ordering::Relaxed);
+    let _ = NEXT.compare_exchange(0, random_offset(), Ordering::Relaxed, Ordering::Relaxed);
     for _ in 0..ATTEMPTS_MAX {
         let offset = NEXT.fetch_add(1, Ordering::Relaxed) % span;
         let port = u16::try_from(PORT_MIN + offset).unwrap_or(u16::MAX);
@@ -49,7 +49,7 @@ fn ephemeral_min() -> u32 {
         .unwrap_or(EPHEMERAL_MIN)
 }
 
-fn scattered() -> u32 {
+fn random_offset() -> u32 {
     #[expect(clippy::disallowed_methods, reason = "scatters processes; nothing is measured by it")]
     let nanos = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.subsec_nanos());
     (std::process::id().wrapping_mul(2_654_435_761) ^ nanos).max(1)

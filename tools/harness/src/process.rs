@@ -103,15 +103,15 @@ impl ProcessBuilder {
     /// # Errors
     /// [`Error::Spawn`] if the program cannot be executed, [`Error::File`] if its log cannot be opened.
     pub fn spawn(&self) -> Result<Process, Error> {
-        let mut words = kill_with_parent();
-        words.extend(self.prefix.iter().cloned());
-        words.push(self.program.clone());
-        words.extend(self.args.iter().cloned());
-        let mut command = Command::new(&words[0]);
+        let mut argv = kill_with_parent();
+        argv.extend(self.prefix.iter().cloned());
+        argv.push(self.program.clone());
+        argv.extend(self.args.iter().cloned());
+        let mut command = Command::new(&argv[0]);
         for key in &self.not_inherited {
             command.env_remove(key);
         }
-        command.args(&words[1..]).envs(self.environment.iter().map(|(key, value)| (key, value))).stdin(Stdio::null());
+        command.args(&argv[1..]).envs(self.environment.iter().map(|(key, value)| (key, value))).stdin(Stdio::null());
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
         }
@@ -140,12 +140,13 @@ impl ProcessBuilder {
         let log = dir.path().join("log");
         let process = self.log(&log).spawn()?;
         let ended = tokio::time::timeout(limit, process.wait()).await;
-        let written = fs::read_to_string(&log).unwrap_or_default();
+        let output = fs::read_to_string(&log).unwrap_or_default();
         match ended {
-            Ok(status) => Ok((status, written)),
+            Ok(status) => Ok((status, output)),
             Err(_) => {
-                let (name, wanted) = (process.name.clone(), "it to exit".to_owned());
-                Err(Error::NotReady { name, wanted, waited: limit, log_tail: written })
+                let name = process.name.clone();
+                let wanted = "it to exit".to_owned();
+                Err(Error::NotReady { name, wanted, waited: limit, log_tail: output })
             }
         }
     }
@@ -170,18 +171,18 @@ pub struct Process {
     name: String,
     pid: Pid,
     log: Option<PathBuf>,
-    ending: Arc<Ending>,
+    exit_state: Arc<ExitState>,
     exit: watch::Receiver<Option<ExitStatus>>,
 }
 
 /// Holds the exit status. Signals are sent under its lock, so that none can hit a reused process ID.
 #[derive(Debug, Default)]
-struct Ending {
+struct ExitState {
     status: Mutex<Option<ExitStatus>>,
     changed: Condvar,
 }
 
-impl Ending {
+impl ExitState {
     fn lock(&self) -> MutexGuard<'_, Option<ExitStatus>> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -207,11 +208,11 @@ impl Process {
 
     fn watch(child: Child, name: String, log: Option<PathBuf>) -> std::io::Result<Self> {
         let pid = Pid::from_child(&child);
-        let ending = Arc::new(Ending::default());
+        let exit_state = Arc::new(ExitState::default());
         let (sender, exit) = watch::channel(None);
-        let reaper = Arc::clone(&ending);
+        let reaper = Arc::clone(&exit_state);
         std::thread::Builder::new().name(format!("reap-{name}")).spawn(move || reap(child, pid, &reaper, &sender))?;
-        Ok(Self { name, pid, log, ending, exit })
+        Ok(Self { name, pid, log, exit_state, exit })
     }
 
     /// The process id.
@@ -221,7 +222,7 @@ impl Process {
 
     /// Whether it has not exited yet. A paused process counts as running.
     pub fn is_running(&self) -> bool {
-        self.ending.lock().is_none()
+        self.exit_state.lock().is_none()
     }
 
     /// Waits until it exits, and returns its status.
@@ -296,7 +297,7 @@ impl Process {
     /// Whether all its threads are stopped, as after [`Process::pause`].
     pub fn is_paused(&self) -> bool {
         // The lock keeps the process ID from being reused meanwhile.
-        let status = self.ending.lock();
+        let status = self.exit_state.lock();
         if status.is_some() {
             return false;
         }
@@ -350,7 +351,7 @@ impl Process {
     /// # Errors
     /// [`Error::Ended`] if it has.
     pub fn check_running(&self) -> Result<(), Error> {
-        match *self.ending.lock() {
+        match *self.exit_state.lock() {
             Some(status) => Err(self.ended(status)),
             None => Ok(()),
         }
@@ -366,7 +367,7 @@ impl Process {
     }
 
     fn signal(&self, signal: Signal) -> Result<(), Error> {
-        let status = self.ending.lock();
+        let status = self.exit_state.lock();
         if status.is_some() {
             return Err(Error::NotRunning { name: self.name.clone() });
         }
@@ -383,8 +384,8 @@ impl Drop for Process {
         // Nothing more can be done if this fails. The kernel kills the child when this process exits.
         let _ = self.kill_now();
         // Its ports and files should be free when this returns.
-        let status = self.ending.lock();
-        let _ = self.ending.changed.wait_timeout_while(status, EXIT_WAIT_MAX, |status| status.is_none());
+        let status = self.exit_state.lock();
+        let _ = self.exit_state.changed.wait_timeout_while(status, EXIT_WAIT_MAX, |status| status.is_none());
     }
 }
 
@@ -395,7 +396,7 @@ fn is_stopped(pid: Pid) -> bool {
 }
 
 /// Waits for the child to exit, and then reaps it under the lock, because reaping frees its process ID.
-fn reap(mut child: Child, pid: Pid, ending: &Ending, exit: &watch::Sender<Option<ExitStatus>>) {
+fn reap(mut child: Child, pid: Pid, exit_state: &ExitState, exit: &watch::Sender<Option<ExitStatus>>) {
     loop {
         match waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT) {
             Err(rustix::io::Errno::INTR) => {}
@@ -404,11 +405,11 @@ fn reap(mut child: Child, pid: Pid, ending: &Ending, exit: &watch::Sender<Option
             _ => break,
         }
     }
-    let mut status = ending.lock();
+    let mut status = exit_state.lock();
     // This fails only if something else has reaped the child, which has then exited too.
     *status = Some(child.wait().unwrap_or_default());
     exit.send_replace(*status);
-    ending.changed.notify_all();
+    exit_state.changed.notify_all();
 }
 
 /// The end of the file at `path`, for an error message.
@@ -447,9 +448,9 @@ pub(crate) fn find_program(program: impl AsRef<OsStr>) -> Option<PathBuf> {
 fn kill_with_parent() -> Vec<OsString> {
     const UNLESS_ORPHANED: &str = r#"[ "$PPID" = "$0" ] && exec "$@""#;
     find_program("setpriv").map_or_else(Vec::new, |setpriv| {
-        let words = ["--pdeathsig", "KILL", "--", "sh", "-c", UNLESS_ORPHANED];
+        let argv = ["--pdeathsig", "KILL", "--", "sh", "-c", UNLESS_ORPHANED];
         let parent = std::process::id().to_string();
-        [setpriv.into_os_string()].into_iter().chain(words.map(OsString::from)).chain([parent.into()]).collect()
+        [setpriv.into_os_string()].into_iter().chain(argv.map(OsString::from)).chain([parent.into()]).collect()
     })
 }
 

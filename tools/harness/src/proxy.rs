@@ -19,7 +19,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// How the proxy parses the bytes from clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// Not at all.
+    /// As an opaque byte stream.
     Raw,
     /// As ZooKeeper's frames, each with a four-byte length. The first frame of a connection is its handshake.
     ZooKeeper,
@@ -247,19 +247,19 @@ async fn connect(client: TcpStream, shared: Arc<Shared>, mut cut: watch::Receive
     let _ = server.set_nodelay(true);
     let (client_read, client_write) = client.into_split();
     let (server_read, server_write) = server.into_split();
-    let mut requests = Pump { read: client_read, write: server_write, flow: shared.flow.subscribe() };
-    let mut replies = Pump { read: server_read, write: client_write, flow: shared.flow.subscribe() };
-    let carry = async {
+    let mut requests = Relay { read: client_read, write: server_write, flow: shared.flow.subscribe() };
+    let mut replies = Relay { read: server_read, write: client_write, flow: shared.flow.subscribe() };
+    let forward_both = async {
         // When one side closes, pass that on, and let the other direction finish.
-        tokio::join!(requests.carry_requests(&shared), replies.carry_replies(&shared));
+        tokio::join!(requests.forward_requests(&shared), replies.forward_replies(&shared));
     };
     tokio::select! {
-        () = carry => return,
+        () = forward_both => return,
         _ = cut.changed() => {}
     }
     let mut now = *cut.borrow_and_update();
-    let Pump { read: client_read, write: server_write, .. } = requests;
-    let Pump { read: server_read, write: client_write, .. } = replies;
+    let Relay { read: client_read, write: server_write, .. } = requests;
+    let Relay { read: server_read, write: client_write, .. } = replies;
     close(client_read, client_write, now.close);
     while !now.server_too {
         if cut.changed().await.is_err() {
@@ -284,15 +284,15 @@ fn reset(socket: &TcpStream) {
     let _ = socket.set_zero_linger();
 }
 
-struct Pump {
+struct Relay {
     read: OwnedReadHalf,
     write: OwnedWriteHalf,
     flow: watch::Receiver<Flow>,
 }
 
-impl Pump {
-    /// Ends when either side has closed or broken.
-    async fn carry_requests(&mut self, shared: &Shared) {
+impl Relay {
+    /// Forwards requests until either side closes or fails.
+    async fn forward_requests(&mut self, shared: &Shared) {
         let mut handshake = shared.framing == Framing::ZooKeeper;
         loop {
             let frame = match shared.framing {
@@ -301,7 +301,9 @@ impl Pump {
             };
             let Some(frame) = frame else { break };
             let counts = shared.framing == Framing::ZooKeeper && !handshake && is_request(&frame);
-            let forward = handshake | self.admit_request(shared, counts).await;
+            // A handshake is always forwarded, but it also waits while the proxy is silent.
+            let admitted = self.admit_request(shared, counts).await;
+            let forward = handshake || admitted;
             handshake = false;
             if counts {
                 let counter = if forward { &shared.forwarded } else { &shared.swallowed };
@@ -315,7 +317,7 @@ impl Pump {
         let _ = self.write.shutdown().await;
     }
 
-    async fn carry_replies(&mut self, shared: &Shared) {
+    async fn forward_replies(&mut self, shared: &Shared) {
         while let Some(chunk) = read_chunk(&mut self.read).await {
             let delay = *shared.delay.borrow();
             if !delay.is_zero() {

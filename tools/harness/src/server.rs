@@ -24,7 +24,7 @@ const JVM_OPTIONS: [&str; 4] =
 /// A symbolic link to `deploy/zoo.cfg`. Cargo packages the file's contents.
 const SHIPPED: &str = include_str!("../zoo.cfg");
 /// Prefixes of its lines that describe a host or its first start.
-const HOST_SETTINGS: [&str; 5] = ["server.", "clientPort", "data", "db.autocreate", "4lw."];
+const HOST_SETTINGS: [&str; 6] = ["server.", "clientPort", "quorumListen", "data", "db.autocreate", "4lw."];
 
 /// The settings of a ZooKeeper server. See [`ZooKeeperServer::builder`].
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ impl ZooKeeperServerBuilder {
         self
     }
 
-    /// Which ZooKeeper to run, instead of a `home`.
+    /// Sets the ZooKeeper installation to run. Overrides [`Self::home`].
     #[must_use]
     pub fn installation(mut self, installation: Installation) -> Self {
         self.installation = Some(installation);
@@ -86,14 +86,14 @@ impl ZooKeeperServerBuilder {
         self
     }
 
-    /// The address it listens on; 127.0.0.1 by default.
+    /// Sets the address to listen on. Defaults to 127.0.0.1.
     #[must_use]
     pub fn ip(mut self, ip: IpAddr) -> Self {
         self.ip = ip;
         self
     }
 
-    /// The port clients connect to; by default a free one.
+    /// Sets the client port. Defaults to a free one.
     #[must_use]
     pub fn port(mut self, port: u16) -> Self {
         self.port = Some(port);
@@ -150,7 +150,8 @@ impl ZooKeeperServerBuilder {
         self.installation.clone().map_or_else(|| Installation::find(self.home.as_deref()), Ok)
     }
 
-    /// The variable `ZOOKEEPER_SYNC_LIMIT`, which replaces `syncLimit` and `silenceLimit` in [`Self::shipped_settings`].
+    /// The value of the variable `ZOOKEEPER_SYNC_LIMIT`, which replaces `syncLimit` and `silenceLimit` in
+    /// [`Self::shipped_settings`].
     pub fn sync_limit_override() -> Option<String> {
         std::env::var("ZOOKEEPER_SYNC_LIMIT").ok().filter(|ticks| !ticks.is_empty())
     }
@@ -384,7 +385,8 @@ impl ZooKeeperServer {
 
     /// Kills it if it runs, starts it on the same data and port, and waits until it serves.
     ///
-    /// # Errors If it cannot be started, exits at once, or does not serve in time.
+    /// # Errors
+    /// If the server cannot be started, exits at once, or does not serve in time.
     pub async fn restart(&mut self) -> Result<(), Error> {
         self.kill().await?;
         self.launch()?;
@@ -460,7 +462,7 @@ impl ZooKeeperServer {
         [snapshots, transactions]
     }
 
-    /// Its version, mode and size.
+    /// Queries the server's version, mode and number of znodes.
     ///
     /// # Errors
     /// [`Error::Answer`] if it does not serve.
@@ -534,7 +536,7 @@ impl ServerInfo {
     }
 }
 
-/// Sends a four-letter word to a server and returns what it answers.
+/// Sends a four-letter word to a server and returns its response.
 ///
 /// # Errors
 /// [`Error::Answer`] if the server cannot be reached or does not answer in time.

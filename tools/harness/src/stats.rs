@@ -19,7 +19,8 @@ impl Spread {
     pub fn of(sample: impl IntoIterator<Item = f64>) -> Option<Self> {
         let sorted = sorted(sample);
         let (min, max) = (*sorted.first()?, *sorted.last()?);
-        let (below, above) = (sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2]);
+        let below = sorted[(sorted.len() - 1) / 2];
+        let above = sorted[sorted.len() / 2];
         Some(Self { median: f64::midpoint(below, above), min, max })
     }
 
@@ -115,7 +116,8 @@ mod tests {
     fn histogram_is_accurate_to_a_thousandth() {
         let latencies: Latencies = (1..=1_000_000).collect();
         for quantile in [0.01, 0.5, 0.99, 1.0] {
-            let (found, exact) = (latencies.micros(quantile).map_or(0.0, f64::from), quantile * 1e6);
+            let found = latencies.micros(quantile).map_or(0.0, f64::from);
+            let exact = quantile * 1e6;
             assert!((exact..=exact * 1.001).contains(&found), "{quantile}: {found}");
         }
         assert_eq!(Latencies::from_iter([u32::MAX]).micros(1.0), Some(u32::MAX));

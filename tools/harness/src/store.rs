@@ -104,8 +104,8 @@ impl TestStore {
     }
 
     /// Like [`TestStore::start`], but under a new prefix of a server that all callers share, because SeaweedFS
-    /// takes 15 s to accept writes. Clients connect through a [`Proxy`] on the caller's runtime, which simulates faults.
-    /// The server runs until this process exits, and its files are removed then.
+    /// takes 15 s to accept writes. Clients connect through a [`Proxy`] on the caller's runtime, which simulates
+    /// faults. The server runs until this process exits, and its files are removed then.
     ///
     /// # Errors
     /// As [`TestStore::start`].

@@ -1,27 +1,27 @@
-//! Counters and accounts: keys that are changed by compare-and-set alone, every time to a value never used before.
+//! Checks counters and accounts: keys that change only by compare-and-swap, each time to a unique value.
 //!
-//! So every value names the one it replaced, and from the last value back to the first leads exactly one way. An
-//! acknowledged change that is not on it was lost. A value that two acknowledged changes replaced was applied to twice.
-//! This is decided without any clock, beside what linearizability says of the same key.
+//! Every value therefore has one predecessor, and exactly one chain leads from the final value back to the first. An
+//! acknowledged change that is not in the chain was lost. If two acknowledged changes replaced the same value, that
+//! value was updated twice. This check needs no clock, and complements the linearizability check of the same key.
 
 use std::collections::HashMap;
 
 use super::history::{Outcome, Record, Request, Value};
 
-/// What a chain tells.
+/// The result of following one key's chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
-    /// Changes that led to the last value.
+    /// The number of changes that led to the final value.
     pub(crate) length: u64,
-    /// Acknowledged changes that did not: lost.
+    /// The values of acknowledged changes that are not in the chain.
     pub(crate) lost: Vec<String>,
     /// Values replaced by more than one acknowledged change.
     pub(crate) twice: Vec<String>,
-    /// A value on the way that nobody set, or that was refused.
+    /// A value in the chain that no client wrote, or whose write was refused.
     pub(crate) foreign: Option<String>,
 }
 
-/// Follows a key back from its last value.
+/// Follows a key's chain backwards from its final value, `last`.
 pub(crate) fn follow<'a>(records: impl IntoIterator<Item = &'a Record>, last: &Value) -> Verdict {
     let mut changes: HashMap<&str, (&Value, bool)> = HashMap::new();
     let mut successors: HashMap<&Value, u64> = HashMap::new();
@@ -36,7 +36,7 @@ pub(crate) fn follow<'a>(records: impl IntoIterator<Item = &'a Record>, last: &V
     let mut verdict = Verdict::default();
     let mut value = last;
     while let Some(text) = value {
-        // Removed, so that no value is passed twice.
+        // Removing the change ensures that no value is visited twice.
         let Some((from, _)) = changes.remove(text.as_str()) else {
             verdict.foreign = Some(text.clone());
             break;
@@ -53,17 +53,17 @@ pub(crate) fn follow<'a>(records: impl IntoIterator<Item = &'a Record>, last: &V
     verdict
 }
 
-/// The number a counter's value stands for: `NUMBER TAG`; no value is 0.
+/// Parses a counter's value, `NUMBER TAG`. An absent value counts as 0.
 pub(crate) fn count(value: Option<&str>) -> Option<u64> {
     value.map_or(Some(0), |value| value.split_once(' ')?.0.parse().ok())
 }
 
-/// The balances an account's value stands for: `NUMBER,NUMBER,... TAG`.
+/// Parses an account's value, `NUMBER,NUMBER,... TAG`.
 pub(crate) fn balances(value: &str) -> Option<Vec<i64>> {
     value.split_once(' ')?.0.split(',').map(|balance| balance.parse().ok()).collect()
 }
 
-/// A value of these balances.
+/// Formats an account's value. `tag` makes it unique.
 pub(crate) fn account(balances: &[i64], tag: u64) -> String {
     let balances: Vec<String> = balances.iter().map(ToString::to_string).collect();
     format!("{} {tag}", balances.join(","))

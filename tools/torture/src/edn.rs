@@ -1,16 +1,16 @@
-//! Histories as Jepsen writes them, for other people's checkers: one operation per line, each a map.
+//! Writes a history in Jepsen's EDN format, for external checkers. Each line is a map that describes one event.
 //!
-//! A key's operations carry `["key" value]`, as Jepsen's independent keys do. Deleting is writing `nil`; a scan's value
-//! is the prefix and a map. A swap that found another value is `:fail` with that value as its `:error`. Whoever ended
-//! with `:info` asks for nothing more, and what it asked for may take effect at any later time, or never.
+//! An operation's value is `["key" value]`, as with Jepsen's independent keys. A deletion is a write of `nil`. A scan's
+//! value is the prefix and a map. A swap that found another value is a `:fail` with that value in its `:error`. After
+//! an `:info`, the process sends no more requests, and the operation may take effect at any later time, or never.
 
 use std::fmt::Write;
 
 use super::history::{Moment, Outcome, Record, Request};
 
-/// All lines, in the order of their times.
+/// Formats the invocation and the completion of every request, in time order.
 pub(crate) fn edn(records: &[Record]) -> String {
-    // Where times are equal, what ended comes after what began: the reading that allows more.
+    // At equal times, invocations sort before completions. The operations then overlap, which allows more orders.
     let mut events: Vec<(Moment, bool, &Record)> = Vec::with_capacity(2 * records.len());
     for record in records {
         events.push((record.start, false, record));
@@ -19,8 +19,9 @@ pub(crate) fn edn(records: &[Record]) -> String {
     events.sort_by_key(|(at, ended, record)| (*at, *ended, record.process));
     let mut text = String::new();
     for (index, (at, ended, record)) in events.into_iter().enumerate() {
-        let (kind, value, error) = if ended { told(record) } else { ("invoke", asked(record), None) };
-        let (process, function) = (record.process, function(&record.request));
+        let (kind, value, error) = if ended { completion(record) } else { ("invoke", invocation(record), None) };
+        let process = record.process;
+        let function = function(&record.request);
         // Writing to a string cannot fail.
         let _ = write!(
             text,
@@ -44,35 +45,37 @@ fn function(request: &Request) -> &'static str {
     }
 }
 
-fn asked(record: &Record) -> String {
+/// The `:value` of an invocation.
+fn invocation(record: &Record) -> String {
     let value = match &record.request {
         Request::Read | Request::Scan => "nil".to_owned(),
-        Request::Write(value) => quoted(value.as_deref()),
-        Request::Swap { from, to } => format!("[{} {}]", quoted(from.as_deref()), quoted(to.as_deref())),
+        Request::Write(value) => format_value(value.as_deref()),
+        Request::Swap { from, to } => format!("[{} {}]", format_value(from.as_deref()), format_value(to.as_deref())),
     };
     format!("[{} {value}]", string(&record.key))
 }
 
-fn told(record: &Record) -> (&'static str, String, Option<String>) {
+/// The `:type`, `:value` and `:error` of a completion.
+fn completion(record: &Record) -> (&'static str, String, Option<String>) {
     let key = string(&record.key);
     match &record.outcome {
-        Outcome::Done => ("ok", asked(record), None),
-        Outcome::Value(value) => ("ok", format!("[{key} {}]", quoted(value.as_deref())), None),
+        Outcome::Done => ("ok", invocation(record), None),
+        Outcome::Value(value) => ("ok", format!("[{key} {}]", format_value(value.as_deref())), None),
         Outcome::Page(pairs) => {
             let pairs: Vec<String> =
-                pairs.iter().map(|(key, value)| format!("{} {}", string(key), quoted(Some(value)))).collect();
+                pairs.iter().map(|(key, value)| format!("{} {}", string(key), format_value(Some(value)))).collect();
             ("ok", format!("[{key} {{{}}}]", pairs.join(", ")), None)
         }
         Outcome::Conflict(current) => {
-            ("fail", asked(record), Some(format!("[:conflict {}]", quoted(current.as_deref()))))
+            ("fail", invocation(record), Some(format!("[:conflict {}]", format_value(current.as_deref()))))
         }
-        Outcome::Refused => ("fail", asked(record), Some(":refused".to_owned())),
-        Outcome::Unknown => ("info", asked(record), Some(":unknown".to_owned())),
+        Outcome::Refused => ("fail", invocation(record), Some(":refused".to_owned())),
+        Outcome::Unknown => ("info", invocation(record), Some(":unknown".to_owned())),
     }
 }
 
-/// Numbers as numbers: that is what registers of other tools hold.
-fn quoted(value: Option<&str>) -> String {
+/// Formats a value. Numbers are not quoted, because the registers of other checkers hold numbers.
+fn format_value(value: Option<&str>) -> String {
     match value {
         None => "nil".to_owned(),
         Some(text) if text.parse::<u32>().is_ok_and(|number| number.to_string() == text) => text.to_owned(),

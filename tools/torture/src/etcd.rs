@@ -39,7 +39,8 @@ impl Workload {
     pub(crate) fn start(store: &Store, nodes: &[SocketAddr], pause: Duration, seed: u64) -> Self {
         let mut seeds = StdRng::seed_from_u64(seed);
         let mut picker = || NodePicker { nodes: nodes.to_vec(), random: StdRng::seed_from_u64(seeds.random()) };
-        let (mut writers, mut watchers) = (JoinSet::new(), JoinSet::new());
+        let mut writers = JoinSet::new();
+        let mut watchers = JoinSet::new();
         for client in 0..TRANSFER_CLIENTS {
             writers.spawn(transfer(store.clone(), picker(), client, pause));
         }
@@ -48,7 +49,8 @@ impl Workload {
             let store = store.clone();
             writers.spawn(async move {
                 while !store.journal.is_stopping() {
-                    let (node, seed) = (picker.node(), picker.random.random());
+                    let node = picker.node();
+                    let seed = picker.random.random();
                     role::campaign(&store, node, seed).await;
                 }
             });
@@ -59,7 +61,8 @@ impl Workload {
             let store = store.clone();
             watchers.spawn(async move {
                 loop {
-                    let (node, length) = (picker.node(), Duration::from_millis(picker.random.random_range(200..3000)));
+                    let node = picker.node();
+                    let length = Duration::from_millis(picker.random.random_range(200..3000));
                     watcher::watch(&store, node, watcher, length).await;
                     sleep(POLL).await;
                 }

@@ -1,4 +1,4 @@
-//! What can go wrong, and what a machine must permit for it.
+//! The kinds of faults, the parts that they affect, and what they require of the host.
 
 use std::time::Duration;
 
@@ -115,28 +115,28 @@ pub(crate) enum Kind {
     Surge,
 }
 
-/// What a machine must permit.
+/// What a fault requires of the host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Need {
-    /// Nothing that is not there anyway.
+    /// No special requirement.
     Nothing,
     /// Network namespaces.
     Links,
     /// Mounting a tmpfs.
     Disk,
-    /// Tracing processes, by strace.
+    /// Tracing processes with strace.
     Trace,
     /// A control group for memory.
-    Group,
+    Cgroup,
     /// Two different ZooKeeper releases.
     Releases,
 }
 
-/// What one fault at a time may be about: a set of them, by bits.
+/// A bit set of parts of the system. At most one fault at a time affects each part.
 pub(crate) type Parts = u16;
 
 const NODES: Parts = 0b11;
-const KEEPERS: Parts = 0b11 << 2;
+const ZOOKEEPER_LINKS: Parts = 0b11 << 2;
 const PEERS: Parts = 1 << 4;
 const CLIENTS: Parts = 0b11 << 5;
 const MEMBERS: Parts = 1 << 7;
@@ -148,7 +148,7 @@ const MEMBER_DISKS: Parts = 1 << 13;
 const LOAD: Parts = 1 << 14;
 
 impl Kind {
-    /// All of them.
+    /// Every kind of fault.
     pub(crate) const ALL: &'static [Kind] = &[
         Kind::Kill,
         Kind::KillBoth,
@@ -205,7 +205,7 @@ impl Kind {
         Kind::Surge,
     ];
 
-    /// What it is called on the command line and in reports.
+    /// The fault's name on the command line and in reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Kill => "kill",
@@ -264,12 +264,12 @@ impl Kind {
         }
     }
 
-    /// What a machine must permit for it.
+    /// What the fault requires of the host.
     pub(crate) fn need(self) -> Need {
         match self {
             Kind::DiskFull => Need::Disk,
             Kind::SyncError | Kind::MemberSlowSync => Need::Trace,
-            Kind::MemoryGroup => Need::Group,
+            Kind::MemoryGroup => Need::Cgroup,
             Kind::MemberUpgrade => Need::Releases,
             Kind::LinkKeeper
             | Kind::LinkPeers
@@ -285,9 +285,10 @@ impl Kind {
         }
     }
 
-    /// What it is about, if aimed at `target`: no two faults at a time share a part.
+    /// The parts that the fault affects if it is aimed at `target`. Concurrent faults never share a part.
     pub(crate) fn parts(self, target: usize) -> Parts {
-        let of = |parts: Parts| (parts & parts.wrapping_neg()) << (target % 2);
+        // A per-node part has two adjacent bits. This isolates the lower one, and shifts it to the target node's.
+        let of_target = |parts: Parts| (parts & parts.wrapping_neg()) << (target % 2);
         match self {
             Kind::Kill
             | Kind::Wipe
@@ -297,7 +298,7 @@ impl Kind {
             | Kind::DiskFull
             | Kind::SyncError
             | Kind::MemoryGroup
-            | Kind::MemoryLimit => of(NODES),
+            | Kind::MemoryLimit => of_target(NODES),
             Kind::KillBoth | Kind::WipeBoth | Kind::PauseBoth | Kind::StopBoth => NODES,
             Kind::KeeperFin
             | Kind::KeeperReset
@@ -308,7 +309,7 @@ impl Kind {
             | Kind::KeeperRefuse
             | Kind::KeeperRotate
             | Kind::LinkKeeper
-            | Kind::FlapKeeper => of(KEEPERS),
+            | Kind::FlapKeeper => of_target(ZOOKEEPER_LINKS),
             Kind::PeerFin
             | Kind::PeerReset
             | Kind::PeerSilence
@@ -316,15 +317,17 @@ impl Kind {
             | Kind::PeerRefuse
             | Kind::LinkPeers
             | Kind::FlapPeers => PEERS,
-            Kind::LinkClients => of(CLIENTS),
-            Kind::Unplug | Kind::FlapAll => of(KEEPERS) | PEERS | of(CLIENTS) | of(STORE_LINKS),
+            Kind::LinkClients => of_target(CLIENTS),
+            Kind::Unplug | Kind::FlapAll => {
+                of_target(ZOOKEEPER_LINKS) | PEERS | of_target(CLIENTS) | of_target(STORE_LINKS)
+            }
             Kind::SiteLoss => Kind::Unplug.parts(target) | MEMBERS,
             Kind::KeeperDelay => LATENCY,
             Kind::Surge => LOAD,
             // It overlaps the faults that cause elections. A membership change could time out while it lasts.
             Kind::MemberSlowSync => MEMBER_DISKS | MEMBERSHIP,
             Kind::StoreKill | Kind::StorePause => STORE,
-            Kind::StoreReset | Kind::StoreSilence | Kind::StoreSwallow | Kind::LinkStore => of(STORE_LINKS),
+            Kind::StoreReset | Kind::StoreSilence | Kind::StoreSwallow | Kind::LinkStore => of_target(STORE_LINKS),
             Kind::LinkMember
             | Kind::MemberKill
             | Kind::MemberLeaderKill
@@ -334,12 +337,12 @@ impl Kind {
             // The nemesis waits for a membership change, which needs a quorum of ZooKeeper.
             Kind::KeeperDown => MEMBERS | MEMBERSHIP,
             Kind::NodeAdd => MEMBERSHIP,
-            Kind::NodeRemove | Kind::NodeReplace => of(NODES) | MEMBERSHIP,
+            Kind::NodeRemove | Kind::NodeReplace => of_target(NODES) | MEMBERSHIP,
         }
     }
 
     /// Whether it is a fault of the object store, or of a node's connection to it.
-    pub(crate) fn is_of_store(self) -> bool {
+    pub(crate) fn is_store_fault(self) -> bool {
         self.parts(0) & !(STORE | STORE_LINKS) == 0
     }
 
@@ -347,17 +350,17 @@ impl Kind {
     pub(crate) fn applies_to(self, store: Option<StoreKind>) -> bool {
         match store {
             Some(StoreKind::S3) => true,
-            Some(_) => !self.is_of_store() || self == Kind::StoreKill,
-            None => !self.is_of_store(),
+            Some(_) => !self.is_store_fault() || self == Kind::StoreKill,
+            None => !self.is_store_fault(),
         }
     }
 
-    /// How long it lasts, in milliseconds: from, to. Sessions are two seconds.
+    /// The fault's minimum and maximum duration in milliseconds. For comparison, the session timeout is two seconds.
     pub(crate) fn length_ms(self) -> (u64, u64) {
         match self {
             Kind::Kill | Kind::KillBoth | Kind::Wipe | Kind::WipeBoth | Kind::MemberUpgrade => (50, 3000),
             Kind::Pause | Kind::PauseBoth | Kind::MemberPause | Kind::MemberLeaderPause => (200, 7000),
-            // Long enough for a clean end, which is bounded.
+            // Longer than the bound on a graceful shutdown.
             Kind::Stop | Kind::StopBoth => (8000, 9000),
             Kind::DiskGone | Kind::DiskFull | Kind::SyncError | Kind::MemoryGroup | Kind::MemoryLimit => (3000, 6000),
             Kind::KeeperDown => (2000, 9000),
@@ -365,51 +368,50 @@ impl Kind {
             // Long enough for the leadership to move.
             Kind::KeeperDelay => (8000, 16_000),
             // Long enough to fill the WAL.
-            _ if self.is_of_store() => (1000, 12_000),
+            _ if self.is_store_fault() => (1000, 12_000),
             _ => (300, 6000),
         }
     }
 
-    /// Whether a node may end by itself, or stop its group, because of it.
-    pub(crate) fn excuses_an_end(self) -> bool {
+    /// Whether the fault may make a node exit or stop its group.
+    pub(crate) fn may_be_fatal(self) -> bool {
         matches!(self, Kind::DiskGone | Kind::DiskFull | Kind::SyncError | Kind::MemoryGroup | Kind::MemoryLimit)
     }
 }
 
-/// One fault that is to come.
+/// A planned fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// Its kind.
     pub(crate) kind: Kind,
-    /// What it is aimed at: a node (0 or 1) or a ZooKeeper server (0 to 2).
+    /// The index of a node (taken modulo 2) or of a ZooKeeper server (0 to 2).
     pub(crate) target: usize,
-    /// When it begins, from the beginning of its round.
+    /// When the fault begins, relative to the start of its round.
     pub(crate) begin: Duration,
-    /// How long it lasts.
+    /// How long the fault lasts.
     pub(crate) length: Duration,
-    /// What further choices are made by.
-    pub(crate) draw: u64,
+    /// Seeds the random choices that are made when the fault is injected.
+    pub(crate) seed: u64,
 }
 
 impl Fault {
-    /// When it ends.
+    /// When the fault ends, relative to the start of its round.
     pub(crate) fn end(&self) -> Duration {
         self.begin + self.length
     }
 
-    /// What it is about.
+    /// The parts that the fault affects.
     pub(crate) fn parts(&self) -> Parts {
         self.kind.parts(self.target)
     }
 
     /// The ZooKeeper server of a fault whose target is a node.
     pub(crate) fn server(&self) -> usize {
-        (self.draw % 3) as usize
+        (self.seed % 3) as usize
     }
 
-    /// In words.
+    /// The fault's name and target, for the event log and the report.
     pub(crate) fn describe(&self) -> String {
-        let aim = match self.parts() {
+        let target = match self.parts() {
             _ if self.kind == Kind::SiteLoss => {
                 format!(" node {} and server {}", self.target % 2 + 1, self.server() + 1)
             }
@@ -422,7 +424,7 @@ impl Fault {
             PEERS if matches!(self.kind, Kind::LinkPeers | Kind::FlapPeers) => String::new(),
             _ => format!(" node {}", self.target % 2 + 1),
         };
-        format!("{}{aim}", self.kind.name())
+        format!("{}{target}", self.kind.name())
     }
 }
 

@@ -16,7 +16,8 @@ pub(crate) struct Gateway {
 impl Gateway {
     /// No fault hits it, and nothing restarts it: it must find the nodes again by itself.
     pub(crate) fn start(program: &Path, nodes: [SocketAddr; 2], dir: &Path) -> Result<Self> {
-        let (address, log) = (free_address()?, dir.join("gateway.log"));
+        let address = free_address()?;
+        let log = dir.join("gateway.log");
         let options = [format!("--listen={address}"), format!("--endpoints={},{}", nodes[0], nodes[1])];
         let process = Process::builder(program).arg("gateway").args(options).env("BEQUEST_LOG", "info");
         Ok(Self { address, process: process.log(&log).spawn()?, log })

@@ -1,8 +1,8 @@
-//! What clients asked for, and what they were told.
+//! The history of a run: the clients' requests, their outcomes and their times.
 
 use std::time::Instant;
 
-/// A moment of the run: nanoseconds since it began. Monotonic.
+/// A monotonic timestamp, in nanoseconds since the start of the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Moment(pub(crate) u64);
 
@@ -18,7 +18,7 @@ impl Moment {
     }
 }
 
-/// Gives moments.
+/// The source of a run's timestamps.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock(Instant);
 
@@ -28,69 +28,67 @@ impl Clock {
         Self(Instant::now())
     }
 
-    /// The moment it is.
+    /// The current time.
     pub(crate) fn now(self) -> Moment {
         Moment(u64::try_from(self.0.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 }
 
-/// A key's value; `None` where there is none.
+/// A key's value, or `None` if the key is absent.
 pub(crate) type Value = Option<String>;
 
-/// What was asked for.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
-    /// The value of a key.
+    /// Reads a key.
     Read,
     /// Sets a key, or deletes it.
     Write(Value),
-    /// Sets or deletes a key if it has this value.
+    /// Compare-and-swap: sets or deletes a key if it has the expected value.
     Swap {
-        /// What it must have.
+        /// The expected value.
         from: Value,
-        /// What it has then.
+        /// The new value.
         to: Value,
     },
-    /// All keys that begin with the key.
+    /// Lists all keys with a prefix.
     Scan,
 }
 
-/// What was told.
+/// The result of a request, as the client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// A write or swap was done.
+    /// The write or swap was acknowledged.
     Done,
     /// The value read.
     Value(Value),
-    /// Keys and values, in order.
+    /// The keys and values that a scan returned, in order.
     Page(Vec<(String, String)>),
-    /// A swap was not done: the key had this value.
+    /// The swap failed, because the key had this value.
     Conflict(Value),
-    /// Nothing was done.
+    /// The request had no effect.
     Refused,
-    /// It was done, or will be, or never.
+    /// The request may have taken effect, may do so later, or may never do so.
     Unknown,
 }
 
-/// One request and what became of it.
+/// One request and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// Who asked. A process whose request ended unknown asks for nothing more.
+    /// The logical client, as in Jepsen. After an unknown outcome, a process sends no more requests.
     pub(crate) process: u64,
-    /// Of which key; of a scan, the prefix.
+    /// The key, or the prefix of a scan.
     pub(crate) key: String,
-    /// For what.
     pub(crate) request: Request,
-    /// When it was asked for.
+    /// When the client began the request.
     pub(crate) start: Moment,
-    /// When the client was told, or gave up.
+    /// When the client received the response, or gave up.
     pub(crate) end: Moment,
-    /// What was told.
     pub(crate) outcome: Outcome,
 }
 
 impl Record {
-    /// Whether it was a write that was acknowledged.
+    /// Whether the request was an acknowledged write or swap.
     pub(crate) fn is_acknowledged_write(&self) -> bool {
         self.outcome == Outcome::Done
     }

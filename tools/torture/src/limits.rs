@@ -1,4 +1,4 @@
-//! Disks, syncs and memory of one node, taken away.
+//! Injects resource faults into a process: a full disk, failed or slow syncs, and a memory limit.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -11,39 +11,40 @@ use bequest_harness::Process;
 use rustix::process::{prlimit, Pid, Resource, Rlimit};
 
 const FILLER: &str = "filler";
-/// How long a tracer may take to let go.
-const DETACH_LIMIT: Duration = Duration::from_secs(3);
+/// How long a tracer may take to detach.
+const DETACH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Makes `dir` a small disk of its own.
+/// Mounts a small tmpfs at `dir`.
 ///
 /// # Errors
-/// In words, if mounting is not permitted.
+/// A message, if mounting is not permitted.
 pub(crate) fn mount(dir: &Path, megabytes: u32) -> Result<(), String> {
-    let (dir, size) = (dir.display().to_string(), format!("size={megabytes}m"));
+    let dir = dir.display().to_string();
+    let size = format!("size={megabytes}m");
     run("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", &dir])
 }
 
-/// Leaves no byte free on the disk of `dir`.
+/// Fills the disk that holds `dir` to the last byte.
 pub(crate) fn fill(dir: &Path) -> Result<()> {
     let mut file = File::create(dir.join(FILLER)).context("cannot fill the disk")?;
     for bytes in [1 << 20, 1 << 12, 1] {
-        // Until there is no room for so much.
+        // Write blocks of this size until one no longer fits.
         let block = vec![0x5a; bytes];
         while file.write_all(&block).is_ok() {}
     }
     Ok(())
 }
 
-/// Frees what [`fill`] took.
-pub(crate) fn drain(dir: &Path) {
-    // Whoever deleted the whole disk meanwhile has deleted it, too.
+/// Frees the space that [`fill`] took.
+pub(crate) fn remove_filler(dir: &Path) {
+    // The file is already gone if the whole disk was deleted meanwhile.
     let _ = fs::remove_file(dir.join(FILLER));
 }
 
-/// Whether syncs can be made to fail here.
+/// Checks that strace can inject faults into syncs on this host.
 ///
 /// # Errors
-/// In words, if not.
+/// A message, if it cannot.
 pub(crate) fn can_trace() -> Result<(), String> {
     if !is_installed("strace") {
         return Err("strace is not installed".to_owned());
@@ -51,7 +52,7 @@ pub(crate) fn can_trace() -> Result<(), String> {
     run("strace", &["-qq", "-o", "/dev/null", "-e", "inject=fsync:error=EIO", "true"])
 }
 
-/// Lets the sync number `nth` of each of a process' threads fail.
+/// Makes the `nth` sync of each thread of a process fail. Returns the tracer.
 pub(crate) fn fail_sync(pid: u32, nth: u64, log: &Path) -> Result<Process> {
     inject(pid, &format!("error=EIO:when={nth}"), log)
 }
@@ -62,8 +63,9 @@ pub(crate) fn delay_syncs(pid: u32, delay: Duration, log: &Path) -> Result<Proce
 }
 
 fn inject(pid: u32, fault: &str, log: &Path) -> Result<Process> {
-    let (inject, pid) = (format!("inject=fsync,fdatasync:{fault}"), pid.to_string());
-    // It only says what was injected: everything else a node does is not traced.
+    let inject = format!("inject=fsync,fdatasync:{fault}");
+    let pid = pid.to_string();
+    // Only syncs are traced, so the log shows what was injected and no other system calls.
     let tracer = Process::builder("strace")
         .args(["-f", "-qq", "-e", "trace=fsync,fdatasync", "-e", &inject, "-p", &pid, "-o"])
         .arg(log)
@@ -72,25 +74,25 @@ fn inject(pid: u32, fault: &str, log: &Path) -> Result<Process> {
     Ok(tracer)
 }
 
-/// Ends tracing; says whether a sync failed or was delayed.
-pub(crate) async fn trace_no_more(tracer: Process, log: &Path) -> Result<bool> {
-    // It ends by itself with the process it traces.
+/// Stops the tracer, and returns whether it failed or delayed a sync.
+pub(crate) async fn stop_tracing(tracer: Process, log: &Path) -> Result<bool> {
+    // The tracer has already exited if the traced process has.
     let _ = tracer.terminate();
-    if tokio::time::timeout(DETACH_LIMIT, tracer.wait()).await.is_err() {
+    if tokio::time::timeout(DETACH_TIMEOUT, tracer.wait()).await.is_err() {
         tracer.kill().await?;
     }
     Ok(fs::read_to_string(log).is_ok_and(|text| text.contains("INJECTED") || text.contains("DELAYED")))
 }
 
-/// Lets a process have no more than `more` bytes of memory beyond what it has.
-pub(crate) fn limit_memory(pid: u32, more: u64) -> Result<()> {
+/// Limits a process's memory to its current size plus `extra_bytes`.
+pub(crate) fn limit_memory(pid: u32, extra_bytes: u64) -> Result<()> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).context("the process is gone")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmData:"));
     let kilobytes: u64 =
         line.and_then(|line| line.split_whitespace().next()?.parse().ok()).context("cannot read the process size")?;
-    let limit = Some(kilobytes * 1024 + more);
+    let limit = Some(kilobytes * 1024 + extra_bytes);
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("no process id")?;
-    // Of what it can write to: address space alone is reserved in advance by far.
+    // Limit writable memory rather than address space, which is reserved far ahead of its use.
     prlimit(Some(pid), Resource::Data, Rlimit { current: limit, maximum: limit }).context("cannot limit its memory")?;
     Ok(())
 }

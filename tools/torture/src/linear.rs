@@ -1,13 +1,18 @@
-//! Linearizability of one key: is there an order of its operations, each at some moment between its start and its end,
-//! that explains everything clients were told?
+//! Checks the linearizability of one key: whether some order of its operations, each taking effect between its start
+//! and its end, explains every response.
 //!
-//! Wing and Gong's search with memory, in the form that works through the history event by event (Lowe, *Testing for
-//! linearizability*, 2017): what is kept is the set of all configurations the key can be in, each a value and which of
-//! the open operations have taken effect. An operation takes effect no earlier than some other's end needs it to.
+//! The algorithm is Wing and Gong's search with memoization, in the form that processes the history event by event
+//! (Lowe, *Testing for linearizability*, 2017). It keeps the set of all possible configurations of the key. A
+//! configuration is a value and the set of open operations that have taken effect. An operation takes effect only
+//! when its own end, or that of another operation, requires it.
 //!
-//! An operation of unknown outcome stays open for ever: it may take effect at any later time, or never. Three facts keep
-//! the set small. An unknown write whose value nobody ever saw need not have happened. Equal ones stand for each other.
-//! And of two configurations that differ only in that one has let more of them take effect, the other can do all it can.
+//! An operation of unknown outcome stays open forever: it may take effect at any later time, or never. Three rules
+//! keep the set of configurations small:
+//!
+//! - An unknown write whose value was never observed is ignored, because it need not have happened.
+//! - Identical unknown operations are interchangeable, so only one of their orders is tried.
+//! - If two configurations differ only in that one has applied additional unknown operations, that one is dropped.
+//!   The other can still apply them later.
 
 use std::collections::{HashMap, HashSet};
 
@@ -16,43 +21,41 @@ use super::history::Moment;
 #[cfg(test)]
 mod tests;
 
-/// Open operations that are told apart; more at once on one key cannot be decided.
+/// The number of open operations that fit in the bit sets. A history with more at once is undecided.
 const OPEN_MAX: u32 = u128::BITS;
 
-/// A value's number; `None` is absence. Before the first operation a key is absent.
+/// Identifies a value. `None` means that the key is absent, as it is before the first operation.
 pub(crate) type Number = Option<u32>;
 
 /// What an operation did, if it took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Found this value.
+    /// Read this value.
     Read(Number),
-    /// Set this value.
+    /// Wrote this value.
     Write(Number),
-    /// Found the first, and set the second.
+    /// Replaced the first value with the second.
     Swap(Number, Number),
 }
 
-/// One operation.
+/// An action and the interval in which it took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Operation {
-    /// What it did.
     pub(crate) action: Action,
-    /// When it began.
     pub(crate) start: Moment,
-    /// When it ended; `None` if it may take effect at any later time, or never.
+    /// `None` if the outcome is unknown: the operation may take effect at any later time, or never.
     pub(crate) end: Option<Moment>,
 }
 
 /// Why a history is not known to be linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refutation {
-    /// No order explains this operation, given by its position.
+    /// No order explains an operation.
     Contradiction {
-        /// Its position.
+        /// The operation's position in the input.
         operation: usize,
-        /// What the key may have held when it ended, had it not been for this operation.
-        instead: Vec<Number>,
+        /// The values that the key could have held when the operation ended, without that operation.
+        possible_values: Vec<Number>,
     },
     /// Too many operations were open at once to decide.
     Undecided,
@@ -61,24 +64,24 @@ pub(crate) enum Refutation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Configuration {
     value: Number,
-    /// Which open operations have taken effect, by their slots.
+    /// A bit set of the slots of the open operations that have taken effect.
     done: u128,
 }
 
 /// Looks for an order that explains all `operations`, given in any order.
 ///
 /// # Errors
-/// The first operation, by its end, that no order explains.
+/// The earliest-ending operation that no order explains, or [`Refutation::Undecided`].
 pub(crate) fn check(operations: &[Operation]) -> Result<(), Refutation> {
-    let needless = needless(operations);
+    let ignorable = ignorable(operations);
     let mut events = Vec::with_capacity(2 * operations.len());
-    for (position, operation) in operations.iter().enumerate().filter(|(position, _)| !needless[*position]) {
+    for (position, operation) in operations.iter().enumerate().filter(|(position, _)| !ignorable[*position]) {
         events.push((operation.start, false, position));
         if let Some(end) = operation.end {
             events.push((end, true, position));
         }
     }
-    // What ends at the moment another begins may be taken to overlap it: clocks are not finer than that.
+    // At equal times, starts sort before ends. The clock cannot order such operations, so they count as overlapping.
     events.sort_unstable();
     let mut search = Search {
         operations,
@@ -97,10 +100,10 @@ pub(crate) fn check(operations: &[Operation]) -> Result<(), Refutation> {
     Ok(())
 }
 
-/// Which operations of unknown outcome can be left out: those that set a value nobody was told of, or that could have
-/// changed nothing but for such.
-fn needless(operations: &[Operation]) -> Vec<bool> {
-    let mut needless = vec![false; operations.len()];
+/// Marks the operations of unknown outcome that the search can ignore: reads, and writes whose value was never
+/// observed. An ignored swap no longer counts as observing its expected value, so this repeats until nothing changes.
+fn ignorable(operations: &[Operation]) -> Vec<bool> {
+    let mut ignorable = vec![false; operations.len()];
     let mut seen: HashMap<Number, usize> = HashMap::new();
     for operation in operations {
         if let Action::Read(value) | Action::Swap(value, _) = operation.action {
@@ -110,7 +113,7 @@ fn needless(operations: &[Operation]) -> Vec<bool> {
     loop {
         let mut changed = false;
         for (position, operation) in operations.iter().enumerate() {
-            if needless[position] || operation.end.is_some() {
+            if ignorable[position] || operation.end.is_some() {
                 continue;
             }
             let unseen = match operation.action {
@@ -118,16 +121,16 @@ fn needless(operations: &[Operation]) -> Vec<bool> {
                 Action::Write(value) | Action::Swap(_, value) => seen.get(&value).is_none_or(|count| *count == 0),
             };
             if unseen {
-                needless[position] = true;
+                ignorable[position] = true;
                 changed = true;
                 if let Action::Read(value) | Action::Swap(value, _) = operation.action {
-                    // Counted above.
+                    // The first loop counted this observation.
                     seen.entry(value).and_modify(|count| *count -= 1);
                 }
             }
         }
         if !changed {
-            return needless;
+            return ignorable;
         }
     }
 }
@@ -136,8 +139,9 @@ struct Search<'a> {
     operations: &'a [Operation],
     /// Slot and position of every open operation.
     open: Vec<(u32, usize)>,
-    /// Slots of operations that never end.
+    /// A bit set of the slots of the operations that never end.
     unknown: u128,
+    /// The slot of each operation, by its position.
     slots: HashMap<usize, u32>,
     configurations: Vec<Configuration>,
 }
@@ -157,8 +161,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// From here on the operation has taken effect: in every configuration, it has already or does so now, perhaps
-    /// after others that are open.
+    /// Keeps only the configurations in which the operation has taken effect: either earlier, or now, possibly after
+    /// other open operations.
     fn ended(&mut self, position: usize) -> Result<(), Refutation> {
         let slot = self.slots.remove(&position).expect("it began before it ended");
         let bit = 1_u128 << slot;
@@ -171,7 +175,7 @@ impl Search<'_> {
                 continue;
             }
             for (slot, position) in &self.open {
-                if configuration.done & 1 << slot != 0 || self.an_equal_one_is_first(configuration, *slot, *position) {
+                if configuration.done & 1 << slot != 0 || self.waits_for_identical(configuration, *slot, *position) {
                     continue;
                 }
                 let Some(value) = effect(self.operations[*position].action, configuration.value) else { continue };
@@ -182,27 +186,33 @@ impl Search<'_> {
             }
         }
         if survivors.kept.is_empty() {
-            let mut instead: Vec<Number> = seen.iter().map(|configuration| configuration.value).collect();
-            instead.sort_unstable();
-            instead.dedup();
-            return Err(Refutation::Contradiction { operation: position, instead });
+            let mut possible_values: Vec<Number> = seen.iter().map(|configuration| configuration.value).collect();
+            possible_values.sort_unstable();
+            possible_values.dedup();
+            return Err(Refutation::Contradiction { operation: position, possible_values });
         }
         self.open.retain(|(open, _)| *open != slot);
         self.configurations = survivors.configurations();
-        self.close_what_is_done_everywhere();
+        self.close_applied_unknowns();
         Ok(())
     }
 
-    /// Equal operations of unknown outcome stand for each other: they take effect in the order in which they began.
-    fn an_equal_one_is_first(&self, configuration: Configuration, slot: u32, position: usize) -> bool {
-        let waits = |(other, _): &&(u32, usize)| self.unknown & !configuration.done & 1 << other != 0;
+    /// Whether this unknown operation must wait for an identical one that began earlier and has not taken effect.
+    ///
+    /// Identical operations of unknown outcome are interchangeable, so they take effect in the order of their starts.
+    fn waits_for_identical(&self, configuration: Configuration, slot: u32, position: usize) -> bool {
+        if self.unknown & 1 << slot == 0 {
+            return false;
+        }
+        let pending = self.unknown & !configuration.done;
+        let is_pending = |(other, _): &&(u32, usize)| pending & 1 << other != 0;
         let equal = |(_, other): &(u32, usize)| self.operations[*other].action == self.operations[position].action;
         let earlier = self.open.iter().take_while(|(other, _)| *other != slot);
-        self.unknown & 1 << slot != 0 && earlier.filter(waits).any(equal)
+        earlier.filter(is_pending).any(equal)
     }
 
-    /// An operation of unknown outcome that has taken effect in every configuration is open no longer.
-    fn close_what_is_done_everywhere(&mut self) {
+    /// Frees the slots of the operations of unknown outcome that have taken effect in every configuration.
+    fn close_applied_unknowns(&mut self) {
         let everywhere = self.configurations.iter().fold(self.unknown, |all, each| all & each.done);
         if everywhere == 0 {
             return;
@@ -213,7 +223,7 @@ impl Search<'_> {
     }
 }
 
-/// What an action makes of a value; `None` if it cannot take effect on it.
+/// The key's value after `action`, or `None` if the action cannot take effect on `value`.
 fn effect(action: Action, value: Number) -> Option<Number> {
     match action {
         Action::Read(found) => (found == value).then_some(value),
@@ -222,8 +232,8 @@ fn effect(action: Action, value: Number) -> Option<Number> {
     }
 }
 
-/// Configurations none of which can do everything another can: by value and what else is done, the smallest sets of
-/// unknown operations that took effect.
+/// A set of configurations in which none makes another redundant. For each value and set of applied operations of
+/// known outcome, it keeps only the minimal sets of applied unknown operations.
 #[derive(Default)]
 struct Survivors {
     kept: HashMap<(Number, u128), Vec<u128>>,

@@ -1,4 +1,4 @@
-//! Clients that write and read through the public HTTP interface, and note what they were told.
+//! Clients that write and read through the public HTTP API, and record every request with its outcome.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use super::http::Transport;
 
 /// Keys that are read, written, swapped and deleted.
 pub(crate) const REGISTERS: &str = "r/";
-/// Keys that count.
+/// Keys that hold counters.
 pub(crate) const COUNTERS: &str = "c/";
 /// Keys that hold balances.
 pub(crate) const ACCOUNTS: &str = "a/";
@@ -27,35 +27,35 @@ pub(crate) const ACCOUNTS: &str = "a/";
 pub(crate) const SETS: &str = "s/";
 /// Keys that surges overwrite, one per client.
 pub(crate) const SURGES: &str = "u/";
-/// What the balances of an account sum up to.
+/// The sum of an account's balances, which transfers preserve.
 pub(crate) const ACCOUNTS_SUM: i64 = 1000;
-/// The process that reads every key when all is over.
+/// The process that reads every key at the end of the run.
 pub(crate) const LAST_PROCESS: u64 = 1_000_000_000;
 
 const REGISTERS_COUNT: usize = 6;
 const COUNTERS_COUNT: u64 = 3;
 const BALANCES: usize = 10;
-/// After so many requests, or so many of unknown outcome, a register gets a new key: every unknown deletion doubles
-/// what a checker must think of.
+/// A register moves to a new key after this many requests, or this many unknown outcomes. Every deletion of unknown
+/// outcome doubles the number of cases that a checker must consider.
 const REGISTER_REQUESTS_MAX: u64 = 3000;
 const REGISTER_UNKNOWN_MAX: u64 = 6;
-/// Keys of one set. A scan is a read of each.
+/// The maximum number of keys in one set. A scan counts as a read of each.
 const SET_KEYS_MAX: u64 = 24;
-/// How long a client goes on trying what was refused, before it counts as refused.
-const REFUSED_LIMIT: Duration = Duration::from_secs(2);
-const REFUSED_PAUSE_MS: u64 = 40;
+/// How long a client retries a refused request before it records the refusal.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE_MS_MAX: u64 = 40;
 /// The chance that a client picks a random node for a request. Otherwise faults would drive all clients to the leader.
 const MOVE_PROBABILITY: f64 = 0.05;
-/// Each has up to two connections, which must fit into the usual limit of 1,024 files.
+/// Each client has up to two connections, and all must fit into the usual limit of 1,024 open files.
 const SURGE_CLIENTS: u32 = 200;
 const SURGE_BURSTS: u32 = 4;
 const SURGE_VALUE_BYTES: usize = 1024;
 const SURGE_TIMEOUTS_MS: [u64; 4] = [20, 100, 300, 1000];
 
-/// How clients behave.
+/// The settings of the clients.
 #[derive(Clone, Debug)]
-pub(crate) struct Manner {
-    /// Where the nodes are, and any gateway to them.
+pub(crate) struct LoadConfig {
+    /// The addresses of the nodes, and of the gateway if there is one.
     pub(crate) nodes: Vec<SocketAddr>,
     /// How many clients there are.
     pub(crate) clients: u64,
@@ -63,23 +63,23 @@ pub(crate) struct Manner {
     pub(crate) pause: Duration,
     /// How long a client waits for an answer before the outcome counts as unknown.
     pub(crate) timeout: Duration,
-    /// Seeds their choices.
+    /// Seeds the clients' random choices.
     pub(crate) seed: u64,
     /// Present if the group has etcd's API.
     pub(crate) journal: Option<Arc<Journal>>,
 }
 
-/// What clients share.
+/// The state that all clients share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     clock: Clock,
     acknowledged: AtomicU64,
-    /// Every value is used once.
+    /// The next value to write. No value is used twice.
     values: AtomicU64,
     processes: AtomicU64,
     registers: Mutex<Vec<Register>>,
     set: Mutex<Set>,
-    wrong: Mutex<Vec<String>>,
+    invalid_responses: Mutex<Vec<String>>,
     served: Mutex<BTreeMap<SocketAddr, Served>>,
 }
 
@@ -95,20 +95,19 @@ struct Register {
     generation: u64,
     requests: u64,
     unknown: u64,
-    /// What it is believed to hold, so that swaps succeed now and then.
-    belief: Value,
+    /// The last known value. Swaps expect it, so that some of them succeed.
+    last_known: Value,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Set {
     generation: u64,
     keys: u64,
-    /// Keys whose writing was acknowledged and whose deletion nobody asked for.
+    /// Keys whose write was acknowledged and whose deletion has not been requested.
     present: Vec<String>,
 }
 
 impl Shared {
-    /// Nothing was asked yet.
     pub(crate) fn new(clock: Clock) -> Arc<Self> {
         Arc::new(Self {
             clock,
@@ -117,7 +116,7 @@ impl Shared {
             processes: AtomicU64::new(0),
             registers: Mutex::new(vec![Register::default(); REGISTERS_COUNT]),
             set: Mutex::new(Set::default()),
-            wrong: Mutex::new(Vec::new()),
+            invalid_responses: Mutex::new(Vec::new()),
             served: Mutex::default(),
         })
     }
@@ -127,9 +126,9 @@ impl Shared {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Answers that no node must ever give.
-    pub(crate) fn wrong(&self) -> Vec<String> {
-        lock(&self.wrong).clone()
+    /// Descriptions of the responses that no node may ever give.
+    pub(crate) fn invalid_responses(&self) -> Vec<String> {
+        lock(&self.invalid_responses).clone()
     }
 
     pub(crate) fn served_by(&self, node: SocketAddr) -> Served {
@@ -143,11 +142,11 @@ impl Shared {
         served.reads += u64::from(!is_write);
     }
 
-    fn value(&self) -> u64 {
+    fn next_value(&self) -> u64 {
         self.values.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn process(&self) -> u64 {
+    fn next_process(&self) -> u64 {
         self.processes.fetch_add(1, Ordering::Relaxed)
     }
 }
@@ -156,42 +155,42 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Clients at work.
+/// The running clients.
 #[derive(Debug)]
 pub(crate) struct Load {
     stop: watch::Sender<bool>,
     clients: JoinSet<Vec<Record>>,
-    manner: Manner,
+    config: LoadConfig,
     shared: Arc<Shared>,
 }
 
 impl Load {
-    /// Sets clients to work.
-    pub(crate) fn start(manner: &Manner, shared: &Arc<Shared>) -> Self {
+    /// Starts the clients.
+    pub(crate) fn start(config: &LoadConfig, shared: &Arc<Shared>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
-        for id in 0..manner.clients {
-            let seed = manner.seed ^ (id + 1).rotate_left(32);
-            clients.spawn(Client::new(manner, shared, seed).work(stopped.clone()));
+        for id in 0..config.clients {
+            let seed = config.seed ^ (id + 1).rotate_left(32);
+            clients.spawn(Client::new(config, shared, seed).run(stopped.clone()));
         }
-        Self { stop, clients, manner: manner.clone(), shared: Arc::clone(shared) }
+        Self { stop, clients, config: config.clone(), shared: Arc::clone(shared) }
     }
 
     /// Adds clients that write in simultaneous bursts for about `length`.
     pub(crate) fn surge(&mut self, length: Duration, random: &mut StdRng) {
         for id in 0..SURGE_CLIENTS {
-            let client = Client::new(&self.manner, &self.shared, random.random());
-            self.clients.spawn(client.surge(format!("{SURGES}{id}"), self.manner.clone(), length));
+            let client = Client::new(&self.config, &self.shared, random.random());
+            self.clients.spawn(client.surge(format!("{SURGES}{id}"), self.config.clone(), length));
         }
     }
 
-    /// Lets every client end what it is at; returns what all of them noted.
+    /// Lets every client finish its current operation, and returns the records of all clients.
     pub(crate) async fn stop(mut self) -> Vec<Record> {
         self.stop.send_replace(true);
         let mut records = Vec::new();
         while let Some(ended) = self.clients.join_next().await {
             match ended {
-                Ok(noted) => records.extend(noted),
+                Ok(client_records) => records.extend(client_records),
                 Err(panic) => std::panic::resume_unwind(panic.into_panic()),
             }
         }
@@ -199,7 +198,7 @@ impl Load {
     }
 }
 
-/// One client. It asks for one thing at a time.
+/// One client. It has at most one request in flight.
 #[derive(Debug)]
 pub(crate) struct Client {
     process: u64,
@@ -213,27 +212,26 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// A client that has asked for nothing.
-    pub(crate) fn new(manner: &Manner, shared: &Arc<Shared>, seed: u64) -> Self {
+    pub(crate) fn new(config: &LoadConfig, shared: &Arc<Shared>, seed: u64) -> Self {
         Self {
-            process: shared.process(),
-            http: Transport::new(manner.timeout, manner.journal.as_ref()),
-            nodes: manner.nodes.clone(),
-            router: Router::new(&manner.nodes, 0),
+            process: shared.next_process(),
+            http: Transport::new(config.timeout, config.journal.as_ref()),
+            nodes: config.nodes.clone(),
+            router: Router::new(&config.nodes, 0),
             random: StdRng::seed_from_u64(seed),
-            pause: manner.pause,
+            pause: config.pause,
             shared: Arc::clone(shared),
             records: Vec::new(),
         }
     }
 
-    async fn work(mut self, stopped: watch::Receiver<bool>) -> Vec<Record> {
+    async fn run(mut self, stopped: watch::Receiver<bool>) -> Vec<Record> {
         while !*stopped.borrow() {
             match self.random.random_range(0..100) {
-                0..40 => self.register().await,
-                40..60 => self.count().await,
+                0..40 => self.access_register().await,
+                40..60 => self.increment_counter().await,
                 60..75 => self.transfer().await,
-                75..90 => self.set().await,
+                75..90 => self.update_set().await,
                 _ => self.scan().await,
             }
             tokio::time::sleep(self.pause).await;
@@ -242,18 +240,19 @@ impl Client {
     }
 
     /// Reads its key between bursts, so that the history shows a refused write that was applied.
-    async fn surge(mut self, key: String, manner: Manner, length: Duration) -> Vec<Record> {
-        let (start, interval) = (tokio::time::Instant::now(), length / SURGE_BURSTS);
+    async fn surge(mut self, key: String, config: LoadConfig, length: Duration) -> Vec<Record> {
+        let start = tokio::time::Instant::now();
+        let interval = length / SURGE_BURSTS;
         for burst in 0..SURGE_BURSTS {
             tokio::time::sleep_until(start + interval * burst).await;
             let timeout = SURGE_TIMEOUTS_MS[self.random.random_range(0..SURGE_TIMEOUTS_MS.len())];
-            self.http = Transport::new(Duration::from_millis(timeout), manner.journal.as_ref());
+            self.http = Transport::new(Duration::from_millis(timeout), config.journal.as_ref());
             self.router = Router::new(&self.nodes, self.random.random_range(0..self.nodes.len()));
-            let value = format!("{:.<SURGE_VALUE_BYTES$}", self.shared.value());
-            self.ask_retrying(&key, &Request::Write(Some(value)), Duration::ZERO).await;
+            let value = format!("{:.<SURGE_VALUE_BYTES$}", self.shared.next_value());
+            self.send_retrying(&key, &Request::Write(Some(value)), Duration::ZERO).await;
             tokio::time::sleep(interval / 2).await;
-            self.http = Transport::new(manner.timeout, manner.journal.as_ref());
-            self.ask(&key, &Request::Read).await;
+            self.http = Transport::new(config.timeout, config.journal.as_ref());
+            self.send(&key, &Request::Read).await;
             if start.elapsed() > length {
                 break;
             }
@@ -261,74 +260,82 @@ impl Client {
         self.records
     }
 
-    async fn register(&mut self) {
+    /// Reads, writes, swaps or deletes a random register.
+    async fn access_register(&mut self) {
         let slot = self.random.random_range(0..REGISTERS_COUNT);
-        let (key, belief) = {
+        let (key, last_known) = {
             let mut registers = lock(&self.shared.registers);
             let register = &mut registers[slot];
             if register.requests >= REGISTER_REQUESTS_MAX || register.unknown >= REGISTER_UNKNOWN_MAX {
                 *register = Register { generation: register.generation + 1, ..Register::default() };
             }
             register.requests += 1;
-            (format!("{REGISTERS}{slot}/{}", register.generation), register.belief.clone())
+            (format!("{REGISTERS}{slot}/{}", register.generation), register.last_known.clone())
         };
-        let number = self.shared.value();
+        let number = self.shared.next_value();
         // Only a segment with a large value is compressed.
         let width = if number.is_multiple_of(4) { SURGE_VALUE_BYTES } else { 0 };
         let value = Some(format!("{number:.<width$}"));
         let request = match self.random.random_range(0..100) {
             0..40 => Request::Read,
             40..70 => Request::Write(value),
-            70..82 => Request::Swap { from: belief, to: value },
-            82..90 => Request::Swap { from: belief, to: None },
+            70..82 => Request::Swap { from: last_known, to: value },
+            82..90 => Request::Swap { from: last_known, to: None },
             _ => Request::Write(None),
         };
-        let outcome = self.ask(&key, &request).await;
+        let outcome = self.send(&key, &request).await;
         let mut registers = lock(&self.shared.registers);
         let register = &mut registers[slot];
         match (outcome, request) {
             (Outcome::Unknown, _) => register.unknown += 1,
-            (Outcome::Value(value) | Outcome::Conflict(value), _) => register.belief = value,
-            (Outcome::Done, Request::Write(to) | Request::Swap { to, .. }) => register.belief = to,
+            (Outcome::Value(value) | Outcome::Conflict(value), _) => register.last_known = value,
+            (Outcome::Done, Request::Write(to) | Request::Swap { to, .. }) => register.last_known = to,
             _ => {}
         }
     }
 
-    /// Adds one to a counter: reads it, and swaps what was read for one more.
-    async fn count(&mut self) {
+    /// Increments a counter with a read and a compare-and-swap.
+    async fn increment_counter(&mut self) {
         let key = format!("{COUNTERS}{}", self.random.random_range(0..COUNTERS_COUNT));
-        let Outcome::Value(from) = self.ask(&key, &Request::Read).await else { return };
-        let Some(count) = chain::count(from.as_deref()) else { return self.wrong(&key, &from) };
-        let to = Some(format!("{} {}", count + 1, self.shared.value()));
-        self.ask(&key, &Request::Swap { from, to }).await;
+        let Outcome::Value(from) = self.send(&key, &Request::Read).await else { return };
+        let Some(count) = chain::count(from.as_deref()) else {
+            self.report_invalid_value(&key, &from);
+            return;
+        };
+        let to = Some(format!("{} {}", count + 1, self.shared.next_value()));
+        self.send(&key, &Request::Swap { from, to }).await;
     }
 
-    /// Moves something from one balance to another.
+    /// Moves a random amount from one balance to another.
     async fn transfer(&mut self) {
         let key = format!("{ACCOUNTS}0");
-        let Outcome::Value(from) = self.ask(&key, &Request::Read).await else { return };
+        let Outcome::Value(from) = self.send(&key, &Request::Read).await else { return };
         let balances = match &from {
             None => Some(vec![ACCOUNTS_SUM / BALANCES as i64; BALANCES]),
             Some(value) => chain::balances(value).filter(|balances| balances.len() == BALANCES),
         };
-        let Some(mut balances) = balances else { return self.wrong(&key, &from) };
-        let (payer, payee) = (self.random.random_range(0..BALANCES), self.random.random_range(0..BALANCES));
+        let Some(mut balances) = balances else {
+            self.report_invalid_value(&key, &from);
+            return;
+        };
+        let payer = self.random.random_range(0..BALANCES);
+        let payee = self.random.random_range(0..BALANCES);
         let amount = self.random.random_range(1..=20).min(balances[payer]);
         balances[payer] -= amount;
         balances[payee] += amount;
-        let to = Some(chain::account(&balances, self.shared.value()));
-        self.ask(&key, &Request::Swap { from, to }).await;
+        let to = Some(chain::account(&balances, self.shared.next_value()));
+        self.send(&key, &Request::Swap { from, to }).await;
     }
 
-    /// Writes a key of its own, or deletes one.
-    async fn set(&mut self) {
-        let number = self.shared.value();
+    /// Adds a new key to the current set, or deletes one of its keys.
+    async fn update_set(&mut self) {
+        let number = self.shared.next_value();
         let (key, request) = {
             let mut set = lock(&self.shared.set);
             let delete = self.random.random_bool(0.4) && !set.present.is_empty();
             if delete {
-                let place = self.random.random_range(0..set.present.len());
-                (set.present.swap_remove(place), Request::Write(None))
+                let position = self.random.random_range(0..set.present.len());
+                (set.present.swap_remove(position), Request::Write(None))
             } else {
                 if set.keys >= SET_KEYS_MAX {
                     *set = Set { generation: set.generation + 1, ..Set::default() };
@@ -337,7 +344,7 @@ impl Client {
                 (format!("{SETS}{}/{number}", set.generation), Request::Write(Some(number.to_string())))
             }
         };
-        let outcome = self.ask(&key, &request).await;
+        let outcome = self.send(&key, &request).await;
         let mut set = lock(&self.shared.set);
         let current = key.starts_with(&format!("{SETS}{}/", set.generation));
         if outcome == Outcome::Done && request != Request::Write(None) && current {
@@ -347,22 +354,22 @@ impl Client {
 
     async fn scan(&mut self) {
         let prefix = format!("{SETS}{}/", lock(&self.shared.set).generation);
-        self.ask(&prefix, &Request::Scan).await;
+        self.send(&prefix, &Request::Scan).await;
     }
 
-    fn wrong(&self, key: &str, value: &Value) {
-        lock(&self.shared.wrong).push(format!("{key} holds a value that was never written: {value:?}"));
+    fn report_invalid_value(&self, key: &str, value: &Value) {
+        lock(&self.shared.invalid_responses).push(format!("{key} holds a value that was never written: {value:?}"));
     }
 
-    /// Asks until there is an answer, or the outcome is unknown, and notes it. Only what was refused is asked again:
-    /// repeating what may have been done could do it twice.
-    async fn ask(&mut self, key: &str, request: &Request) -> Outcome {
-        self.ask_retrying(key, request, REFUSED_LIMIT).await
+    /// Sends a request and records its outcome. Refused requests and failed reads are retried for a limited time. A
+    /// write of unknown outcome is never retried, because it could be applied twice.
+    async fn send(&mut self, key: &str, request: &Request) -> Outcome {
+        self.send_retrying(key, request, RETRY_TIMEOUT).await
     }
 
-    async fn ask_retrying(&mut self, key: &str, request: &Request, retry_for: Duration) -> Outcome {
+    async fn send_retrying(&mut self, key: &str, request: &Request, retry_for: Duration) -> Outcome {
         let start = self.shared.clock.now();
-        let changes = matches!(request, Request::Write(_) | Request::Swap { .. });
+        let is_write = matches!(request, Request::Write(_) | Request::Swap { .. });
         let began = std::time::Instant::now();
         if self.random.random_bool(MOVE_PROBABILITY) {
             self.router = Router::new(&self.nodes, self.random.random_range(0..self.nodes.len()));
@@ -371,21 +378,21 @@ impl Client {
         let outcome = loop {
             let failure = match self.http.execute(self.router.node(), key, request).await {
                 Ok(outcome) => {
-                    self.shared.count_served(self.router.node(), changes);
+                    self.shared.count_served(self.router.node(), is_write);
                     break outcome;
                 }
                 Err(failure) => failure,
             };
             if self.router.reroute(&failure) {
-                let pause = self.random.random_range(1..=REFUSED_PAUSE_MS);
+                let pause = self.random.random_range(1..=RETRY_PAUSE_MS_MAX);
                 tokio::time::sleep(Duration::from_millis(pause)).await;
             }
             // The workload sends only valid requests within the limits, so a rejection is a defect too.
             let invalid = matches!(failure, RequestError::Rejected(_) | RequestError::Unexpected(_));
             if invalid {
-                lock(&self.shared.wrong).push(format!("{request:?} of {key}: {failure}"));
+                lock(&self.shared.invalid_responses).push(format!("{request:?} of {key}: {failure}"));
             }
-            if changes && (invalid || failure.is_indeterminate()) {
+            if is_write && (invalid || failure.is_indeterminate()) {
                 break Outcome::Unknown;
             }
             if began.elapsed() >= retry_for {
@@ -406,17 +413,18 @@ impl Client {
         };
         self.records.push(record);
         if outcome == Outcome::Unknown && self.process != LAST_PROCESS {
-            self.process = self.shared.process();
+            self.process = self.shared.next_process();
         }
         outcome
     }
 
-    /// Asks for each of `keys`, and of prefixes, which end with `/`, for all keys below; however long that takes, up to
-    /// `patience` each. Returns what was found, up to the first that nobody answered, and what was noted.
+    /// Reads each of `keys`, and scans those that end with `/`. Each is retried for up to `timeout`.
+    ///
+    /// Returns the outcomes, which end with `None` at the first key that got no response, and the client's records.
     pub(crate) async fn read_all(
         mut self,
         keys: impl IntoIterator<Item = String>,
-        patience: Duration,
+        timeout: Duration,
     ) -> (Vec<(String, Option<Outcome>)>, Vec<Record>) {
         self.process = LAST_PROCESS;
         let mut found = Vec::new();
@@ -424,15 +432,15 @@ impl Client {
             let request = if key.ends_with('/') { Request::Scan } else { Request::Read };
             let began = std::time::Instant::now();
             let answer = loop {
-                match self.ask(&key, &request).await {
+                match self.send(&key, &request).await {
                     outcome @ (Outcome::Value(_) | Outcome::Page(_)) => break Some(outcome),
-                    _ if began.elapsed() > patience => break None,
+                    _ if began.elapsed() > timeout => break None,
                     _ => {}
                 }
             };
-            let nobody = answer.is_none();
+            let unanswered = answer.is_none();
             found.push((key, answer));
-            if nobody {
+            if unanswered {
                 break;
             }
         }

@@ -1,7 +1,7 @@
-//! `torture`: two nodes and an ensemble under a nemesis, and what clients were told put to the proof.
+//! `torture`: injects faults into two nodes and a ZooKeeper ensemble, and checks the history that clients observed.
 //!
-//! Everything is seen from outside: nodes and servers are processes on hosts of their own, clients use the public HTTP
-//! interface, and what counts is what clients were told. See `torture --help`.
+//! This is a black-box test. Nodes and servers are processes on separate simulated hosts, clients use the public HTTP
+//! API, and the verdict rests on the responses that clients received. See `torture --help`.
 #![forbid(unsafe_code)]
 
 mod chain;
@@ -38,7 +38,7 @@ use clap::Parser;
 use fault::Kind;
 use history::{Clock, Outcome, Record, Request, Value};
 use http::Transport;
-use load::{Client, Load, Manner, Shared, SETS, SURGES};
+use load::{Client, Load, LoadConfig, Shared, SETS, SURGES};
 use nemesis::Nemesis;
 use options::{Api, Options, StoreChoice};
 use plan::Plan;
@@ -46,16 +46,16 @@ use report::Report;
 use upgrade::Releases;
 use world::{Permitted, World};
 
-/// How long a node's own state may lag behind.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(60);
+/// How long a node's local state may lag behind.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    // Before any thread: this program is replaced by one inside.
-    let inside = confine::enter();
-    match run(options, &inside) {
+    // This re-executes the program in private namespaces, so it must run before any thread starts.
+    let in_namespaces = confine::enter();
+    match run(options, &in_namespaces) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("torture: {error:#}");
@@ -65,18 +65,18 @@ fn main() -> ExitCode {
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn run(options: Options, inside: &Result<(), String>) -> Result<ExitCode> {
+async fn run(options: Options, in_namespaces: &Result<(), String>) -> Result<ExitCode> {
     let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let (dir, temporary) = data_folder("torture", options.dir.as_deref())?;
     println!("torture: seed={seed}; data and logs are in {}", dir.display());
-    // Whatever ends this block, an interruption too, drops the processes, which kills and waits for them.
+    // However this block ends, even by a signal, the processes are dropped, which kills them and waits for them.
     let outcome = tokio::select! {
-        outcome = torment(&options, inside, &dir, seed) => outcome,
+        outcome = run_test(&options, in_namespaces, &dir, seed) => outcome,
         () = interruption() => Err(anyhow::anyhow!("interrupted; all processes were stopped")),
     };
     let succeeded = matches!(&outcome, Ok(code) if *code == ExitCode::SUCCESS);
     if temporary && !options.keep && succeeded {
-        // What is mounted cannot be removed. Left behind it would all be untidy and nothing else.
+        // A mount point cannot be removed. Errors are ignored, because leftover files do no harm.
         for disk in world::disks(&dir) {
             let _ = confine::run("umount", &[&disk.display().to_string()]);
         }
@@ -92,22 +92,22 @@ async fn run(options: Options, inside: &Result<(), String>) -> Result<ExitCode> 
     outcome
 }
 
-async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, seed: u64) -> Result<ExitCode> {
-    let links = inside.clone().and_then(|()| network::make());
-    let disks = nemesis::disks_permitted(inside.is_ok(), dir);
+async fn run_test(options: &Options, in_namespaces: &Result<(), String>, dir: &Path, seed: u64) -> Result<ExitCode> {
+    let links = in_namespaces.clone().and_then(|()| network::create());
+    let disks = nemesis::disks_permitted(in_namespaces.is_ok(), dir);
     let store = options.snapshot_store.map(StoreChoice::kind).transpose()?;
     let wanted = wanted_faults(&options.faults, store)?;
     let releases = Releases::find(options.zookeeper.as_deref()).await;
     let upgrades = releases.as_ref().map(|_| ()).map_err(|error| format!("{error:#}"));
-    let (kinds, left_out) = nemesis::available(&wanted, &links, &disks, &upgrades);
+    let (kinds, skipped) = nemesis::available(&wanted, &links, &disks, &upgrades);
     let releases = releases.ok().filter(|_| kinds.contains(&Kind::MemberUpgrade));
-    for (kind, why) in &left_out {
+    for (kind, why) in &skipped {
         println!("skipped: {} ({why})", kind.name());
     }
     anyhow::ensure!(!kinds.is_empty(), "none of the selected faults is available on this host");
 
     let clock = Clock::start();
-    // Disks that can be filled are small, and there only where they are to be filled.
+    // The mounted disks are small, so they are used only if a fault needs to fill them.
     let permitted = Permitted { links: links.is_ok(), disks: kinds.contains(&Kind::DiskFull), store };
     let mut world = World::start(options, &permitted, releases, dir, clock).await?;
     let zookeeper = match &world.releases {
@@ -115,7 +115,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         None => world.ensemble.servers()[0].info().await.map_or_else(|_| String::new(), |info| info.version),
     };
     let shared = Shared::new(clock);
-    let manner = Manner {
+    let config = LoadConfig {
         nodes: world.client_addresses(),
         clients: options.clients,
         pause: options.pause,
@@ -123,9 +123,9 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         seed,
         journal: (options.api == Api::Etcd).then(|| Arc::new(etcd::Journal::new(clock))),
     };
-    let mut load = Load::start(&manner, &shared);
-    let mut workload = manner.journal.clone().map(|journal| {
-        etcd::Workload::start(&etcd::Store::new(manner.timeout, journal), &manner.nodes, manner.pause, seed)
+    let mut load = Load::start(&config, &shared);
+    let mut workload = config.journal.clone().map(|journal| {
+        etcd::Workload::start(&etcd::Store::new(config.timeout, journal), &config.nodes, config.pause, seed)
     });
     let mut nemesis = Nemesis::new(clock);
     nemesis.wait_until_served(&mut world, &shared, options.patience).await?;
@@ -138,13 +138,13 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
     let began = Instant::now();
     while began.elapsed() < options.length && nemesis.served {
         let faults = plan.round();
-        nemesis.torment(&mut world, &mut load, &faults).await?;
+        nemesis.run_round(&mut world, &mut load, &faults).await?;
         nemesis.wait_until_served(&mut world, &shared, options.patience).await?;
         if faults.iter().any(|fault| fault.kind == Kind::MemberUpgrade) {
             nemesis::wait_for_upgrade(&mut world, options.patience).await?;
         }
         if let Some(round) = nemesis.rounds.last().filter(|_| nemesis.served) {
-            let after = round.served.seconds_since(round.over);
+            let after = round.served.seconds_since(round.faults_ended);
             world.note(format!("round {} ended, recovered after {after:.1} s", nemesis.rounds.len()));
         }
     }
@@ -154,19 +154,19 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         workload.stop_writers().await;
     }
     world.note("stopped the clients; reading all keys");
-    let (last, read) = last_reads(&mut world, &manner, &shared, &records, options.patience).await;
+    let (last, read) = last_reads(&mut world, &config, &shared, &records, options.patience).await;
     records.extend(read);
-    compare(&mut world, &Transport::new(LOCAL_READ_TIMEOUT, manner.journal.as_ref()), &last).await;
+    check_local_states(&mut world, &Transport::new(LOCAL_READ_TIMEOUT, config.journal.as_ref()), &last).await;
     let mut etcd_fields = String::new();
     if let Some(workload) = workload {
-        let findings = workload.finish(CATCH_UP_LIMIT).await;
+        let findings = workload.finish(CATCH_UP_TIMEOUT).await;
         findings.violations().for_each(|text| world.fail(text));
         etcd_fields = format!(" {}", findings.summary());
     }
     let store_fields = inspect_store(&mut world).await;
 
-    for wrong in shared.wrong() {
-        world.fail(format!("invalid response: {wrong}"));
+    for invalid_response in shared.invalid_responses() {
+        world.fail(format!("invalid response: {invalid_response}"));
     }
     for defect in world.defects() {
         world.fail(format!("defect in a log: {defect}"));
@@ -193,7 +193,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         clean,
         verdict: &verdict,
         failures: &world.failures,
-        left_out: &left_out,
+        skipped: &skipped,
         zookeeper: &zookeeper,
         records: &records,
         spans: &nemesis.spans,
@@ -211,7 +211,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
     for text in world.failures.iter().chain(&verdict.violations) {
         println!("FAILED: {text}");
     }
-    tell_kinds(&kinds, &nemesis);
+    print_fault_counts(&kinds, &nemesis);
     print_surges(&records);
     println!("checks in which a follower served writes and reads: {}", nemesis.follower_checks);
     println!("checks in which the gateway led to the leader: {}", nemesis.gateway_checks);
@@ -227,11 +227,11 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
 }
 
 /// The faults that were asked for, or else all that apply to a run with this store.
-fn wanted_faults(asked: &[Kind], store: Option<StoreKind>) -> Result<Vec<Kind>> {
-    if let Some(kind) = asked.iter().find(|kind| !kind.applies_to(store)) {
+fn wanted_faults(requested: &[Kind], store: Option<StoreKind>) -> Result<Vec<Kind>> {
+    if let Some(kind) = requested.iter().find(|kind| !kind.applies_to(store)) {
         anyhow::bail!("the fault {} needs --snapshot-store s3", kind.name());
     }
-    let kinds = if asked.is_empty() { Kind::ALL } else { asked };
+    let kinds = if requested.is_empty() { Kind::ALL } else { requested };
     Ok(kinds.iter().copied().filter(|kind| kind.applies_to(store)).collect())
 }
 
@@ -248,8 +248,8 @@ async fn inspect_store(world: &mut World) -> String {
     format!(" objects={} object_bytes={}", objects.len(), objects.iter().map(|object| object.bytes).sum::<u64>())
 }
 
-/// How often each kind came; one that did not is named.
-fn tell_kinds(kinds: &[Kind], nemesis: &Nemesis) {
+/// Prints how often each kind of fault was injected, and names the kinds that never were.
+fn print_fault_counts(kinds: &[Kind], nemesis: &Nemesis) {
     let count = |kind: &Kind| nemesis.spans.iter().filter(|span| span.fault.kind == *kind).count();
     let counts: Vec<String> = kinds.iter().map(|kind| format!("{}={}", kind.name(), count(kind))).collect();
     println!("faults: {}", counts.join(" "));
@@ -266,51 +266,53 @@ fn print_surges(records: &[Record]) {
     println!("writes in surges: {acked} acknowledged, {refused} refused, {unknown} unknown");
 }
 
-/// Reads every key that was ever asked for, of whoever leads.
+/// Reads the final value of every key in the history from the leader. Also returns the records of those reads.
 async fn last_reads(
     world: &mut World,
-    manner: &Manner,
+    config: &LoadConfig,
     shared: &Arc<Shared>,
     records: &[Record],
-    patience: Duration,
+    timeout: Duration,
 ) -> (BTreeMap<String, Value>, Vec<Record>) {
-    let asked: BTreeSet<&str> =
+    let requested: BTreeSet<&str> =
         records.iter().filter(|record| record.request != Request::Scan).map(|record| record.key.as_str()).collect();
-    // Keys of sets are many, and are read by their prefixes.
-    let place = |key: &str| match key.strip_prefix(SETS).and_then(|rest| rest.split_once('/')) {
+    // Sets have many keys, so each set is read with one scan of its prefix.
+    let read_target = |key: &str| match key.strip_prefix(SETS).and_then(|rest| rest.split_once('/')) {
         Some((generation, _)) => format!("{SETS}{generation}/"),
         None => key.to_owned(),
     };
-    let places: BTreeSet<String> = asked.iter().map(|key| place(key)).collect();
-    let (found, read) = Client::new(manner, shared, 0).read_all(places, patience).await;
+    let targets: BTreeSet<String> = requested.iter().map(|key| read_target(key)).collect();
+    let (found, read) = Client::new(config, shared, 0).read_all(targets, timeout).await;
     let mut last = BTreeMap::new();
-    for (place, answer) in found {
+    for (target, answer) in found {
         match answer {
-            Some(Outcome::Value(value)) => drop(last.insert(place, value)),
+            Some(Outcome::Value(value)) => {
+                last.insert(target, value);
+            }
             Some(Outcome::Page(pairs)) => {
-                let below = asked.range(place.as_str()..).take_while(|key| key.starts_with(&place));
+                let below = requested.range(target.as_str()..).take_while(|key| key.starts_with(&target));
                 last.extend(below.map(|key| ((*key).to_owned(), None)));
                 last.extend(pairs.into_iter().map(|(key, value)| (key, Some(value))));
             }
-            _ => world.fail(format!("final read of {place} failed")),
+            _ => world.fail(format!("final read of {target} failed")),
         }
     }
     (last, read)
 }
 
-/// Both nodes' own states are what was read, at once or when they have caught up.
-async fn compare(world: &mut World, client: &Transport, last: &BTreeMap<String, Value>) {
+/// Checks that each node's local state matches the final reads, allowing it time to catch up.
+async fn check_local_states(world: &mut World, client: &Transport, last: &BTreeMap<String, Value>) {
     for node in 0..world.nodes.len() {
         let began = Instant::now();
         loop {
             let differing = match client.local_state(world.addresses()[node]).await {
-                Ok(own) => verdict::differences(node as u64 + 1, &own.into_iter().collect(), last),
+                Ok(local) => verdict::differences(node as u64 + 1, &local.into_iter().collect(), last),
                 Err(failure) => vec![format!("node {}: {failure}", node + 1)],
             };
             if differing.is_empty() {
                 break;
             }
-            if began.elapsed() > CATCH_UP_LIMIT {
+            if began.elapsed() > CATCH_UP_TIMEOUT {
                 differing.into_iter().for_each(|text| world.fail(text));
                 break;
             }

@@ -1,4 +1,4 @@
-//! Brings faults about and ends them.
+//! Injects faults, ends them, and checks that the group recovers.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -17,42 +17,42 @@ use super::membership::{self, ABSENT_NODE};
 use super::network::{self, Cable};
 use super::world::World;
 
-/// How often nodes that have ended are looked for.
-const SUPERVISE: Duration = Duration::from_millis(200);
-/// Writes that must be acknowledged before a round counts as survived.
+/// How often to check for nodes that have exited.
+const SUPERVISE_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of writes that must be acknowledged after a round before the group counts as recovered.
 const SERVED_WRITES: u64 = 20;
 /// How long a node may take to notice that its disk failed to sync.
-const SYNC_ERROR_LIMIT: Duration = Duration::from_secs(10);
+const SYNC_ERROR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One fault as it was.
+/// An injected fault and its interval.
 #[derive(Clone, Debug)]
 pub(crate) struct Span {
-    /// Which.
     pub(crate) fault: Fault,
-    /// When it began.
+    /// When the fault began.
     pub(crate) from: Moment,
-    /// When it was ended.
+    /// When the fault ended.
     pub(crate) to: Moment,
 }
 
-/// A round as it was.
+/// The recovery after a round of faults.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Round {
-    /// When its last fault was ended.
-    pub(crate) over: Moment,
-    /// When the group had served again.
+    /// When the round's last fault ended.
+    pub(crate) faults_ended: Moment,
+    /// When the group had acknowledged enough writes to count as serving again.
     pub(crate) served: Moment,
 }
 
-/// The nemesis, and what it has done.
+/// The fault injector, and its record of faults and recoveries.
 #[derive(Debug)]
 pub(crate) struct Nemesis {
     clock: Clock,
-    /// Who traces each node, and which of its lives.
+    /// For each node, the tracer that fails its syncs and the incarnation that it traces.
     tracers: [Option<(Process, u32)>; 2],
     /// The tracers that delay the syncs of ZooKeeper servers, and their logs.
     slow_disks: Vec<(Process, PathBuf)>,
-    groups: [Option<ControlGroup>; 2],
+    /// For each node, the cgroup that limits its memory.
+    cgroups: [Option<ControlGroup>; 2],
     pub(crate) spans: Vec<Span>,
     pub(crate) rounds: Vec<Round>,
     /// Whether the group served again after the last round.
@@ -67,20 +67,18 @@ pub(crate) struct Nemesis {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Begin,
-    /// Of faults that repeat something.
-    Again(u32),
+    /// A repetition, counted from 0, of a fault that acts repeatedly.
+    Repeat(u32),
     End,
 }
 
 impl Nemesis {
-    /// It has done nothing yet.
     pub(crate) fn new(clock: Clock) -> Self {
-        let (tracers, groups) = ([None, None], [None, None]);
         Self {
             clock,
-            tracers,
+            tracers: [None, None],
             slow_disks: Vec::new(),
-            groups,
+            cgroups: [None, None],
             spans: Vec::new(),
             rounds: Vec::new(),
             served: false,
@@ -89,13 +87,13 @@ impl Nemesis {
         }
     }
 
-    /// Brings about a round of faults, and ends it.
-    pub(crate) async fn torment(&mut self, world: &mut World, load: &mut Load, round: &[Fault]) -> Result<()> {
+    /// Injects a round of faults on schedule, and returns when all have ended.
+    pub(crate) async fn run_round(&mut self, world: &mut World, load: &mut Load, round: &[Fault]) -> Result<()> {
         let mut began = Instant::now();
         let mut steps: Vec<(Duration, Step, usize)> = Vec::new();
         for (at, fault) in round.iter().enumerate() {
             steps.push((fault.begin, Step::Begin, at));
-            steps.extend(repetitions(fault).into_iter().map(|(when, count)| (when, Step::Again(count), at)));
+            steps.extend(repetitions(fault).into_iter().map(|(when, count)| (when, Step::Repeat(count), at)));
             steps.push((fault.end(), Step::End, at));
         }
         steps.sort();
@@ -107,16 +105,17 @@ impl Nemesis {
                 if left.is_zero() {
                     break;
                 }
-                tokio::time::sleep(left.min(SUPERVISE)).await;
+                tokio::time::sleep(left.min(SUPERVISE_INTERVAL)).await;
             }
-            let (fault, step_began) = (&round[at], Instant::now());
+            let fault = &round[at];
+            let step_began = Instant::now();
             match step {
                 Step::Begin => {
                     world.note(format!("{} for {:.1} s", fault.describe(), fault.length.as_secs_f64()));
                     from[at] = self.clock.now();
                     self.begin(world, load, fault).await?;
                 }
-                Step::Again(count) => again(world, fault, count).await?,
+                Step::Repeat(count) => repeat(world, fault, count).await?,
                 Step::End => {
                     self.end(world, fault).await?;
                     world.note(format!("{} ended", fault.describe()));
@@ -134,42 +133,46 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Waits until the group serves again and both nodes are settled; a failure after `patience`.
+    /// Waits until the group serves again and both nodes are settled. Records a failure after `timeout`.
     pub(crate) async fn wait_until_served(
         &mut self,
         world: &mut World,
         load: &Shared,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<()> {
-        let (began, over) = (Instant::now(), self.clock.now());
+        let began = Instant::now();
+        let faults_ended = self.clock.now();
         let before = load.acknowledged();
         self.served = false;
-        let mut round = Round { over, served: over };
+        let mut round = Round { faults_ended, served: faults_ended };
         loop {
             world.supervise()?;
-            world.start_what_stopped().await?;
+            world.restart_stopped_nodes().await?;
             let served = load.acknowledged() - before >= SERVED_WRITES;
-            if served && round.served == over {
+            if served && round.served == faults_ended {
                 round.served = self.clock.now();
             }
             let settled = world.settled_leader().await.map(drop);
             match settled {
-                Ok(()) if served => break self.served = true,
-                Ok(()) if began.elapsed() > patience => {
-                    world.fail(format!("no write was acknowledged for {patience:?} although both nodes are healthy"));
+                Ok(()) if served => {
+                    self.served = true;
                     break;
                 }
-                Err(found) if began.elapsed() > patience => {
-                    world.fail(format!("not recovered {patience:?} after the last fault (served={served}): {found}"));
+                Ok(()) if began.elapsed() > timeout => {
+                    world.fail(format!("no write was acknowledged for {timeout:?} although both nodes are healthy"));
                     break;
                 }
-                _ => tokio::time::sleep(SUPERVISE).await,
+                Err(found) if began.elapsed() > timeout => {
+                    world.fail(format!("not recovered {timeout:?} after the last fault (served={served}): {found}"));
+                    break;
+                }
+                _ => tokio::time::sleep(SUPERVISE_INTERVAL).await,
             }
         }
         self.rounds.push(round);
         if self.served {
-            self.check_follower(world, load, patience).await;
-            self.check_gateway(world, patience).await;
+            self.check_follower(world, load, timeout).await;
+            self.check_gateway(world, timeout).await;
         }
         Ok(())
     }
@@ -179,9 +182,10 @@ impl Nemesis {
         let Ok(leader) = world.settled_leader().await else { return };
         let follower = 1 - leader;
         let address = world.addresses()[follower];
-        let (began, before) = (Instant::now(), load.served_by(address));
+        let began = Instant::now();
+        let before = load.served_by(address);
         while world.nodes[follower].forwards() {
-            tokio::time::sleep(SUPERVISE).await;
+            tokio::time::sleep(SUPERVISE_INTERVAL).await;
             let now = load.served_by(address);
             if world.settled_leader().await != Ok(leader) {
                 return;
@@ -191,8 +195,8 @@ impl Nemesis {
                 return;
             }
             if began.elapsed() > timeout {
-                return world
-                    .fail(format!("node {} follows but served no write or no read in {timeout:?}", follower + 1));
+                world.fail(format!("node {} follows but served no write or no read in {timeout:?}", follower + 1));
+                return;
             }
         }
     }
@@ -208,18 +212,19 @@ impl Nemesis {
             }
             if began.elapsed() > timeout || !gateway.process.is_running() {
                 let log = gateway.process.log_tail();
-                return world.fail(format!("the gateway does not lead to the leader: {found:?}\n{log}"));
+                world.fail(format!("the gateway does not lead to the leader: {found:?}\n{log}"));
+                return;
             }
-            tokio::time::sleep(SUPERVISE).await;
+            tokio::time::sleep(SUPERVISE_INTERVAL).await;
         }
     }
 
     async fn begin(&mut self, world: &mut World, load: &mut Load, fault: &Fault) -> Result<()> {
         let target = fault.target % 2;
-        if fault.kind.excuses_an_end() {
-            world.nodes[target].excuse(fault.kind);
+        if fault.kind.may_be_fatal() {
+            world.nodes[target].begin_fatal_fault(fault.kind);
         }
-        let mut random = StdRng::seed_from_u64(fault.draw);
+        let mut random = StdRng::seed_from_u64(fault.seed);
         match fault.kind {
             Kind::Kill => world.nodes[target].kill().await?,
             Kind::Wipe => {
@@ -237,7 +242,7 @@ impl Nemesis {
                     }
                 }
             }
-            // It may make new files meanwhile: then some are left, and most are gone.
+            // The deletion can fail, because the running node may create files meanwhile. Most files are still gone.
             Kind::DiskGone => drop(world.nodes[target].wipe()),
             Kind::Pause => pause(world, target).await,
             Kind::PauseBoth => {
@@ -248,7 +253,7 @@ impl Nemesis {
             Kind::StopBoth => world.nodes.iter_mut().for_each(super::world::Node::terminate),
             Kind::DiskFull => {
                 limits::fill(&world.nodes[target].disk)?;
-                // Its log's file was given room in advance. Started anew, it needs files for which there is none.
+                // The log file is preallocated, so a running node may not notice. A restart needs space for new files.
                 if random.random_bool(0.5) {
                     world.nodes[target].kill().await?;
                     world.nodes[target].start()?;
@@ -260,17 +265,17 @@ impl Nemesis {
                     let log = trace_log(world, target);
                     let _ = std::fs::remove_file(&log);
                     let tracer = limits::fail_sync(process.pid(), random.random_range(1..=3), &log)?;
-                    self.tracers[target] = Some((tracer, world.nodes[target].life));
+                    self.tracers[target] = Some((tracer, world.nodes[target].incarnation));
                 }
             }
             Kind::MemoryGroup => {
                 if let Some(process) = world.nodes[target].process() {
-                    let group =
-                        ControlGroup::memory(&format!("node{}", target + 1), random.random_range(64..=512) << 10)
-                            .map_err(anyhow::Error::msg)?;
-                    // It may have ended by itself a moment ago, and that is told elsewhere.
+                    let bytes: u64 = random.random_range(64..=512) << 10;
+                    let name = format!("node{}", target + 1);
+                    let group = ControlGroup::memory(&name, bytes).map_err(anyhow::Error::msg)?;
+                    // This fails if the node has just exited, which is reported elsewhere.
                     let _ = group.add(process.pid());
-                    self.groups[target] = Some(group);
+                    self.cgroups[target] = Some(group);
                 }
             }
             Kind::MemoryLimit => {
@@ -278,11 +283,11 @@ impl Nemesis {
                     let _ = limits::limit_memory(process.pid(), random.random_range(0..=128) << 10);
                 }
             }
-            Kind::LinkKeeper => cut(&[Cable::Keeper(target)])?,
+            Kind::LinkKeeper => cut(&[Cable::ZooKeeper(target)])?,
             Kind::LinkPeers => cut(&[Cable::Peers(target)])?,
             Kind::LinkClients => cut(&[Cable::Clients(target)])?,
             Kind::Unplug | Kind::FlapAll => cut(&network::cables(target))?,
-            Kind::FlapKeeper => cut(&[Cable::Keeper(target)])?,
+            Kind::FlapKeeper => cut(&[Cable::ZooKeeper(target)])?,
             Kind::FlapPeers => cut(&[Cable::Peers(target)])?,
             Kind::LinkMember => cut(&[Cable::Member(fault.target)])?,
             Kind::SiteLoss => cut(&site_cables(fault))?,
@@ -291,9 +296,9 @@ impl Nemesis {
                 let leader = world.leader().await.unwrap_or(target);
                 // The longer delays exceed the noise of a busy host, which favours the current leader.
                 let delay = Duration::from_millis(random.random_range(10..=150));
-                world.keepers[leader].iter().for_each(|proxy| proxy.delay_replies(delay));
+                world.zookeeper_proxies[leader].iter().for_each(|proxy| proxy.delay_replies(delay));
                 // A node remembers a connection's best latency for up to 30 s. An election would close it too.
-                world.keepers[leader].iter().for_each(|proxy| proxy.cut(Close::Fin));
+                world.zookeeper_proxies[leader].iter().for_each(|proxy| proxy.cut(Close::Fin));
                 world.note(format!("ZooKeeper's replies to node {} are delayed by {delay:?}", leader + 1));
             }
             Kind::MemberLeaderPause => {
@@ -304,11 +309,11 @@ impl Nemesis {
             Kind::MemberKill => kill_member(world, fault.target).await?,
             Kind::MemberUpgrade => upgrade_member(world, fault.target).await?,
             Kind::MemberLeaderKill => {
-                // Where none leads, any will do.
+                // If there is no leader, any server will do.
                 let leader = world.ensemble.leader().await.unwrap_or(fault.target);
                 kill_member(world, leader).await?;
             }
-            // It may have ended by itself a moment ago.
+            // Pausing fails if the server has just exited.
             Kind::MemberPause => drop(world.ensemble.servers()[fault.target].pause().await),
             Kind::KeeperDown => {
                 world.down = [true; 3];
@@ -317,8 +322,8 @@ impl Nemesis {
             Kind::Surge => load.surge(fault.length, &mut random),
             Kind::NodeAdd => membership::add(world, ABSENT_NODE).await?,
             Kind::NodeRemove | Kind::NodeReplace => membership::evict(world, target).await?,
-            kind if kind.is_of_store() => world.store()?.begin(fault).await?,
-            _ => proxies(world, fault, &mut random).await,
+            kind if kind.is_store_fault() => world.store()?.begin(fault).await?,
+            _ => begin_proxy_fault(world, fault, &mut random).await,
         }
         Ok(())
     }
@@ -332,35 +337,35 @@ impl Nemesis {
                     node.start()?;
                 }
             }
-            // It would be without a disk for as long as it does not look for it.
+            // The node could run without its disk until it next needs a file, so it is restarted.
             Kind::DiskGone => {
                 world.nodes[target].kill().await?;
                 world.nodes[target].wipe()?;
             }
             Kind::Pause => resume(world, target),
             Kind::PauseBoth => (0..2).for_each(|node| resume(world, node)),
-            Kind::Stop => stopped(world, target).await?,
+            Kind::Stop => restart_after_shutdown(world, target).await?,
             Kind::StopBoth => {
-                stopped(world, 0).await?;
-                stopped(world, 1).await?;
+                restart_after_shutdown(world, 0).await?;
+                restart_after_shutdown(world, 1).await?;
             }
-            Kind::DiskFull => limits::drain(&world.nodes[target].disk),
+            Kind::DiskFull => limits::remove_filler(&world.nodes[target].disk),
             Kind::SyncError => self.end_sync_error(world, target).await?,
             Kind::MemoryGroup | Kind::MemoryLimit => {
                 world.nodes[target].kill().await?;
-                self.groups[target] = None;
+                self.cgroups[target] = None;
             }
-            Kind::LinkKeeper | Kind::FlapKeeper => join(&[Cable::Keeper(target)])?,
-            Kind::LinkPeers | Kind::FlapPeers => join(&[Cable::Peers(target)])?,
-            Kind::LinkClients => join(&[Cable::Clients(target)])?,
-            Kind::Unplug | Kind::FlapAll => join(&network::cables(target))?,
-            Kind::LinkMember => join(&[Cable::Member(fault.target)])?,
-            Kind::SiteLoss => join(&site_cables(fault))?,
+            Kind::LinkKeeper | Kind::FlapKeeper => restore(&[Cable::ZooKeeper(target)])?,
+            Kind::LinkPeers | Kind::FlapPeers => restore(&[Cable::Peers(target)])?,
+            Kind::LinkClients => restore(&[Cable::Clients(target)])?,
+            Kind::Unplug | Kind::FlapAll => restore(&network::cables(target))?,
+            Kind::LinkMember => restore(&[Cable::Member(fault.target)])?,
+            Kind::SiteLoss => restore(&site_cables(fault))?,
             Kind::KeeperDelay => {
                 if let Some(leader) = world.leader().await {
                     world.note(format!("node {} leads at the end of the delay", leader + 1));
                 }
-                world.keepers.iter().flatten().for_each(|proxy| proxy.delay_replies(Duration::ZERO));
+                world.zookeeper_proxies.iter().flatten().for_each(|proxy| proxy.delay_replies(Duration::ZERO));
             }
             Kind::MemberPause | Kind::MemberLeaderPause => {
                 world.ensemble.servers().iter().for_each(|server| drop(server.resume()));
@@ -370,7 +375,7 @@ impl Nemesis {
                 world.down = [false; 3];
                 world.supervise()?;
             }
-            // Its clients stop by themselves.
+            // The surge's clients stop by themselves.
             Kind::Surge => {}
             Kind::NodeAdd => membership::remove(world, ABSENT_NODE).await?,
             Kind::NodeRemove | Kind::NodeReplace => {
@@ -381,12 +386,12 @@ impl Nemesis {
                 }
                 membership::admit(world, target).await?;
             }
-            kind if kind.is_of_store() => world.store()?.end(fault).await?,
-            _ => mend(world, fault).await,
+            kind if kind.is_store_fault() => world.store()?.end(fault).await?,
+            _ => end_proxy_fault(world, fault).await,
         }
-        if fault.kind.excuses_an_end() {
+        if fault.kind.may_be_fatal() {
             let node = &mut world.nodes[target];
-            node.excuse = None;
+            node.active_fatal_fault = None;
             if node.process().is_none() {
                 node.start()?;
             }
@@ -410,38 +415,38 @@ impl Nemesis {
     async fn restore_disks(&mut self, world: &mut World) -> Result<()> {
         let mut delayed = 0;
         for (tracer, log) in self.slow_disks.drain(..) {
-            delayed += u32::from(limits::trace_no_more(tracer, &log).await?);
+            delayed += u32::from(limits::stop_tracing(tracer, &log).await?);
         }
         world.note(format!("servers that completed a delayed fsync: {delayed}"));
         Ok(())
     }
 
-    /// A node one of whose syncs failed may not go on.
+    /// Stops tracing. If a sync has failed, requires the node to exit or to stop its group.
     async fn end_sync_error(&mut self, world: &mut World, target: usize) -> Result<()> {
-        let Some((tracer, life)) = self.tracers[target].take() else { return Ok(()) };
+        let Some((tracer, incarnation)) = self.tracers[target].take() else { return Ok(()) };
         let log = trace_log(world, target);
-        if !limits::trace_no_more(tracer, &log).await? {
+        if !limits::stop_tracing(tracer, &log).await? {
             world.note(format!("node {} made no fsync during the fault", target + 1));
             return Ok(());
         }
         let began = Instant::now();
-        while world.nodes[target].life == life && world.nodes[target].process().is_some() {
+        while world.nodes[target].incarnation == incarnation && world.nodes[target].process().is_some() {
             let stopped = world.stop_reason(target).await.is_some();
             if stopped {
                 break;
             }
-            if began.elapsed() > SYNC_ERROR_LIMIT {
+            if began.elapsed() > SYNC_ERROR_TIMEOUT {
                 world.fail(format!("node {} keeps running after a failed fsync", target + 1));
                 break;
             }
             world.supervise()?;
-            tokio::time::sleep(SUPERVISE).await;
+            tokio::time::sleep(SUPERVISE_INTERVAL).await;
         }
         Ok(())
     }
 }
 
-/// When a fault that repeats something does so.
+/// The time and number of each repetition of a fault. Empty if the fault acts only once.
 fn repetitions(fault: &Fault) -> Vec<(Duration, u32)> {
     let repeats = matches!(
         fault.kind,
@@ -455,7 +460,7 @@ fn repetitions(fault: &Fault) -> Vec<(Duration, u32)> {
             | Kind::FlapAll
             | Kind::StoreReset
     );
-    let mut random = StdRng::seed_from_u64(!fault.draw);
+    let mut random = StdRng::seed_from_u64(!fault.seed);
     let mut when = fault.begin;
     let mut all = Vec::new();
     loop {
@@ -467,15 +472,15 @@ fn repetitions(fault: &Fault) -> Vec<(Duration, u32)> {
     }
 }
 
-async fn again(world: &mut World, fault: &Fault, count: u32) -> Result<()> {
+async fn repeat(world: &mut World, fault: &Fault, count: u32) -> Result<()> {
     let target = fault.target % 2;
-    let flap = |cables: &[Cable]| if count.is_multiple_of(2) { join(cables) } else { cut(cables) };
+    let flap = |cables: &[Cable]| if count.is_multiple_of(2) { restore(cables) } else { cut(cables) };
     match fault.kind {
-        Kind::FlapKeeper => flap(&[Cable::Keeper(target)])?,
+        Kind::FlapKeeper => flap(&[Cable::ZooKeeper(target)])?,
         Kind::FlapPeers => flap(&[Cable::Peers(target)])?,
         Kind::FlapAll => flap(&network::cables(target))?,
-        Kind::KeeperFin => world.keepers[target].iter().for_each(|proxy| proxy.cut(Close::Fin)),
-        Kind::KeeperReset => world.keepers[target].iter().for_each(|proxy| proxy.cut(Close::Reset)),
+        Kind::KeeperFin => world.zookeeper_proxies[target].iter().for_each(|proxy| proxy.cut(Close::Fin)),
+        Kind::KeeperReset => world.zookeeper_proxies[target].iter().for_each(|proxy| proxy.cut(Close::Reset)),
         Kind::KeeperRotate => silence_all_but(world, target, (fault.server() + 1 + count as usize) % 3).await,
         Kind::PeerFin => world.peers[target].cut(Close::Fin),
         Kind::PeerReset => world.peers[target].cut(Close::Reset),
@@ -486,19 +491,19 @@ async fn again(world: &mut World, fault: &Fault, count: u32) -> Result<()> {
 }
 
 async fn silence_all_but(world: &World, node: usize, server: usize) {
-    world.keepers[node].iter().for_each(Proxy::silence);
-    world.keepers[node][server].resume().await;
+    world.zookeeper_proxies[node].iter().for_each(Proxy::silence);
+    world.zookeeper_proxies[node][server].resume().await;
 }
 
 fn site_cables(fault: &Fault) -> Vec<Cable> {
     network::cables(fault.target % 2).into_iter().chain([Cable::Member(fault.server())]).collect()
 }
 
-/// Faults between a node and ZooKeeper, or towards a node.
-async fn proxies(world: &World, fault: &Fault, random: &mut StdRng) {
+/// Injects a fault into the proxies between a node and ZooKeeper, or between the nodes.
+async fn begin_proxy_fault(world: &World, fault: &Fault, random: &mut StdRng) {
     let target = fault.target % 2;
     let requests = random.random_range(0..=6);
-    for proxy in &world.keepers[target] {
+    for proxy in &world.zookeeper_proxies[target] {
         match fault.kind {
             Kind::KeeperFin => proxy.cut(Close::Fin),
             Kind::KeeperReset => proxy.cut(Close::Reset),
@@ -529,12 +534,12 @@ async fn proxies(world: &World, fault: &Fault, random: &mut StdRng) {
     }
 }
 
-/// Everything is carried again. Connections that missed something are closed: a stream has no holes.
-async fn mend(world: &World, fault: &Fault) {
+/// Resumes forwarding. Connections that lost data are closed first, because a TCP stream cannot have gaps.
+async fn end_proxy_fault(world: &World, fault: &Fault) {
     let target = fault.target % 2;
     let lossy = matches!(fault.kind, Kind::KeeperSwallow | Kind::KeeperRequests | Kind::PeerSwallow);
-    let of_keeper = fault.kind.parts(0) == Kind::LinkKeeper.parts(0);
-    let proxies = if of_keeper { &world.keepers[target][..] } else { &world.peers[target..] };
+    let affects_zookeeper_link = fault.kind.parts(0) == Kind::LinkKeeper.parts(0);
+    let proxies = if affects_zookeeper_link { &world.zookeeper_proxies[target][..] } else { &world.peers[target..] };
     for proxy in proxies {
         if lossy || fault.kind == Kind::KeeperHalfOpen {
             proxy.cut(Close::Reset);
@@ -545,7 +550,7 @@ async fn mend(world: &World, fault: &Fault) {
 
 async fn pause(world: &World, node: usize) {
     if let Some(process) = world.nodes[node].process() {
-        // It may have ended by itself a moment ago, and that is told elsewhere.
+        // This fails if the node has just exited, which is reported elsewhere.
         let _ = process.pause().await;
     }
 }
@@ -556,9 +561,9 @@ fn resume(world: &World, node: usize) {
     }
 }
 
-/// Whoever was asked to end has ended by now, and well.
-async fn stopped(world: &mut World, node: usize) -> Result<()> {
-    if let Err(found) = world.nodes[node].has_ended_cleanly().await {
+/// Restarts a node that was sent SIGTERM. Records a failure unless it has shut down gracefully by now.
+async fn restart_after_shutdown(world: &mut World, node: usize) -> Result<()> {
+    if let Err(found) = world.nodes[node].check_clean_exit().await {
         world.fail(format!("node {} did not shut down gracefully: {found}", node + 1));
     }
     world.nodes[node].kill().await?;
@@ -586,9 +591,15 @@ pub(crate) async fn wait_for_upgrade(world: &mut World, timeout: Duration) -> Re
     loop {
         world.supervise()?;
         match world.releases.as_ref().context("no second ZooKeeper release")?.check(&world.ensemble).await {
-            Ok(versions) => break world.note(format!("ensemble versions: {versions}")),
-            Err(error) if began.elapsed() > timeout => break world.fail(format!("upgrade did not complete: {error}")),
-            Err(_) => tokio::time::sleep(SUPERVISE).await,
+            Ok(versions) => {
+                world.note(format!("ensemble versions: {versions}"));
+                break;
+            }
+            Err(error) if began.elapsed() > timeout => {
+                world.fail(format!("upgrade did not complete: {error}"));
+                break;
+            }
+            Err(_) => tokio::time::sleep(SUPERVISE_INTERVAL).await,
         }
     }
     Ok(())
@@ -602,11 +613,11 @@ fn cut(cables: &[Cable]) -> Result<()> {
     cables.iter().try_for_each(|cable| cable.cut()).map_err(anyhow::Error::msg)
 }
 
-fn join(cables: &[Cable]) -> Result<()> {
-    cables.iter().try_for_each(|cable| cable.join()).map_err(anyhow::Error::msg)
+fn restore(cables: &[Cable]) -> Result<()> {
+    cables.iter().try_for_each(|cable| cable.restore()).map_err(anyhow::Error::msg)
 }
 
-/// Which kinds can be brought about here, and which not and why.
+/// Splits `kinds` into those that this host can inject, and the others with the reason why it cannot.
 pub(crate) fn available(
     kinds: &[Kind],
     links: &Result<(), String>,
@@ -616,28 +627,28 @@ pub(crate) fn available(
     use super::fault::Need;
     let trace = limits::can_trace();
     let group = ControlGroup::memory("probe", 1 << 20).map(drop);
-    let mut left_out = Vec::new();
-    let mut here = Vec::new();
+    let mut skipped = Vec::new();
+    let mut injectable = Vec::new();
     for kind in kinds {
         let permitted = match kind.need() {
             Need::Nothing => &Ok(()),
             Need::Links => links,
             Need::Disk => disks,
             Need::Trace => &trace,
-            Need::Group => &group,
+            Need::Cgroup => &group,
             Need::Releases => releases,
         };
         match permitted {
-            Ok(()) => here.push(*kind),
-            Err(refusal) => left_out.push((*kind, refusal.clone())),
+            Ok(()) => injectable.push(*kind),
+            Err(refusal) => skipped.push((*kind, refusal.clone())),
         }
     }
-    (here, left_out)
+    (injectable, skipped)
 }
 
-/// Whether a disk can be made for each node.
-pub(crate) fn disks_permitted(inside: bool, dir: &std::path::Path) -> Result<(), String> {
-    if !inside {
+/// Checks that a tmpfs can be mounted as each node's disk.
+pub(crate) fn disks_permitted(in_namespaces: bool, dir: &std::path::Path) -> Result<(), String> {
+    if !in_namespaces {
         return Err("cannot create a mount namespace".to_owned());
     }
     let probe = dir.join("probe");

@@ -1,34 +1,34 @@
-//! Hosts as network namespaces, and cables between them that can be cut one by one.
+//! The test network: hosts are network namespaces, and cables are veth pairs that can be cut individually.
 //!
-//! Every node has four cables to this program's own network: towards ZooKeeper, the other node, the object store and
-//! clients. All traffic on the first three passes through proxies at their near ends. ZooKeeper's servers are on a
-//! bridge.
+//! Every node has four cables to this program's namespace: for ZooKeeper, the other node, the object store and
+//! clients. A cable's near end is in this program's namespace, and its far end is on the host. All traffic on the first
+//! three cables passes through proxies at their near ends. The ZooKeeper servers share a bridge.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use bequest_harness::confine::run;
 use bequest_harness::network::{self, add_host, on_host, plug};
 
-/// A cable.
+/// A link between a host and this program's namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cable {
-    /// From a node (0 or 1) towards ZooKeeper.
-    Keeper(usize),
-    /// From a node towards the other.
+    /// Carries the traffic between a node (0 or 1) and ZooKeeper.
+    ZooKeeper(usize),
+    /// Carries a node's traffic with the other node.
     Peers(usize),
-    /// From a node towards clients.
+    /// Carries a node's traffic with clients.
     Clients(usize),
-    /// From a node towards the object store.
+    /// Carries a node's traffic with the object store.
     Store(usize),
-    /// Of a ZooKeeper server (0 to 2).
+    /// Connects a ZooKeeper server (0 to 2) to the bridge.
     Member(usize),
 }
 
 impl Cable {
-    /// Its near end.
+    /// The name of the cable's network device.
     fn device(self) -> String {
         match self {
-            Self::Keeper(node) => format!("keeper{node}"),
+            Self::ZooKeeper(node) => format!("keeper{node}"),
             Self::Peers(node) => format!("peers{node}"),
             Self::Clients(node) => format!("clients{node}"),
             Self::Store(node) => format!("store{node}"),
@@ -36,60 +36,62 @@ impl Cable {
         }
     }
 
-    fn third(self) -> u8 {
-        let third = match self {
-            Self::Keeper(node) => 10 + node,
+    /// The third octet of the cable's subnet, `10.77.N.0/24`.
+    fn subnet(self) -> u8 {
+        let subnet = match self {
+            Self::ZooKeeper(node) => 10 + node,
             Self::Peers(node) => 20 + node,
             Self::Clients(node) => 30 + node,
             Self::Member(_) => 40,
             Self::Store(node) => 50 + node,
         };
-        third as u8
+        subnet as u8
     }
 
-    /// Its end on this side.
+    /// The address in this program's namespace.
     pub(crate) fn near(self) -> IpAddr {
-        IpAddr::V4(Ipv4Addr::new(10, 77, self.third(), 1))
+        IpAddr::V4(Ipv4Addr::new(10, 77, self.subnet(), 1))
     }
 
-    /// Its end on the host.
+    /// The address on the host.
     pub(crate) fn far(self) -> IpAddr {
-        let last = match self {
+        let host_octet = match self {
             Self::Member(member) => 11 + member,
             _ => 2,
         };
-        IpAddr::V4(Ipv4Addr::new(10, 77, self.third(), last as u8))
+        IpAddr::V4(Ipv4Addr::new(10, 77, self.subnet(), host_octet as u8))
     }
 
-    /// Takes its carrier away, at the end that is not the host's: packets vanish and nobody is told.
+    /// Takes the near end down. Packets are then dropped silently, and no connection is closed.
     pub(crate) fn cut(self) -> Result<(), String> {
         network::cut(&self.device())
     }
 
-    /// Gives it back.
-    pub(crate) fn join(self) -> Result<(), String> {
+    /// Restores a cable that was cut.
+    pub(crate) fn restore(self) -> Result<(), String> {
         network::join(&self.device())
     }
 }
 
 /// All cables of a node.
 pub(crate) fn cables(node: usize) -> [Cable; 4] {
-    [Cable::Keeper(node), Cable::Peers(node), Cable::Clients(node), Cable::Store(node)]
+    [Cable::ZooKeeper(node), Cable::Peers(node), Cable::Clients(node), Cable::Store(node)]
 }
 
-/// What runs a program on a node's host.
+/// The command prefix that runs a program on a node's host.
 pub(crate) fn on_node(node: usize) -> Vec<String> {
     on_host(&format!("node{node}"))
 }
 
-/// What runs a program on a ZooKeeper server's host.
+/// The command prefix that runs a program on a ZooKeeper server's host.
 pub(crate) fn on_member(member: usize) -> Vec<String> {
     on_host(&format!("zookeeper{member}"))
 }
 
-/// Makes all hosts and cables. The network must be this program's own.
-pub(crate) fn make() -> Result<(), String> {
-    // What is sent while a cable is cut must vanish, and not be refused for want of a way.
+/// Creates all hosts and cables. This program must already be in its own network namespace.
+pub(crate) fn create() -> Result<(), String> {
+    // Cutting a cable removes its route. This default route leads to an unused device, so that packets are then
+    // dropped silently instead of failing with "network is unreachable".
     run("ip", &["link", "add", "nowhere", "type", "veth", "peer", "name", "nothing"])?;
     run("ip", &["addr", "add", "10.78.0.1/24", "dev", "nowhere"])?;
     run("ip", &["link", "set", "nowhere", "up"])?;
@@ -102,7 +104,7 @@ pub(crate) fn make() -> Result<(), String> {
         for cable in cables(node) {
             add_cable(cable, &host)?;
             run("ip", &["addr", "add", &format!("{}/24", cable.near()), "dev", &cable.device()])?;
-            cable.join()?;
+            cable.restore()?;
         }
     }
     network::add_switch(Cable::Member(0).near())?;

@@ -1,4 +1,4 @@
-//! What can be asked for on the command line.
+//! The command-line options.
 
 use std::path::PathBuf;
 use std::time::Duration;

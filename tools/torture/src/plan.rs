@@ -1,4 +1,4 @@
-//! Which faults come when: drawn by a seed, before anything happens.
+//! Plans which faults are injected when. The plan depends on a seed, and not on what happens during the run.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use rand::{Rng, SeedableRng};
 
 use super::fault::{Fault, Kind};
 
-/// Faults of one round.
+/// The maximum number of faults in one round.
 const FAULTS_MAX: usize = 4;
 /// Faults of a round begin within this time, unless they must wait for each other.
 const BEGIN_MS: u64 = 4000;
-/// Between two faults about the same part.
-const BETWEEN: Duration = Duration::from_millis(300);
-/// How long ZooKeeper is down, in seconds, where there is time for it: for minutes.
-const LONG_DOWN: (u64, u64) = (70, 150);
+/// The minimum gap between two faults that affect the same part.
+const GAP: Duration = Duration::from_millis(300);
+/// The range, in seconds, of the one long ZooKeeper outage in a long run.
+const LONG_OUTAGE_SECONDS: (u64, u64) = (70, 150);
 /// The size of the ensemble, and so the number of faults in one rolling upgrade.
 const MEMBERS: usize = 3;
 
@@ -27,38 +27,38 @@ pub(crate) struct Plan {
     deck: Vec<Kind>,
     /// The members that the current rolling upgrade or rollback has not reached.
     upgrade_order: Vec<usize>,
-    /// Long absences of ZooKeeper still to come.
-    long: bool,
-    /// By how much everything is shorter.
+    /// Whether the long ZooKeeper outage is still to come.
+    long_outage_pending: bool,
+    /// The factor by which start times and durations are shortened.
     scale: f64,
 }
 
 impl Plan {
     /// A plan of these kinds for a run of this length.
     pub(crate) fn new(seed: u64, kinds: &[Kind], length: Duration) -> Self {
-        // Where there is little time, faults are short, so that many kinds are met.
+        // A short run uses short faults, so that it covers many kinds.
         let scale = if length < Duration::from_secs(120) { 0.4 } else { 1.0 };
-        let long = length >= Duration::from_secs(600);
+        let long_outage_pending = length >= Duration::from_secs(600);
         Self {
             random: StdRng::seed_from_u64(seed),
             kinds: kinds.to_vec(),
             deck: Vec::new(),
             upgrade_order: Vec::new(),
-            long,
+            long_outage_pending,
             scale,
         }
     }
 
-    /// The next round, in the order of beginning.
+    /// Draws the next round, sorted by start time.
     pub(crate) fn round(&mut self) -> Vec<Fault> {
         let count = if self.scale < 1.0 { FAULTS_MAX } else { self.random.random_range(1..=FAULTS_MAX) };
         let mut round: Vec<Fault> = Vec::new();
         for _ in 0..count {
             let Some(kind) = self.next_kind(&round) else { break };
             let mut fault = self.draw(kind);
-            // It waits for those about the same part that are there already.
+            // Postpone the fault until it overlaps no other fault that affects the same part.
             while let Some(other) = round.iter().find(|other| collide(&fault, other)) {
-                fault.begin = other.end() + BETWEEN;
+                fault.begin = other.end() + GAP;
             }
             round.push(fault);
         }
@@ -95,12 +95,14 @@ impl Plan {
         if matches!(kind, Kind::Stop | Kind::StopBoth) {
             length = Duration::from_millis(from);
         }
-        if kind == Kind::KeeperDown && self.long {
-            self.long = false;
-            length = Duration::from_secs(self.random.random_range(LONG_DOWN.0..=LONG_DOWN.1));
+        if kind == Kind::KeeperDown && self.long_outage_pending {
+            self.long_outage_pending = false;
+            length = Duration::from_secs(self.random.random_range(LONG_OUTAGE_SECONDS.0..=LONG_OUTAGE_SECONDS.1));
         }
         let begin = scaled(self.random.random_range(0..BEGIN_MS));
-        Fault { kind, target: self.target(kind), begin, length, draw: self.random.random() }
+        let target = self.target(kind);
+        let seed = self.random.random();
+        Fault { kind, target, begin, length, seed }
     }
 }
 
@@ -114,7 +116,7 @@ fn copies(kind: Kind) -> usize {
 }
 
 fn collide(one: &Fault, other: &Fault) -> bool {
-    let apart = one.end() + BETWEEN <= other.begin || other.end() + BETWEEN <= one.begin;
+    let apart = one.end() + GAP <= other.begin || other.end() + GAP <= one.begin;
     one.parts() & other.parts() != 0 && !apart
 }
 
@@ -151,7 +153,8 @@ mod tests {
         kinds.dedup();
         assert_eq!(kinds.len(), Kind::ALL.len());
         let counts = Kind::ALL.iter().map(|kind| first.iter().filter(|other| *other == kind).count() / copies(*kind));
-        let (fewest, most) = (counts.clone().min().unwrap_or(0), counts.max().unwrap_or(0));
+        let fewest = counts.clone().min().unwrap_or(0);
+        let most = counts.max().unwrap_or(0);
         assert!(most - fewest <= 1, "fewest={fewest} most={most}");
         let overlaps = |round: &Vec<Fault>| round.windows(2).any(|pair| pair[1].begin < pair[0].end());
         assert!(rounds.iter().filter(|round| overlaps(round)).count() > 30);

@@ -1,4 +1,4 @@
-//! The report: one HTML file with everything in it.
+//! Renders a run's results as one self-contained HTML file.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::world::Event;
 const PANEL: f64 = 130.0;
 const LANE: f64 = 16.0;
 
-/// Everything there is to tell.
+/// The data that the report shows.
 #[derive(Debug)]
 pub(crate) struct Report<'a> {
     pub(crate) seed: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Report<'a> {
     pub(crate) clean: bool,
     pub(crate) verdict: &'a Verdict,
     pub(crate) failures: &'a [String],
-    pub(crate) left_out: &'a [(Kind, String)],
+    pub(crate) skipped: &'a [(Kind, String)],
     pub(crate) zookeeper: &'a str,
     pub(crate) records: &'a [Record],
     pub(crate) spans: &'a [Span],
@@ -55,7 +55,7 @@ impl Report<'_> {
 
     fn recovery(&self) -> String {
         let rounds = self.rounds.len();
-        match Spread::of(self.rounds.iter().map(|round| round.served.seconds_since(round.over))) {
+        match Spread::of(self.rounds.iter().map(|round| round.served.seconds_since(round.faults_ended))) {
             Some(Spread { median, max, .. }) => {
                 format!("{rounds} rounds; writes resumed after {median:.1} s (median), {max:.1} s at worst.")
             }
@@ -116,7 +116,7 @@ impl Report<'_> {
         let rows = kinds
             .iter()
             .map(|(kind, (count, seconds))| [kind.name().to_owned(), count.to_string(), format!("{seconds:.1}")]);
-        let skipped = self.left_out.iter().map(|(kind, cause)| format!("{}: skipped ({cause})", kind.name()));
+        let skipped = self.skipped.iter().map(|(kind, cause)| format!("{}: skipped ({cause})", kind.name()));
         Html::default().table(&["fault", "count", "total seconds"], rows).list(skipped)
     }
 }
@@ -143,11 +143,11 @@ fn draw_latencies(svg: &mut Svg, buckets: Vec<Vec<f64>>) {
     svg.line("series7", medians);
 }
 
-/// Where a fault is drawn.
+/// The row of the timeline in which a fault is drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lane {
     Nodes,
-    Keeper,
+    ZooKeeper,
     Peers,
     Clients,
     Members,
@@ -155,20 +155,20 @@ enum Lane {
 }
 
 impl Lane {
-    const ALL: [Self; 6] = [Self::Nodes, Self::Keeper, Self::Peers, Self::Clients, Self::Members, Self::Store];
+    const ALL: [Self; 6] = [Self::Nodes, Self::ZooKeeper, Self::Peers, Self::Clients, Self::Members, Self::Store];
 
     fn of(kind: Kind) -> Self {
         let parts = kind.parts(0);
-        let about = |other: Kind| parts == other.parts(0);
-        if kind.is_of_store() {
+        let same_parts_as = |other: Kind| parts == other.parts(0);
+        if kind.is_store_fault() {
             Self::Store
-        } else if about(Kind::MemberKill) {
+        } else if same_parts_as(Kind::MemberKill) {
             Self::Members
-        } else if about(Kind::LinkKeeper) {
-            Self::Keeper
-        } else if about(Kind::LinkPeers) {
+        } else if same_parts_as(Kind::LinkKeeper) {
+            Self::ZooKeeper
+        } else if same_parts_as(Kind::LinkPeers) {
             Self::Peers
-        } else if about(Kind::Kill) || about(Kind::KillBoth) {
+        } else if same_parts_as(Kind::Kill) || same_parts_as(Kind::KillBoth) {
             Self::Nodes
         } else {
             Self::Clients
@@ -178,7 +178,7 @@ impl Lane {
     fn name(self) -> &'static str {
         match self {
             Self::Nodes => "nodes",
-            Self::Keeper => "to ZooKeeper",
+            Self::ZooKeeper => "to ZooKeeper",
             Self::Peers => "peers",
             Self::Clients => "clients, all",
             Self::Members => "ZooKeeper",
@@ -196,8 +196,8 @@ mod tests {
 
     #[test]
     fn the_report_needs_nothing_from_elsewhere_and_tells_everything() {
-        let (begin, length) = (Duration::ZERO, Duration::from_secs(1));
-        let fault = Fault { kind: Kind::WipeBoth, target: 0, begin, length, draw: 0 };
+        let length = Duration::from_secs(1);
+        let fault = Fault { kind: Kind::WipeBoth, target: 0, begin: Duration::ZERO, length, seed: 0 };
         let spans = [Span { fault, from: Moment(1_000_000_000), to: Moment(2_000_000_000) }];
         let record = Record {
             process: 0,
@@ -214,15 +214,15 @@ mod tests {
             clean: false,
             verdict: &verdict,
             failures: &["node 1 ended".to_owned()],
-            left_out: &[(Kind::DiskFull, "not permitted".to_owned())],
+            skipped: &[(Kind::DiskFull, "not permitted".to_owned())],
             zookeeper: "3.9.5",
             records: &[record],
             spans: &spans,
-            rounds: &[Round { over: Moment(2_000_000_000), served: Moment(2_500_000_000) }],
+            rounds: &[Round { faults_ended: Moment(2_000_000_000), served: Moment(2_500_000_000) }],
             events: &[Event { at: Moment(1), what: "it began".to_owned() }],
         }
         .html();
-        for told in [
+        for expected in [
             "a &lt;lost&gt; write",
             "node 1 ended",
             "disk-full: skipped (not permitted)",
@@ -231,7 +231,7 @@ mod tests {
             "torture: lost=1",
             "it began",
         ] {
-            assert!(html.contains(told), "{told}: {html}");
+            assert!(html.contains(expected), "{expected}: {html}");
         }
         for outside in ["http:", "https:", "src=", "<script", "@import"] {
             assert!(!html.contains(outside), "the report reaches outside by {outside}");

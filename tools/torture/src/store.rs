@@ -19,7 +19,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Starts it in `dir`. With `links`, the proxies are at the near ends of the nodes' cables.
+    /// Starts the store in `dir`. With `links`, the proxies are at the near ends of the nodes' cables.
     pub(crate) async fn start(kind: StoreKind, links: bool, dir: &Path) -> Result<Self> {
         let inner = TestStore::start_in(kind, dir).await?;
         let mut proxies = Vec::new();
@@ -63,7 +63,7 @@ impl Store {
                 self.reset(node);
                 self.proxies[node].resume().await;
             }
-            Kind::LinkStore => Cable::Store(node).join().map_err(anyhow::Error::msg)?,
+            Kind::LinkStore => Cable::Store(node).restore().map_err(anyhow::Error::msg)?,
             other => unreachable!("{other:?} is not a fault of the store"),
         }
         Ok(())

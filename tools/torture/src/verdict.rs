@@ -1,4 +1,4 @@
-//! What a history shows: linearizable or not, lost or not, exactly once or not.
+//! Checks a history for linearizability, lost writes and writes that were applied twice.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -7,15 +7,15 @@ use super::history::{Outcome, Record, Request, Value};
 use super::linear::{self, Action, Number, Operation, Refutation};
 use super::load::{ACCOUNTS, ACCOUNTS_SUM, COUNTERS, LAST_PROCESS};
 
-/// Violations told in full; more are counted.
-const TOLD_MAX: usize = 20;
-/// Operations told around a contradiction.
-const AROUND: usize = 12;
+/// The number of violations that are described in full. Further ones are only counted.
+const REPORTED_MAX: usize = 20;
+/// The number of operations shown before a contradiction. Half as many are shown from it onwards.
+const CONTEXT_OPERATIONS: usize = 12;
 
-/// The judgement of one history.
+/// The result of checking one history.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Verdict {
-    /// Requests made.
+    /// All requests.
     pub(crate) operations: u64,
     /// Writes that were acknowledged.
     pub(crate) acknowledged: u64,
@@ -23,7 +23,7 @@ pub(crate) struct Verdict {
     pub(crate) unknown: u64,
     /// Keys whose linearizability was checked.
     pub(crate) keys: u64,
-    /// Acknowledged writes that are gone.
+    /// Acknowledged writes that were lost.
     pub(crate) lost: u64,
     /// Changes applied more than once.
     pub(crate) twice: u64,
@@ -31,24 +31,24 @@ pub(crate) struct Verdict {
     pub(crate) sums: u64,
     /// Keys whose history no order explains, or that could not be decided.
     pub(crate) refuted: u64,
-    /// What was found, in words.
+    /// Descriptions of the first violations.
     pub(crate) violations: Vec<String>,
 }
 
 impl Verdict {
-    /// Whether nothing was found.
+    /// Whether all checks passed.
     pub(crate) fn is_clean(&self) -> bool {
         self.lost + self.twice + self.sums + self.refuted == 0 && self.violations.is_empty()
     }
 
-    fn told(&mut self, text: String) {
-        if self.violations.len() < TOLD_MAX {
+    fn report(&mut self, text: String) {
+        if self.violations.len() < REPORTED_MAX {
             self.violations.push(text);
         }
     }
 }
 
-/// Judges a history whose last reads, of every key, are `last`.
+/// Checks a history. `last` holds the result of the final read of every key.
 pub(crate) fn judge(records: &[Record], last: &BTreeMap<String, Value>) -> Verdict {
     let mut verdict = Verdict { operations: records.len() as u64, ..Verdict::default() };
     for record in records {
@@ -57,30 +57,30 @@ pub(crate) fn judge(records: &[Record], last: &BTreeMap<String, Value>) -> Verdi
         if let (Request::Swap { from, .. }, Outcome::Conflict(current)) = (&record.request, &record.outcome) {
             if from == current {
                 verdict.refuted += 1;
-                verdict.told(format!("compare-and-swap failed although the key had the expected value: {record:?}"));
+                verdict.report(format!("compare-and-swap failed although the key had the expected value: {record:?}"));
             }
         }
-        sums(record, &mut verdict);
+        check_sum(record, &mut verdict);
     }
     let keys = by_key(records, &mut verdict);
     verdict.keys = keys.len() as u64;
     for (key, views) in &keys {
         if is_chain(key) {
-            chain(key, views, last, &mut verdict);
+            check_chain(key, views, last, &mut verdict);
         }
-        linearizable(key, views, &mut verdict);
+        check_linearizable(key, views, &mut verdict);
     }
     verdict
 }
 
-/// What one request tells of one key.
+/// One request, as it concerns a single key.
 struct View<'a> {
     record: &'a Record,
-    /// Of a scan: what it found there.
+    /// For a scan, the value that it returned for this key.
     scanned: Option<Value>,
 }
 
-/// Requests by key. A scan is a read of every key that was ever asked for below its prefix.
+/// Groups the requests by key. A scan counts as a read of every key with its prefix that any other request named.
 fn by_key<'a>(records: &'a [Record], verdict: &mut Verdict) -> BTreeMap<&'a str, Vec<View<'a>>> {
     let mut keys: BTreeMap<&str, Vec<View<'_>>> = BTreeMap::new();
     for record in records.iter().filter(|record| record.request != Request::Scan) {
@@ -96,7 +96,7 @@ fn by_key<'a>(records: &'a [Record], verdict: &mut Verdict) -> BTreeMap<&'a str,
         }
         if !found.is_empty() {
             verdict.refuted += 1;
-            verdict.told(format!("a scan of {} returned an entry that was never written: {found:?}", record.key));
+            verdict.report(format!("a scan of {} returned an entry that was never written: {found:?}", record.key));
         }
     }
     keys
@@ -106,44 +106,47 @@ fn is_chain(key: &str) -> bool {
     [COUNTERS, ACCOUNTS].iter().any(|prefix| key.starts_with(prefix))
 }
 
-fn linearizable(key: &str, views: &[View<'_>], verdict: &mut Verdict) {
+fn check_linearizable(key: &str, views: &[View<'_>], verdict: &mut Verdict) {
     let mut numbers = Numbers::default();
     let mut operations = Vec::new();
-    let mut of = Vec::new();
+    let mut sources = Vec::new();
     for view in views {
         if let Some(operation) = operation(view, &mut numbers) {
             operations.push(operation);
-            of.push(view.record);
+            sources.push(view.record);
         }
     }
     let text = match linear::check(&operations) {
         Ok(()) => return,
         Err(Refutation::Undecided) => format!("{key}: undecided: too many concurrent requests"),
-        Err(Refutation::Contradiction { operation, instead }) => {
-            // What is wrong in the end, when nobody writes any more, is wrong for good. Chains count what they lost.
-            verdict.lost += u64::from(of[operation].process == LAST_PROCESS && !is_chain(key));
-            let instead: Vec<String> = instead.into_iter().map(|number| numbers.text(number)).collect();
+        Err(Refutation::Contradiction { operation, possible_values }) => {
+            // The final reads run after all writers have stopped, so a wrong value there is a lost write. The losses of
+            // counters and accounts are counted by `check_chain`.
+            verdict.lost += u64::from(sources[operation].process == LAST_PROCESS && !is_chain(key));
+            let possible_values: Vec<String> = possible_values.into_iter().map(|number| numbers.text(number)).collect();
             format!(
-                "{key}: not linearizable at {:?}; possible values: {instead:?}. Nearby operations:\n{}",
-                of[operation],
-                around(&of, of[operation])
+                "{key}: not linearizable at {:?}; possible values: {possible_values:?}. Nearby operations:\n{}",
+                sources[operation],
+                describe_nearby(&sources, sources[operation])
             )
         }
     };
     verdict.refuted += 1;
-    verdict.told(text);
+    verdict.report(text);
 }
 
-fn around(records: &[&Record], found: &Record) -> String {
+/// Formats the requests that started shortly before and after `found`, one per line.
+fn describe_nearby(records: &[&Record], found: &Record) -> String {
     let mut near: Vec<&&Record> = records.iter().collect();
     near.sort_by_key(|record| record.start);
-    let place = near.iter().position(|record| **record == found).unwrap_or(0);
-    let (from, to) = (place.saturating_sub(AROUND), (place + AROUND / 2).min(near.len()));
+    let position = near.iter().position(|record| **record == found).unwrap_or(0);
+    let from = position.saturating_sub(CONTEXT_OPERATIONS);
+    let to = (position + CONTEXT_OPERATIONS / 2).min(near.len());
     let lines: Vec<String> = near[from..to].iter().map(|record| format!("  {record:?}")).collect();
     lines.join("\n")
 }
 
-/// The numbers of a key's values.
+/// Assigns a number to each distinct value of a key.
 #[derive(Default)]
 struct Numbers {
     numbers: HashMap<String, u32>,
@@ -161,13 +164,13 @@ impl Numbers {
     }
 }
 
-/// What a request did to its key; `None` if it tells nothing.
+/// Converts a request to an operation on its key. Returns `None` if it neither changed nor observed the key.
 fn operation(view: &View<'_>, numbers: &mut Numbers) -> Option<Operation> {
     let record = view.record;
     let action = match (&record.request, &record.outcome) {
         (_, Outcome::Refused) | (Request::Read | Request::Scan, Outcome::Unknown) => return None,
         (_, Outcome::Page(_)) => Action::Read(numbers.number(view.scanned.as_ref()?)),
-        // A refusal with the current value is a read of it.
+        // A failed swap returns the current value, so it counts as a read.
         (_, Outcome::Value(value) | Outcome::Conflict(value)) => Action::Read(numbers.number(value)),
         (Request::Write(value), Outcome::Done | Outcome::Unknown) => Action::Write(numbers.number(value)),
         (Request::Swap { from, to }, Outcome::Done | Outcome::Unknown) => {
@@ -179,27 +182,27 @@ fn operation(view: &View<'_>, numbers: &mut Numbers) -> Option<Operation> {
     Some(Operation { action, start: record.start, end })
 }
 
-fn chain(key: &str, views: &[View<'_>], last: &BTreeMap<String, Value>, verdict: &mut Verdict) {
+fn check_chain(key: &str, views: &[View<'_>], last: &BTreeMap<String, Value>, verdict: &mut Verdict) {
     let Some(value) = last.get(key) else { return };
     let found = chain::follow(views.iter().map(|view| view.record), value);
     verdict.lost += found.lost.len() as u64;
     verdict.twice += found.twice.len() as u64;
     if !found.lost.is_empty() {
-        verdict.told(format!("{key}: acknowledged and lost: {:?}; final value: {value:?}", found.lost));
+        verdict.report(format!("{key}: acknowledged and lost: {:?}; final value: {value:?}", found.lost));
     }
     if !found.twice.is_empty() {
-        verdict.told(format!("{key}: replaced more than once: {:?}", found.twice));
+        verdict.report(format!("{key}: replaced more than once: {:?}", found.twice));
     }
     if let Some(foreign) = found.foreign {
         verdict.refuted += 1;
-        verdict.told(format!("{key}: no request can have written {foreign:?}"));
+        verdict.report(format!("{key}: no request can have written {foreign:?}"));
     } else if key.starts_with(COUNTERS) && chain::count(value.as_deref()) != Some(found.length) {
         verdict.twice += 1;
-        verdict.told(format!("{key}: counter is {value:?} after {} increments", found.length));
+        verdict.report(format!("{key}: counter is {value:?} after {} increments", found.length));
     }
 }
 
-fn sums(record: &Record, verdict: &mut Verdict) {
+fn check_sum(record: &Record, verdict: &mut Verdict) {
     if !record.key.starts_with(ACCOUNTS) {
         return;
     }
@@ -207,19 +210,20 @@ fn sums(record: &Record, verdict: &mut Verdict) {
     let sum = chain::balances(value).map(|balances| balances.iter().sum::<i64>());
     if sum != Some(ACCOUNTS_SUM) {
         verdict.sums += 1;
-        verdict.told(format!("{}: {value:?} does not add up to {ACCOUNTS_SUM}", record.key));
+        verdict.report(format!("{}: {value:?} does not add up to {ACCOUNTS_SUM}", record.key));
     }
 }
 
-/// Keys whose own state on a node differs from what was read last; in words.
-pub(crate) fn differences(node: u64, own: &BTreeMap<String, String>, last: &BTreeMap<String, Value>) -> Vec<String> {
-    let keys: BTreeSet<&String> = own.keys().chain(last.keys()).collect();
-    let differing = keys.into_iter().filter(|key| own.get(*key) != last.get(*key).and_then(Option::as_ref));
+/// Describes the keys for which a node's local state differs from the final reads.
+pub(crate) fn differences(node: u64, local: &BTreeMap<String, String>, last: &BTreeMap<String, Value>) -> Vec<String> {
+    let keys: BTreeSet<&String> = local.keys().chain(last.keys()).collect();
+    let differing = keys.into_iter().filter(|key| local.get(*key) != last.get(*key).and_then(Option::as_ref));
     let lines = differing.map(|key| {
-        let (own, read) = (own.get(key), last.get(key).and_then(Option::as_ref));
-        format!("node {node}'s local state has {key}={own:?}, and the leader read {read:?}")
+        let local = local.get(key);
+        let read = last.get(key).and_then(Option::as_ref);
+        format!("node {node}'s local state has {key}={local:?}, and the leader read {read:?}")
     });
-    lines.take(TOLD_MAX).collect()
+    lines.take(REPORTED_MAX).collect()
 }
 
 #[cfg(test)]
@@ -318,9 +322,9 @@ mod tests {
 
     #[test]
     fn a_node_whose_own_state_differs_is_told() {
-        let own = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]);
+        let local = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]);
         let read = BTreeMap::from([("a".to_owned(), some("1")), ("b".to_owned(), None), ("c".to_owned(), some("3"))]);
-        let differing = differences(2, &own, &read);
+        let differing = differences(2, &local, &read);
         assert_eq!(differing.len(), 2, "{differing:?}");
     }
 }

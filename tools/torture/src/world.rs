@@ -21,64 +21,64 @@ use super::options::{Api, Options};
 use super::store::Store;
 use super::upgrade::Releases;
 
-/// Limits at which a few thousand writes make a snapshot.
+/// WAL limits that are low enough for a few thousand writes to trigger a snapshot.
 const WAL_BYTES: u32 = 4 << 20;
 const WAL_SEGMENTS: u32 = 3000;
 /// With a store, the log is offloaded about once a second, and an outage of a few seconds fills the WAL.
 const WAL_SEGMENTS_WITH_STORE: u32 = 900;
-/// A node's disk, where it is one of its own.
+/// The size of a node's disk, if it is a separate tmpfs.
 const DISK_MEGABYTES: u32 = 48;
-/// What a supervisor waits before it starts again what has ended.
+/// How long the supervisor waits before it restarts a node that has exited.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// One in this many incarnations redirects instead of forwarding, so that both paths meet faults.
 const REDIRECT_EVERY: u32 = 4;
 const FORWARD: &str = "--forward";
 const SIGTERM: i32 = 15;
-const STATUS_LIMIT: Duration = Duration::from_secs(2);
-/// Words in a node's log that tell of a defect.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Text in a node's log that indicates a defect.
 const DEFECTS: [&str; 3] = ["panicked", "defect:", "assertion"];
 
-/// What a machine permits.
+/// The optional parts of the test environment that this run uses.
 #[derive(Clone, Debug)]
 pub(crate) struct Permitted {
-    /// Network namespaces, of this program's own.
+    /// Whether hosts are private network namespaces, whose links can be cut.
     pub(crate) links: bool,
-    /// A disk for each node.
+    /// Whether each node has its own small disk.
     pub(crate) disks: bool,
-    /// An object store of this kind.
+    /// The kind of object store, if there is one.
     pub(crate) store: Option<StoreKind>,
 }
 
-/// Something that happened.
+/// An entry in the run's event log.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
-    /// When.
     pub(crate) at: Moment,
-    /// What.
     pub(crate) what: String,
 }
 
-/// One node.
+/// A node and its supervision state.
 #[derive(Debug)]
 pub(crate) struct Node {
     inner: bequest_harness::Node,
-    /// The disk's root; the node's files are in a folder of it.
+    /// The root of the node's disk. The data directory is below it.
     pub(crate) disk: PathBuf,
     logs: PathBuf,
-    /// Its first id, which names its logs even after a replacement.
+    /// The node's first id, which names its logs even after a replacement.
     first_id: u64,
     may_forward: bool,
-    /// How often it was started.
-    pub(crate) life: u32,
-    /// Whether a supervisor would start it.
-    wanted: bool,
-    ended: Option<Instant>,
-    /// A fault under way because of which it may end by itself; and whether this life has met one.
-    pub(crate) excuse: Option<Kind>,
-    excused: Option<Kind>,
+    /// How many times the node has been started.
+    pub(crate) incarnation: u32,
+    /// Whether the supervisor restarts the node when it exits.
+    should_run: bool,
+    /// When the supervisor noticed that the node had exited.
+    exited_at: Option<Instant>,
+    /// A fault in progress that may make the node exit or stop its group.
+    pub(crate) active_fatal_fault: Option<Kind>,
+    /// The last such fault that this incarnation was exposed to, even if the fault has ended.
+    suffered_fatal_fault: Option<Kind>,
 }
 
-/// All of it.
+/// All processes and proxies of a run, and its event log.
 #[derive(Debug)]
 pub(crate) struct World {
     // Dropped in this order: nodes first.
@@ -87,9 +87,9 @@ pub(crate) struct World {
     pub(crate) ensemble: Ensemble,
     /// Which ZooKeeper servers are meant to be down.
     pub(crate) down: [bool; 3],
-    /// Between each node and each ZooKeeper server.
-    pub(crate) keepers: [Vec<Proxy>; 2],
-    /// Towards each node, from the other.
+    /// The proxies between each node and each ZooKeeper server.
+    pub(crate) zookeeper_proxies: [Vec<Proxy>; 2],
+    /// For each node, the proxy through which the other node reaches it.
     pub(crate) peers: [Proxy; 2],
     pub(crate) store: Option<Store>,
     http: Client,
@@ -97,7 +97,7 @@ pub(crate) struct World {
     pub(crate) releases: Option<Releases>,
     clock: Clock,
     pub(crate) events: Vec<Event>,
-    /// What must not happen and did.
+    /// Descriptions of the failures so far. Any entry fails the run.
     pub(crate) failures: Vec<String>,
 }
 
@@ -129,16 +129,16 @@ impl World {
         let mut cluster = Cluster::new(&program, &format!("zk://{}/torture", ensemble.addresses()), dir)?;
         create_group(&mut cluster, options.api, store.as_ref()).await?;
 
-        let mut keepers = [Vec::new(), Vec::new()];
+        let mut zookeeper_proxies = [Vec::new(), Vec::new()];
         let mut peers = Vec::new();
         let mut nodes = Vec::new();
-        for (id, (mut inner, keepers)) in cluster.nodes.into_iter().zip(&mut keepers).enumerate() {
-            let place = Place::of(id, permitted.links)?;
+        for (id, (mut inner, zookeeper_proxies)) in cluster.nodes.into_iter().zip(&mut zookeeper_proxies).enumerate() {
+            let endpoints = Endpoints::of(id, permitted.links)?;
             for (member, server) in ensemble.servers().iter().enumerate() {
-                let address = place.keepers[member];
-                keepers.push(Proxy::start_at(address, server.address(), Framing::ZooKeeper).await?);
+                let address = endpoints.zookeeper_proxies[member];
+                zookeeper_proxies.push(Proxy::start_at(address, server.address(), Framing::ZooKeeper).await?);
             }
-            peers.push(Proxy::start_at(place.advertise, place.listen, Framing::Raw).await?);
+            peers.push(Proxy::start_at(endpoints.advertise, endpoints.listen, Framing::Raw).await?);
             let disk = disks(dir)[id].clone();
             std::fs::create_dir(&disk).context("cannot make a node's disk")?;
             if permitted.disks {
@@ -147,13 +147,12 @@ impl World {
             if permitted.links {
                 inner.prefix = network::on_node(id);
             }
-            nodes.push(Node::new(inner, options, &place, disk, dir.join("logs")));
+            nodes.push(Node::new(inner, options, &endpoints, disk, dir.join("logs")));
         }
         let (Ok(nodes), Ok(peers)) = (<[Node; 2]>::try_from(nodes), peers.try_into()) else {
             unreachable!("two of each were made")
         };
-        let (events, failures) = (Vec::new(), Vec::new());
-        let http = Client::new(STATUS_LIMIT);
+        let http = Client::new(STATUS_TIMEOUT);
         let addresses = nodes.each_ref().map(|node| node.inner.http);
         let gateway = (!options.no_gateway).then(|| Gateway::start(&program, addresses, dir)).transpose()?;
         let mut world = Self {
@@ -161,14 +160,14 @@ impl World {
             gateway,
             ensemble,
             down: [false; 3],
-            keepers,
+            zookeeper_proxies,
             peers,
             store,
             http,
             releases,
             clock,
-            events,
-            failures,
+            events: Vec::new(),
+            failures: Vec::new(),
         };
         for node in &mut world.nodes {
             node.start()?;
@@ -176,43 +175,45 @@ impl World {
         Ok(world)
     }
 
-    /// Notes what happened.
+    /// Prints an event and adds it to the event log.
     pub(crate) fn note(&mut self, what: impl Into<String>) {
-        let (at, what) = (self.clock.now(), what.into());
+        let at = self.clock.now();
+        let what = what.into();
         println!("{:>8.2} s  {what}", at.seconds());
         self.events.push(Event { at, what });
     }
 
-    /// Notes what must not happen.
+    /// Logs an event that fails the run.
     pub(crate) fn fail(&mut self, what: impl Into<String>) {
         let what = what.into();
         self.note(format!("FAILED: {what}"));
         self.failures.push(format!("{:.2} s: {what}", self.clock.now().seconds()));
     }
 
-    /// Does what a supervisor does: starts what has ended by itself. That it has is a failure, unless a fault excuses it.
+    /// Restarts nodes and ZooKeeper servers that have exited. A node's exit is a failure unless a fault explains it.
     pub(crate) fn supervise(&mut self) -> Result<()> {
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
-            if !node.wanted || node.inner.process.as_ref().is_some_and(Process::is_running) {
+            if !node.should_run || node.inner.process.as_ref().is_some_and(Process::is_running) {
                 continue;
             }
-            let Some(ended) = node.ended else {
-                node.ended = Some(Instant::now());
-                let (how, excuse) = (node.how_it_ended(), node.excused);
-                match excuse {
-                    Some(kind) => self.note(format!("node {} exited because of {}: {how}", at + 1, kind.name())),
-                    None => self.fail(format!("node {} exited unexpectedly: {how}", at + 1)),
+            let Some(exited_at) = node.exited_at else {
+                node.exited_at = Some(Instant::now());
+                let exit = node.describe_exit();
+                let fault = node.suffered_fatal_fault;
+                match fault {
+                    Some(kind) => self.note(format!("node {} exited because of {}: {exit}", at + 1, kind.name())),
+                    None => self.fail(format!("node {} exited unexpectedly: {exit}", at + 1)),
                 }
                 continue;
             };
-            if ended.elapsed() > RESTART_PAUSE {
+            if exited_at.elapsed() > RESTART_PAUSE {
                 node.start()?;
             }
         }
         for (server, down) in self.ensemble.servers_mut().iter_mut().zip(self.down) {
             if !down {
-                // Does nothing if it runs. Members that cannot talk to each other may end by themselves.
+                // This does nothing if the server is running. Servers that cannot reach each other may exit.
                 server.launch()?;
             }
         }
@@ -234,11 +235,11 @@ impl World {
         self.http.stop_reason(self.addresses()[node]).await.ok().flatten()
     }
 
-    /// A node that refuses its group for good is started anew. That it does is a failure, unless a fault excuses it.
-    pub(crate) async fn start_what_stopped(&mut self) -> Result<()> {
+    /// Restarts every node that has stopped its group permanently. That is a failure unless a fault explains it.
+    pub(crate) async fn restart_stopped_nodes(&mut self) -> Result<()> {
         for at in 0..self.nodes.len() {
             let Some(reason) = self.stop_reason(at).await else { continue };
-            match self.nodes[at].excused {
+            match self.nodes[at].suffered_fatal_fault {
                 Some(kind) => self.note(format!("node {} stopped because of {}: {reason}", at + 1, kind.name())),
                 None => self.fail(format!("node {} stopped its group unexpectedly: {reason}", at + 1)),
             }
@@ -255,7 +256,7 @@ impl World {
 
     /// The position of a node that claims to lead. Unlike [`World::settled_leader`], it barely waits for a silent one.
     pub(crate) async fn leader(&self) -> Option<usize> {
-        let http = Client::new(STATUS_LIMIT / 10);
+        let http = Client::new(STATUS_TIMEOUT / 10);
         for (at, address) in self.addresses().into_iter().enumerate() {
             if http.status(address).await.is_ok_and(|status| status.role == "leader") {
                 return Some(at);
@@ -280,10 +281,10 @@ impl World {
         self.store.as_ref().context("this fault needs --snapshot-store")
     }
 
-    /// What logs tell of defects, but for lives that had no memory.
+    /// The log lines that indicate defects. Skips incarnations whose memory was limited with an rlimit.
     pub(crate) fn defects(&self) -> Vec<String> {
         let mut found = Vec::new();
-        let logs = self.nodes.iter().flat_map(|node| (1..=node.life).map(|life| node.log(life)));
+        let logs = self.nodes.iter().flat_map(|node| (1..=node.incarnation).map(|incarnation| node.log(incarnation)));
         for path in logs.chain(self.gateway.as_ref().map(|gateway| gateway.log.clone())) {
             if path.with_extension("starved").exists() {
                 continue;
@@ -312,35 +313,42 @@ async fn create_group(cluster: &mut Cluster, api: Api, store: Option<&Store>) ->
 
 impl Node {
     /// Routes the node's traffic through the proxies at `place`.
-    fn new(mut inner: bequest_harness::Node, options: &Options, place: &Place, disk: PathBuf, logs: PathBuf) -> Self {
-        inner.zk = format!("zk://{}/torture", place.keepers.map(|proxy| proxy.to_string()).join(","));
-        inner.listen = place.listen;
-        inner.set_http(place.http);
+    fn new(
+        mut inner: bequest_harness::Node,
+        options: &Options,
+        endpoints: &Endpoints,
+        disk: PathBuf,
+        logs: PathBuf,
+    ) -> Self {
+        inner.zk = format!("zk://{}/torture", endpoints.zookeeper_proxies.map(|proxy| proxy.to_string()).join(","));
+        inner.listen = endpoints.listen;
+        inner.set_http(endpoints.http);
         inner.data_dir = disk.join("data");
-        inner.options = vec![format!("--advertise={}", place.advertise), "--session-timeout=2s".to_owned()];
+        inner.options = vec![format!("--advertise={}", endpoints.advertise), "--session-timeout=2s".to_owned()];
         inner.environment.push(("RUST_BACKTRACE".to_owned(), "1".to_owned()));
         inner.options.extend(options.fast_failover.then(|| "--fast-failover".to_owned()));
         if options.faults.is_empty() || options.faults.contains(&Kind::KeeperDelay) {
             inner.options.push("--lead-near-zookeeper".to_owned());
         }
         inner.options.extend(options.serve.iter().cloned());
-        let (first_id, may_forward) = (inner.id, !options.no_forward);
+        let first_id = inner.id;
+        let may_forward = !options.no_forward;
         Self {
             inner,
             disk,
             logs,
             first_id,
             may_forward,
-            life: 0,
-            wanted: false,
-            ended: None,
-            excuse: None,
-            excused: None,
+            incarnation: 0,
+            should_run: false,
+            exited_at: None,
+            active_fatal_fault: None,
+            suffered_fatal_fault: None,
         }
     }
 
-    fn log(&self, life: u32) -> PathBuf {
-        self.logs.join(format!("node-{}-{life:04}.log", self.first_id))
+    fn log(&self, incarnation: u32) -> PathBuf {
+        self.logs.join(format!("node-{}-{incarnation:04}.log", self.first_id))
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -353,94 +361,94 @@ impl Node {
         self.wipe()
     }
 
-    /// Lets it exit without a failure or a restart, until the next [`Node::start`].
+    /// Lets the node exit without a failure or a restart, until the next [`Node::start`].
     pub(crate) fn expect_exit(&mut self) {
-        self.wanted = false;
+        self.should_run = false;
     }
 
     /// Whether this incarnation runs with `--forward`.
     pub(crate) fn forwards(&self) -> bool {
-        self.may_forward && !self.life.is_multiple_of(REDIRECT_EVERY)
+        self.may_forward && !self.incarnation.is_multiple_of(REDIRECT_EVERY)
     }
 
-    /// Starts it, if it does not run.
+    /// Starts the node, unless it is running.
     pub(crate) fn start(&mut self) -> Result<()> {
-        self.wanted = true;
-        self.ended = None;
+        self.should_run = true;
+        self.exited_at = None;
         if self.inner.process.as_ref().is_some_and(Process::is_running) {
             return Ok(());
         }
-        self.life += 1;
-        self.excused = self.excuse;
+        self.incarnation += 1;
+        self.suffered_fatal_fault = self.active_fatal_fault;
         self.inner.options.retain(|option| option != FORWARD);
         if self.forwards() {
             self.inner.options.push(FORWARD.to_owned());
         }
-        self.inner.log_file = Some(self.log(self.life));
+        self.inner.log_file = Some(self.log(self.incarnation));
         Ok(self.inner.start()?)
     }
 
-    /// Its process, if it runs.
+    /// The node's process, if it is running.
     pub(crate) fn process(&self) -> Option<&Process> {
         self.inner.process.as_ref().filter(|process| process.is_running())
     }
 
-    /// From now on it may end by itself.
-    pub(crate) fn excuse(&mut self, kind: Kind) {
-        self.excuse = Some(kind);
-        self.excused = Some(kind);
+    /// Records the start of a fault that may make the node exit or stop its group.
+    pub(crate) fn begin_fatal_fault(&mut self, kind: Kind) {
+        self.active_fatal_fault = Some(kind);
+        self.suffered_fatal_fault = Some(kind);
         if kind == Kind::MemoryLimit {
-            // Where no memory is given, words about that are no defect.
-            let _ = std::fs::write(self.log(self.life).with_extension("starved"), "");
+            // Messages about failed allocations are expected, so this marker makes `World::defects` skip the log.
+            let _ = std::fs::write(self.log(self.incarnation).with_extension("starved"), "");
         }
     }
 
-    /// Kills it without waiting for its end; no supervisor starts it.
+    /// Kills the node without waiting for it to exit. The supervisor does not restart it.
     pub(crate) fn kill_now(&mut self) -> Result<()> {
-        self.wanted = false;
+        self.should_run = false;
         if let Some(process) = &self.inner.process {
             process.kill_now()?;
         }
         Ok(())
     }
 
-    /// Kills it and waits for its end.
+    /// Kills the node and waits for it to exit. The supervisor does not restart it.
     pub(crate) async fn kill(&mut self) -> Result<()> {
-        self.wanted = false;
+        self.should_run = false;
         Ok(self.inner.kill().await?)
     }
 
-    /// Asks it to end; no supervisor starts it.
+    /// Sends SIGTERM to the node. The supervisor does not restart it.
     pub(crate) fn terminate(&mut self) {
-        self.wanted = false;
+        self.should_run = false;
         if let Some(process) = &self.inner.process {
-            // It may have ended by itself a moment ago, and that is told elsewhere.
+            // This fails if the node has just exited, which is reported elsewhere.
             let _ = process.terminate();
         }
     }
 
-    /// Whether it has ended as it was asked to.
-    pub(crate) async fn has_ended_cleanly(&self) -> Result<(), String> {
+    /// Checks that the node has shut down gracefully after [`Node::terminate`].
+    pub(crate) async fn check_clean_exit(&self) -> Result<(), String> {
         let Some(process) = &self.inner.process else { return Ok(()) };
         let Ok(status) = tokio::time::timeout(Duration::ZERO, process.wait()).await else {
             return Err("still running".to_owned());
         };
-        // Told before it could listen for that, it ends as any program does; it has done nothing yet, and said nothing.
-        let unborn = status.signal() == Some(SIGTERM) && process.log_tail() == "(empty)";
-        if status.success() || unborn || self.excused.is_some() {
+        // SIGTERM kills a node that has not installed its handler yet. Such a node has done and logged nothing.
+        let killed_at_startup = status.signal() == Some(SIGTERM) && process.log_tail() == "(empty)";
+        if status.success() || killed_at_startup || self.suffered_fatal_fault.is_some() {
             Ok(())
         } else {
             Err(format!("{status}: {}", process.log_tail()))
         }
     }
 
-    /// Deletes its files.
+    /// Deletes the node's data directory.
     pub(crate) fn wipe(&self) -> Result<()> {
         Ok(self.inner.wipe()?)
     }
 
-    /// Its status, and the last it wrote.
-    fn how_it_ended(&self) -> String {
+    /// The node's exit status and its last log line.
+    fn describe_exit(&self) -> String {
         let Some(Err(Error::Ended { status, log_tail, .. })) = self.inner.process.as_ref().map(Process::check_running)
         else {
             return "exit status unknown".to_owned();
@@ -449,48 +457,49 @@ impl Node {
     }
 }
 
-/// Where the nodes' disks are, in the folder of a run.
+/// The paths of the nodes' disks in a run's directory.
 pub(crate) fn disks(dir: &Path) -> [PathBuf; 2] {
     [dir.join("disk-1"), dir.join("disk-2")]
 }
 
-/// Copies what lies on mounted disks to where they were mounted: the mounts vanish with this program.
+/// Replaces each mounted disk with a copy of its contents, because the mounts disappear when this program exits.
 pub(crate) fn keep_disks(dir: &Path) -> Result<(), String> {
     for disk in disks(dir) {
-        let words = disk.display().to_string();
-        if confine::run("mountpoint", &["-q", &words]).is_err() {
+        let mount_point = disk.display().to_string();
+        if confine::run("mountpoint", &["-q", &mount_point]).is_err() {
             continue;
         }
-        let copy = format!("{words}.kept");
-        confine::run("cp", &["-a", &words, &copy])?;
-        confine::run("umount", &[&words])?;
-        std::fs::remove_dir(&disk).and_then(|()| std::fs::rename(&copy, &disk)).map_err(|error| error.to_string())?;
+        let copy = format!("{mount_point}.kept");
+        confine::run("cp", &["-a", &mount_point, &copy])?;
+        confine::run("umount", &[&mount_point])?;
+        std::fs::remove_dir(&disk).map_err(|error| error.to_string())?;
+        std::fs::rename(&copy, &disk).map_err(|error| error.to_string())?;
     }
     Ok(())
 }
 
 /// Where a node and its proxies listen.
-struct Place {
+struct Endpoints {
     listen: SocketAddr,
     advertise: SocketAddr,
     http: SocketAddr,
-    keepers: [SocketAddr; 3],
+    zookeeper_proxies: [SocketAddr; 3],
 }
 
-impl Place {
+impl Endpoints {
     fn of(node: usize, links: bool) -> Result<Self> {
         if links {
             let at = |ip, port| SocketAddr::new(ip, port);
-            let keeper = Cable::Keeper(node).near();
+            let proxy_ip = Cable::ZooKeeper(node).near();
             return Ok(Self {
                 listen: at(Cable::Peers(node).far(), 7070),
-                // The other node reaches it where the other's own cable ends.
+                // The other node connects to a proxy at the near end of its own cable.
                 advertise: at(Cable::Peers(1 - node).near(), 7070),
                 http: at(Cable::Clients(node).far(), 8080),
-                keepers: [at(keeper, 2181), at(keeper, 2182), at(keeper, 2183)],
+                zookeeper_proxies: [at(proxy_ip, 2181), at(proxy_ip, 2182), at(proxy_ip, 2183)],
             });
         }
         let free = free_address;
-        Ok(Self { listen: free()?, advertise: free()?, http: free()?, keepers: [free()?, free()?, free()?] })
+        Ok(Self { listen: free()?, advertise: free()?, http: free()?, zookeeper_proxies: [free()?, free()?, free()?] })
     }
 }

@@ -1,4 +1,4 @@
-//! A short run of the real thing.
+//! Runs the `torture` executable against real nodes and ZooKeeper servers.
 
 use std::collections::HashMap;
 use std::io::Write;
@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use bequest_harness::{Installation, Process, ProcessBuilder};
 
-/// Faults go on for 40 s; what else may take long is a busy machine.
-const PATIENCE: Duration = Duration::from_secs(500);
+/// Far longer than the faults last (40 s in the default test), because the host may be busy.
+const RUN_TIMEOUT: Duration = Duration::from_secs(500);
 
-/// The node program: beside the program under test.
+/// The `bequest` executable, which is next to the program under test.
 fn node_program() -> PathBuf {
     let program = Path::new(env!("CARGO_BIN_EXE_torture")).with_file_name("bequest");
     assert!(program.is_file(), "no {}: build it with `cargo build --release`", program.display());
     program
 }
 
-/// The fields of the last line.
+/// Parses the fields of the verdict line.
 fn fields(line: &str) -> HashMap<&str, &str> {
     let fields = line.strip_prefix("torture: ").unwrap_or_else(|| panic!("not a verdict: {line}"));
     fields.split(' ').filter_map(|field| field.split_once('=')).collect()
@@ -26,7 +26,8 @@ fn fields(line: &str) -> HashMap<&str, &str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_real_nodes_stay_linearizable_and_lose_nothing_under_a_nemesis() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let (edn, report) = (dir.path().join("edn"), dir.path().join("report.html"));
+    let edn = dir.path().join("edn");
+    let report = dir.path().join("report.html");
     let process = Process::builder(env!("CARGO_BIN_EXE_torture"))
         .args(["--minutes", "0.65", "--patience", "240"])
         // Beside other tests, ZooKeeper may stall for longer than the shipped half second.
@@ -37,7 +38,7 @@ async fn two_real_nodes_stay_linearizable_and_lose_nothing_under_a_nemesis() {
         .arg(&edn)
         .arg("--report")
         .arg(&report);
-    let ran = process.run(PATIENCE).await;
+    let ran = process.run(RUN_TIMEOUT).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success(), "{status}:\n{output}");
     for fault in output.lines().filter_map(|line| line.strip_prefix("skipped: ")) {
@@ -64,7 +65,7 @@ async fn two_real_nodes_stay_linearizable_and_lose_nothing_under_a_nemesis() {
     let report = std::fs::read_to_string(&report).expect("the report is written");
     assert!(report.contains(last), "the report tells the verdict: {last}");
 
-    // Every request is a line when it begins and one when it ends.
+    // Every request has one line for its invocation and one for its completion.
     let edn = std::fs::read_to_string(&edn).expect("the history is written");
     let count = |kind: &str| edn.lines().filter(|line| line.contains(&format!(":type :{kind},"))).count() as u64;
     assert_eq!(count("invoke"), number("ops"), "{last}");
@@ -87,7 +88,7 @@ async fn rolling_upgrade_is_skipped_with_the_cause_when_only_one_release_is_avai
     if Installation::debian().is_ok() {
         command = command.env("ZOOKEEPER_HOME", "");
     }
-    let ran = command.run(PATIENCE).await;
+    let ran = command.run(RUN_TIMEOUT).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(status.code(), Some(2), "{output}");
     assert!(output.contains("skipped: member-upgrade (only ZooKeeper 3."), "{output}");
@@ -101,7 +102,7 @@ async fn rolling_zookeeper_upgrades_lose_nothing() {
         return;
     }
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let ran = torture(dir.path(), "member-upgrade,member-leader-kill,wipe-both").run(PATIENCE).await;
+    let ran = torture(dir.path(), "member-upgrade,member-leader-kill,wipe-both").run(RUN_TIMEOUT).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success(), "{status}:\n{output}");
     for member in 1..=3 {
@@ -114,7 +115,7 @@ async fn rolling_zookeeper_upgrades_lose_nothing() {
 async fn membership_changes_with_fast_failover_lose_nothing() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let command = torture(dir.path(), "node-add,node-remove,node-replace,kill,wipe,pause,peer-reset,keeper-swallow");
-    let ran = command.args(["--minutes", "1", "--fast-failover"]).run(PATIENCE).await;
+    let ran = command.args(["--minutes", "1", "--fast-failover"]).run(RUN_TIMEOUT).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success() && !output.contains("not injected"), "{status}:\n{output}");
 }
@@ -125,7 +126,7 @@ async fn lost_sites_and_replaced_sessions_lose_nothing_during_membership_changes
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let faults =
         "site-loss,member-pause,member-leader-pause,keeper-rotate,keeper-delay,node-add,node-remove,node-replace";
-    let ran = torture(dir.path(), faults).args(["--minutes", "2"]).run(PATIENCE).await;
+    let ran = torture(dir.path(), faults).args(["--minutes", "2"]).run(RUN_TIMEOUT).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success() && !output.contains("not injected"), "{status}:\n{output}");
 }
@@ -135,7 +136,7 @@ async fn lost_sites_and_replaced_sessions_lose_nothing_during_membership_changes
 async fn slow_zookeeper_disks_lose_nothing_during_elections_and_rebirths() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let command = torture(dir.path(), "member-slow-sync,member-leader-kill,member-leader-pause,wipe-both");
-    let ran = command.args(["--minutes", "1", "--", "--fast-failover=off"]).run(PATIENCE).await;
+    let ran = command.args(["--minutes", "1", "--", "--fast-failover=off"]).run(RUN_TIMEOUT).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success(), "{status}:\n{output}");
     assert!(output.lines().any(|line| line.contains("a delayed fsync") && !line.ends_with('0')), "{output}");
@@ -146,7 +147,7 @@ async fn slow_zookeeper_disks_lose_nothing_during_elections_and_rebirths() {
 async fn an_etcd_group_keeps_its_transactions_watches_and_tokens() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let command = torture(dir.path(), "kill,wipe,wipe-both,pause,stop,peer-reset,keeper-swallow");
-    let ran = command.args(["--api", "etcd", "--minutes", "1"]).run(PATIENCE).await;
+    let ran = command.args(["--api", "etcd", "--minutes", "1"]).run(RUN_TIMEOUT).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success(), "{status}:\n{output}");
     let fields = fields(output.lines().last().unwrap_or_default());
@@ -160,7 +161,7 @@ async fn an_etcd_group_keeps_its_transactions_watches_and_tokens() {
 async fn a_group_with_a_store_loses_nothing_when_the_store_fails_too() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let command = torture(dir.path(), "store-kill,kill,wipe,wipe-both,pause,stop");
-    let ran = command.args(["--snapshot-store", "--minutes", "1"]).run(PATIENCE).await;
+    let ran = command.args(["--snapshot-store", "--minutes", "1"]).run(RUN_TIMEOUT).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success() && !output.contains("not injected"), "{status}:\n{output}");
     assert_ne!(fields(output.lines().last().unwrap_or_default())["objects"], "0", "{output}");
@@ -172,7 +173,7 @@ async fn surges_apply_no_refused_write_and_lose_nothing() {
     for api in ["kv", "etcd"] {
         let dir = tempfile::tempdir().expect("temporary folders can be made");
         let command = torture(dir.path(), "surge,kill,peer-reset").args(["--api", api, "--minutes", "30s"]);
-        let ran = command.args(["--", "--zk-bytes-per-second=256KiB"]).run(PATIENCE).await;
+        let ran = command.args(["--", "--zk-bytes-per-second=256KiB"]).run(RUN_TIMEOUT).await;
         let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
         assert!(status.success(), "{status}:\n{output}");
         let writes = output.lines().find_map(|line| line.strip_prefix("writes in surges:"));
@@ -183,7 +184,7 @@ async fn surges_apply_no_refused_write_and_lose_nothing() {
 #[tokio::test]
 async fn a_store_fault_without_a_store_is_refused() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let ran = torture(dir.path(), "kill,store-pause").run(PATIENCE).await;
+    let ran = torture(dir.path(), "kill,store-pause").run(RUN_TIMEOUT).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(status.code(), Some(2), "{output}");
     assert!(output.contains("the fault store-pause needs --snapshot-store s3"), "{output}");

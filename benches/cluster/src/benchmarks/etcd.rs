@@ -18,7 +18,8 @@ use clap::Args;
 use crate::deployment::warm_up::Compilers;
 use crate::deployment::{etcd_settings, zookeeper, Deployment, Topology};
 use crate::load::values::{Values, SMALL_BYTES};
-use crate::load::{self, Kind, Timing};
+use crate::load::zookeeper::Via;
+use crate::load::{self, Case, Kind, Timing};
 use crate::options::{chosen, seconds, within, Common, IN_FLIGHT_MAX};
 use crate::report::Report;
 use crate::run::Run;
@@ -28,6 +29,8 @@ use system::System;
 
 /// The order of the systems in every pair of figures.
 const SYSTEMS: [&str; 2] = ["bequest", "etcd"];
+/// One client of ZooKeeper's leader, whose transactions are the limit on ours.
+const BARE: &str = "zookeeper";
 /// The longest wait for Java to compile what ZooKeeper runs under this load.
 const WARM_UP_MAX: Duration = Duration::from_secs(75);
 
@@ -90,6 +93,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     report.about(format!("{} repetitions of {} s; the systems take turns", plan.repeat, plan.timing.seconds));
     report.about(format!("watch delivery: from sending a put to its event at each of {} watch streams", plan.watchers));
     report.about(format!("memory: the largest node after the calls and watches, with {}", plan.occupancy));
+    report.about("zookeeper: one bare client of its leader; a put is multi[check, create], and a range multi[check]");
     report.about(bystander::describe(plan.pages));
 
     let program = node_program(options.bequest.as_deref())?;
@@ -106,7 +110,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
 
     warm_up(&systems, &ensemble, run.common.quick).await?;
     let mut results = Results::default();
-    let ended = take_turns(&systems, &ensemble, &plan, &mut results).await;
+    let ended = take_turns(&systems, &ensemble, &values, &plan, &mut results).await;
     results.record(report);
     if run.common.quick || !etcd.version().await.is_ok_and(|version| version.starts_with("3.5.")) {
         report.ratios.iter_mut().for_each(|ratio| ratio.bound = None);
@@ -135,7 +139,13 @@ async fn warm_up(systems: &[Arc<System>; 2], ensemble: &Ensemble, quick: bool) -
     Ok(())
 }
 
-async fn take_turns(systems: &[Arc<System>; 2], ensemble: &Ensemble, plan: &Plan, results: &mut Results) -> Result<()> {
+async fn take_turns(
+    systems: &[Arc<System>; 2],
+    ensemble: &Ensemble,
+    values: &Values,
+    plan: &Plan,
+    results: &mut Results,
+) -> Result<()> {
     for repetition in 0..plan.repeat {
         println!("repetition {} of {}", repetition + 1, plan.repeat);
         let order = [repetition % 2, 1 - repetition % 2];
@@ -146,6 +156,12 @@ async fn take_turns(systems: &[Arc<System>; 2], ensemble: &Ensemble, plan: &Plan
                     results.add(load, SYSTEMS[system], in_flight, measured);
                 }
             }
+        }
+        let server = zookeeper::leader(ensemble).await?.address().to_string();
+        for (kind, load) in [(Kind::Append, "put"), (Kind::Read, "range")] {
+            let case = Case { kind, ..Case::writes(SMALL_BYTES, 1) };
+            let measured = load::zookeeper::measure(&server, Via::Sessions(1), values, case, plan.timing).await?;
+            results.add(load, BARE, 1, measured);
         }
         for system in order {
             results.deliveries[system].push(watchers::measure(&systems[system], plan.watchers, plan.events).await?);

@@ -1,5 +1,7 @@
-//! `failover`: the downtime of each system when its leader fails under a light load.
+//! `failover`: the downtime of each system when its leader fails, or all its nodes die, under a light load.
 
+mod all_dead;
+mod clients;
 mod results;
 mod systems;
 
@@ -23,7 +25,7 @@ use systems::Systems;
 const SERVERS_MIN: u32 = 3;
 /// Unmeasured failovers between two checks of ZooKeeper's compilers.
 const WARM_UP_FAULTS: usize = 5;
-const BRIEF_KINDS: [Fault; 3] = [Fault::Kill, Fault::Stop, Fault::Host];
+const BRIEF_KINDS: [Fault; 6] = [Fault::Alone, Fault::All, Fault::Disks, Fault::Kill, Fault::Stop, Fault::Host];
 const BRIEF_ROUNDS: usize = 3;
 /// Timers decide the downtime behind a proxy, so it varies little.
 const BALANCED_ROUNDS_MAX: usize = 10;
@@ -33,7 +35,8 @@ const BRIEF_WARM_UP: Duration = Duration::from_secs(20);
 pub(crate) struct Options {
     #[command(flatten)]
     pub(super) common: Common,
-    /// Compares with etcd in a few minutes: a shorter warm-up, then three faults each of the kinds kill, stop and host.
+    /// Compares with etcd in a few minutes: a shorter warm-up, then three faults each of the kinds alone, all, disks,
+    /// kill, stop and host.
     #[arg(long, conflicts_with = "quick")]
     brief: bool,
     /// Faults per kind and system; 100 by default. As many more, but at most ten, measure clients behind proxies.
@@ -75,6 +78,12 @@ pub(crate) struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 enum Fault {
+    /// The leader is killed, the rest commit and are killed, and the first returns alone.
+    Alone,
+    /// All nodes are killed and restarted.
+    All,
+    /// All nodes are killed, and restarted without their disks.
+    Disks,
     /// The leader's process is killed: its connections are reset.
     Kill,
     /// The leader's host loses its network: packets are dropped silently.
@@ -105,6 +114,9 @@ enum Contender {
 impl Fault {
     fn title(self) -> &'static str {
         match self {
+            Self::Alone => "a stale node returns alone",
+            Self::All => "all nodes restart",
+            Self::Disks => "all nodes lose their disks",
             Self::Kill => "kill -9 of the leader",
             Self::Link => "the leader's host loses its network",
             Self::Stop => "SIGSTOP of the leader",
@@ -119,6 +131,10 @@ impl Fault {
             Self::Keeper => &[Contender::Bequest, Contender::Zookeeper],
             _ => &[Contender::Bequest, Contender::Etcd, Contender::EtcdFast],
         }
+    }
+
+    fn kills_all(self) -> bool {
+        matches!(self, Self::Alone | Self::All | Self::Disks)
     }
 
     fn cuts_cables(self) -> bool {
@@ -228,7 +244,7 @@ async fn take_turns(systems: &mut Systems<'_>, all: &mut [Series], rounds: usize
                 let outage = systems.measure(*fault, *contender).await;
                 let outage = outage.with_context(|| format!("{title} ({system}), round {}", round + 1))?;
                 done += 1;
-                println!("{done:>4}/{total}  {title:<38}{system:<12}{:>10.1} ms", outage.downtime);
+                println!("{done:>4}/{total}  {title:<38}{system:<12}{outage}");
                 outages.push(outage);
             }
         }
@@ -249,7 +265,8 @@ async fn take_balanced_turns(
         Contender::Etcd | Contender::EtcdFast => balancer.serves_etcd(),
         Contender::Zookeeper => false,
     };
-    let mut all: Vec<_> = all.iter_mut().filter(|series| has_proxy(series.contender)).collect();
+    let mut all: Vec<_> =
+        all.iter_mut().filter(|series| has_proxy(series.contender) && series.has_recovered()).collect();
     systems.use_balancer(balancer).await?;
     for round in 0..rounds {
         for turn in run.turns(all.len(), round) {
@@ -276,6 +293,11 @@ fn describe(options: &Options, run: &Run, rounds: usize, report: &mut Report) {
     report.about("downtime: the longest time between two acknowledged writes around a fault, over all writers");
     report.about("before: the same in the 0.3 s before a fault, as a baseline");
     report.about("the leaders' host: bequest loses its leader and ZooKeeper's at once; etcd loses its leader");
+    if options.faults().into_iter().any(Fault::kills_all) {
+        report
+            .about("all nodes: bequest's two, while its ZooKeeper servers stay up; etcd's three, which are all it has");
+        report.about(all_dead::describe());
+    }
     if options.brief {
         report.about("brief: a short warm-up; `bench sites` measures the loss of a host with delays between the sites");
     }

@@ -16,7 +16,7 @@ use bequest_harness::{StoreKind, TestStore};
 use clap::{Args, ValueEnum};
 
 use crate::deployment::{warm_up, zookeeper, Deployment};
-use crate::options::{chosen, size, size_in_words, within, Common, Program};
+use crate::options::{chosen, size_in_words, sized, within, Common, Program};
 use crate::report::Report;
 use crate::run::Run;
 use dataset::Dataset;
@@ -70,13 +70,6 @@ pub(crate) struct Options {
     together: bool,
     #[command(flatten)]
     program: Program,
-}
-
-fn sized(min: u64, max: u64) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
-    move |text| match size(text)? {
-        bytes if (min..=max).contains(&bytes) => Ok(bytes),
-        _ => Err(format!("expected {} to {}", size_in_words(min), size_in_words(max))),
-    }
 }
 
 /// Measures every state, each with its own ZooKeeper, store and nodes.

@@ -150,7 +150,7 @@ impl Nodes {
         Ok(Arc::new(ToLeader { http, leader: leader.into() }))
     }
 
-    fn client(&self, timeout: Duration) -> Client {
+    pub(crate) fn client(&self, timeout: Duration) -> Client {
         Client::with_tls(timeout, self.cluster.nodes[0].credentials.clone())
     }
 }

@@ -228,7 +228,8 @@ impl Sender {
         let mut state = lock(&self.state);
         let last = state.content.items.last();
         let is_new = !matches!(last, Some(Item::Events(last)) if Arc::ptr_eq(&last.batch, &delivery.batch));
-        let (bytes, credit) = (delivery.batch.bytes, self.credit.take_if(|_| phase == Phase::Lagging));
+        let bytes = delivery.batch.bytes;
+        let credit = if phase == Phase::Lagging { self.credit.take() } else { None };
         let mut fits = !is_new || state.bytes < INBOX_BYTES_MAX;
         if fits && delivery.batch.shared.is_none() {
             let charge = if is_narrowed { &mut None } else { charges.entry(self.account.id()).or_default() };
@@ -236,7 +237,8 @@ impl Sender {
                 let credit = credit.and_then(|mut credit| credit.stretch(bytes).then_some(credit));
                 *charge = credit.or_else(|| self.account.try_reserve(Purpose::Events, bytes)).map(Arc::new);
             }
-            (fits, delivery.charge) = (charge.is_some(), charge.clone());
+            fits = charge.is_some();
+            delivery.charge = charge.clone();
         }
         if !fits {
             state.content.refused_bytes = state.content.refused_bytes.max(Some(bytes));

@@ -56,11 +56,14 @@ impl Responses {
     /// Builds that response. Its items may turn out to need none.
     pub(super) fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         if let Some(fragment) = self.fragments.pop_front() {
-            self.fragmented.take_if(|_| !fragment.fragment);
+            if !fragment.fragment {
+                self.fragmented = None;
+            }
             return Ok(Some(fragment));
         }
         let (count, _) = self.next_deliveries();
-        let (mut events, mut last) = (Vec::new(), None);
+        let mut events = Vec::new();
+        let mut last = None;
         for item in self.items.drain(..count.max(1)) {
             match item {
                 Item::Events(delivery) => events.extend(last.insert(delivery).events()),

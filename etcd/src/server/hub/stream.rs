@@ -74,7 +74,9 @@ impl Stream {
 
     /// Returns unused memory once no watch is left to catch up.
     pub(super) fn release_credit(&mut self) {
-        self.inbox.credit.take_if(|_| self.watches.values().all(|watch| watch.phase != Phase::Lagging));
+        if self.inbox.credit.is_some() && self.watches.values().all(|watch| watch.phase != Phase::Lagging) {
+            self.inbox.credit = None;
+        }
     }
 
     pub(super) fn request_progress(&mut self) {

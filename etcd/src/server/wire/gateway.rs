@@ -63,7 +63,10 @@ impl Scanner {
             _ if self.escaped => self.escaped = false,
             b'"' => self.in_string = !self.in_string,
             _ if self.in_string => self.escaped = byte == b'\\',
-            b'{' | b'[' => (self.depth, self.values) = (self.depth + 1, self.values + 1),
+            b'{' | b'[' => {
+                self.depth += 1;
+                self.values += 1;
+            }
             b'}' | b']' => self.depth -= 1,
             b',' => self.values += 1,
             _ => {}

@@ -116,8 +116,23 @@ fn an_import_keeps_the_committed_data_of_any_format_and_leaves_the_source_alone(
 }
 
 #[test]
+fn an_import_reads_a_closed_file_in_place_and_creates_nothing_beside_it() {
+    for mode in ["WAL", "DELETE"] {
+        let source = tempfile::TempDir::with_prefix("a name ?#%41").unwrap();
+        let target = tempdir().unwrap();
+        let setup = format!("PRAGMA journal_mode = {mode}; {EXISTING}");
+        Connection::open(source.path().join(FILE)).unwrap().execute_batch(&setup).unwrap();
+        let before = contents(source.path());
+        import(&source.path().join(FILE), &target.path().join(FILE)).unwrap();
+        assert!(before.len() == 1 && contents(source.path()) == before);
+        assert_eq!(Replica::open(target, settings()).rows("SELECT * FROM log"), json!([[1]]));
+    }
+}
+
+#[test]
 fn an_import_of_a_replica_drops_the_rows_of_its_group_and_overwrites_nothing() {
-    let (mut source, target) = (filled(), tempdir().unwrap());
+    let mut source = filled();
+    let target = tempdir().unwrap();
     source.database.commit(&[("group".into(), Some("old".into()))]).unwrap();
     import(&source.path(), &target.path().join(FILE)).unwrap();
     let error = import(&source.path(), &target.path().join(FILE)).unwrap_err();

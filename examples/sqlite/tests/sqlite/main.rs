@@ -8,6 +8,7 @@ mod migrations;
 mod operator;
 mod proof;
 mod replica;
+mod restore;
 mod service;
 mod versions;
 

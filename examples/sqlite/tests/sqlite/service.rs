@@ -111,9 +111,23 @@ async fn an_import_warns_of_each_definition_that_would_make_writes_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_import_names_each_of_its_steps() {
+    let old = tempfile::NamedTempFile::new().unwrap();
+    rusqlite::Connection::open(old.path()).unwrap().execute_batch("CREATE TABLE t AS SELECT 7 AS v").unwrap();
+    let deployment = Deployment::without_group(StoreKind::File, 1).await;
+    let init = deployment.command("init").arg("--from").arg(old.path()).env("RUST_LOG", "bequest=info");
+    let (status, output) = init.run(Duration::from_secs(120)).await.unwrap();
+    assert!(status.success(), "{output}");
+    let steps =
+        ["checking its pages", "copying its rows", "\"copying\"", "\"writing\"", "\"verifying\"", "\"uploading\""];
+    let positions = steps.map(|step| output.find(step).unwrap_or_else(|| panic!("{step} is missing: {output}")));
+    assert!(positions.is_sorted(), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_import_succeeds_only_with_the_same_rows() {
-    let (old, deployment) =
-        (tempfile::NamedTempFile::new().unwrap(), Deployment::without_group(StoreKind::File, 1).await);
+    let old = tempfile::NamedTempFile::new().unwrap();
+    let deployment = Deployment::without_group(StoreKind::File, 1).await;
     let swap = "UPDATE accounts SET balance = 100 - balance";
     for (sql, expected) in [
         ("CREATE TABLE accounts (name, balance); INSERT INTO accounts VALUES ('ann', 70), ('bob', 30)", "is ready"),

@@ -12,6 +12,8 @@ use crate::planted;
 
 /// Enough for the snapshots of both manifests, and for older ones that readers have pinned.
 const AUTHORS_MAX: usize = 8;
+/// The author of a snapshot that the restore of a backup has written.
+const NO_MEMBER: u64 = 0;
 
 /// How much speaks against a state or a snapshot. Of two, the one with the lower doubt is kept.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -87,6 +89,9 @@ pub trait Trust {
     /// Adds the report of an application whose state is at `index`, unless that state counts as reported already.
     fn add_report(&mut self, node: u64, cause: &str, index: u64);
 
+    /// Puts the snapshots of `node` in doubt, and those without a recorded author up to the index `until`.
+    fn report_snapshots(&mut self, node: u64, until: u64);
+
     /// Removes the report against a state that has reached `index`.
     fn remove_report(&mut self, node: u64, index: u64);
 
@@ -161,6 +166,11 @@ impl Trust for Notes {
             return;
         }
         self.corruptions.insert(node, Corruption { cause: cause.into(), index, is_accepted: false, taken_over: None });
+        self.report_snapshots(node, 0);
+    }
+
+    fn report_snapshots(&mut self, node: u64, until: u64) {
+        self.reported_until = self.reported_until.max(until);
         // Nobody knows when the fault began.
         for author in self.authors.values_mut().filter(|author| author.node == node) {
             author.doubt.is_reported = !planted!(SnapshotsOutliveTheirDoubt);
@@ -212,6 +222,12 @@ pub(super) fn overrule(notes: &mut Notes, node: u64) {
     for author in notes.authors.values_mut().filter(|author| author.doubt.recovered_from <= accepted) {
         author.doubt.recovered_from = 0;
     }
+}
+
+/// A group begins with `snapshot`, which stems from a backup in doubt. Its members will recover their states from it.
+pub(crate) fn begin_in_doubt(notes: &mut Notes, snapshot: SnapshotName) {
+    let doubt = Doubt { is_reported: false, recovered_from: snapshot.index };
+    notes.authors.insert(snapshot.index, Author { node: NO_MEMBER, term: snapshot.term, doubt });
 }
 
 fn open_report(notes: &Notes, node: u64) -> Option<&Corruption> {
@@ -297,6 +313,18 @@ mod tests {
         notes.add_author(4, 4, 40, 30);
         notes.relieve(2, snapshot(40, 4));
         assert_eq!((notes.report(2), notes.state_doubt(2)), (None, Doubt::NONE));
+    }
+
+    #[test]
+    fn the_doubt_of_a_backup_passes_to_states_and_snapshots_until_an_operator_accepts_them() {
+        let mut notes = Notes::default();
+        begin_in_doubt(&mut notes, snapshot(100, 100));
+        notes.take_over(1, snapshot(100, 100), 0, "taken over");
+        notes.add_author(1, 101, 120, 100);
+        let doubts = |notes: &Notes| [(100, 100), (120, 101)].map(|it| notes.snapshot_doubt(snapshot(it.0, it.1)));
+        assert_eq!(doubts(&notes), [Doubt { is_reported: false, recovered_from: 100 }; 2]);
+        notes.accept(1);
+        assert_eq!(doubts(&notes), [Doubt::NONE; 2]);
     }
 
     #[test]

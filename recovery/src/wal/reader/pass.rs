@@ -65,7 +65,10 @@ impl Tail {
         let listed = self.wals.iter().map(|wal| wal.name).chain(self.empty.iter().copied());
         let terms: BTreeSet<u64> = listed.map(|wal| wal.term).filter(|term| *term > self.last.wal.term).collect();
         let lost = (self.last.wal.term..term).rev().map(|before| before + 1).find(|term| !terms.contains(term));
-        let lost = lost.filter(|_| !planted!(LostWalIgnored))?;
+        let lost = lost?;
+        if planted!(LostWalIgnored) {
+            return None;
+        }
         Some(format!("the WAL of term {lost} is missing"))
     }
 }

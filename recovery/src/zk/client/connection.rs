@@ -285,8 +285,10 @@ impl Connection {
                 // its requests from 1. The new client could thus receive the outcome of an old request.
                 search_ends = if up { None } else { ends };
             }
-            if let Some(faster) = faster.take_if(|_| outstanding.len() == 0) {
-                return End::Moved(faster);
+            if outstanding.len() == 0 {
+                if let Some(faster) = faster.take() {
+                    return End::Moved(faster);
+                }
             }
             // Without a connection, requests stay in our queue. The library would send them on its next connection,
             // even long after their deadlines.

@@ -92,7 +92,9 @@ impl Names {
         if self.servers.iter().all(|server| server.host.parse::<IpAddr>().is_ok()) {
             return None;
         }
-        self.looking.take_if(|(_, began)| began.elapsed() >= FRESH);
+        if self.looking.as_ref().is_some_and(|(_, began)| began.elapsed() >= FRESH) {
+            self.looking = None;
+        }
         let (looking, _) = self.looking.get_or_insert_with(|| {
             let began = Instant::now();
             let each: Vec<_> = self.servers.iter().cloned().map(|server| tokio::spawn(look_up(server))).collect();

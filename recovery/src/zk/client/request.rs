@@ -3,7 +3,7 @@
 use super::diagnostics::AUTH_FAILED;
 use super::fault::Fault;
 use super::watches::Watched;
-use crate::format::segment::REQUEST_BYTES_MAX;
+use crate::format::record::REQUEST_BYTES_MAX;
 use crate::zk::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, Stat, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
 use std::sync::Arc;
 use zookeeper_client::{

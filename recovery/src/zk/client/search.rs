@@ -245,7 +245,8 @@ impl Search {
     fn resolved(&mut self, Lookup { targets, unresolved }: Lookup) {
         self.servers.retain(|server, _| targets.contains(server) || self.fallback.contains(server));
         self.add(targets);
-        let (ensemble, delay) = (self.ensemble.clone(), LOOKUP.delay(self.lookups));
+        let ensemble = self.ensemble.clone();
+        let delay = LOOKUP.delay(self.lookups);
         self.lookup = async move { sleep(delay).then(|()| ensemble.look_up()).await }.boxed();
         self.lookups = self.lookups.saturating_add(1);
         self.unresolved = unresolved;
@@ -254,7 +255,10 @@ impl Search {
     fn outage(&self) -> Option<Outage> {
         // An unresolved name is the better explanation, so wait for a real lookup.
         let failures = self.servers.values().map(Option::as_ref).collect::<Option<Vec<_>>>();
-        let failures = failures.filter(|_| self.lookups > 1)?;
+        if self.lookups <= 1 {
+            return None;
+        }
+        let failures = failures?;
         let each = || failures.iter().map(|failure| failure.to_string()).collect::<Vec<_>>().join(", ");
         let library = failures.iter().find_map(|failure| match &failure.error {
             ConnectError::Client(Error::NoHosts | Error::Timeout | Error::ConnectionLoss) => None,

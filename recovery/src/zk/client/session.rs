@@ -6,7 +6,6 @@ use super::request::{chroot_bytes, frame_bytes, poll_guarded, read_together, sen
 use super::siblings::Siblings;
 use super::ticket::Ticket;
 use super::watches::Watches;
-use crate::format::compression::plain_len;
 use crate::zk::bundle::Bundle;
 use crate::zk::keeper::{Op, Outcome, Reply, Request};
 use crate::zk::queue::Parcel;
@@ -191,8 +190,7 @@ impl Outstanding {
         if let Some(parent) = parent {
             for outcome in answer.each.iter().chain([&answer.outcome]) {
                 if let Outcome::Ok(Reply::Data(Some((data, _)))) = outcome {
-                    // A znode that is small only because it is compressed may have a large neighbour that is not.
-                    self.siblings.note(&parent, plain_len(data));
+                    self.siblings.note(&parent, data);
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! Decides how many znodes to read in one request.
 
+use crate::format::compression::plain_len;
 use crate::format::path::{number, GROUPS};
 
 // Half of a session's default window, so that the server works on one request while the client decodes another.
@@ -48,7 +49,9 @@ impl Siblings {
     }
 
     /// Records the size of a child of `parent`.
-    pub(super) fn note(&mut self, parent: &str, bytes: usize) {
+    pub(super) fn note(&mut self, parent: &str, data: &[u8]) {
+        // A znode that is small only because it is compressed may have a large neighbour that is not.
+        let bytes = plain_len(data);
         if parent != self.parent {
             *self = Self { parent: parent.to_owned(), bytes: TOGETHER_BYTES };
         }
@@ -59,6 +62,7 @@ impl Siblings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::compression::compress;
     use crate::format::path::{GroupPaths, WalName, BUCKET_SEGMENTS};
 
     #[test]
@@ -67,18 +71,30 @@ mod tests {
         assert_eq!(["", "/a"].map(|parent| siblings.together(parent)), [1, 1]);
         let mut counts = Vec::new();
         for _ in 0..16 {
-            siblings.note("/a", 100);
+            siblings.note("/a", &[1; 100]);
             counts.push(siblings.together("/a"));
         }
         assert!(counts.is_sorted() && counts[0] == 1 && counts[15] == TOGETHER_MAX, "{counts:?}");
         assert_eq!(siblings.together("/b"), 1, "others may be different");
-        siblings.note("/a", 100_000);
+        siblings.note("/a", &vec![1; 100_000]);
         assert_eq!(siblings.together("/a"), 1);
     }
 
     #[test]
+    fn large_segments_are_read_alone_however_well_they_compress() {
+        let stored = compress(&vec![b'a'; 256 * 1024]).expect("compressible");
+        assert!(stored.len() * TOGETHER_MAX < TOGETHER_BYTES, "by its stored size, it would be read with others");
+        let mut siblings = Siblings::default();
+        for _ in 0..32 {
+            siblings.note("/a", &stored);
+            assert_eq!(siblings.together("/a"), 1);
+        }
+    }
+
+    #[test]
     fn segments_of_one_wal_are_siblings_in_whichever_bucket() {
-        let (paths, wal) = (GroupPaths::new("g"), WalName { term: 3, node: 1 });
+        let paths = GroupPaths::new("g");
+        let wal = WalName { term: 3, node: 1 };
         for ordinal in [0, BUCKET_SEGMENTS] {
             assert_eq!(parent(&paths.segment(wal, ordinal, 7)), paths.wal(wal));
         }

@@ -148,3 +148,51 @@ fn an_older_release_blocks_compression_and_its_addition_even_if_it_registers_mea
     zoo.put(path::node(2), Bytes::from_static(b"unreadable"));
     assert_eq!(ready(members_read_compressed(&zoo, &[1, 2])), Ok(false));
 }
+
+/// A crash after the tombstone and the purge leaves what release 0.1.6 left after a whole deletion.
+#[test]
+fn a_deleted_groups_ballot_is_plain_once_no_compressed_znode_is_left() {
+    let mut awaited_only_the_ballot = false;
+    for crash_at in 0.. {
+        let (zoo, segments) = with_segments([text(1), text(2)]);
+        let is_purged = || segments.iter().all(|path| zoo.model.borrow().head().get(path).is_none());
+        let sent = RefCell::new(Vec::new());
+        let crashing = Via(|request: Request| {
+            sent.borrow_mut().push(request.clone());
+            let crash = AdminError::NoAnswer { address: String::new(), last: String::new() };
+            (sent.borrow().len() <= crash_at).then(|| zoo.execute(&request)).ok_or(crash)
+        });
+        let is_finished = ready(admin::change(&crashing, "g", &Change::Delete(UUID), 1)).is_ok();
+        let ballot = zoo.view().ballot;
+        assert!(ballot.format == 4 || (ballot.is_deleted() && is_purged()), "crash_at={crash_at} {ballot:?}");
+        awaited_only_the_ballot |= ballot.format == 4 && is_purged();
+
+        assert_eq!(zoo.change(Change::Delete(UUID)), Ok(!ballot.is_deleted()));
+        let view = zoo.view();
+        assert!(view.ballot.format == 2 && view.ballot.is_deleted() && is_purged(), "crash_at={crash_at} {view:?}");
+        assert_eq!(view.ballot.term, ballot.term);
+
+        assert_eq!(ready(admin::reuse_name(&zoo, &view, OTHER, &[5], DEFAULT_LIMITS, None, None)), Ok(true));
+        assert_eq!(zoo.change(Change::Compress), Ok(true));
+        sent.take().iter().for_each(|late| drop(zoo.execute(late)));
+        assert_eq!(zoo.change(Change::Delete(UUID)), Ok(false));
+        assert_eq!((zoo.view().ballot.format, zoo.view().ballot.is_deleted()), (4, false), "crash_at={crash_at}");
+        if is_finished {
+            break;
+        }
+    }
+    assert!(awaited_only_the_ballot);
+}
+
+#[test]
+fn a_deleted_groups_plain_ballot_still_holds_its_store() {
+    let zoo = Zoo::with_store();
+    for node in [1, 2] {
+        zoo.put(path::node(node), encode_own_registration(&registration(), true));
+    }
+    assert_eq!([zoo.change(Change::Compress), zoo.change(Change::Delete(UUID))], [Ok(true), Ok(true)]);
+    let view = zoo.view();
+    assert_eq!((view.ballot.format, view.snapshot_store()), (3, Some(STORE)));
+    let refused = ready(admin::reuse_name(&zoo, &view, OTHER, &[5], DEFAULT_LIMITS, None, None));
+    assert!(matches!(refused, Err(AdminError::ObjectsRemain { .. })), "{refused:?}");
+}

@@ -3,12 +3,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
-use bequest_recovery::admin;
+use bequest_recovery::admin::{self, AdminError, Transport};
 use bequest_recovery::catalog::{seal_manifest, Catalog, Extent};
 use bequest_recovery::entry::Position;
 use bequest_recovery::export::{ExportError, ObjectStore, Session, StoreError, Summary};
 use bequest_recovery::genesis::DEFAULT_LIMITS;
-use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
+use bequest_recovery::keeper::{Op, Outcome, Reply, Request, SessionNumber};
 use bequest_recovery::level::{Configuration, StoredBallot};
 use bequest_recovery::pack::{self, LogPack, ObjectName, Pack, UploadId};
 use bequest_recovery::path::WalName;
@@ -356,4 +356,47 @@ fn an_unreachable_store_is_not_corruption_and_one_bad_read_is_repeated() {
     let (found, summary, starts) = collect_from(&via_world(&world), &flaky, None).expect("export");
     assert_whole(&found, &summary, 25);
     assert_eq!((starts, summary.fallback), (1, None));
+}
+
+/// Leaves the writes of a pin without an answer, from the second on, until `unanswered` is used up.
+struct Outage<'a> {
+    world: RefCell<&'a mut World>,
+    writes: Cell<usize>,
+    unanswered: usize,
+    /// Whether such a request waits forever, instead of timing out.
+    hangs: bool,
+}
+
+impl Transport for Outage<'_> {
+    async fn request(&self, request: Request) -> Result<Outcome, AdminError> {
+        if matches!(&request, Request::Multi(ops) if matches!(ops.last(), Some(Op::Create { .. }))) {
+            let earlier = self.writes.replace(self.writes.get() + 1);
+            if (1..=self.unanswered).contains(&earlier) {
+                if self.hangs {
+                    std::future::pending::<()>().await;
+                }
+                return Err(AdminError::NoAnswer { address: "zk".to_owned(), last: "timed out".to_owned() });
+            }
+        }
+        Ok(self.world.borrow_mut().execute(&request))
+    }
+}
+
+impl Session for Outage<'_> {
+    fn session(&self) -> SessionNumber {
+        SessionNumber(1)
+    }
+}
+
+#[test]
+fn unanswered_renewals_of_the_pin_neither_end_nor_delay_an_export() {
+    for (unanswered, hangs) in [(1, false), (5, false), (usize::MAX, false), (1, true)] {
+        let mut leader = Leader::new();
+        let zk = Outage { world: RefCell::new(&mut leader.world), writes: Cell::new(0), unanswered, hangs };
+        let (found, summary, starts) = collect_from(&zk, &leader.objects, Some(7)).expect("export");
+        assert_whole(&found, &summary, 25);
+        assert_eq!(starts, 1);
+        assert!(hangs || zk.writes.get() > found.chunks.len(), "renewals continue: {}", zk.writes.get());
+        assert!(!leader.world.zoo.head().iter().any(|(path, _)| path.contains("/pins/")));
+    }
 }

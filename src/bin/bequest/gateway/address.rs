@@ -2,13 +2,12 @@
 
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{ensure, Result};
-use bequest_security::unstable::dial;
-use dns_lookup::{getaddrinfo, AddrInfoHints, LookupError, LookupErrorKind, SockType};
+use bequest_security::unstable::dial::race;
 use tokio::net::TcpStream;
 use tokio::sync::{watch, Notify};
 use tokio::time::{sleep, timeout};
@@ -47,19 +46,40 @@ impl Address {
         split(&self.text).0
     }
 
-    /// Resolves the name and connects. The caller sets the time limit.
-    pub(super) async fn connect(&self) -> io::Result<TcpStream> {
+    pub(super) fn port(&self) -> u16 {
+        split(&self.text).1.parse().unwrap_or_default()
+    }
+
+    /// The addresses of the last lookup that succeeded.
+    pub(super) fn known(&self) -> Vec<SocketAddr> {
+        self.resolved.borrow().clone().unwrap_or_default()
+    }
+
+    /// Begins a lookup, and does not wait for it.
+    pub(super) fn refresh(&self) {
+        self.wanted.iter().for_each(|wanted| wanted.notify_one());
+    }
+
+    /// Resolves the name and connects, beginning with the address after `last`. The caller sets the time limit.
+    pub(super) async fn connect(&self, last: Option<SocketAddr>) -> io::Result<TcpStream> {
         let mut resolved = self.resolved.clone();
         if let Some(wanted) = &self.wanted {
             let wait = if resolved.borrow_and_update().is_ok() { LOOKUP_WAIT } else { Duration::MAX };
             wanted.notify_one();
             let _ = timeout(wait, resolved.changed()).await;
         }
-        let addresses = resolved.borrow().clone().map_err(io::Error::other)?;
-        let stream = dial::race(&addresses, TcpStream::connect, sleep).await?;
-        stream.set_nodelay(true)?;
-        Ok(stream)
+        let mut addresses = resolved.borrow().clone().map_err(io::Error::other)?;
+        if let Some(position) = addresses.iter().position(|address| Some(*address) == last) {
+            addresses.rotate_left(position + 1);
+        }
+        dial(&addresses).await
     }
+}
+
+pub(super) async fn dial(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let stream = race(addresses, TcpStream::connect, sleep).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 impl fmt::Display for Address {
@@ -69,10 +89,19 @@ impl fmt::Display for Address {
 }
 
 async fn resolve(name: String, own: SocketAddr, wanted: Arc<Notify>, results: watch::Sender<Resolved>) {
+    let mut was_failing = false;
     loop {
         wanted.notified().await;
-        let name = name.clone();
-        let Ok(found) = tokio::task::spawn_blocking(move || look_up(&name)).await else { return };
+        let text = name.clone();
+        let Ok(found) = tokio::task::spawn_blocking(move || look_up(&text)).await else { return };
+        match (&found, &*results.borrow()) {
+            (Err(cause), Ok(addresses)) if !was_failing => {
+                tracing::warn!(name, %cause, ?addresses, "cannot resolve a name; using its previous addresses");
+            }
+            (Ok(_), _) if was_failing => tracing::info!(name, "a name resolves again"),
+            _ => {}
+        }
+        was_failing = found.is_err();
         results.send_modify(|known| update(known, found, own));
     }
 }
@@ -82,27 +111,24 @@ fn split(text: &str) -> (&str, &str) {
     (host.trim_matches(['[', ']']), port)
 }
 
-/// Unlike the standard library's lookup, this tells a name that does not exist from a name server that does not answer.
-fn look_up(name: &str) -> Result<Vec<SocketAddr>, LookupError> {
-    let ((host, port), hints) =
-        (split(name), AddrInfoHints { socktype: SockType::Stream.into(), ..Default::default() });
-    Ok(getaddrinfo(Some(host), Some(port), Some(hints))?.flatten().map(|found| found.sockaddr).collect())
+fn look_up(name: &str) -> io::Result<Vec<SocketAddr>> {
+    name.to_socket_addrs().map(Vec::from_iter)
 }
 
-/// An outage of the name server must not become one of the group. The address of a name that no longer exists, however,
-/// may already belong to a node of another cluster.
-fn update(known: &mut Resolved, found: Result<Vec<SocketAddr>, LookupError>, own: SocketAddr) {
-    let is_answer = |error: &LookupError| matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData);
+/// An outage of the name server must not become one of the group, and some resolvers report it as a missing name. Any
+/// error therefore keeps the addresses. The polls show whether they still belong to the group.
+fn update(known: &mut Resolved, found: io::Result<Vec<SocketAddr>>, own: SocketAddr) {
     *known = match found {
         Ok(all) if all.iter().any(|address| reaches(*address, own)) => Err(OWN_ADDRESS.to_owned()),
-        Err(error) if known.is_ok() && !is_answer(&error) => return,
+        Err(_) if known.is_ok() => return,
         found => found.map_err(|error| error.to_string()),
     };
 }
 
 /// Whether a connection to `address` would arrive at the socket that listens on `own`.
 fn reaches(address: SocketAddr, own: SocketAddr) -> bool {
-    let (ip, listening) = (address.ip().to_canonical(), own.ip().to_canonical());
+    let ip = address.ip().to_canonical();
+    let listening = own.ip().to_canonical();
     let covers = || listening.is_unspecified() && (listening.is_ipv6() || ip.is_ipv4());
     // A connection to the wildcard address goes to the loopback interface.
     let is_same = ip == listening || (ip.is_unspecified() && listening.is_loopback());
@@ -114,16 +140,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_outlives_the_name_server_but_not_its_name() {
-        let [node, own] = [8101, 2379].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    fn only_a_new_answer_replaces_the_addresses() {
+        let [node, moved, own] = [8101, 8102, 2379].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let mut known = Err(String::new());
+        update(&mut known, Err(io::Error::other("no such name")), own);
+        assert_eq!(known, Err("no such name".to_owned()));
         update(&mut known, look_up("127.0.0.1:8101"), own);
-        update(&mut known, Err(io::Error::other("no answer").into()), own);
+        update(&mut known, Err(io::Error::other("no such name")), own);
         assert_eq!(known, Ok(vec![node]));
-        // With this flag, AI_NUMERICHOST, a name is unknown without a question to any server.
-        let hints = AddrInfoHints { flags: 4, ..Default::default() };
-        update(&mut known, getaddrinfo(Some("name"), None, Some(hints)).map(|_| Vec::new()), own);
-        assert!(known.is_err(), "{known:?}");
+        update(&mut known, Ok(vec![moved]), own);
+        assert_eq!(known, Ok(vec![moved]));
     }
 
     #[test]

@@ -1,5 +1,9 @@
 //! Polls one node's `/status` and `/health?balancer`, over one connection.
 
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, Context, Result};
@@ -12,14 +16,15 @@ use hyper::header::{AUTHORIZATION, HOST};
 use hyper::Request;
 use hyper_util::rt::TokioIo;
 use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep_until, timeout, Instant};
+use tokio::time::{timeout, timeout_at, Instant};
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use super::address::Address;
-use super::report::{is_shutting_down, Check, Report, Status};
+use super::identity::Answer;
+use super::report::{is_shutting_down, Check, Claim, Report, Status};
 
 /// Half of this is added to a failover, on average.
 pub(super) const INTERVAL: Duration = Duration::from_millis(30);
@@ -31,16 +36,44 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// A refused `/status` costs the node a connection, and counts as a security event.
 const STATUS_RETRY: Duration = Duration::from_secs(2);
+/// How often the name of a refused endpoint is searched for another address.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 const BODY_BYTES_MAX: usize = 256 << 10;
+
+/// The result of one poll.
+pub(super) struct Poll {
+    /// The last ticket that was issued before it began.
+    pub(super) ticket: u64,
+    /// Whether it was due, and not only made for a client.
+    pub(super) is_regular: bool,
+    /// The address that answered.
+    pub(super) source: Option<SocketAddr>,
+    /// `None` if nothing answered.
+    pub(super) answer: Option<Answer>,
+    /// `None` if the poll failed.
+    pub(super) report: Option<Report>,
+}
+
+/// What the router asks of a [`Poller`].
+#[derive(Clone, Default)]
+pub(super) struct Requests {
+    tickets: watch::Sender<u64>,
+    is_refused: Arc<AtomicBool>,
+}
 
 pub(super) struct Poller {
     port: Port,
+    requests: Requests,
+    searched_at: Instant,
     status_path: String,
     check_path: String,
     /// When the node last passed its check, unless it has failed since.
     passed_at: Option<Instant>,
     /// When `/status` was last unusable, and why.
     refusal: Option<(Instant, String)>,
+    /// The connection on which the refusals began, if every poll since has succeeded. The node closes a connection
+    /// that it refuses, so later ones stand for that one.
+    refused_on: Option<u64>,
 }
 
 /// A node's HTTP port.
@@ -49,6 +82,16 @@ struct Port {
     credentials: ClientCredentials,
     tls: Option<ClientTls>,
     connection: Option<Connection>,
+    /// The last connection that was opened.
+    origin: Option<Origin>,
+    /// An address that the next connection tries last.
+    avoided: Option<SocketAddr>,
+}
+
+#[derive(Clone, Copy)]
+struct Origin {
+    number: u64,
+    address: SocketAddr,
 }
 
 struct Connection {
@@ -57,9 +100,22 @@ struct Connection {
     _task: JoinSet<hyper::Result<()>>,
 }
 
+impl Requests {
+    /// Asks for a poll at once. Returns a ticket that only the polls which begin from now on reach.
+    pub(super) fn ask_for_poll(&self) -> u64 {
+        self.tickets.send_modify(|ticket| *ticket += 1);
+        *self.tickets.borrow()
+    }
+
+    pub(super) fn set_refused(&self, is_refused: bool) {
+        self.is_refused.store(is_refused, Ordering::Relaxed);
+    }
+}
+
 impl Poller {
     pub(super) fn new(
         address: Address,
+        requests: Requests,
         group: Option<&str>,
         credentials: ClientCredentials,
         tls: Option<ClientTls>,
@@ -67,42 +123,97 @@ impl Poller {
         let group = group.map(|name| format!("group={}", utf8_percent_encode(name, NON_ALPHANUMERIC)));
         let with = |separator| group.as_ref().map(|group| format!("{separator}{group}")).unwrap_or_default();
         Self {
-            port: Port { address, credentials, tls, connection: None },
+            port: Port { address, credentials, tls, connection: None, origin: None, avoided: None },
+            requests,
+            searched_at: Instant::now(),
             status_path: format!("/status{}", with('?')),
             check_path: format!("/health?balancer{}", with('&')),
             passed_at: None,
             refusal: None,
+            refused_on: None,
         }
     }
 
-    /// Sends the result of each poll, which is `None` if it failed.
-    pub(super) async fn run(mut self, node: usize, polls: mpsc::Sender<(usize, Option<Report>)>) {
+    /// Sends the result of each poll.
+    pub(super) async fn run(mut self, node: usize, polls: mpsc::Sender<(usize, Poll)>) {
+        let mut tickets = self.requests.tickets.subscribe();
         let mut failure = None;
+        let mut due = Instant::now();
         loop {
+            self.leave_refused_address();
             let began = Instant::now();
-            let polled = self.poll().await;
-            let (address, cause) = (&self.port.address, polled.as_ref().err().map(|error| format!("{error:#}")));
+            let ticket = *tickets.borrow_and_update();
+            let mut heard = None;
+            let polled = self.poll(&mut heard).await;
+            if polled.is_err() || self.refusal.is_none() {
+                self.refused_on = None;
+            }
+            if polled.as_ref().is_err_and(is_tls_failure) {
+                heard = self.heard(Claim::Hidden, None);
+            }
+            let address = &self.port.address;
+            let cause = polled.as_ref().err().map(|error| format!("{error:#}"));
             match &cause {
                 _ if cause == failure => {}
-                Some(cause) => tracing::warn!(node = %address, cause, "cannot poll a node"),
+                Some(cause) => tracing::warn!(node = %address, cause, "cannot poll a node, so cannot fail over to it"),
                 None => tracing::info!(node = %address, "a node answers again"),
             }
             failure = cause;
-            if polls.send((node, polled.ok())).await.is_err() {
+            let is_regular = failure.is_some() || Instant::now() >= due;
+            if is_regular {
+                due = if failure.is_none() { began.max(due) + INTERVAL } else { began + RETRY_INTERVAL };
+            }
+            let (source, answer) = heard.unzip();
+            if polls.send((node, Poll { ticket, is_regular, source, answer, report: polled.ok() })).await.is_err() {
                 return;
             }
-            sleep_until(began + if failure.is_none() { INTERVAL } else { RETRY_INTERVAL }).await;
+            let _ = timeout_at(due, tickets.changed()).await;
         }
     }
 
-    async fn poll(&mut self) -> Result<Report> {
-        let (passed_at, mut status) = (self.passed_at.take(), None);
+    /// A stranger keeps the status connection open, so the node would not be found at its name's other or new address.
+    fn leave_refused_address(&mut self) {
+        if !self.requests.is_refused.load(Ordering::Relaxed) || self.searched_at.elapsed() < SEARCH_INTERVAL {
+            return;
+        }
+        self.searched_at = Instant::now();
+        self.port.address.refresh();
+        let refused = self.port.origin.map(|origin| origin.address);
+        if self.port.address.known().into_iter().any(|address| Some(address) != refused) {
+            self.port.avoided = refused;
+            self.port.connection = None;
+            self.refusal = None;
+            self.refused_on = None;
+        }
+    }
+
+    /// Attributes a claim to the last connection.
+    fn heard(&self, claim: Claim, status: Option<Status>) -> Option<(SocketAddr, Answer)> {
+        let origin = self.port.origin?;
+        let connection = match (&claim, self.refused_on) {
+            (Claim::Hidden, Some(first)) => first,
+            _ => origin.number,
+        };
+        Some((origin.address, Answer { connection, claim, status }))
+    }
+
+    /// Sets `heard` as soon as something has answered, even if the poll then fails.
+    async fn poll(&mut self, heard: &mut Option<(SocketAddr, Answer)>) -> Result<Report> {
+        let passed_at = self.passed_at.take();
+        let mut status = None;
         if self.refusal.as_ref().is_none_or(|(at, _)| at.elapsed() >= STATUS_RETRY) {
             let (code, body) = self.port.get(&self.status_path).await?;
             if is_shutting_down(&body) {
+                *heard = self.heard(Claim::Pending, None);
                 return Ok(Report { check: Check::ShuttingDown, status: None });
             }
             status = self.usable(Status::parse(code, &body));
+            if self.refusal.is_none() {
+                let claim = status.as_ref().map_or(Claim::Pending, |status| status.claim.clone());
+                *heard = self.heard(claim, status.clone());
+            } else if self.refused_on.is_none() {
+                self.refused_on = self.port.origin.map(|origin| origin.number);
+            }
         }
         self.passed_at =
             passed_at.filter(|at| status.as_ref().is_some_and(|it| it.serves) && at.elapsed() < CHECK_INTERVAL);
@@ -112,6 +223,9 @@ impl Poller {
         // The check comes second, so a status that a shutdown has changed is never taken for a failure.
         let asked_at = Instant::now();
         let (code, body) = self.port.get(&self.check_path).await?;
+        if self.refusal.is_some() {
+            *heard = self.heard(Claim::Hidden, None);
+        }
         let check = Check::parse(code, &body).map_err(anyhow::Error::msg)?;
         self.passed_at = (check == Check::Passes).then_some(asked_at);
         Ok(Report { check, status })
@@ -123,12 +237,17 @@ impl Poller {
         parsed.unwrap_or_else(|cause| {
             if known.as_ref() != Some(&cause) {
                 let node = &self.port.address;
-                tracing::warn!(%node, cause, "cannot read /status, so the leader is unknown and a failover takes 5 s");
+                tracing::warn!(%node, cause, "cannot read /status, so the node's group and role are unknown");
             }
             self.refusal = Some((Instant::now(), cause));
             None
         })
     }
+}
+
+/// rustls reports its own errors and the node's alerts with this kind, and a broken connection with others.
+fn is_tls_failure(error: &anyhow::Error) -> bool {
+    error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|it| it.kind() == ErrorKind::InvalidData)
 }
 
 impl Port {
@@ -147,8 +266,10 @@ impl Port {
         timeout(TIMEOUT, self.exchange(connection, path)).await.ok().with_context(no_response)?
     }
 
-    async fn open(&self) -> Result<Connection> {
-        let stream = self.address.connect().await?;
+    async fn open(&mut self) -> Result<Connection> {
+        let stream = self.address.connect(self.avoided).await?;
+        let number = self.origin.map_or(0, |origin| origin.number + 1);
+        self.origin = Some(Origin { number, address: stream.peer_addr()? });
         let stream: Box<dyn Stream> = match &self.tls {
             Some(tls) => {
                 let name = ServerName::try_from(self.address.host().to_owned())?;

@@ -8,6 +8,7 @@ use serde_json::Value;
 const FAILOVER_SILENCE_MIN: Duration = Duration::from_millis(30);
 /// The reason codes of faults that no other node shares, and that a new leader does not end.
 const OWN_FAULTS: [&str; 3] = ["disk_stalled", "state_machine_stalled", "appends_failing"];
+const UUID_DIGITS: usize = 32;
 const QUOTED_CHARS_MAX: usize = 200;
 
 /// The result of one poll.
@@ -27,11 +28,28 @@ pub(super) enum Check {
     ShuttingDown,
 }
 
+/// Which group a node says that it runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Claim {
+    Uuid(String),
+    /// Release 0.1.6 and earlier publish no UUID.
+    Unpublished,
+    /// Something answers, but does not show its status to the gateway.
+    Hidden,
+    /// It has not joined the group yet, or shuts down.
+    #[default]
+    Pending,
+}
+
 /// The parts of `/status` that the gateway uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Status {
     pub(super) id: u64,
+    pub(super) claim: Claim,
     pub(super) term: u64,
+    /// The leader's ID and addresses, as one text.
+    pub(super) leader: Option<String>,
+    pub(super) members: Vec<u64>,
     pub(super) leads: bool,
     pub(super) serves: bool,
     /// It became the leader because it no longer heard the previous one, and not by a transfer.
@@ -45,6 +63,25 @@ pub(super) struct Status {
 /// A closing port gives this response on every route.
 pub(super) fn is_shutting_down(body: &[u8]) -> bool {
     body.trim_ascii() == b"shutting_down"
+}
+
+impl Claim {
+    pub(super) fn uuid(&self) -> Option<&str> {
+        match self {
+            Self::Uuid(uuid) => Some(uuid),
+            _ => None,
+        }
+    }
+
+    fn parse(group: &Value) -> Result<Self, String> {
+        let is_uuid = |text: &str| text.len() == UUID_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        match group.get("group_uuid") {
+            None => Ok(Self::Unpublished),
+            Some(Value::Null) => Ok(Self::Pending),
+            Some(Value::String(text)) if is_uuid(text) => Ok(Self::Uuid(text.to_ascii_lowercase())),
+            Some(_) => Err(format!("its group_uuid is not {UUID_DIGITS} hexadecimal digits; check --endpoints")),
+        }
+    }
 }
 
 impl Check {
@@ -77,14 +114,18 @@ impl Status {
         };
         let code = group["reason_code"].as_str().unwrap_or_default();
         let members = group["members"].as_array().into_iter().flatten();
-        let peers = Vec::from_iter(members.filter(|member| member["node"] != id));
+        let peers = Vec::from_iter(members.clone().filter(|member| member["node"] != id));
         // A link that stalls still counts as connected, and the code does not say whose it is.
         let only_link_fails = code == "peer_unreachable" && peers.len() == 1;
         let is_lost = |peer: &&Value| only_link_fails || peer["connected"] == false || peer["stopped"].is_string();
         let silence = Duration::from_micros(group["succession"]["detect_us"].as_u64().unwrap_or(0));
+        let leader = &group["leader"];
         Ok(Some(Self {
             id,
+            claim: Claim::parse(group)?,
             term: group["term"].as_u64().unwrap_or(0),
+            leader: leader.is_object().then(|| format!("{} {} {}", leader["node"], leader["peer"], leader["http"])),
+            members: members.filter_map(|member| member["node"].as_u64()).collect(),
             leads: group["role"] == "leader",
             serves: group["healthy"] == true,
             took_over: silence >= FAILOVER_SILENCE_MIN,
@@ -93,9 +134,17 @@ impl Status {
             lost: peers.into_iter().filter(is_lost).filter_map(|peer| peer["node"].as_u64()).collect(),
         }))
     }
+
+    /// Whether it has a working link to another member with this ID.
+    pub(super) fn is_linked_to(&self, id: u64) -> bool {
+        id != self.id && self.members.contains(&id) && !self.lost.contains(&id)
+    }
 }
 
 fn unexpected(code: u16, body: &[u8]) -> String {
+    if serde_json::from_slice::<Value>(body).is_ok_and(|body| body["error"] == "tls_required") {
+        return "the node requires TLS; restart the gateway with --cacert".to_owned();
+    }
     let text = String::from_utf8_lossy(body).replace(char::is_control, " ");
     let text: String = text.trim().chars().take(QUOTED_CHARS_MAX).collect();
     format!("unexpected response: status={code} body={text}; check --endpoints, --group and --cacert")
@@ -111,6 +160,19 @@ mod tests {
         let members = [&[json!({ "node": 1, "connected": true })], peers].concat();
         let body = json!({ "node": 1, "groups": [{ "reason_code": code, "members": members }] }).to_string();
         Status::parse(200, body.as_bytes()).expect("a status").expect("a group").lost
+    }
+
+    #[test]
+    fn a_missing_uuid_differs_from_one_that_is_not_known_yet() {
+        let claim = |body: Value| Status::parse(200, body.to_string().as_bytes()).map(|it| it.expect("a group").claim);
+        let uuid = "0123456789abcdef".repeat(2);
+        assert_eq!(claim(json!({ "node": 1 })), Ok(Claim::Unpublished));
+        assert_eq!(claim(json!({ "node": 1, "group_uuid": null })), Ok(Claim::Pending));
+        assert_eq!(claim(json!({ "node": 1, "groups": [{ "group_uuid": uuid }] })), Ok(Claim::Uuid(uuid)));
+        for wrong in [json!(""), json!(7), json!("\n".repeat(UUID_DIGITS))] {
+            let error = claim(json!({ "node": 1, "group_uuid": wrong })).expect_err("no UUID");
+            assert!(error.contains("32 hexadecimal digits"), "{error}");
+        }
     }
 
     #[test]

@@ -1,85 +1,140 @@
-//! Carries out the decisions: dials the nodes in their order, and closes the connections of a failed one.
+//! Carries out the decisions: dials the nodes in their order, and closes the connections of a failed or foreign one.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::address::Address;
+use super::coverage::Coverage;
 use super::decision::{decide, Observations, Standing};
+use super::identity::{Answer, Identities, Verdict};
+use super::poll::Poll;
 use super::relay::Upstream;
 use super::report::{Check, Report};
+use super::target::Target;
 
 /// How long a node is dialled alone, before the next one is dialled too.
 const HEAD_START: Duration = Duration::from_millis(500);
-const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Router {
     targets: Vec<Target>,
-    /// The nodes to dial, best first.
-    routes: watch::Sender<Vec<(usize, Standing)>>,
+    /// The nodes to dial, best first. `None` until every endpoint has been polled.
+    routes: watch::Sender<Option<Vec<(usize, Standing)>>>,
 }
 
-struct Target {
-    address: Address,
-    /// Each connection holds a receiver. A change announces a shutdown, and dropping the sender closes them.
-    connections: Mutex<watch::Sender<()>>,
-    /// Whether it has sent bytes to a client since the last decision.
-    has_sent: Arc<AtomicBool>,
+/// What the polls have shown.
+struct Knowledge {
+    identities: Identities,
+    observations: Observations,
+    coverage: Coverage,
+    /// The node that was last logged as the best one.
+    announced: Option<usize>,
 }
 
 impl Router {
-    pub(super) fn new(addresses: Vec<Address>) -> Self {
-        let routes = watch::Sender::new(decide(&Observations::new(addresses.len())).routes);
-        let targets = addresses.into_iter().map(|address| Target {
-            address,
-            connections: Mutex::default(),
-            has_sent: Arc::default(),
-        });
-        Self { targets: targets.collect(), routes }
+    pub(super) fn new(targets: Vec<Target>) -> Self {
+        Self { targets, routes: watch::Sender::new(None) }
     }
 
-    /// Decides after each poll. `None` is a poll that failed.
-    pub(super) async fn follow(&self, mut polls: mpsc::Receiver<(usize, Option<Report>)>) {
-        let (mut observations, mut announced) = (Observations::new(self.targets.len()), None);
-        while let Some((node, report)) = polls.recv().await {
-            if report.as_ref().is_some_and(|report| report.check == Check::ShuttingDown) {
-                self.targets[node].connections().send_replace(());
+    /// Decides after each poll.
+    pub(super) async fn follow(&self, mut polls: mpsc::Receiver<(usize, Poll)>) {
+        let nodes = self.targets.len();
+        let mut known = Knowledge {
+            identities: Identities::new(nodes),
+            observations: Observations::new(nodes),
+            coverage: Coverage::new(nodes),
+            announced: None,
+        };
+        while let Some((node, poll)) = polls.recv().await {
+            self.identify(&mut known, node, &poll);
+            if !known.identities.are_all_polled() {
+                continue;
             }
-            observations.record(node, report);
-            for (node, target) in self.targets.iter().enumerate() {
-                if target.has_sent.swap(false, Ordering::Relaxed) {
-                    observations.record_traffic(node);
-                }
+            let verdict = known.identities.verdict(node).clone();
+            self.targets[node].publish(&poll, &verdict);
+            check_coverage(&mut known.coverage, node, &poll, &verdict);
+            // Silence is counted in answers, so the polls that clients ask for must not count.
+            if poll.is_regular {
+                self.observe(&mut known, node, own_report(poll.report, &verdict));
             }
-            let decision = decide(&observations);
-            let (best, standing) = decision.routes[0];
-            if standing != Standing::Unreachable && announced.replace(best) != Some(best) {
-                tracing::info!(to = %self.targets[best].address, reason = %standing, "sending new connections");
+            self.route(&mut known);
+        }
+    }
+
+    fn identify(&self, known: &mut Knowledge, node: usize, poll: &Poll) {
+        let uuid_before = known.identities.uuid().map(str::to_owned);
+        let verdict_before = known.identities.verdict(node).clone();
+        known.identities.record(node, poll.answer.clone());
+
+        let uuid = known.identities.uuid();
+        if uuid != uuid_before.as_deref() {
+            if let Some(previous) = uuid_before {
+                tracing::warn!(previous, uuid, "the endpoints have changed to another group, as after a restore");
+                known.observations = Observations::new(self.targets.len());
+                known.coverage = Coverage::new(self.targets.len());
             }
-            self.routes.send_replace(decision.routes);
-            for (node, reason) in decision.closed {
-                let target = &self.targets[node];
-                let count = std::mem::take(&mut *target.connections()).receiver_count();
-                if count > 0 {
-                    tracing::warn!(to = %target.address, count, %reason, "closing connections");
-                }
+            tracing::info!(uuid, "serving a group");
+        }
+        let target = &self.targets[node];
+        let verdict = known.identities.verdict(node);
+        match (&verdict_before, verdict) {
+            _ if *verdict == verdict_before => {}
+            (_, Verdict::Refused(cause)) => {
+                let group_uuid = poll.answer.as_ref().and_then(|answer| answer.claim.uuid());
+                tracing::warn!(node = %target.endpoint(), group_uuid, %cause, "refusing an endpoint");
+            }
+            (Verdict::Refused(_), Verdict::Own) => tracing::info!(node = %target.endpoint(), "admitting an endpoint"),
+            _ => {}
+        }
+        if verdict.is_foreign() {
+            target.close("another group answers at its address");
+        }
+    }
+
+    fn observe(&self, known: &mut Knowledge, node: usize, report: Option<Report>) {
+        if report.as_ref().is_some_and(|report| report.check == Check::ShuttingDown) {
+            self.targets[node].announce_shutdown();
+        }
+        known.observations.record(node, report);
+        for (node, target) in self.targets.iter().enumerate() {
+            if target.take_has_sent() {
+                known.observations.record_traffic(node);
             }
         }
     }
 
+    fn route(&self, known: &mut Knowledge) {
+        let mut decision = decide(&known.observations);
+        decision.routes.retain(|(node, _)| !matches!(known.identities.verdict(*node), Verdict::Refused(_)));
+        if let Some(&(best, standing)) = decision.routes.first() {
+            let is_usable = standing != Standing::Unreachable && known.identities.verdict(best).admits();
+            if is_usable && known.announced.replace(best) != Some(best) {
+                tracing::info!(to = %self.targets[best], reason = %standing, "sending new connections");
+            }
+        }
+        self.routes.send_replace(Some(decision.routes));
+        for (node, reason) in decision.closed {
+            self.targets[node].close(reason);
+        }
+    }
+
+    /// Waits until every endpoint has been polled. Each poll has a time limit.
+    pub(super) async fn polled_all(&self) {
+        drop(self.routes.subscribe().wait_for(Option::is_some).await);
+    }
+
     pub(super) async fn found_leader(&self) {
-        drop(self.routes.subscribe().wait_for(|routes| routes[0].1 == Standing::Leads).await);
+        let leads = |(_, standing): &(usize, Standing)| *standing == Standing::Leads;
+        drop(self.routes.subscribe().wait_for(|routes| routes.iter().flatten().any(leads)).await);
     }
 
     /// Connects to the best node that accepts. No byte has been sent yet, so trying another is safe.
     pub(super) async fn connect(&self) -> Option<Upstream> {
-        let (mut tried, mut dials) = (Vec::new(), FuturesUnordered::new());
+        let mut tried = Vec::new();
+        let mut dials = FuturesUnordered::new();
         loop {
-            let next = self.routes.borrow().iter().map(|(node, _)| *node).find(|node| !tried.contains(node));
+            let next = self.routes.borrow().iter().flatten().map(|(node, _)| *node).find(|node| !tried.contains(node));
             tried.extend(next);
             dials.extend(next.map(|node| self.targets[node].dial()));
             tokio::select! {
@@ -92,25 +147,28 @@ impl Router {
     }
 }
 
-impl Target {
-    fn connections(&self) -> MutexGuard<'_, watch::Sender<()>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+fn check_coverage(coverage: &mut Coverage, node: usize, poll: &Poll, verdict: &Verdict) {
+    let unreached = match &poll.answer {
+        None => coverage.record(node, None),
+        Some(Answer { status: Some(status), .. }) if *verdict == Verdict::Own => coverage.record(node, Some(status)),
+        Some(_) => return,
+    };
+    for member in unreached {
+        tracing::warn!(
+            member,
+            "cannot fail over to a member that no endpoint reaches; give each node's own address in --endpoints, and \
+             restart the gateway"
+        );
     }
+}
 
-    async fn dial(&self) -> Option<Upstream> {
-        let closing = self.connections().subscribe();
-        let mut watched = closing.clone();
-        let dialled = tokio::select! {
-            biased;
-            _ = watched.wait_for(|()| false) => return None,
-            dialled = timeout(DIAL_TIMEOUT, self.address.connect()) => dialled,
-        };
-        match dialled.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(node) => Some(Upstream { node, closing, has_sent: Arc::clone(&self.has_sent) }),
-            Err(error) => {
-                tracing::debug!(to = %self.address, %error, "cannot connect a client");
-                None
-            }
+/// Only the group's own nodes may testify against each other. A node that starts or shuts down has no status to check.
+fn own_report(report: Option<Report>, verdict: &Verdict) -> Option<Report> {
+    match verdict {
+        Verdict::Own => report,
+        Verdict::Unknown => {
+            report.filter(|report| report.check != Check::Passes).map(|report| Report { status: None, ..report })
         }
+        Verdict::Unchecked | Verdict::Refused(_) => None,
     }
 }

@@ -24,6 +24,7 @@ use axum::http::{header, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::Json;
 use bequest::limits::BusyCause;
+use bequest::unstable::without_panic_text;
 use bequest::{Leader, ProposeError, ReadError};
 use serde_json::{json, Value};
 
@@ -91,7 +92,10 @@ impl Refusal {
         match error {
             ReadError::NotLeader { leader } => Self::not_leader(leader, node, path),
             ReadError::Busy { reason } => Self::Busy { reason, cause: error.busy_cause() },
-            ReadError::Query { message } => Self::BadRequest { reason: message },
+            ReadError::Query { message } => match without_panic_text(&message) {
+                Some(reason) => Self::Unreadable { reason: reason.to_owned() },
+                None => Self::BadRequest { reason: message },
+            },
             ReadError::Unreadable { message } => Self::Unreadable { reason: message },
             ReadError::Stopped(error) => Self::Stopped { reason: error.to_string() },
             ReadError::ShuttingDown => Self::ShuttingDown,

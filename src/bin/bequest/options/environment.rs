@@ -116,7 +116,10 @@ pub(super) fn variable(arg: &Arg) -> Option<&str> {
 /// Returns whether `name` differs from `known` only in case, punctuation and at most one other edit.
 fn is_typo(name: &str, known: &str) -> bool {
     let name = squash(name);
-    !name.starts_with("REQUEST") && strsim::osa_distance(&name, &squash(known)) <= 1
+    let known = squash(known);
+    // Each start compares every variable with every setting, and the distance is slow to compute.
+    let is_of_similar_length = name.len().abs_diff(known.len()) <= 1;
+    is_of_similar_length && !name.starts_with("REQUEST") && strsim::osa_distance(&name, &known) <= 1
 }
 
 fn squash(name: &str) -> String {

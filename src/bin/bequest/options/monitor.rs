@@ -4,6 +4,7 @@ use clap::Args;
 
 use super::admin::{Format, MemberChange};
 use super::place::{Cluster, Place};
+use super::recipes::{endpoints, EndpointList};
 use super::{values, ClientSecurity};
 
 #[derive(Args)]
@@ -28,8 +29,19 @@ pub(crate) struct Doctor {
     /// How much to read from each group's snapshot store. Of more, only a sample is verified [default: 2GiB]
     #[arg(long, value_name = "SIZE", value_parser = values::size, env = "BEQUEST_STORE_READ_BYTES")]
     pub(crate) store_read_bytes: Option<u64>,
+    /// Check that a request through this gateway reaches the group.
+    #[arg(long, value_name = "HOST:PORT", value_parser = endpoint, requires = "group")]
+    pub(crate) gateway: Option<String>,
+    /// The gateway's --endpoints. Check that they lead to every node of the group, and nowhere else.
+    #[arg(long, value_name = "HOST:PORT,...", value_parser = endpoints, requires = "group")]
+    pub(crate) gateway_endpoints: Option<EndpointList>,
     #[command(flatten)]
     pub(crate) security: ClientSecurity,
+}
+
+fn endpoint(text: &str) -> Result<String, String> {
+    let [endpoint] = endpoints(text)?.try_into().map_err(|_| "expected one HOST:PORT".to_owned())?;
+    Ok(endpoint)
 }
 
 #[derive(Args)]

@@ -43,6 +43,8 @@ enum Defect {
     NeverTrims,
     /// The snapshot always covers the whole log.
     NoTail,
+    /// A node that returns has every write without reading ZooKeeper.
+    RecoversNothing,
 }
 
 #[derive(Debug)]
@@ -176,7 +178,8 @@ impl World for FakeWorld {
     async fn stored(&self) -> Result<Stored> {
         let Shared { defect, index, .. } = *lock(&self.shared);
         let snapshot = if defect == Defect::NoTail { index } else { index.saturating_sub(20) };
-        Ok(Stored { snapshot, wal_first: if defect == Defect::NeverTrims { 1 } else { snapshot + 1 }, objects: None })
+        let wal_first = if defect == Defect::NeverTrims { 1 } else { snapshot + 1 };
+        Ok(Stored { snapshot, wal_first, ..Stored::default() })
     }
 
     fn check(&self) -> Result<()> {
@@ -279,7 +282,9 @@ async fn status(State(node): State<FakeNode>) -> Response {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     }
     let role = if shared.leader == node.node { "leader" } else { "follower" };
-    Json(json!({ "role": role, "term": shared.term, "applied": shared.index })).into_response()
+    let wal = if shared.defect == Defect::RecoversNothing { 0 } else { shared.term };
+    let recovered = json!({ "wal": wal, "snapshot": 0, "store": 0 });
+    Json(json!({ "role": role, "term": shared.term, "applied": shared.index, "recovered": recovered })).into_response()
 }
 
 /// Runs one short cycle of `steps` against a fake cluster with this defect.
@@ -313,7 +318,7 @@ async fn run_with_store(defect: Defect, steps: &str, store: Option<&str>) -> Sum
         attempt_timeout: Duration::from_secs(2),
         seed: 3,
     };
-    let mut journal = Journal::new(clock, false);
+    let mut journal = Journal::new(clock, crate::journal::Verbosity::Silent);
     journal.store = store.map(str::to_owned);
     let run = Run::new(world, Arc::clone(&ledger), journal, settings, &options, 3);
     let (journal, cycles) = run.all().await.expect("the fake world serves at first");
@@ -378,6 +383,12 @@ async fn run_fails_without_a_rebirth_from_both_snapshot_and_tail() {
         assert!(!summary.succeeded() && summary.rebirths.is_empty(), "{summary:?}");
         assert!(summary.failures[0].contains(cause), "{:?}", summary.failures);
     }
+}
+
+#[tokio::test]
+async fn step_c_fails_if_nothing_was_recovered_from_zookeeper() {
+    let summary = run(Defect::RecoversNothing, "c").await;
+    assert!(summary.failures[0].contains("A has recovered none of B's writes"), "{:?}", summary.failures);
 }
 
 #[tokio::test]

@@ -216,10 +216,12 @@ fn a_broken_link_between_live_processes_reconnects_without_a_crash_report() {
 #[test]
 fn one_reachable_node_suffices_for_a_link_that_stays_when_the_other_becomes_reachable() {
     for (hidden_id, other_id) in [(1, 2), (2, 1)] {
-        let (hidden, other) = (Linked::registered(hidden_id, 1, None), Linked::registered(other_id, 1, None));
+        let hidden = Linked::registered(hidden_id, 1, None);
+        let other = Linked::registered(other_id, 1, None);
         let closed = TcpSocket::new_v4().expect("a socket");
         closed.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         other.peers.dial(NodeId(hidden_id), Incarnation(1), closed.local_addr().expect("bound").to_string());
+        assert_eq!(other.next(), format!("{hidden_id} refused"), "the first refusal is reported, whichever ID dials");
         hidden.dial(other_id, 1, &other);
         assert_eq!((hidden.next(), other.next()), (format!("{other_id} up 1"), format!("{hidden_id} up 1")));
         other.dial(hidden_id, 1, &hidden);
@@ -235,6 +237,8 @@ fn the_refusal_of_an_earlier_release_is_recognized() {
     low.runtime.handle().block_on(async {
         let older = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         low.peers.dial(NodeId(2), Incarnation(1), older.local_addr().expect("bound").to_string());
+        // The first connection only checks that something listens.
+        drop(timeout(LIMIT, older.accept()).await.expect("it connects"));
         // Each attempt follows the handling of the refusal before it.
         for (awaits, refusal) in [(false, "other cluster"), (false, ONLY_HIGHER_DIALS), (true, ONLY_HIGHER_DIALS)] {
             let mut stream = Stream::Plain(timeout(LIMIT, older.accept()).await.expect("it dials").expect("open").0);

@@ -10,6 +10,7 @@ use bequest_storage::{copy_store, LocalLog, Opened, Options, Store};
 use prost::Message;
 use tempfile::TempDir;
 
+use crate::driver::report_file::ReportFile;
 use crate::ops::backup::error::RescueError;
 use crate::ops::backup::output::temporary;
 
@@ -21,6 +22,8 @@ pub(super) struct LocalCopy {
     pub(super) log: LocalLog,
     pub(super) node: u64,
     pub(super) marks: Marks,
+    /// The directory has a corruption report, which the marks may not show yet.
+    pub(super) is_reported: bool,
     pub(super) api: Option<String>,
     pub(super) machine_dir: PathBuf,
     /// Declared last, so that it outlives the store.
@@ -56,7 +59,8 @@ impl LocalCopy {
         let marks = Marks::decode(&store.marks(log.meta.uuid)?[..]).map_err(|error| RescueError::Unreadable {
             cause: format!("rocksdb/machines/marks-* is corrupt: {error}; delete it to go on without the version hold"),
         })?;
-        Ok(Self { store, log, marks, node: identity.node, api, machine_dir, _scratch: scratch })
+        let is_reported = ReportFile::new(data_dir, name, &log.meta.uuid).read().is_some();
+        Ok(Self { store, log, marks, is_reported, node: identity.node, api, machine_dir, _scratch: scratch })
     }
 
     /// The last index of a backup whose state is at `applied`, and the log's term there.

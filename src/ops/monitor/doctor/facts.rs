@@ -55,6 +55,13 @@ impl Facts {
         self.text("os.memory.max")?.strip_suffix("MB")?.parse::<u64>().ok()?.checked_mul(1 << 20)
     }
 
+    /// From `conf` or `/zookeeper/config`: how each server is listed, by ID, without its address for clients.
+    pub(crate) fn servers(&self) -> BTreeMap<u64, &str> {
+        let servers =
+            self.0.iter().filter_map(|(name, spec)| Some((name.strip_prefix("server.")?.parse().ok()?, spec)));
+        servers.map(|(id, spec)| (id, spec.split_once(';').map_or(spec.as_str(), |(quorum, _)| quorum))).collect()
+    }
+
     /// From `/zookeeper/config`: the number of servers, and how many of them vote.
     pub(crate) fn members(&self) -> (usize, usize) {
         let servers = self.0.iter().filter(|(name, _)| name.starts_with("server."));
@@ -78,6 +85,7 @@ mod tests {
         assert_eq!((facts.version(), facts.text("Mode")), (Some(Version([3, 9, 5])), Some("follower")));
         assert_eq!((facts.number("zk_synced_followers"), facts.heap_bytes()), (Some(2), Some(247 << 20)));
         assert_eq!(facts.members(), (2, 1));
+        assert_eq!(facts.servers(), [(1, "a:1:2:participant"), (2, "b:1:2:observer")].into());
         let floats = Facts::parse("a\t1.5E7\nb\tNaN\nc\t-1");
         assert_eq!(["a", "b", "c"].map(|name| floats.number(name)), [Some(15_000_000), None, None]);
         assert_eq!(Facts::parse("envi is not executed because it is not in the whitelist.\n"), Facts::default());
@@ -86,13 +94,15 @@ mod tests {
     #[test]
     fn any_text_gives_printable_values_and_versions_that_parse_again() {
         for seed in 0..2000 {
-            let (mut random, mut bytes) = (StdRng::seed_from_u64(seed), SAMPLE.as_bytes().to_vec());
+            let mut random = StdRng::seed_from_u64(seed);
+            let mut bytes = SAMPLE.as_bytes().to_vec();
             for _ in 0..random.random_range(1..20) {
                 let at = random.random_range(0..bytes.len());
                 bytes[at] = if random.random() { random.random() } else { b'9' };
             }
             let facts = Facts::parse(&String::from_utf8_lossy(&bytes));
             assert!(facts.0.values().all(|value| !value.contains(char::is_control)), "seed={seed}");
+            assert!(facts.servers().len() <= facts.members().0, "seed={seed}");
             assert!(facts.version().is_none_or(|version| Version::parse(&version.to_string()) == Some(version)));
             assert!(facts.heap_bytes().is_none_or(|bytes| bytes.is_multiple_of(1 << 20)), "seed={seed}");
         }

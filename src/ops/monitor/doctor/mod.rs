@@ -7,8 +7,10 @@ mod cluster;
 mod compression;
 mod data;
 mod facts;
+pub(crate) mod gateway;
 pub(crate) mod members;
 mod owner;
+mod peers;
 mod placement;
 mod rebirth;
 mod report;
@@ -87,7 +89,8 @@ async fn examine(
     store_read_bytes: u64,
     credentials: &Credentials,
 ) -> Result<Diagnosis, AdminError> {
-    let (parsed, mut findings): (Address, _) = (address.parse()?, Vec::new());
+    let parsed: Address = address.parse()?;
+    let mut findings = Vec::new();
     let servers = reach(&parsed, credentials, &mut findings).await;
     if servers.is_empty() {
         findings.push(Check::new("rebirth").unchecked("nothing else was checked", "make a server reachable first"));
@@ -99,6 +102,7 @@ async fn examine(
         let tick_max = servers.iter().filter_map(|server| server.answers.conf.number("tickTime")).max().unwrap_or(0);
         findings.extend(named.iter().flat_map(|(name, answers)| rules::server(name, answers, demands, tick_max)));
         findings.push(placement::zookeeper_leader(&named));
+        findings.extend(peers::check(&named));
         let answers: Vec<_> = servers.iter().map(|server| &server.answers).collect();
         findings.extend(rules::ensemble(&answers, parsed.servers.len(), demands));
     }

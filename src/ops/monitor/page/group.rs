@@ -88,13 +88,17 @@ fn fill(html: &mut String, title: &str, used: Option<u64>, limit: u64, format: f
 fn store(html: &mut String, store: &StoreStatus) -> Result {
     write!(html, "<h3>Snapshot store</h3><dl class=store><div><dt>URL<dd><code>{}</code></div>", Escaped(&store.url))?;
     if let Some(contents) = store.contents {
-        let (bytes, index) = (size(contents.snapshot_bytes), count(contents.snapshot_index));
+        let bytes = size(contents.snapshot_bytes);
+        let index = count(contents.snapshot_index);
         write!(html, "<div><dt>Snapshot<dd>{bytes} <small>at index {index}</small></div>")?;
         write!(html, "<div><dt>Log after it<dd>{}</div>", size(contents.log_bytes))?;
     }
     if let Some(restore) = store.restore {
-        let (done, total, percent) = (size(restore.done_bytes), size(restore.total_bytes), restore.percent());
-        write!(html, "<div><dt>Restoring<dd>{done} <small>of {total} ({percent}%)</small>")?;
+        let done = size(restore.done_bytes);
+        let total = size(restore.total_bytes);
+        let percent = restore.percent();
+        let phase = restore.phase.as_str();
+        write!(html, "<div><dt>Restoring<dd>{done} <small>of {total} ({percent}%), {phase}</small>")?;
         write!(html, "<svg class=accent><rect width='{percent}%' height='100%'/></svg></div>")?;
     }
     html.push_str("</dl>");

@@ -1,5 +1,7 @@
 //! Bookkeeping over repeated read passes, which tells a race with the leader from real corruption.
 
+use crate::replica::liveness::RESTORE_PROGRESS_MIN;
+
 /// How often an observer must find the same defect before it reports corruption.
 const OBSERVER_TRIES: u32 = 10;
 /// How often a snapshot is tried before switching to the other one.
@@ -84,7 +86,7 @@ impl Passes {
         if self.stuck && Some(current) <= self.furthest {
             return 0;
         }
-        self.started * 1_000_000 + current.requests
+        (self.started * 1_000_000 + current.requests) % RESTORE_PROGRESS_MIN
     }
 }
 

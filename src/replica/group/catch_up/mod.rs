@@ -41,11 +41,13 @@ pub(super) struct CatchUp {
     /// Kept during a restore, because a corrupt snapshot leads to another pass.
     read: WalRead,
     restore: Option<Transfer>,
+    /// A pass has found that the WAL alone does not suffice.
+    has_needed_snapshot: bool,
 }
 
 impl CatchUp {
     pub(super) fn new(authority: Authority) -> Self {
-        Self { read: WalRead::new(authority), restore: None }
+        Self { read: WalRead::new(authority), restore: None, has_needed_snapshot: false }
     }
 
     /// Starts a read pass. `opened` is a session on which a fenced transaction has just succeeded.
@@ -101,6 +103,7 @@ impl CatchUp {
         if tail.snapshot.is_none() {
             return Ok(Some(tail));
         }
+        self.has_needed_snapshot = true;
         shared.info.ignore_pending_calls();
         if let Some(catalog) = catalog {
             return self.restore_from_store(shared, cx, tail, &catalog);
@@ -205,6 +208,12 @@ impl CatchUp {
                 Ok(tail)
             }
             Err(Failure::Fatal(error)) => Err(error),
+            Err(Failure::StaleEntry(index)) => {
+                self.cancel_restore(shared, cx);
+                shared.hints.set_stale_entry(index);
+                self.read.retry_later(cx);
+                Ok(None)
+            }
             // The next pass finds a newer manifest or another route.
             Err(Failure::Object(bad)) => {
                 self.cancel_restore(shared, cx);
@@ -287,6 +296,16 @@ impl CatchUp {
         self.read.postpone(cx.now + shared.detector.timeout(cx));
     }
 
+    /// Whether this replica is known to need a snapshot if any other does.
+    pub(super) fn needs_snapshot(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+        self.has_needed_snapshot || shared.log.last_index() == 0 || read::must_restore(shared, cx)
+    }
+
+    /// The ballot's version in the last pass, unless that was sent behind a seal.
+    pub(super) fn ballot_version(&self) -> Option<i32> {
+        self.read.version()
+    }
+
     pub(super) fn resume_if_postponed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if self.read.is_postponed() {
             self.read.start_pass(shared, cx, None);
@@ -325,9 +344,9 @@ impl CatchUp {
         !self.restore.as_ref().is_some_and(Transfer::is_finishing)
     }
 
-    /// Whether a candidate that loses its ballot goes on with its restore. One from the store can take many minutes.
+    /// Whether a candidate that loses its ballot goes on with its restore, which can take many minutes.
     pub(super) fn outlives_ballot(&self) -> bool {
-        !self.is_cancellable() || matches!(&self.restore, Some(Transfer::Store(restore)) if !restore.has_just_started())
+        !self.is_cheap_to_restart()
     }
 
     pub(super) fn store_status(&self) -> StoreStatus {
@@ -338,6 +357,10 @@ impl CatchUp {
 
     pub(super) fn is_cheap_to_restart(&self) -> bool {
         self.is_cancellable() && self.restore.as_ref().is_none_or(Transfer::has_just_started)
+    }
+
+    pub(super) fn awaits_state_machine(&self) -> bool {
+        self.restore.as_ref().is_some_and(Transfer::awaits_state_machine)
     }
 
     /// A counter that changes while there is progress.
@@ -356,6 +379,11 @@ impl CatchUp {
 
 fn snapshot_at(position: Position) -> SnapshotName {
     SnapshotName { index: position.index, term: position.term }
+}
+
+/// How many entries up to `end` the state has not applied.
+fn lacked(shared: &Shared, end: Position) -> u64 {
+    end.index.saturating_sub(shared.apply.applied().max(shared.apply.baseline()))
 }
 
 /// Whether the pass leads to a snapshot at `floor` or later. It falls back to an older one if that is unreadable.

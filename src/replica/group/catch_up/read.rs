@@ -42,6 +42,8 @@ enum State {
 pub(super) struct WalRead {
     authority: Authority,
     state: State,
+    /// The ballot's version in the last pass that [`Self::start_pass`] began.
+    version: Option<i32>,
     snapshot: SnapshotChoice,
     /// A result contradicted what this node knows, so further passes end with a fenced transaction.
     confirm: bool,
@@ -66,24 +68,25 @@ pub(crate) fn read_ahead(shared: &Shared, cx: &mut Context<'_>, authority: Autho
 
 impl WalRead {
     pub(super) fn new(authority: Authority) -> Self {
-        let (passes, defects, snapshot_tries, throttle) = Default::default();
         Self {
             authority,
             state: State::New,
+            version: None,
             snapshot: SnapshotChoice::Newest,
             confirm: false,
-            passes,
-            defects,
-            snapshot_tries,
+            passes: Default::default(),
+            defects: Default::default(),
+            snapshot_tries: Default::default(),
             catalog: None,
-            throttle,
+            throttle: Default::default(),
         }
     }
 
     pub(super) fn start_pass(&mut self, shared: &mut Shared, cx: &mut Context<'_>, opened: Option<SessionNumber>) {
         let previous = self.snapshot == SnapshotChoice::Previous;
-        let (reader, asks) =
-            Reader::new(Pass { previous, certain: self.confirm, ..plan(shared, cx, self.authority) }, opened);
+        let pass = Pass { previous, certain: self.confirm, ..plan(shared, cx, self.authority) };
+        self.version = Some(pass.version);
+        let (reader, asks) = Reader::new(pass, opened);
         self.set_state(State::Reading(Box::new(reader)));
         self.passes.started();
         shared.info.ignore_pending_calls();
@@ -240,6 +243,10 @@ impl WalRead {
         self.set_state(State::New);
     }
 
+    pub(super) fn version(&self) -> Option<i32> {
+        self.version
+    }
+
     pub(super) fn is_observer(&self) -> bool {
         !self.authority.is_holder()
     }
@@ -292,12 +299,17 @@ fn plan(shared: &Shared, cx: &Context<'_>, authority: Authority) -> Pass {
         version,
         sealed,
         committed: shared.log.verified(),
-        restore: shared.rebuild.floor().is_some()
-            || trust::is_discarded(shared, cx)
-            || shared.log.stored().is_some_and(|local| shared.apply.baseline() + 1 < local.entries.whole_from()),
+        restore: must_restore(shared, cx),
         previous: false,
         certain: false,
     }
+}
+
+/// Whether the state cannot be continued from the local log, whatever the WAL holds.
+pub(super) fn must_restore(shared: &Shared, cx: &Context<'_>) -> bool {
+    shared.rebuild.floor().is_some()
+        || trust::is_discarded(shared, cx)
+        || shared.log.stored().is_some_and(|local| shared.apply.baseline() + 1 < local.entries.whole_from())
 }
 
 fn send(shared: &Shared, cx: &mut Context<'_>, authority: Authority, asks: Vec<Ask>) {
@@ -308,12 +320,14 @@ fn send(shared: &Shared, cx: &mut Context<'_>, authority: Authority, asks: Vec<A
 
 /// I6: checks that ZooKeeper still has everything that this node has seen there, committed or applied.
 fn check_not_rolled_back(shared: &Shared, tail: &Tail) -> Result<(), GroupError> {
-    let (known, verified, term) = (shared.log.known(), shared.log.verified(), shared.ballot.current().term);
+    let known = shared.log.known();
+    let term = shared.ballot.current().term;
     if known.term > term {
-        let (seen, found) = (format!("term {}", known.term), format!("term {term}"));
+        let seen = format!("term {}", known.term);
+        let found = format!("term {term}");
         return Err(GroupError::WentBackwards { what: "ballot", seen, found });
     }
-    let known = if verified.index > known.position.index { verified } else { known.position };
+    let known = shared.log.furthest_seen();
     if known.index > tail.end.index {
         return Err(wal_rolled_back(known, format!("index {}", tail.end.index)));
     }

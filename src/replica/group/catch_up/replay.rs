@@ -37,6 +37,7 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
         tail.end = log.last();
     }
     merge(&mut log, std::mem::take(&mut tail.entries), &mut persist);
+    shared.recovered.wal += persist.entries.len() as u64;
     assert!(log.position(tail.end.index) == Some(tail.end), "log does not hold the WAL's end: {:?}", tail.end);
     // A fenced leader may have accepted these entries after the state limit changed, so they must not precede the new
     // limit. They are in no WAL, hence uncommitted, and any other candidate would discard them too.
@@ -85,6 +86,7 @@ pub(super) fn replay_prefix(
     read: &[(Entry, EntryHash)],
 ) {
     let Some(new) = continuation(shared, read) else { return };
+    shared.recovered.wal += new.len() as u64;
     let term = authority.replay_term(shared);
     let birth = shared.log.create_if_missing(&shared.info);
     let local = shared.log.stored_mut().expect("the log exists and raft-rs is not running");

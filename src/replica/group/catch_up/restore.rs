@@ -9,11 +9,12 @@ use bequest_recovery::unstable::open_chunk;
 use bytes::Bytes;
 
 use super::pin::Pin;
-use super::snapshot_at;
+use super::{lacked, snapshot_at};
 use crate::replica::context::{Context, RoleCall, RETRY};
 use crate::replica::event::{Effect, Now};
 use crate::replica::group::shared::Shared;
 use crate::replica::group::trust;
+use crate::replica::liveness::RESTORE_PROGRESS_MIN;
 
 /// How many chunks may be requested but not yet consumed by the state machine.
 const CHUNKS_IN_FLIGHT: usize = 8;
@@ -41,6 +42,8 @@ pub(super) struct Restore {
     /// Chunks to request again at `retry_at`.
     unanswered: Vec<usize>,
     retry_at: Option<Now>,
+    /// The entries in the snapshot that the old state has not applied.
+    lacked: u64,
     /// The state machine has been told to install the snapshot.
     finishing: bool,
     pub(super) pin: Pin,
@@ -53,6 +56,7 @@ impl Restore {
         let mut restore = Self {
             id,
             pin: Pin::create(shared, cx, tail.base),
+            lacked: lacked(shared, tail.base),
             tail,
             requested: 0,
             delivered: 0,
@@ -158,6 +162,7 @@ impl Restore {
     /// The state machine has installed the snapshot. Returns the tail to replay.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
         trust::restored(shared, cx, snapshot_at(self.tail.base));
+        shared.recovered.snapshot += self.lacked;
         self.pin.release(shared, cx);
         self.tail
     }
@@ -178,6 +183,10 @@ impl Restore {
         self.finishing
     }
 
+    pub(super) fn awaits_state_machine(&self) -> bool {
+        self.finishing || self.consumed < self.delivered
+    }
+
     pub(super) fn has_just_started(&self) -> bool {
         self.consumed < DISPOSABLE_CHUNKS
     }
@@ -186,9 +195,9 @@ impl Restore {
         self.retry_at
     }
 
-    /// A counter that changes with progress. The offset keeps it apart from the counter of the read passes.
+    /// A counter that changes with progress.
     pub(super) fn progress(&self) -> u64 {
-        1_000_000_000 + (self.requested + self.consumed) as u64
+        RESTORE_PROGRESS_MIN + (self.requested + self.consumed) as u64
     }
 
     fn manifest(&self) -> &Manifest {

@@ -61,6 +61,14 @@ impl Transfer {
         }
     }
 
+    /// Whether the state machine has work from this restore that it has not finished.
+    pub(super) fn awaits_state_machine(&self) -> bool {
+        match self {
+            Self::ZooKeeper(restore) => restore.awaits_state_machine(),
+            Self::Store(restore) => restore.awaits_state_machine(),
+        }
+    }
+
     pub(super) fn has_just_started(&self) -> bool {
         match self {
             Self::ZooKeeper(restore) => restore.has_just_started(),

@@ -124,12 +124,14 @@ fn adopt(shared: &mut Shared, place: Place, bytes: &Bytes) -> Option<Place> {
     if planted!(TailIsApplied) {
         engine.learn_commit(NodeId(place.wal.node), segment.end().index);
     }
+    shared.recovered.wal += entries.len() as u64;
     shared.log.saw_in_zookeeper(segment.end());
     Some(Place { ordinal: place.ordinal + 1, index: segment.end().index + 1, ..place })
 }
 
 fn is_full(shared: &Shared, cx: &Context<'_>) -> bool {
-    let (allowance, engine) = (cx.calls.memory.allowance(), shared.log.engine());
+    let allowance = cx.calls.memory.allowance();
+    let engine = shared.log.engine();
     // Only a snapshot commits these entries. Once there is one beyond them, reading on is what frees them.
     let awaits_snapshot = engine.last() > engine.commit() && engine.last() >= shared.snapshots.newest().index;
     backlog_bytes(shared) > allowance.min(BACKLOG_BYTES_MAX)

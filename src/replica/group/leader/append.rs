@@ -228,7 +228,9 @@ impl Appender {
     }
 
     pub(super) fn tick(&mut self, cx: &Context<'_>) {
-        self.retry_at.take_if(|at| cx.now >= *at);
+        if self.retry_at.is_some_and(|at| cx.now >= at) {
+            self.retry_at = None;
+        }
     }
 
     pub(super) fn writer(&self) -> &Writer {

@@ -1,4 +1,4 @@
-//! Holds the archive's requests until their [`Spread`] and the node's rate cap let them go, in order.
+//! Holds the archive's requests until their [`BackgroundRate`] and the node's rate cap let them go, in order.
 //!
 //! To the archive, a request that waits here is merely slow.
 
@@ -9,7 +9,7 @@ use bequest_recovery::keeper::{Op, Outcome, Reply, Request, Urgency};
 use bequest_recovery::reader::Ask;
 use bequest_recovery::unstable::plain_len;
 
-use super::spread::{Demand, Spread, WalSize};
+use super::background_rate::{BackgroundRate, Demand, WalSize};
 use crate::replica::context::{Context, Lane, RoleCall};
 use crate::replica::event::Now;
 use crate::replica::group::shared::Shared;
@@ -31,7 +31,7 @@ pub(super) struct ArchiveQueue {
     /// By tag: when each request was sent, and the data that it creates.
     in_flight: BTreeMap<u64, (Now, u64)>,
     /// Unset while the archive only lists or cleans up, which is not limited.
-    spread: Option<Spread>,
+    rate: Option<BackgroundRate>,
     /// What slow requests have taken off `REQUESTS_MAX`. It lasts from one job to the next.
     withheld: usize,
     /// How many requests may be in flight, apart from pauses.
@@ -45,29 +45,30 @@ pub(super) struct ArchiveQueue {
 }
 
 impl ArchiveQueue {
-    pub(super) fn set_spread(&mut self, spread: Option<Spread>) {
-        (self.spread, self.gentle_requests) = (spread, 0);
+    pub(super) fn set_rate(&mut self, rate: Option<BackgroundRate>) {
+        self.rate = rate;
+        self.gentle_requests = 0;
     }
 
     pub(super) fn extend(&mut self, asks: Vec<Ask>) {
         self.waiting.extend(asks);
     }
 
-    /// See [`Spread::skipped`].
+    /// See [`BackgroundRate::skipped`].
     pub(super) fn skipped(&mut self, bytes: u64) {
-        self.spread.iter_mut().for_each(|spread| spread.skipped(bytes));
+        self.rate.iter_mut().for_each(|rate| rate.skipped(bytes));
     }
 
     pub(super) fn wal_grew(&mut self, growth: WalSize) {
         if self.waiting.is_empty() && self.in_flight.is_empty() {
-            self.spread.iter_mut().for_each(|spread| spread.lose_room(growth));
+            self.rate.iter_mut().for_each(|rate| rate.lose_room(growth));
         }
     }
 
     /// Sends what may go now.
     pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>, demand: Demand) {
         let max = REQUESTS_MAX - self.withheld;
-        let mut window = self.spread.as_ref().map_or(usize::MAX, |spread| spread.window(demand, max));
+        let mut window = self.rate.as_ref().map_or(usize::MAX, |rate| rate.window(demand, max));
         if window > 1 {
             // A heartbeat must withdraw the fast timers before a burst of chunks can delay it.
             if self.is_gentle() {
@@ -102,14 +103,14 @@ impl ArchiveQueue {
         latency: Duration,
         fast_timeout: Option<Duration>,
     ) {
-        let (Some((sent_at, sent)), Some(spread)) = (self.in_flight.remove(&tag), &mut self.spread) else { return };
+        let (Some((sent_at, sent)), Some(rate)) = (self.in_flight.remove(&tag), &mut self.rate) else { return };
         let took = now.since(sent_at);
         let moved = match outcome {
             Outcome::Ok(Reply::Data(Some((data, _)))) => plain_len(data) as u64,
             Outcome::Ok(_) => sent,
             _ => 0,
         };
-        spread.completed(now, took, moved);
+        rate.completed(now, took, moved);
         // Full speed would have overlapped this round trip with those of the requests that wait. The requests in flight
         // share that delay.
         if self.withheld == 0 && !self.waiting.is_empty() {
@@ -145,7 +146,10 @@ impl ArchiveQueue {
     }
 
     pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
-        self.spread.as_ref().filter(|_| self.is_held())?.wake_at(now)
+        if !self.is_held() {
+            return None;
+        }
+        self.rate.as_ref()?.wake_at(now)
     }
 }
 
@@ -162,7 +166,7 @@ mod tests {
     #[test]
     fn slow_requests_narrow_full_speed_to_one_and_quick_ones_restore_it() {
         let mut queue = ArchiveQueue { width: 1, ..ArchiveQueue::default() };
-        queue.set_spread(Some(Spread::default()));
+        queue.set_rate(Some(BackgroundRate::default()));
         for (took, expected) in [(SLOW * 2, (1, false)), (Duration::ZERO, (REQUESTS_MAX, true))] {
             for tag in 0..20 {
                 queue.in_flight.insert(tag, (Now::default(), 0));

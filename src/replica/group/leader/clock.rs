@@ -98,7 +98,10 @@ impl Clock {
     /// When a tick is due if no proposal brings one. `remaining` is the time to the state machine's next deadline.
     pub(super) fn due_at(&self, remaining: Option<Duration>) -> Option<Now> {
         // `remaining` is out of date until the last tick has been applied.
-        let remaining = remaining.filter(|_| !self.is_waiting())?;
+        if self.is_waiting() {
+            return None;
+        }
+        let remaining = remaining?;
         // The interval starts short and doubles, so that even a short term logs half of its time.
         let interval = if planted!(FirstTickWaits) { TICK_INTERVAL } else { self.total.min(TICK_INTERVAL) };
         Some(self.measured_at + remaining.min(interval).max(TICK_INTERVAL_MIN).saturating_sub(self.pending))

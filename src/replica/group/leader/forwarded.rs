@@ -1,4 +1,4 @@
-//! The leader's side of forwarded proposals. `shared/forward/writes.rs` describes the protocol.
+//! The leader's side of forwarded proposals. `shared/writes/forward/writes.rs` describes the protocol.
 
 use std::collections::BTreeMap;
 

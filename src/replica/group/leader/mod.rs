@@ -4,6 +4,7 @@
 
 mod append;
 mod archive_queue;
+mod background_rate;
 mod clock;
 mod early_snapshot;
 mod exit;
@@ -11,7 +12,6 @@ mod forwarded;
 mod fragments;
 pub(super) mod late_disk;
 mod offload;
-mod pacing;
 mod proposals;
 mod reads;
 mod repair;
@@ -20,8 +20,8 @@ mod snapshot;
 mod snapshot_requests;
 mod snapshot_schedule;
 mod snapshot_size;
-mod spread;
 mod store_failover;
+mod takeover_bound;
 mod transfer;
 mod version;
 
@@ -38,7 +38,7 @@ use super::failover::Failover;
 use super::invariants::{self, CHECKS_ALL};
 use super::peers::{self, Rejected};
 use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
-use super::shared::{Condition, InFlight, Proposal, Report, RoleStatus, Shared, Tag, VersionedBallot};
+use super::shared::{Condition, InFlight, Proposal, RepairRequest, RoleStatus, Shared, Tag, VersionedBallot};
 use crate::busy::Busy;
 use crate::command::Control;
 use crate::error::{ProposeError, ReadError};
@@ -53,13 +53,13 @@ use clock::Clock;
 use exit::Exit;
 use forwarded::HighWaterMarks;
 use fragments::Fragments;
-use pacing::Pacing;
 use proposals::Proposals;
 use reads::{Reader, Reads};
 use repair::ReportReader;
 use replication::Replication;
 use snapshot::Snapshotter;
 use store_failover::StoreFailover;
+use takeover_bound::TakeoverBound;
 use transfer::Transfer;
 use version::VersionRaiser;
 
@@ -95,7 +95,7 @@ pub(super) struct Leader {
     snapshotter: Snapshotter,
     reports: ReportReader,
     store_failover: StoreFailover,
-    pacing: Pacing,
+    takeover_bound: TakeoverBound,
     /// The WAL limit or takeover bound that a write last met, and when.
     bottleneck: Option<(Busy, Now)>,
     /// Since when a standby has been ready while this node could not do all its work.
@@ -126,7 +126,7 @@ impl Leader {
             snapshotter: Snapshotter::new(shared, cx, failover.ballot(), tail),
             reports: ReportReader::default(),
             store_failover: StoreFailover::default(),
-            pacing: Pacing::default(),
+            takeover_bound: TakeoverBound::default(),
             bottleneck: None,
             outdone_since: None,
             transfer: None,
@@ -183,7 +183,10 @@ impl Leader {
 
     /// When the group time must advance without a proposal.
     fn time_due_at(&self, shared: &Shared) -> Option<Now> {
-        self.clock.as_ref().filter(|_| shared.batch.is_empty())?.due_at(shared.apply.time_to_deadline())
+        if !shared.batch.is_empty() {
+            return None;
+        }
+        self.clock.as_ref()?.due_at(shared.apply.time_to_deadline())
     }
 
     /// Logs a tick by itself if one is due, unless proposals are refused: nobody can renew a lease then.
@@ -242,7 +245,7 @@ impl Leader {
     }
 
     fn waits_for_standby(&mut self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let waits = !self.pacing.admits(shared, cx);
+        let waits = !self.takeover_bound.admits(shared, cx);
         if waits {
             self.bottleneck = Some((Busy::Standby, cx.now));
         }
@@ -389,8 +392,10 @@ impl RoleState for Leader {
     }
 
     fn status(&self, cx: &Context<'_>) -> RoleStatus<'_> {
-        let (wal_segments, snapshot_problem) = (self.snapshotter.wal_segments(), self.snapshotter.problem(cx));
-        let (store_problem, corruption) = (self.snapshotter.store_problem(), self.snapshotter.corruption());
+        let wal_segments = self.snapshotter.wal_segments();
+        let snapshot_problem = self.snapshotter.problem(cx).or(self.snapshotter.starvation());
+        let store_problem = self.snapshotter.store_problem();
+        let corruption = self.snapshotter.corruption();
         let recent = self.bottleneck.filter(|(_, at)| cx.now.since(*at) < BOTTLENECK_TIME);
         let bottleneck = recent.map(|(busy, _)| busy).or(cx.calls.cap.reached().map(|_| Busy::RateCap));
         RoleStatus {
@@ -506,8 +511,8 @@ impl RoleState for Leader {
                 self.snapshotter.collection_outcome(shared, cx, &outcome);
                 Ok(())
             }
-            RoleCall::Report(_) => {
-                if let Some(report) = Report::from_outcome(&shared.info, &outcome) {
+            RoleCall::RepairRequest(_) => {
+                if let Some(report) = RepairRequest::from_outcome(&shared.info, &outcome) {
                     self.snapshotter.report(shared, cx.now, report);
                 }
                 Ok(())

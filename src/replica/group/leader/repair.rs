@@ -11,7 +11,7 @@ use bequest_recovery::keeper::Urgency;
 use bequest_recovery::planted;
 
 use crate::replica::context::{Context, RoleCall};
-use crate::replica::group::shared::{BadZnode, Report, Shared};
+use crate::replica::group::shared::{BadZnode, RepairRequest, Shared};
 
 /// Decides whose reports to read. A group whose followers are up to date reads none.
 #[derive(Debug, Default)]
@@ -32,7 +32,8 @@ impl ReportReader {
             let follows = was_current && shared.log.engine().is_up_to_date(peer, acknowledged);
             let may_wait = if cx.facts.is_linked(peer) { !follows } else { !planted!(ReportsOnlyOfLinkedPeers) };
             if may_wait {
-                shared.info.call(cx, Urgency::Normal, RoleCall::Report(peer), Report::read_request(&shared.info, peer));
+                let read = RepairRequest::read_request(&shared.info, peer);
+                shared.info.call(cx, Urgency::Normal, RoleCall::RepairRequest(peer), read);
             }
         }
     }
@@ -74,7 +75,9 @@ impl ZnodeRepair {
     }
 
     pub(super) fn published(&mut self, shared: &Shared) {
-        self.running.take_if(|(_, floor)| *floor <= shared.snapshots.previous_index());
+        if self.running.as_ref().is_some_and(|(_, floor)| *floor <= shared.snapshots.previous_index()) {
+            self.running = None;
+        }
     }
 
     /// What is being replaced.

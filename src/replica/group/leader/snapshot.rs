@@ -2,7 +2,7 @@
 //!
 //! [`Archive`] implements the protocol. This file connects it to the state machine and to the [`Schedule`].
 //! In a group with a store, the [`Offloader`] uploads the data, and the archive only publishes manifests.
-//! [`Snapshotter::due`] decides when a snapshot starts, and a [`Spread`] how fast it runs.
+//! [`Snapshotter::due`] decides when a snapshot starts, and a [`BackgroundRate`] how fast it runs.
 
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use super::append::Appender;
 use super::archive_queue::{ArchiveQueue, REQUESTS_MAX};
+use super::background_rate::{BackgroundRate, Demand, WalSize};
 use super::early_snapshot;
 use super::exit::Exit;
 use super::offload::Offloader;
@@ -24,10 +25,9 @@ use super::repair::ZnodeRepair;
 use super::snapshot_requests::SnapshotRequests;
 use super::snapshot_schedule::Schedule;
 use super::snapshot_size::SnapshotSize;
-use super::spread::{Demand, Spread, WalSize};
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
-use crate::replica::group::shared::{Report, Shared, VersionedBallot};
+use crate::replica::group::shared::{RepairRequest, Shared, VersionedBallot};
 use crate::replica::group::trust;
 use crate::replica::notice::{first_cause, Notice, SnapshotCause};
 use crate::replica::status::{StoreContents, StoreStatus};
@@ -102,6 +102,11 @@ impl Snapshotter {
             .or(self.schedule.problem(cx.now))
     }
 
+    /// Says so if snapshots keep being cut short, whichever leader takes them.
+    pub(super) fn starvation(&self) -> Option<&str> {
+        self.offloader.as_ref()?.starvation()
+    }
+
     /// Whether the problem is the state machine's, rather than ZooKeeper's or the store's.
     pub(super) fn machine_fails(&self, cx: &Context<'_>) -> bool {
         self.is_incomplete && self.problem(cx).is_some() && self.store_problem().is_none()
@@ -122,7 +127,7 @@ impl Snapshotter {
     }
 
     /// Takes a peer's report of unreadable data.
-    pub(super) fn report(&mut self, shared: &Shared, now: Now, report: Report) {
+    pub(super) fn report(&mut self, shared: &Shared, now: Now, report: RepairRequest) {
         self.offloader.iter_mut().for_each(|offloader| offloader.report(now, report.objects()));
         if let Some(znode) = report.znode {
             self.znode_repair.reported(shared, &mut self.archive, znode, self.schedule.is_taking());
@@ -338,29 +343,38 @@ impl Snapshotter {
     }
 
     /// The speed of a snapshot for ZooKeeper that starts now. `bytes_max` assumes that all the log has become state.
-    fn spread(&self, shared: &Shared, cx: &Context<'_>, cause: SnapshotCause, bytes_max: u64) -> Spread {
+    fn background_rate(
+        &self,
+        shared: &Shared,
+        cx: &Context<'_>,
+        cause: SnapshotCause,
+        bytes_max: u64,
+    ) -> BackgroundRate {
         // A snapshot may be larger than the size that the state machine reports, but hardly by half.
         let bytes = match shared.apply.state_bytes() {
             0 => bytes_max,
             reported => bytes_max.min((reported.max(self.archive.newest_bytes()) / 2).saturating_mul(3)).max(reported),
         };
         match self.schedule.snapshot_room(shared, &self.archive, cause).filter(|_| !self.is_overdue) {
-            Some(room) => Spread::new(self.demand(shared, cx), room, Some(bytes.saturating_mul(MOVES_PER_BYTE))),
-            None => Spread::default(),
+            Some(room) => {
+                BackgroundRate::new(self.demand(shared, cx), room, Some(bytes.saturating_mul(MOVES_PER_BYTE)))
+            }
+            None => BackgroundRate::default(),
         }
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64, cause: SnapshotCause) {
         let group = shared.info.number();
-        let (demand, bytes_max) = (self.demand(shared, cx), self.archive.newest_bytes() + bytes_since_snapshot(shared));
+        let demand = self.demand(shared, cx);
+        let bytes_max = self.archive.newest_bytes() + bytes_since_snapshot(shared);
         if let Some(offloader) = &mut self.offloader {
             if !offloader.begin(shared, cx, &self.archive, index, demand) {
                 return;
             }
             // Only a manifest goes to ZooKeeper.
-            self.queue.set_spread(None);
+            self.queue.set_rate(None);
         } else {
-            self.queue.set_spread(Some(self.spread(shared, cx, cause, bytes_max)));
+            self.queue.set_rate(Some(self.background_rate(shared, cx, cause, bytes_max)));
             self.started = Some((cause, cx.now));
             self.size.begin(shared, &self.archive, index);
             request_snapshot(shared, cx);
@@ -381,7 +395,7 @@ impl Snapshotter {
         if !self.schedule.is_taking() || !self.archive.idle() || shared.notes.has_unstored_origins() {
             return Ok(());
         }
-        let output = match offloader.take_catalog(shared, &self.archive, cx.now, is_full) {
+        let output = match offloader.take_catalog(shared, cx, &self.archive, is_full) {
             Some(catalog) => self.archive.publish(catalog, voters(shared)),
             None if offloader.is_publishing(shared, &self.archive) => return Ok(()),
             None => (Vec::new(), vec![ArchiveEvent::Failed("the upload was interrupted".to_owned())]),
@@ -520,10 +534,12 @@ impl Snapshotter {
                     let was_overdue = std::mem::take(&mut self.is_overdue);
                     self.schedule.published(bytes_since_snapshot(shared));
                     let room = self.schedule.sweep_room(shared, &self.archive);
-                    self.queue.set_spread((!was_overdue).then(|| Spread::new(self.demand(shared, cx), room, None)));
+                    self.queue
+                        .set_rate((!was_overdue).then(|| BackgroundRate::new(self.demand(shared, cx), room, None)));
                     self.offloader.iter_mut().for_each(|offloader| offloader.published(shared, cx));
                     if let Some((cause, at)) = self.started.take() {
-                        let (index, bytes) = (self.newest_state(shared), self.archive.newest_bytes());
+                        let index = self.newest_state(shared);
+                        let bytes = self.archive.newest_bytes();
                         cx.notify(group, Notice::Snapshot { cause, index, bytes, took: cx.now.since(at) });
                     }
                     self.znode_repair.published(shared);
@@ -537,7 +553,7 @@ impl Snapshotter {
                     cx.calls.uploads.ended(group);
                     self.awaits_notes = false;
                     self.schedule.failed(cx.now, &cause);
-                    self.queue.set_spread(None);
+                    self.queue.set_rate(None);
                     match &mut self.offloader {
                         Some(offloader) => offloader.publication_failed(),
                         None => {

@@ -1,4 +1,4 @@
-//! The peers' requests for a fresh snapshot, from which they rebuild their state (`shared/rebuild.rs`).
+//! The peers' requests for a fresh snapshot, from which they rebuild their state (`shared/repair/rebuild.rs`).
 //!
 //! A request is only a hint: taking a snapshot is always safe.
 

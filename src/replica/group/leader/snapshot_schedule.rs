@@ -5,8 +5,8 @@ use std::time::Duration;
 use bequest_recovery::archive::Archive;
 use bequest_recovery::backoff::Backoff;
 
+use super::background_rate::WalSize;
 use super::early_snapshot::{EarlySnapshot, Growth};
-use super::spread::WalSize;
 use crate::replica::context::Context;
 use crate::replica::event::Now;
 use crate::replica::group::shared::Shared;

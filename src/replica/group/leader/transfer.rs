@@ -9,7 +9,7 @@ use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::{Condition, Shared, VersionedBallot};
 use crate::replica::group::trust;
-use crate::replica::message::{Body, HandOver};
+use crate::replica::message::{Body, TransferRequest};
 use crate::replica::notice::{first_cause, StepDownCause};
 use crate::replica::status::Need;
 
@@ -62,9 +62,10 @@ impl Transfer {
         // The request follows the entries on the same link, so it need not wait for their acknowledgement.
         if sent == engine.last() && self.asked_at.is_none() {
             self.asked_at = Some(cx.now);
-            let (group, version) = (shared.info.uuid().to_bytes(), ballot.version);
+            let group = shared.info.uuid().to_bytes();
+            let version = ballot.version;
             let is_placement = shared.placement.is_transferring(version);
-            cx.send(peer, Body::HandOver(HandOver { group, version, is_placement }));
+            cx.send(peer, Body::TransferRequest(TransferRequest { group, version, is_placement }));
         }
         Ok(())
     }

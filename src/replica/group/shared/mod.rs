@@ -1,33 +1,10 @@
 //! The state that outlives roles. Each part guards its own fields; [`Shared`] adds the operations that span parts.
 
-mod append_failures;
-mod apply;
-mod backlog;
-mod ballot;
-mod batch;
-mod comparison;
-mod condition;
-mod detector;
-mod disk_compaction;
-mod forward;
-mod hints;
-mod info;
-mod lag;
-mod local_log;
-mod notes;
-mod peer_reports;
-mod placement;
-mod rebuild;
-mod repair_wait;
-mod report;
-mod reporter;
-mod retention;
-mod service;
-mod snapshots;
-mod store_probe;
-mod waiters;
-mod watchdog;
-mod yields;
+mod health;
+mod log;
+mod repair;
+mod stored;
+mod writes;
 
 use bequest_recovery::{planted, store};
 
@@ -36,49 +13,49 @@ use crate::error::{GroupError, ProposeError};
 use crate::replica::context::{Context, Facts, StorePurpose};
 use crate::replica::event::{GroupNumber, LocalGroup, NodeId, Now};
 use crate::replica::message::{ReplicaReport, Standing};
-use crate::replica::status::{Divergence, Need, Readiness, Role, Unready};
-use append_failures::AppendFailures;
-use apply::ApplyProgress;
-use backlog::Backlog;
-pub(super) use backlog::Proposal;
-use ballot::BallotView;
-pub(super) use ballot::{BallotNews, VersionedBallot};
-pub use batch::proposal_bytes_max;
-use batch::ProposalBatch;
-pub(super) use batch::{Caller, InFlight};
-pub(super) use condition::{Cause, Condition, Stall};
-pub(super) use detector::Decision;
-use detector::FailureDetector;
-use forward::Forwarder;
-pub(super) use forward::Tag;
-use hints::RecoveryHints;
-use info::GroupInfo;
-use lag::Lag;
-use local_log::LocalLog;
-pub(super) use local_log::{wal_rolled_back, Leading, LogParts, BACKLOG_BYTES_MAX};
-use notes::NotesView;
-pub(super) use notes::{Change, Replacement};
-pub(super) use peer_reports::CAUSE_CHARS_MAX;
-use peer_reports::{OwnCondition, PeerReports};
-use placement::PlacementHistory;
-use rebuild::Rebuild;
-pub(super) use rebuild::Restoring;
-pub(super) use repair_wait::RepairWait;
-use report::Findings;
-pub(crate) use report::Report;
-pub(super) use report::{BadZnode, ReaderState};
-pub(super) use reporter::RoleStatus;
-use reporter::{Observed, StatusReporter};
-use retention::Retention;
-use service::ServiceWatch;
-pub(super) use snapshots::BadObject;
-use snapshots::SnapshotState;
-pub(super) use store_probe::ObjectFailures;
-use store_probe::StoreProbe;
-pub(super) use waiters::Waiters;
-pub(super) use watchdog::Fitness;
-use watchdog::Watchdog;
-use yields::Yields;
+use crate::replica::status::{Divergence, Need, Readiness, RecoveredEntries, Role, Unready};
+pub(super) use health::condition::{Cause, Condition, Stall};
+pub(super) use health::detector::Decision;
+use health::detector::FailureDetector;
+use health::lag::Lag;
+pub(super) use health::peer_reports::CAUSE_CHARS_MAX;
+use health::peer_reports::{OwnCondition, PeerReports};
+use health::placement::PlacementHistory;
+use health::service::ServiceWatch;
+pub(super) use health::status_publisher::RoleStatus;
+use health::status_publisher::{Observed, StatusPublisher};
+pub(super) use health::store_probe::ObjectFailures;
+use health::store_probe::StoreProbe;
+pub(super) use health::watchdog::Fitness;
+use health::watchdog::Watchdog;
+use health::yields::Yields;
+use log::apply::ApplyProgress;
+use log::local_log::LocalLog;
+pub(super) use log::local_log::{wal_rolled_back, Leading, LogParts, BACKLOG_BYTES_MAX};
+use log::retention::Retention;
+use repair::rebuild::Rebuild;
+pub(super) use repair::rebuild::{Restoring, UnnotedReport};
+use repair::repair_request::Findings;
+pub(crate) use repair::repair_request::RepairRequest;
+pub(super) use repair::repair_request::{BadZnode, ReaderState};
+pub(super) use repair::repair_wait::RepairWait;
+use stored::ballot::BallotView;
+pub(super) use stored::ballot::{BallotNews, VersionedBallot};
+use stored::hints::RecoveryHints;
+use stored::info::GroupInfo;
+use stored::notes::NotesView;
+pub(super) use stored::notes::{Change, Replacement};
+pub(super) use stored::snapshots::BadObject;
+use stored::snapshots::SnapshotState;
+use writes::append_failures::AppendFailures;
+use writes::backlog::Backlog;
+pub(super) use writes::backlog::Proposal;
+pub use writes::batch::proposal_bytes_max;
+use writes::batch::ProposalBatch;
+pub(super) use writes::batch::{Caller, InFlight};
+use writes::forward::Forwarder;
+pub(super) use writes::forward::Tag;
+pub(super) use writes::waiters::Waiters;
 
 /// A replica with fewer unapplied entries than this can take over without a noticeable delay.
 pub(super) const CAUGHT_UP_ENTRIES: u64 = 8_192;
@@ -91,6 +68,7 @@ pub(crate) struct Shared {
     retention: Retention,
     pub(super) apply: ApplyProgress,
     pub(super) snapshots: SnapshotState,
+    pub(super) recovered: RecoveredEntries,
     pub(super) findings: Findings,
     /// The path of the last unreadable chunk, if ZooKeeper refused to return it.
     pub(super) refused_chunk: Option<String>,
@@ -118,7 +96,7 @@ pub(crate) struct Shared {
     pub(super) append_failures: AppendFailures,
     pub(super) hints: RecoveryHints,
     pub(super) service: ServiceWatch,
-    pub(super) status: StatusReporter,
+    pub(super) status: StatusPublisher,
 }
 
 impl Shared {
@@ -130,6 +108,7 @@ impl Shared {
             retention: Retention::default(),
             apply: ApplyProgress::new(applied),
             snapshots: SnapshotState::default(),
+            recovered: RecoveredEntries::default(),
             findings: Findings::default(),
             refused_chunk: None,
             repair_wait: None,
@@ -152,7 +131,7 @@ impl Shared {
             append_failures: AppendFailures::default(),
             hints: RecoveryHints::default(),
             service: ServiceWatch::default(),
-            status: StatusReporter::default(),
+            status: StatusPublisher::default(),
         }
     }
 
@@ -314,7 +293,7 @@ impl Shared {
 
     /// Checks that a command could ever fit the WAL, beside an entry context of the given size.
     pub(super) fn check_wal_capacity(&self, size: usize, context_bytes: usize) -> Result<(), ProposeError> {
-        match batch::wal_capacity(self.info.limits().wal_bytes, context_bytes) {
+        match writes::batch::wal_capacity(self.info.limits().wal_bytes, context_bytes) {
             limit if size > limit => Err(ProposeError::ProposalTooLarge { size, limit }),
             _ => Ok(()),
         }
@@ -507,7 +486,7 @@ impl Shared {
             self.share_condition(cx, &role);
         }
         let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
-        let obstacle = service::judge(self, cx, role.kind, readiness);
+        let obstacle = health::service::judge(self, cx, role.kind, readiness);
         let observed = Observed {
             role: RoleStatus {
                 store_problem: role.store_problem.or(self.store_probe.problem()),

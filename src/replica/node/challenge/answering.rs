@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Reply, Request, Urgency};
 use bequest_recovery::path;
-use bequest_recovery::record::{self, Answer, Challenge, Doubt, Testimony, Uuid, FORMAT};
+use bequest_recovery::record::{self, Answer, Challenge, ProbeAnswer, ProbeQuestion, Uuid, FORMAT};
 use bytes::Bytes;
 
 use super::{send, Call};
@@ -17,7 +17,7 @@ pub(crate) struct Question {
     challenger: NodeId,
     nonce: u64,
     pub(crate) incarnation: u64,
-    pub(crate) doubts: Vec<Doubt>,
+    pub(crate) doubts: Vec<ProbeQuestion>,
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ impl Answering {
         is_new.then_some(Question { challenger, nonce, incarnation, doubts })
     }
 
-    pub(crate) fn answer(&mut self, cx: &mut Context<'_>, question: &Question, testimonies: Vec<Testimony>) {
+    pub(crate) fn answer(&mut self, cx: &mut Context<'_>, question: &Question, testimonies: Vec<ProbeAnswer>) {
         let answer = Answer { format: FORMAT, uuid: Uuid([0; 16]).to_bytes(), nonce: question.nonce, testimonies };
         self.answers.insert(question.challenger, record::seal(&answer));
         self.write(cx, question.challenger, true);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Reply, Request, Stat};
 use bequest_recovery::path;
-use bequest_recovery::record::{self, Answer, Challenge, Doubt, Uuid, FORMAT};
+use bequest_recovery::record::{self, Answer, Challenge, ProbeQuestion, Uuid, FORMAT};
 use bytes::Bytes;
 
 use super::wait::Wait;
@@ -163,9 +163,12 @@ impl Asking {
 
 impl Suspected {
     fn start(&mut self, cx: &mut Context<'_>, peer: NodeId) {
-        let (nonce, incarnation, groups) = (cx.random.next(), self.incarnation, self.groups.clone());
-        let doubt = |suspect: &Suspect| Doubt { group: suspect.group.to_bytes(), version: suspect.version };
-        let (uuid, doubts) = (Uuid([0; 16]).to_bytes(), groups.values().map(doubt).collect());
+        let nonce = cx.random.next();
+        let incarnation = self.incarnation;
+        let groups = self.groups.clone();
+        let asked = |suspect: &Suspect| ProbeQuestion { group: suspect.group.to_bytes(), version: suspect.version };
+        let uuid = Uuid([0; 16]).to_bytes();
+        let doubts = groups.values().map(asked).collect();
         let record = record::seal(&Challenge { format: FORMAT, uuid, nonce, incarnation, doubts });
         let timeout = shared_timeout(groups.values().map(|suspect| suspect.timeout));
         let wait = Wait::new(cx.now, timeout, cx.facts.was_silent_through_outage(cx.now, cx.config, peer));

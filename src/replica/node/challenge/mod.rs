@@ -18,6 +18,7 @@
 
 mod answering;
 mod asking;
+mod epoch;
 mod wait;
 
 use std::time::Duration;
@@ -30,6 +31,7 @@ use crate::replica::liveness::Verdict;
 use answering::Answering;
 pub(super) use answering::Question;
 use asking::Asking;
+pub(super) use epoch::of_mark as epoch_of_mark;
 
 /// The verdict on one version of a group's ballot.
 type Judged = (GroupNumber, i32, Verdict);
@@ -50,6 +52,7 @@ impl Challenges {
     /// The node has a new connection to ZooKeeper, on which it has no watches.
     pub(super) fn connected(&mut self, cx: &mut Context<'_>) {
         self.asking.connected();
+        epoch::connected(cx);
         self.answering.list(cx);
     }
 
@@ -83,7 +86,8 @@ impl Challenges {
             Call::List => Answering::listed(cx, outcome),
             Call::Question(peer) => return (Vec::new(), self.answering.question(peer, outcome)),
             Call::Answer { peer, replace } => self.answering.write_ended(cx, peer, replace, &outcome),
-            Call::Watch(_) | Call::Probe | Call::Cleanup => {}
+            Call::Mark { replace } => epoch::mark_ended(cx, replace, &outcome),
+            Call::Watch(_) | Call::Probe | Call::Cleanup | Call::Epoch(_) => {}
         }
         (Vec::new(), None)
     }

@@ -3,8 +3,8 @@
 //! The answer passes through ZooKeeper, so the wait follows the speed that this node's own requests show. It ends with a
 //! *last look*: a read of the answer, behind a transaction that waits for ZooKeeper's disks as the answer does.
 //!
-//! A leader that has been silent since before an outage of ZooKeeper is still challenged. The follower would see the
-//! same silence and the same outage if its own host, or the sites of both nodes, had been cut off for a moment.
+//! Unless `epoch.rs` finds an election, a leader that has been silent since before an outage of ZooKeeper is challenged too.
+//! The follower would see the same silence and the same outage if its own host had been cut off for a moment.
 
 use std::time::Duration;
 

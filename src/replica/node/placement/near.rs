@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Now};
-use crate::replica::message::{Beat, LeadRequest};
+use crate::replica::message::{Heartbeat, LeadRequest};
 use crate::replica::node::latency::Latency;
 
 /// A smaller gain is not worth a transfer, and may be noise.
@@ -32,7 +32,7 @@ impl Near {
     }
 
     /// Compares this node with the sender of a heartbeat. Returns this node's latency if a request is due.
-    pub(super) fn heartbeat(&mut self, cx: &Context<'_>, peer: NodeId, beat: &Beat) -> Option<Duration> {
+    pub(super) fn heartbeat(&mut self, cx: &Context<'_>, peer: NodeId, beat: &Heartbeat) -> Option<Duration> {
         let theirs = beat.best_latency_micros.map(Duration::from_micros);
         let both = self.latency.median(cx).zip(theirs);
         let Some((own, _)) = both.filter(|(own, theirs)| is_clearly_faster(*own, *theirs)) else {

@@ -12,7 +12,7 @@ use bequest_recovery::planted;
 
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Now};
-use crate::replica::message::{Beat, LeadRequest};
+use crate::replica::message::{Heartbeat, LeadRequest};
 use crate::replica::node::replicas::Replicas;
 
 /// How long a peer's count must stay the same, and the time between two rounds. Heartbeats show a transfer late.
@@ -35,7 +35,7 @@ pub(crate) struct Spread {
 
 impl Spread {
     /// Compares this node with the sender of a heartbeat. Returns whether a request is due.
-    pub(super) fn heartbeat(&mut self, cx: &Context<'_>, replicas: &Replicas, peer: NodeId, beat: &Beat) -> bool {
+    pub(super) fn heartbeat(&mut self, cx: &Context<'_>, replicas: &Replicas, peer: NodeId, beat: &Heartbeat) -> bool {
         let peer = self.peers.entry(peer).or_insert(Peer { changed_at: cx.now, ..Peer::default() });
         let leads = beat.leading.len() + beat.succeeding.len();
         if std::mem::replace(&mut peer.leads, leads) != leads {

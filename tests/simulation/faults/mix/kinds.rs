@@ -106,6 +106,7 @@ const TWO: Mix = Mix {
     corrupt_states: 0,
     entry_bytes_max: None,
     store: None,
+    copy_step: None,
     think_time: delay(0, 50 * MILLI),
     zookeeper: delay(200, 2 * MILLI),
     site_distance: 0,
@@ -631,6 +632,42 @@ pub const SPREADS: &[Mix] = &[
     Mix { name: "spread-three", nodes: 3, groups: 7, has_releases: true, ..SPREAD },
     Mix { name: "spread-links", dropped: 500, duplicated: 1_000, reordered: 1_000, stale: 1_000, ..SPREAD },
     Mix { name: "spread-mixed", nodes: 3, spreading_nodes: &[1, 3], lead_near_zookeeper: true, ..SPREAD },
+];
+
+/// A restore takes about 20 s, and several faults strike during each.
+const COPY: Mix = Mix {
+    name: "copies",
+    machines: Machines::Durable,
+    copy_step: Some(delay(300 * MILLI, 500 * MILLI)),
+    store: Some(StoreMix { snapshot_slowdown: 1, lost: 0, late: 0, outages: 0, ..UNRELIABLE }),
+    weights: Weights { kill: 8, shut_down: 8, pause: 8, power: 2, wipe: 2, kill_all: 1, partition: 2, ..NOTHING },
+    clients: 2,
+    think_time: delay(0, 200 * MILLI),
+    downtime: delay(100 * MILLI, 6 * SECOND),
+    fault_duration: delay(SECOND, 12 * SECOND),
+    fault_interval: delay(100 * MILLI, 12 * SECOND),
+    killed_in_step: 0,
+    snapshot_fails: 0,
+    ..STORE
+};
+
+/// The runs with slow copies. They have a test of their own, and no block of seeds.
+pub const COPIES: &[Mix] = &[
+    COPY,
+    Mix { name: "copies-three", nodes: 3, fault_interval: delay(100 * MILLI, 9 * SECOND), ..COPY },
+    Mix { name: "copies-zookeeper", store: None, wal_bytes: 8 * 1024, wal_segments: 40, ..COPY },
+    Mix { name: "copies-volatile", machines: Machines::Volatile, ..COPY },
+    // A follower often sleeps through much log, and wakes up while its leader is down.
+    Mix {
+        name: "copies-stale",
+        weights: Weights { pause: 10, shut_down: 1, kill: 1, ..NOTHING },
+        think_time: delay(0, 60 * MILLI),
+        downtime: delay(SECOND, 3 * SECOND),
+        fault_duration: delay(4 * SECOND, 9 * SECOND),
+        fault_interval: delay(15 * SECOND, 25 * SECOND),
+        ..COPY
+    },
+    Mix { name: "copies-rejoin", disturbs_replicas: true, ..COPY },
 ];
 
 /// Two nodes without faults or clients, for scenarios that supply their own.

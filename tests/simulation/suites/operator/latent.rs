@@ -85,11 +85,18 @@ fn spread_fault(operator: &mut Operator) {
     }
 }
 
-/// The application checks its state, and reports it if it is faulty.
+/// The application checks its state, and reports it if it is faulty. It may then exit before ZooKeeper has the report.
 fn scan(operator: &mut Operator, node: u64) {
-    if running(operator).contains(&node) && operator.is_corrupt(node) && !operator.is_reported(node) {
-        operator.log("Report", node);
-        operator.report(node);
+    if !running(operator).contains(&node) || !operator.is_corrupt(node) || operator.is_reported(node) {
+        return;
+    }
+    operator.log("Report", node);
+    operator.report(node);
+    if operator.random.random_bool(0.4) {
+        operator.log("ReportAndExit", node);
+        let action = operator.pick(&[Action::Kill, Action::Restart, Action::Restart]);
+        operator.act(action, node);
+    } else {
         let pause = operator.pick(&[1, SECOND / 100, SECOND / 10, SECOND]);
         operator.pass(pause);
     }
@@ -128,7 +135,7 @@ fn apply_a_remedy(operator: &mut Operator) {
         }
         (1, Some(stranger)) => {
             operator.log("WayOut: add", stranger);
-            operator.world.disks.remove(&super::place(stranger));
+            operator.wipe_disk(stranger);
             operator.act(Action::Add, stranger);
             node = stranger;
         }
@@ -247,7 +254,7 @@ fn a_replica_says_that_it_took_a_fault_over_although_its_first_restore_was_inter
         operator.until("node 1 leads", |this| this.world.leader() == this.pid(1));
         operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
         fill(&mut operator, 1, "before the report");
-        scan(&mut operator, 1);
+        operator.report(1);
         operator.until("the report is stored", |this| this.is_reported(1));
 
         operator.world.start_process(super::place(2));
@@ -275,11 +282,39 @@ fn a_replica_says_that_it_took_a_fault_over_although_its_first_restore_was_inter
     assert!(interrupted > 0, "no restore was interrupted");
 }
 
+/// The leader publishes a fault, reports it and exits at once. A state in memory is empty at the next start.
+#[test]
+fn a_report_just_before_an_exit_keeps_the_fault_from_the_sound_peer() {
+    for mut operator in (0..12).map(Operator::new) {
+        operator.start();
+        operator.has_latent_fault = true;
+        operator.act(Action::Remove, 3);
+        operator.recover();
+        operator.repeat("the transfer", |this| this.transfer(1), |this| this.world.leader() == this.pid(1));
+        operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
+        fill(&mut operator, 2, "before the report");
+        operator.until("the members catch up", Operator::has_caught_up);
+        // The follower may have fallen behind a snapshot.
+        if operator.is_corrupt(2) {
+            continue;
+        }
+        operator.report(1);
+        operator.act(Action::Restart, 1);
+        operator.recover();
+        operator.pass(RESUMES_WITHIN);
+        operator.act(Action::Wipe, 2);
+        operator.recover();
+        assert_eq!([1, 2].map(|node| operator.is_corrupt(node)), [false; 2], "{}", operator.actions.join("\n"));
+    }
+}
+
 #[test]
 fn sound_states_outlive_faults_that_spread_before_their_report() {
     let outcomes = [
         "sound state replaced by a faulty one",
         "sound member's snapshot restored",
+        "ReportAndExit",
+        "report found at a join",
         "Fill",
         "WayOut: accept",
         "WayOut: add",

@@ -5,7 +5,8 @@ use bequest::replica::input::GroupInput::{self, SetCandidate, TransferTo};
 use bequest::Role;
 
 use super::{stage, Stage};
-use crate::faults::mix::{Forwarding, Mix, MILLI};
+use crate::environment::network::Block;
+use crate::faults::mix::{Forwarding, Micros, Mix, MILLI};
 use crate::suites::golden::stage::CALM;
 
 const THREE: Mix = Mix { nodes: 3, forwarding: Forwarding::MustSucceed, ..CALM };
@@ -18,6 +19,24 @@ const START_FAST: &str = "start n1; until n1 leads; start n2; until n2 follows; 
 impl Stage {
     fn input(&mut self, node: u64, input: GroupInput) {
         self.0.send_group_input(self.pid(node), 0, input);
+    }
+
+    /// Breaks every connection to ZooKeeper, which is back in a new epoch after 400 ms.
+    fn hold_zookeeper_election(&mut self) {
+        for pid in self.0.pids() {
+            self.0.break_connection(pid, 0);
+        }
+        self.0.ensemble.down = true;
+        self.0.zoo.begin_epoch();
+        self.play("pass 400ms");
+        self.0.ensemble.down = false;
+    }
+
+    /// The time until the node leads.
+    fn time_until_leading(&mut self, node: u64) -> Micros {
+        let began = self.0.now;
+        self.play(&format!("until n{node} leads"));
+        self.0.now - began
     }
 }
 
@@ -72,6 +91,75 @@ pub fn an_outage_with_a_silent_link_replaces_only_a_dead_leader() {
                 assert_eq!(stage.term(), term, "{fault} at {distance} us");
             });
         }
+    }
+}
+
+pub fn a_node_that_returns_alone_waits_for_one_probe_only() {
+    let timeout = 150 * MILLI;
+    for mix in [&FAST, &CALM] {
+        stage(mix, |stage| {
+            stage.play(START_FAST);
+            stage.play("kill n1; until n2 leads; propose n2; pass 100ms; kill n2; start n1; until n1 follows");
+            let took = stage.time_until_leading(1);
+            assert!((timeout..timeout + 25 * MILLI).contains(&took), "{took} us");
+            stage.must_recover();
+        });
+    }
+}
+
+pub fn a_node_that_restarts_behind_a_rejecting_firewall_deposes_no_leader() {
+    // The leader's distance from ZooKeeper, and the restarting node's.
+    for distances in [[0, 0], [5, 5], [15, 15], [15, 0], [25, 0]] {
+        stage(&FAST, |stage| {
+            stage.0.ensemble.distances.extend([1, 2].into_iter().zip(distances.map(|millis| millis * MILLI)));
+            stage.play(&format!("{START_FAST}; kill n2"));
+            stage.0.block(1, 2, Block::Reject);
+            stage.0.block(2, 1, Block::Reject);
+            for life in [20, 50, 100, 300, 600, 1_500] {
+                stage.play(&format!("start n2; propose n1 x4; pass {life}ms; kill n2"));
+            }
+            assert_eq!((stage.term(), stage.role(1)), (1, Role::Leader), "at {distances:?} ms");
+        });
+    }
+}
+
+pub fn a_leader_that_is_lost_with_zookeepers_is_replaced_without_a_probe() {
+    stage(&FAST, |stage| {
+        stage.play(&format!("{START_FAST}; pause n1"));
+        stage.hold_zookeeper_election();
+        stage.until("n2 has reconnected", |stage| stage.process(2).zk_client.connection.is_some());
+        let took = stage.time_until_leading(2);
+        assert!(took < 20 * MILLI, "{took} us");
+        stage.must_recover();
+    });
+}
+
+pub fn a_leader_that_never_dates_its_connections_is_probed_after_an_election() {
+    stage(&FAST, |stage| {
+        stage.play(&format!("{START_FAST}; pause n1"));
+        // An older release writes no mark.
+        stage.0.zoo.tamper(&bequest_recovery::path::answer(1, 1), None);
+        stage.hold_zookeeper_election();
+        stage.until("n2 has reconnected", |stage| stage.process(2).zk_client.connection.is_some());
+        let took = stage.time_until_leading(2);
+        assert!(took >= 30 * MILLI, "{took} us");
+        stage.must_recover();
+    });
+}
+
+pub fn an_election_of_zookeeper_deposes_no_working_leader() {
+    let cases = [
+        ("only ZooKeeper's leader is lost", "pass 1ms", "pass 1ms"),
+        ("a lasting partition", "cut n1 n2; pass 1s", "pass 1ms"),
+        ("the follower's site is cut off", "cut n2 zookeeper; break n2; cut n1 n2", "pass 500ms; heal n2 zookeeper"),
+    ];
+    for (case, before, after) in cases {
+        stage(&FAST, |stage| {
+            stage.play(&format!("{START_FAST}; {before}"));
+            stage.hold_zookeeper_election();
+            stage.play(&format!("{after}; pass 2s"));
+            assert_eq!(stage.term(), 1, "{case}");
+        });
     }
 }
 

@@ -60,12 +60,12 @@ impl Stage {
     }
 
     /// Without a newer snapshot, the shortest route for a lagging node begins at its own state.
-    fn hold_snapshots(&mut self, node: u64) {
+    pub(super) fn hold_snapshots(&mut self, node: u64) {
         self.0.store.hold(self.pid(node), |request| matches!(request, Request::Put(_, Pack::Chunks(_))));
     }
 
     /// Kills n2 with its present state on disk. One more entry makes sure that its stored commit index covers that.
-    fn kill_follower_with_verified_state(&mut self) {
+    pub(super) fn kill_follower_with_verified_state(&mut self) {
         self.0.disks.get_mut(&Self::place(2)).expect("it has run").flush_machines();
         self.play("propose n1; pass 100ms; kill n2");
     }
@@ -140,21 +140,28 @@ pub fn a_caught_up_follower_takes_over_without_the_store() {
     }
 }
 
-/// The lagging node seals and cannot restore. The other one returns with its state.
+/// The lagging node seals and cannot restore. The other one returns with its state. If that state is reported, it would
+/// wait for a restore that makes progress.
 pub fn a_candidate_that_waits_for_the_store_makes_way() {
-    stage(&STORED, |stage| {
-        stage.start_with_store();
-        stage.play("hold n2 messages; pause n2");
-        stage.publish(1, 3);
-        stage.0.held.clear();
-        stage.0.disks.get_mut(&Stage::place(1)).expect("it has run").flush_machines();
-        stage.0.store.fail(Outage::Unreachable, &[1, 2]);
-        stage.play("pass 100ms; kill n1; continue n2; until n2 succeeds; pass 1s; start n1; until n1 leads");
-        let term = stage.term();
-        stage.play("pass 30s; read n1; until answered");
-        assert_eq!((stage.term(), stage.count("read")), (term, 1));
-        stage.must_be_reborn();
-    });
+    for is_reported in [false, true] {
+        stage(&STORED, |stage| {
+            stage.start_with_store();
+            stage.play("hold n2 messages; pause n2");
+            stage.publish(1, 3);
+            stage.0.held.clear();
+            stage.0.disks.get_mut(&Stage::place(1)).expect("it has run").flush_machines();
+            stage.0.store.fail(Outage::Unreachable, &[1, 2]);
+            stage.play("pass 100ms");
+            if is_reported {
+                stage.0.report_corruption(stage.pid(1), 0);
+            }
+            stage.play("kill n1; continue n2; until n2 succeeds; pass 1s; start n1; until n1 leads");
+            let term = stage.term();
+            stage.play("pass 30s; read n1; until answered");
+            assert_eq!((stage.term(), stage.count("read")), (term, 1));
+            stage.must_be_reborn();
+        });
+    }
 }
 
 pub fn a_rebirth_waits_for_the_store() {

@@ -84,6 +84,17 @@ tests:
           - {labels: '{alertname="BequestCertificateExpiring"}', value: 1}
           - {labels: '{alertname="BequestReloadFailing"}', value: 1}
 
+  - name: leaders that change during every snapshot
+    interval: 30s
+    input_series:
+      - {series: 'bequest_reason{job="bequest",instance="a",group="kv",code="snapshot_failing"}', values: 1 0 0 1 0 0 1 0 0}
+      - {series: 'bequest_reason{job="bequest",instance="b",group="kv",code="snapshot_failing"}', values: 0 0 1 0 0 1 0 0 1}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="BequestSnapshotsFailing"}', value: 1}
+
   - name: replicas
     interval: 1m
     input_series:

@@ -79,6 +79,9 @@ async fn one_port_serves_every_group_through_a_restart_and_a_rebirth() -> TestRe
             assert!(response.status == status && response.text().contains(part), "{path}: {}", response.text());
         }
         assert_eq!(ask("/status").await.json()["groups"][1]["group"], "later");
+        let uuid = cluster.admin().await?.group("later").await?.uuid.to_string();
+        assert_eq!(ask("/status").await.json()["groups"][1]["group_uuid"], uuid);
+        assert_eq!(ask("/status?group=later").await.json()["group_uuid"], uuid);
         check(command(&cluster.url, "drill --group later"), 0, "node 1 leads again").await;
         check(command(&cluster.url, "rebuild 2 --group later"), 0, "rebuilt node 2").await;
         assert_eq!(later.read(()).await?, round);

@@ -5,7 +5,7 @@ use serde_json::{json, Value};
 use super::{write_until_two_snapshots, SMALL_LIMITS};
 use crate::support::http::send;
 use crate::support::processes::ProcessCluster;
-use crate::support::program::{check, command, json_of};
+use crate::support::program::{check, command, json_of, run_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_describes_groups_with_and_without_nodes() {
@@ -25,6 +25,9 @@ async fn status_describes_groups_with_and_without_nodes() {
 
     let last = send(single.http(), "PUT", "/kv/x", &[], b"last").await.json()["index"].as_u64();
     single.nodes[0].shut_down().await.expect("a graceful shutdown");
+    // A shutdown waits only briefly for a slow server to close its session, which otherwise has to expire.
+    let without_leader = "(no leader)\n  member   node=1 leader=false live=false";
+    run_until(command(zk, "status"), |code, output| code == Some(0) && output.contains(without_leader)).await;
     let status = json_of(zk, "status").await;
     let [empty, kv] = &status["groups"].as_array().expect("groups")[..] else { panic!("{status}") };
     assert_eq!(
@@ -39,7 +42,6 @@ async fn status_describes_groups_with_and_without_nodes() {
     let [newest, previous] = [0, 1].map(|at| index(&kv["snapshots"][at]["index"]));
     assert!(Some(0) < previous && previous < newest && newest.max(last) <= index(&kv["wal"]["last_index"]), "{kv}");
     assert!(kv["wal"]["bytes"].as_u64() > Some(0) && kv["snapshots"][0]["bytes"].as_u64() > Some(8192), "{kv}");
-    check(command(zk, "status"), 0, "(no leader)\n  member   node=1 leader=false live=false").await;
 
     single.operator().await.set("//groups/empty/ballot", b"corrupt").await;
     let output = check(command(zk, "status"), 1, "/groups/empty/ballot").await;

@@ -1,7 +1,7 @@
-//! `bequest drill` on nodes that require TLS and a token.
+//! `bequest drill` and `bequest doctor` on nodes that require TLS and a token.
 
 use super::setup::{secured_cluster, status, READER, WRITER};
-use crate::support::program::{check, command};
+use crate::support::program::{check, command, run_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drill_needs_write_access() {
@@ -15,4 +15,19 @@ async fn a_drill_needs_write_access() {
     check(with_token(READER), 1, "403 Forbidden").await;
     assert_eq!(status(leader).await.term, term);
     check(with_token(WRITER), 0, &format!("node {} leads again", leader.id)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_needs_read_access_to_see_where_a_gateway_leads() {
+    let (mut cluster, ca) = secured_cluster(&[]).await;
+    let leader = cluster.start_at_once().await;
+    let leader = &cluster.nodes[leader];
+    let doctor = || command(&leader.zk, &format!("doctor --group kv --gateway {}", leader.http));
+    let with_ca = || doctor().arg("--cacert").arg(ca.ca());
+    let with_token = with_ca().arg("--token-file").arg(cluster.file("token", READER));
+    for (doctor, finding) in
+        [(doctor(), "error     gateway"), (with_ca(), "unchecked gateway"), (with_token, "ok        gateway")]
+    {
+        run_until(doctor, |_, output| output.contains(finding)).await;
+    }
 }

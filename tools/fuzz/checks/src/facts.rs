@@ -11,6 +11,7 @@ pub fn facts(data: &[u8]) -> bool {
     let facts = parser::Facts::parse(&String::from_utf8_lossy(data));
     let (members, voters) = facts.members();
     assert!(voters <= members);
+    assert!(facts.servers().len() <= members);
     assert!(facts.text("Mode").is_none_or(|mode| !mode.contains(char::is_control)));
     assert!(facts.heap_bytes().is_none_or(|bytes| bytes.is_multiple_of(1 << 20)));
     let limits = quota::values(data, ["byteHardLimit", "countHardLimit"]);

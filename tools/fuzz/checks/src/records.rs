@@ -8,8 +8,8 @@ use bequest_recovery::level::{decode_registration, encode_registration, Configur
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::{self, WalName};
 use bequest_recovery::record::{
-    self, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Doubt, Genesis, Limits, Manifest, Pin, Pointer,
-    Record, Registration, Segment, SnapshotName, Testimony, Uuid, WalHeader, FORMAT,
+    self, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Genesis, Limits, Manifest, Pin, Pointer,
+    ProbeAnswer, ProbeQuestion, Record, Registration, Segment, SnapshotName, Uuid, WalHeader, FORMAT,
 };
 use bequest_recovery::replicas::{self, ReplicaReport};
 use bequest_recovery::segment::{self, Body};
@@ -159,8 +159,8 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
         ..Segment::default()
     };
     let limits = Some(Limits { wal_bytes: 1 << 28, wal_segments: 100_000, state_bytes: 1 << 29 });
-    let doubts = vec![Doubt { group: uuid.clone(), version: 9 }];
-    let testimonies = vec![Testimony { group: uuid.clone(), version: 9, stand: 2, progress: 17 }];
+    let doubts = vec![ProbeQuestion { group: uuid.clone(), version: 9 }];
+    let testimonies = vec![ProbeAnswer { group: uuid.clone(), version: 9, stand: 2, progress: 17 }];
     let chunks = vec![ChunkName { hash: Bytes::from_static(&[0xaa; 32]), length: 4096 }];
     let (hash, voters) = (end.hash.to_bytes(), vec![1, 2]);
     let ballot = Ballot { format, uuid: uuid.clone(), term: 3, node: 1, incarnation: 7, nonce: 8, ..Ballot::default() };

@@ -21,6 +21,7 @@ pub fn statuses(data: &[u8]) -> bool {
 /// The status of `bequest serve`, that of an embedded node, and a refusal.
 pub fn status_seeds() -> Vec<Vec<u8>> {
     let group = r#""role":"leader","term":2,"healthy":true,"mode":"solo","reason_code":"peer_unreachable",
+        "group_uuid":"0123456789abcdef0123456789abcdef","leader":{"node":1,"http":"a:8101","peer":"a:7101"},
         "succession":{"detect_us":120000},"members":[{"node":1,"connected":true},{"node":2,"stopped":"why"}]"#;
     let (sole, embedded) = (format!("\0{{\"node\":1,{group}}}"), format!("\0{{\"node\":1,\"groups\":[{{{group}}}]}}"));
     vec![sole.into(), embedded.into(), "\u{1}use https://\r\n".into()]

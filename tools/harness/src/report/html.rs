@@ -12,7 +12,7 @@ const STYLE: &str = include_str!("style.css");
 pub struct Html(String);
 
 impl Html {
-    /// Wraps `content` in an element. Tags and attribute names are literals of this module's siblings.
+    /// Wraps `content` in an element. Tags and attribute names are not escaped, so they must be literals.
     pub(super) fn element(tag: &'static str, attributes: &[(&'static str, String)], content: impl Into<Self>) -> Self {
         let attributes: String =
             attributes.iter().map(|(name, value)| format!(" {name}=\"{}\"", html_escaped(value))).collect();
@@ -69,7 +69,10 @@ impl Html {
     /// Renders a complete document with this fragment as its body.
     pub fn page(&self, title: &str) -> String {
         let title = Self::element("title", &[], title);
-        format!("<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\">{title}\n<style>{STYLE}</style>\n{self}</html>\n")
+        format!(
+            "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\">{title}\n\
+             <style>{STYLE}</style>\n{self}</html>\n"
+        )
     }
 
     fn block(self, tag: &'static str, content: impl Into<Self>) -> Self {

@@ -30,7 +30,8 @@ pub fn plot(title: &str, axes: &str, ticks: &[(f64, String)], lines: &[Line]) ->
     }
     let (x_min, x_max) = range(points().map(|(x, _)| x).chain(ticks.iter().map(|(x, _)| *x)));
     let (y_min, y_max) = range(points().map(|(_, y)| y.log10()));
-    let (y_min, y_max) = (y_min.floor(), y_max.ceil().max(y_min.floor() + 1.0));
+    let y_min = y_min.floor();
+    let y_max = y_max.ceil().max(y_min + 1.0);
     let x = |value: f64| LEFT + (value - x_min) / (x_max - x_min).max(1e-9) * (RIGHT - LEFT);
     let y = |value: f64| BOTTOM - (value.log10() - y_min) / (y_max - y_min) * (BOTTOM - TOP);
 

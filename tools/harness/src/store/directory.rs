@@ -25,7 +25,8 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn create(dir: &Path) -> Result<Self, Error> {
-        let (root, spare) = (dir.join("objects"), dir.join("spare"));
+        let root = dir.join("objects");
+        let spare = dir.join("spare");
         fs::create_dir(&root).map_err(file_error("create", &root))?;
         fs::write(&spare, "").map_err(file_error("create", &spare))?;
         Ok(Self { root, spare })
@@ -50,7 +51,8 @@ impl Directory {
     }
 
     pub(super) fn list(&self, prefix: &str) -> Result<Vec<StoredObject>, Error> {
-        let (top, mut objects) = (self.root.join(prefix), Vec::new());
+        let top = self.root.join(prefix);
+        let mut objects = Vec::new();
         collect(&top, "", &mut objects).map_err(file_error("list", &top))?;
         Ok(objects)
     }

@@ -44,7 +44,8 @@ impl Filer {
     }
 
     pub(super) async fn list(&self, prefix: &str) -> Result<Vec<StoredObject>, Error> {
-        let (mut objects, mut directories) = (Vec::new(), vec![String::new()]);
+        let mut objects = Vec::new();
+        let mut directories = vec![String::new()];
         while let Some(directory) = directories.pop() {
             for entry in self.entries(&format!("{prefix}/{directory}")).await? {
                 let name = format!("{directory}{}", entry.full_path.rsplit('/').next().unwrap_or_default());
@@ -75,7 +76,8 @@ impl Filer {
     }
 
     async fn entries(&self, directory: &str) -> Result<Vec<Entry>, Error> {
-        let (mut entries, mut last) = (Vec::new(), String::new());
+        let mut entries = Vec::new();
+        let mut last = String::new();
         loop {
             let path =
                 format!("{}?limit=1000&lastFileName={}", self.path(directory), utf8_percent_encode(&last, ESCAPED));

@@ -86,7 +86,8 @@ impl Seaweed {
             .args(FLAGS)
             .dir(dir)
             .log(dir.join("seaweedfs.log"));
-        let (s3, filer) = (free_address()?, free_address()?);
+        let s3 = free_address()?;
+        let filer = free_address()?;
         let mut sockets = Vec::new();
         for (service, http) in [("master", free_address()?), ("volume", free_address()?), ("filer", filer), ("s3", s3)]
         {
@@ -145,7 +146,8 @@ impl Seaweed {
     }
 
     async fn wait_until_serving(&self, is_new: bool) -> Result<(), Error> {
-        let (process, started) = (self.process.lock().await, Instant::now());
+        let process = self.process.lock().await;
+        let started = Instant::now();
         loop {
             process.check_running()?;
             let Err(problem) = self.probe(is_new).await else { return Ok(()) };
@@ -165,8 +167,10 @@ impl Seaweed {
         }
         let filer = self.filer();
         // The master refuses writes during its first 15 s, except for the one that creates the first volume.
-        for _ in 0..if is_new { 2 } else { 0 } {
-            filer.write(CANARY, Bytes::from_static(b"canary")).await.map_err(|error| error.to_string())?;
+        if is_new {
+            for _ in 0..2 {
+                filer.write(CANARY, Bytes::from_static(b"canary")).await.map_err(|error| error.to_string())?;
+            }
         }
         filer.read(CANARY).await.map(drop).map_err(|error| error.to_string())
     }
@@ -194,7 +198,8 @@ impl std::fmt::Debug for Credentials {
 
 impl Credentials {
     fn generate() -> Result<Self, Error> {
-        let (source, mut random) = (Path::new("/dev/urandom"), [0; 30]);
+        let source = Path::new("/dev/urandom");
+        let mut random = [0; 30];
         File::open(source).and_then(|mut file| file.read_exact(&mut random)).map_err(file_error("read", source))?;
         let mut key_id = random.map(|byte| format!("{byte:02X}")).concat();
         let secret = key_id.split_off(20);

@@ -1,4 +1,4 @@
-//! Child processes: signals, logs and ends.
+//! Child processes: signals, logs and exits.
 
 use bequest_harness::{Error, Process};
 use std::os::unix::process::ExitStatusExt;
@@ -26,7 +26,7 @@ async fn a_paused_process_writes_nothing_until_resumed() {
     let process = shell("while :; do echo line; sleep 0.01; done").log(&log).spawn().expect("sh is there");
     process.wait_for_log("line", LIMIT).await.expect("it writes");
     process.pause().await.expect("it can be paused");
-    // The sleep it started may be alive still; what it writes itself must not change.
+    // The shell's `sleep` child may still be running, but the paused shell must write nothing.
     let before = std::fs::metadata(&log).expect("the log exists").len();
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(std::fs::metadata(&log).expect("the log exists").len(), before);

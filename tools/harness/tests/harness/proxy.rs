@@ -1,4 +1,4 @@
-//! The faults of the proxy, one by one, on plain sockets.
+//! Each fault of the proxy, on plain sockets.
 
 use bequest_harness::{Close, Framing, Proxy};
 use std::io::ErrorKind;
@@ -51,7 +51,8 @@ async fn bytes_and_the_end_of_a_stream_pass_in_both_directions() {
 #[tokio::test]
 async fn delayed_replies_arrive_late_and_whole() {
     let (proxy, _listener, mut client, mut server) = connected(Framing::Raw).await;
-    let (delay, began) = (Duration::from_millis(100), std::time::Instant::now());
+    let delay = Duration::from_millis(100);
+    let began = std::time::Instant::now();
     proxy.delay_replies(delay);
     server.write_all(b"answer").await.expect("connected");
     assert_eq!(read_some(&mut client).await.expect("connected"), b"answer");
@@ -116,7 +117,7 @@ async fn swallowed_replies_never_arrive() {
 async fn exactly_the_allowed_requests_pass_and_handshakes_and_heartbeats_do_not_count() {
     let (proxy, _listener, mut client, mut server) = connected(Framing::ZooKeeper).await;
     proxy.let_requests_through(2);
-    // A handshake, then two requests around a heartbeat, then one of each too many.
+    // A handshake, two requests with a heartbeat between them, then a request and a heartbeat beyond the limit.
     let sent: Vec<u8> = [0, 1, -2, 2, 3, -2].iter().flat_map(|xid| frame(*xid)).collect();
     client.write_all(&sent).await.expect("connected");
     client.shutdown().await.expect("connected");

@@ -1,4 +1,4 @@
-//! Servers and ensembles, on every ZooKeeper that is to be tested.
+//! Servers and ensembles, on every ZooKeeper installation under test.
 
 use bequest_harness::{Ensemble, Error, Installation, Mode, Process, ZooKeeperServer};
 use std::path::{Path, PathBuf};
@@ -99,7 +99,7 @@ fn shipped_settings_bring_the_short_ticks_and_leave_the_addresses() {
 
 #[tokio::test]
 async fn children_die_with_a_parent_that_is_killed() {
-    // The test program itself is the parent, run again for this one test with a variable that tells it so.
+    // The parent is this test program, run again for this one test. An environment variable selects that role.
     let dir = std::env::temp_dir().join(format!("bequest-parent-{}", std::process::id()));
     let log = dir.join("log");
     if let Ok(pid_file) = std::env::var("BEQUEST_HARNESS_TEST_PARENT") {
@@ -119,7 +119,7 @@ async fn children_die_with_a_parent_that_is_killed() {
     let grandchild = wait_for(|| std::fs::read_to_string(&pid_file).ok()?.parse::<u32>().ok()).await;
     parent.kill().await.expect("the parent can be killed");
     let stat = PathBuf::from(format!("/proc/{grandchild}/stat"));
-    // Whoever inherits it may leave it a zombie.
+    // The process that adopts the orphan may leave it a zombie.
     wait_for(|| std::fs::read_to_string(&stat).map_or(Some(()), |stat| stat.contains(") Z ").then_some(()))).await;
     std::fs::remove_dir_all(&dir).expect("the folder can be deleted");
 }

@@ -60,7 +60,8 @@ async fn the_default_store_keeps_its_objects_and_requires_credentials() {
 
 #[tokio::test]
 async fn shared_stores_have_their_own_objects_and_faults() {
-    let (first, second) = (TestStore::shared().await.expect("started"), TestStore::shared().await.expect("started"));
+    let first = TestStore::shared().await.expect("started");
+    let second = TestStore::shared().await.expect("started");
     first.write("a", Bytes::from_static(b"a")).await.expect("written");
     first.stop().await.expect("stopped");
     assert_eq!(listing(&second).await, []);

@@ -100,7 +100,8 @@ fn transactions(records: &Records) -> Vec<String> {
         }
         .push(transaction);
     }
-    let (mut state, mut found) = (State::default(), Vec::new());
+    let mut state = State::default();
+    let mut found = Vec::new();
     let history = records.deliveries[0].iter().map(Some).chain([None]);
     for (revision, next) in (FIRST_REVISION..).zip(history) {
         let here = acknowledged.remove(&revision).unwrap_or_default();
@@ -164,7 +165,8 @@ fn revisions(records: &Records) -> Vec<String> {
     let events = records.deliveries.iter().flatten().map(|delivery| (delivery.at, delivery.revision));
     let seen = Highest::of(responses.chain(events));
     let violation = |transaction: &Transaction| {
-        let (before, revision) = (seen.before(transaction.start?)?, transaction.revision?);
+        let before = seen.before(transaction.start?)?;
+        let revision = transaction.revision?;
         let is_back = revision < before + i64::from(!transaction.writes.is_empty());
         is_back.then(|| format!("revision {before} had been seen before {transaction:?}"))
     };

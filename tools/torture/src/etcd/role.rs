@@ -23,7 +23,8 @@ const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 /// Runs one candidacy. It ends by resigning, or by letting the lease expire as a dead holder would.
 pub(super) async fn campaign(store: &Store, node: SocketAddr, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
-    let (polls_as_holder, resigns) = (random.random_range(1..10), random.random_bool(0.6));
+    let polls_as_holder = random.random_range(1..10);
+    let resigns = random.random_bool(0.6);
     if let Some(mut candidate) = store.journal.accept("a candidacy", Candidate::enter(store, node).await) {
         let mut held = 0;
         for _ in 0..POLLS_MAX {
@@ -92,12 +93,14 @@ impl<'a> Candidate<'a> {
     async fn holds(&self) -> Result<bool, RequestError> {
         let journal = &self.store.journal;
         let mut request = prefix(ROLE);
-        (request["sort_target"], request["sort_order"], request["limit"]) =
-            ("CREATE".into(), "ASCEND".into(), 1.into());
+        request["sort_target"] = "CREATE".into();
+        request["sort_order"] = "ASCEND".into();
+        request["limit"] = 1.into();
         let start = journal.clock.now();
         let response = self.store.gateway.call(self.node, "kv/range", &request).await?;
         let Some(oldest) = list(&response["kvs"]).first() else { return Ok(false) };
-        let (key, token) = (text(&oldest["key"]), number(&oldest["create_revision"]));
+        let key = text(&oldest["key"]);
+        let token = number(&oldest["create_revision"]);
         let holds = key == self.key;
         journal.with(|records| records.holders.push(Holder { start, end: journal.clock.now(), key, token }));
         Ok(holds)

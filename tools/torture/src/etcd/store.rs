@@ -102,7 +102,8 @@ impl Store {
     }
 
     async fn write(&self, node: SocketAddr, key: &str, value: &Value) -> Result<(), RequestError> {
-        let (start, writes) = (self.journal.clock.now(), vec![(key.to_owned(), value.clone())]);
+        let start = self.journal.clock.now();
+        let writes = vec![(key.to_owned(), value.clone())];
         let path = if value.is_some() { "kv/put" } else { "kv/deleterange" };
         let result = self.gateway.call(node, path, &write_request(&writes[0])).await;
         let response = self.record_if_unknown(result, start, &[], &writes)?;
@@ -122,10 +123,11 @@ impl Store {
         mut writes: Vec<Write>,
     ) -> Result<Result<(), Vec<Write>>, RequestError> {
         let start = self.journal.clock.now();
+        let read_operation = |(key, _): &Write| json!({ "request_range": { "key": bytes(key) } });
         let request = json!({
             "compare": expected.iter().map(comparison).collect::<Json>(),
             "success": writes.iter().map(write_operation).collect::<Json>(),
-            "failure": expected.iter().map(|(key, _)| json!({ "request_range": { "key": bytes(key) } })).collect::<Json>(),
+            "failure": expected.iter().map(read_operation).collect::<Json>(),
         });
         // Deleting an absent key changes nothing.
         writes.retain(|write| write.1.is_some() || !expected.contains(write));
@@ -155,8 +157,8 @@ impl Store {
     }
 
     fn record(&self, start: Option<Moment>, response: Option<&Json>, reads: Vec<Read>, writes: Vec<Write>) {
-        let (end, revision) =
-            (self.journal.clock.now(), response.map(|response| number(&response["header"]["revision"])));
+        let end = self.journal.clock.now();
+        let revision = response.map(|response| number(&response["header"]["revision"]));
         self.journal.with(|records| records.transactions.push(Transaction { start, end, revision, reads, writes }));
     }
 }

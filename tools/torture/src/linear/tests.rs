@@ -22,7 +22,7 @@ fn write(value: u32, start: u64, end: u64) -> Operation {
 
 fn contradiction(operations: &[Operation]) -> (usize, Vec<Number>) {
     match check(operations).expect_err("no order explains it") {
-        Refutation::Contradiction { operation, instead } => (operation, instead),
+        Refutation::Contradiction { operation, possible_values } => (operation, possible_values),
         Refutation::Undecided => panic!("so few operations are decided"),
     }
 }
@@ -62,7 +62,7 @@ fn a_value_read_before_its_write_began_is_refuted() {
 fn of_two_swaps_from_the_same_value_one_fails() {
     let both = [write(1, 1, 2), at(Action::Swap(Some(1), Some(2)), 3, 6), at(Action::Swap(Some(1), Some(3)), 4, 7)];
     assert_eq!(contradiction(&both).0, 2);
-    // Unless the second found what made it possible again.
+    // Both can succeed if a concurrent write restores the expected value.
     let between = write(1, 3, 7);
     assert_eq!(check(&[both[0], both[1], both[2], between]), Ok(()));
 }
@@ -112,13 +112,13 @@ fn many_unknown_deletions_that_somebody_may_have_seen_are_decided() {
         history.push(at(Action::Read(seen), begin + 3, begin + 4));
     }
     assert_eq!(check(&history), Ok(()));
-    // More were seen after an acknowledged write than were ever asked for.
-    let mut greedy = vec![unknown(Action::Write(None), 1)];
+    // The reads observe two deletions, but only one was requested.
+    let mut too_few_deletions = vec![unknown(Action::Write(None), 1)];
     for round in 0..2 {
-        greedy.push(write(1, 10 * round + 2, 10 * round + 3));
-        greedy.push(at(Action::Read(None), 10 * round + 4, 10 * round + 5));
+        too_few_deletions.push(write(1, 10 * round + 2, 10 * round + 3));
+        too_few_deletions.push(at(Action::Read(None), 10 * round + 4, 10 * round + 5));
     }
-    assert_eq!(contradiction(&greedy).0, 4);
+    assert_eq!(contradiction(&too_few_deletions).0, 4);
 }
 
 #[test]
@@ -142,12 +142,12 @@ fn too_many_open_operations_are_told_and_not_guessed() {
     assert_eq!(check(&history), Err(Refutation::Undecided));
 }
 
-/// A key, as stateright's tester asks for it.
+/// A key as a sequential specification for stateright's tester.
 #[derive(Clone, Debug, Default)]
 struct Key(Number);
 
 #[derive(Clone, Debug, PartialEq)]
-enum Told {
+enum Response {
     Value(Number),
     Done,
     Conflict,
@@ -155,28 +155,28 @@ enum Told {
 
 impl SequentialSpec for Key {
     type Op = Action;
-    type Ret = Told;
+    type Ret = Response;
 
-    fn invoke(&mut self, action: &Action) -> Told {
+    fn invoke(&mut self, action: &Action) -> Response {
         match *action {
-            Action::Read(_) => return Told::Value(self.0),
+            Action::Read(_) => return Response::Value(self.0),
             Action::Write(value) => self.0 = value,
-            Action::Swap(from, _) if from != self.0 => return Told::Conflict,
+            Action::Swap(from, _) if from != self.0 => return Response::Conflict,
             Action::Swap(_, to) => self.0 = to,
         }
-        Told::Done
+        Response::Done
     }
 }
 
-fn told(action: Action) -> Told {
+fn response(action: Action) -> Response {
     match action {
-        Action::Read(value) => Told::Value(value),
-        Action::Write(_) | Action::Swap(..) => Told::Done,
+        Action::Read(value) => Response::Value(value),
+        Action::Write(_) | Action::Swap(..) => Response::Done,
     }
 }
 
-/// What stateright's tester says of the same history. Every operation is a thread's only one: its threads cannot go on
-/// after an operation that never ends.
+/// Whether stateright's tester finds the history linearizable. Each operation gets its own thread, because a thread
+/// cannot continue after an operation that never ends.
 fn judged_by_stateright(operations: &[Operation]) -> bool {
     let mut events = Vec::new();
     for (position, operation) in operations.iter().enumerate() {
@@ -187,7 +187,8 @@ fn judged_by_stateright(operations: &[Operation]) -> bool {
     let mut tester = LinearizabilityTester::new(Key::default());
     for (_, ended, position) in events {
         let action = operations[position].action;
-        let step = if ended { tester.on_return(position, told(action)) } else { tester.on_invoke(position, action) };
+        let step =
+            if ended { tester.on_return(position, response(action)) } else { tester.on_invoke(position, action) };
         step.expect("a well-formed history");
     }
     tester.serialized_history().is_some()
@@ -210,7 +211,7 @@ fn random_history(random: &mut StdRng) -> Vec<Operation> {
             operations.push(unknown(action, moment));
         } else if !open.is_empty() {
             let position = open.swap_remove(random.random_range(0..open.len()));
-            // A read that nobody answered tells nothing.
+            // A read without a response carries no information, so every read gets one.
             let answered = matches!(operations[position].action, Action::Read(_)) || random.random_bool(0.8);
             operations[position].end = answered.then_some(Moment(moment));
         }

@@ -1,5 +1,7 @@
 //! The records and goals of `failover`.
 
+use std::fmt;
+
 use bequest_harness::client::Succession;
 use bequest_harness::stats::percentile;
 use serde_json::{json, Value};
@@ -10,6 +12,8 @@ use crate::options::name;
 use crate::report::Bound::{AtLeast, AtMost};
 use crate::report::{median, quotients, Axis, Report};
 
+/// How many keys are written just before the last node dies, and read afterwards.
+pub(super) const MARKERS: usize = 10;
 /// The phases of a failover, and the remaining downtime. The campaign takes no time: witnesses vote in the same step.
 const PHASES: [&str; 6] = ["detect", "seal", "read", "replay", "first commit", "rest"];
 const PHASES_IN_JSON: [&str; 6] = ["detect", "seal", "read", "replay", "stand, commit", "rest"];
@@ -17,7 +21,7 @@ const PHASES_IN_JSON: [&str; 6] = ["detect", "seal", "read", "replay", "stand, c
 /// The effect of one fault. Times are in milliseconds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outage {
-    /// The downtime of direct clients.
+    /// The downtime of direct clients, or NaN if they were not served again.
     pub(super) downtime: f64,
     /// The downtime behind each proxy, if the clients used proxies instead.
     pub(super) balanced: Vec<(Proxy, f64)>,
@@ -25,9 +29,32 @@ pub(super) struct Outage {
     pub(super) before: f64,
     /// The failover, as bequest's new leader reports it.
     pub(super) succession: Option<Succession>,
+    /// How many acknowledged keys were missing afterwards, if all nodes died.
+    pub(super) lost_keys: Option<usize>,
+}
+
+impl fmt::Display for Outage {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.is_served() {
+            return write!(formatter, "{:>13}", "no service");
+        }
+        write!(formatter, "{:>10.1} ms", self.downtime)?;
+        match self.lost_keys {
+            Some(lost @ 1..) => write!(formatter, ", {lost} of {MARKERS} keys lost"),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Outage {
+    pub(super) fn without_service() -> Self {
+        Self { downtime: f64::NAN, before: f64::NAN, ..Self::default() }
+    }
+
+    fn is_served(&self) -> bool {
+        self.downtime.is_finite()
+    }
+
     fn phases(&self) -> Option<[f64; PHASES.len()]> {
         let Succession { detect_us, seal_us, read_us, replay_us, stand_us, .. } = self.succession?;
         let mut phases = [detect_us, seal_us, read_us, replay_us, stand_us, 0].map(|micros| micros as f64 / 1e3);
@@ -46,6 +73,19 @@ pub(super) struct Series {
 }
 
 impl Series {
+    /// Whether the system served again after every fault, with all its keys.
+    pub(super) fn has_recovered(&self) -> bool {
+        self.outages.iter().all(|outage| outage.is_served() && outage.lost_keys.unwrap_or(0) == 0)
+    }
+
+    fn record_survival(&self, report: &mut Report) {
+        let mut row = report.row("After all nodes have died", self.fault.title(), name(self.contender));
+        let unserved = self.outages.iter().filter(|outage| !outage.is_served()).count();
+        let lost: usize = self.outages.iter().filter_map(|outage| outage.lost_keys).sum();
+        row.value("no service", "%", 100.0 * unserved as f64 / self.outages.len() as f64);
+        row.value("lost keys", "%", 100.0 * lost as f64 / (MARKERS * self.outages.len()) as f64);
+    }
+
     fn each<T>(&self, figure: impl Fn(&Outage) -> T) -> Vec<T> {
         self.outages.iter().map(figure).collect()
     }
@@ -70,6 +110,7 @@ impl Series {
             "gateway_downtimes_ms": self.behind(Proxy::Gateway),
             "haproxy_downtimes_ms": self.behind(Proxy::Haproxy),
             "before_ms": self.each(|outage| outage.before),
+            "lost_keys": self.each(|outage| outage.lost_keys),
             "parts": PHASES_IN_JSON,
             "parts_ms": self.each(Outage::phases),
         })
@@ -87,6 +128,9 @@ pub(super) fn record(all: &[Series], fast_failover: bool, report: &mut Report) {
             row.samples(proxy.measure(), "ms", series.behind(proxy));
         }
         row.samples("before", "ms", series.each(|outage| outage.before));
+        if series.fault.kills_all() {
+            series.record_survival(report);
+        }
         report.plot(&format!("{title}: ms"), Axis::Percentile, &system, distribution(series.downtimes()));
         let failovers: Vec<_> = series.outages.iter().filter_map(Outage::phases).collect();
         for (at, phase) in PHASES.into_iter().enumerate().filter(|_| !failovers.is_empty()) {
@@ -112,7 +156,7 @@ fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Repo
         Fault::Kill => Some(15.0),
         Fault::Link | Fault::Stop => Some(if is_fast { 80.0 } else { 350.0 }),
         Fault::HandOver => Some(10.0),
-        Fault::Host | Fault::Keeper => None,
+        Fault::Host | Fault::Keeper | Fault::Alone | Fault::All | Fault::Disks => None,
     };
     // Programs identify ratios by name, so names do not follow the titles.
     let fault = if ours.fault == Fault::HandOver { "clean end of the leader" } else { ours.fault.title() };
@@ -124,7 +168,7 @@ fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Repo
         report.ratio(format!("{fault}: bequest, p99 in ms"), percentile(ours.downtimes(), 0.99), Some(AtMost(60.0)));
     }
     let divide = |one: &Series, other: &Series| quotients(&one.outages, &other.outages, |outage| outage.downtime);
-    for theirs in all.iter().filter(|series| series.fault == ours.fault) {
+    for theirs in all.iter().filter(|series| series.fault == ours.fault && series.has_recovered()) {
         let goal = match theirs.contender {
             Contender::Bequest => continue,
             Contender::Zookeeper => {
@@ -143,6 +187,7 @@ fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Repo
 
 /// Each sample at its quantile. The largest stays below 1, which a percentile axis cannot show.
 fn distribution(mut samples: Vec<f64>) -> impl Iterator<Item = (f64, f64)> {
+    samples.retain(|sample| sample.is_finite());
     samples.sort_by(f64::total_cmp);
     let positions = samples.len() as f64 + 1.0;
     (1..).map(move |rank| f64::from(rank) / positions).zip(samples)

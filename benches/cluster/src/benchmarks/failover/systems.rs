@@ -1,7 +1,6 @@
 //! Injects faults into the systems, and repairs them. All systems run at once, but only one at a time is under load.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,22 +9,19 @@ use bequest::limits::default_limits;
 use bequest_harness::{network, Ensemble, Etcd, Process};
 use tokio::time::timeout;
 
+use super::clients::Clients;
 use super::results::{Outage, Series};
-use super::{Contender, Fault, Options};
+use super::{all_dead, Contender, Fault, Options};
 use crate::deployment::nodes::Nodes;
 use crate::deployment::{cable, etcd_addresses, Deployment, Topology};
-use crate::load::balanced::{Balanced, Balancer};
+use crate::load::balanced::Balancer;
 use crate::load::grpc::{self, Grpc};
 use crate::load::values::Values;
-use crate::load::writers::{Window, Writers};
+use crate::load::writers::Writers;
 use crate::load::zookeeper::Updates;
 use crate::load::Target;
 use crate::options::name;
 use crate::run::Run;
-
-/// How long the writers are observed before a fault, and after their recovery. It also keeps a silent leader away long
-/// enough that its return does not lengthen the fast timers.
-const WATCH: Duration = Duration::from_millis(300);
 
 pub(super) struct Systems<'a> {
     // The nodes are dropped before their servers.
@@ -125,6 +121,9 @@ impl Trial<'_> {
         if fault == Fault::Keeper {
             return self.kill_zookeeper_leader(clients, ensemble).await;
         }
+        if fault.kills_all() {
+            return all_dead::bequest(fault, nodes, clients).await;
+        }
         // Leadership may have moved under load, and a fault on the follower would show no downtime.
         let leader = nodes.leader().await?;
         let mut cables = vec![cable("bequest", leader)];
@@ -158,6 +157,9 @@ impl Trial<'_> {
             Some(balancer) => Clients::Balanced(balancer.grpc(&members, None, values, self.options.patience).await?),
             None => self.load(&Grpc::new(&members, values), members.len()).await?,
         };
+        if fault.kills_all() {
+            return all_dead::etcd(fault, etcd, clients).await;
+        }
         let leader = grpc::leader(&members).await?;
         let victim = Victim { fault, process: etcd.members()[leader].process(), cables: vec![cable(name, leader)] };
         let outage = clients.observe(victim.strike(self.options.patience)).await?;
@@ -184,25 +186,6 @@ impl Trial<'_> {
     }
 }
 
-enum Clients {
-    Direct(Writers),
-    Balanced(Balanced),
-}
-
-impl Clients {
-    async fn observe(self, fault: impl Future<Output = Result<()>>) -> Result<Outage> {
-        let (mut window, mut outage) = (Window::open(fault).await?, Outage::default());
-        match self {
-            Self::Direct(writers) => {
-                window.extend(&writers, WATCH).await?;
-                (outage.downtime, outage.before) = (writers.downtime(window).await?, writers.baseline(window, WATCH));
-            }
-            Self::Balanced(clients) => outage.balanced = clients.downtimes(window, WATCH).await?,
-        }
-        Ok(outage)
-    }
-}
-
 /// A leader of either system, and its fault.
 struct Victim<'a> {
     fault: Fault,
@@ -215,7 +198,7 @@ impl Victim<'_> {
     /// Returns when the leader can no longer acknowledge a write.
     async fn strike(&self, limit: Duration) -> Result<()> {
         match self.fault {
-            Fault::Kill | Fault::Keeper => drop(self.process.kill().await?),
+            Fault::Kill | Fault::Keeper | Fault::Alone | Fault::All | Fault::Disks => drop(self.process.kill().await?),
             Fault::Stop => self.process.pause().await?,
             Fault::Link | Fault::Host => {
                 self.cables.iter().try_for_each(|cable| network::cut(cable)).map_err(anyhow::Error::msg)?;
@@ -231,7 +214,9 @@ impl Victim<'_> {
     /// Ends the fault. Returns whether the process must be restarted.
     fn release(self) -> Result<bool> {
         match self.fault {
-            Fault::Kill | Fault::Keeper | Fault::HandOver => return Ok(true),
+            Fault::Kill | Fault::Keeper | Fault::HandOver | Fault::Alone | Fault::All | Fault::Disks => {
+                return Ok(true)
+            }
             Fault::Stop => self.process.resume()?,
             Fault::Link | Fault::Host => {
                 self.cables.iter().try_for_each(|cable| network::join(cable)).map_err(anyhow::Error::msg)?;

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::counters::Counters;
 use crate::deployment::zookeeper;
-use crate::machine::peak_resident_mib;
+use crate::machine::{free_bytes, peak_resident_mib};
 use crate::options::size_in_words;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -63,9 +63,4 @@ pub(super) fn check_space(dir: &Path, state_bytes: u64) -> Result<()> {
          another --dir"
     );
     Ok(())
-}
-
-fn free_bytes(dir: &Path) -> Result<u64> {
-    let stats = rustix::fs::statvfs(dir).with_context(|| format!("cannot read the free space of {}", dir.display()))?;
-    Ok(stats.f_bavail * stats.f_frsize)
 }

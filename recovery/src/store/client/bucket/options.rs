@@ -181,7 +181,10 @@ fn url(text: &str) -> Option<String> {
     let (scheme, rest) = text.split_once("://")?;
     let plain = !rest.starts_with('/') && rest.chars().all(|c| c.is_ascii_alphanumeric() || "-._~:/[]".contains(c));
     let known = scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
-    let url = Url::parse(text).ok().filter(|_| plain && known)?;
+    if !plain || !known {
+        return None;
+    }
+    let url = Url::parse(text).ok()?;
     Some(url.as_str().trim_end_matches('/').to_owned())
 }
 

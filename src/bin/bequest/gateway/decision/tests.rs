@@ -195,6 +195,7 @@ fn arbitrary(node: usize, nodes: usize, random: &mut StdRng) -> Option<Report> {
         has_own_fault: random.random_bool(0.1),
         lacks_zookeeper: random.random_bool(0.1),
         lost: (0..nodes as u64).filter(|_| random.random()).collect(),
+        ..Status::default()
     };
     let check = [Check::Fails, Check::ShuttingDown].get(random.random_range(0..8)).copied().unwrap_or(Check::Passes);
     random.random_bool(0.9).then(|| Report { check, status: random.random_bool(0.9).then_some(status) })

@@ -40,7 +40,7 @@ fn check(shared: &Shared, found: Position) -> Result<(), GroupError> {
 }
 
 /// The position at `index`, if this node knows that ZooKeeper had it. Later entries of the log may rightly differ.
-fn seen_at(shared: &Shared, index: u64) -> Option<Position> {
+pub(super) fn seen_at(shared: &Shared, index: u64) -> Option<Position> {
     let known = shared.log.known().position;
     if index == known.index {
         return Some(known);

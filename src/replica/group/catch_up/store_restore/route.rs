@@ -1,11 +1,11 @@
 //! Chooses what a restore reads from a catalog.
 
 use bequest_recovery::catalog::{total_bytes, Catalog, Extent};
-use bequest_recovery::entry::Position;
 use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
-use bequest_recovery::unstable::Trust;
+use bequest_recovery::unstable::{Doubt, Trust};
 
+use super::own_state::OwnState;
 use crate::replica::context::Context;
 use crate::replica::group::catch_up::snapshot_at;
 use crate::replica::group::shared::{BadObject, Shared};
@@ -14,8 +14,8 @@ use crate::replica::group::trust;
 /// Where a restore begins.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Origin {
-    /// The state machine keeps its state, which is at this position.
-    State(Position),
+    /// The state machine keeps its state.
+    State(OwnState),
     Snapshot(Extent),
 }
 
@@ -33,10 +33,7 @@ impl Route {
         if let Some(route) = Self::for_rebuild(shared, catalog).filter(|_| !planted!(RebuildKeepsTheState)) {
             return Ok(route);
         }
-        let from_state =
-            state_position(shared, tail).filter(|_| !trust::is_discarded(shared, cx)).and_then(|position| {
-                Some(Self { origin: Origin::State(position), logs: catalog.logs_after(position.index)?.to_vec() })
-            });
+        let from_state = if trust::is_discarded(shared, cx) { None } else { Self::from_state(shared, catalog, tail) };
         let from_snapshot =
             |snapshot: &Extent| Self { origin: Origin::Snapshot(*snapshot), logs: catalog.route(snapshot).to_vec() };
         // The previous manifest can still name a snapshot of a side that was discarded.
@@ -46,20 +43,10 @@ impl Route {
         if planted!(NoOlderSnapshot) {
             routes.drain(..routes.len() - 1);
         }
-        // The sort is stable, so a tie keeps the state.
-        let (notes, own) = (shared.notes.get(), shared.notes.get().state_doubt(cx.config.node.0));
-        routes.sort_by_key(|route| {
-            let doubt = route.snapshot().map_or(own, |snapshot| {
-                let doubt = notes.snapshot_doubt(snapshot_at(snapshot.end));
-                // I5: less doubt is no reason to take the state back to an earlier index.
-                if snapshot.end.index > shared.apply.applied().max(shared.apply.baseline()) {
-                    doubt
-                } else {
-                    doubt.max(own)
-                }
-            });
-            (doubt, route.bytes())
-        });
+        let notes = shared.notes.get();
+        let own = notes.state_doubt(cx.config.node.0);
+        let applied = shared.apply.applied().max(shared.apply.baseline());
+        sort(&mut routes, own, applied, |snapshot| notes.snapshot_doubt(snapshot_at(snapshot.end)));
         let defect = |route: &Self| route.extents().find_map(|extent| shared.snapshots.bad_object(extent)).cloned();
         let mut first_defect = None;
         for route in routes {
@@ -71,9 +58,15 @@ impl Route {
         Err(first_defect.expect("a catalog has a snapshot"))
     }
 
+    fn from_state(shared: &Shared, catalog: &Catalog, tail: &Tail) -> Option<Self> {
+        let state = OwnState::find(shared, catalog, tail)?;
+        Some(Self { origin: Origin::State(state), logs: catalog.logs_after(state.index())?.to_vec() })
+    }
+
     /// The route from the snapshot that a rebuild has asked for, unless it is known to be unreadable.
     pub(crate) fn for_rebuild(shared: &Shared, catalog: &Catalog) -> Option<Self> {
-        let (floor, snapshot) = (shared.rebuild.floor()?, catalog.snapshot());
+        let floor = shared.rebuild.floor()?;
+        let snapshot = catalog.snapshot();
         let route = Self { origin: Origin::Snapshot(*snapshot), logs: catalog.route(snapshot).to_vec() };
         let is_readable = route.extents().all(|extent| shared.snapshots.bad_object(extent).is_none());
         (snapshot.end.index >= floor && is_readable).then_some(route)
@@ -91,8 +84,14 @@ impl Route {
         }
     }
 
+    /// What the restore reads, in order.
     pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
-        self.snapshot().into_iter().chain(&self.logs)
+        let first = match &self.origin {
+            Origin::State(OwnState::Covered { proof, .. }) => proof.as_ref(),
+            Origin::State(OwnState::Verified(_) | OwnState::Logged(_)) => None,
+            Origin::Snapshot(snapshot) => Some(snapshot),
+        };
+        first.into_iter().chain(&self.logs)
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -100,17 +99,57 @@ impl Route {
     }
 }
 
-/// The position of the last entry that the state machine has received, if its hash is known.
-///
-/// I4: entries may only be added to a state of the same history. One before the tail is compared with the first pack.
-fn state_position(shared: &Shared, tail: &Tail) -> Option<Position> {
-    let index = shared.apply.baseline();
-    let in_log = || shared.log.stored()?.entries.position(index).filter(|_| index <= shared.log.verified().index);
-    let position = shared.apply.replayed().or_else(in_log)?;
-    let hash = match index.checked_sub(tail.base.index) {
-        None => return Some(position),
-        Some(0) => tail.base.hash,
-        Some(offset) => tail.entries.get(offset as usize - 1)?.1,
-    };
-    (hash == position.hash).then_some(position)
+/// Puts the best route first, for a state that has the doubt `own` and has reached the index `applied`.
+fn sort(routes: &mut [Route], own: Doubt, applied: u64, doubt_of: impl Fn(&Extent) -> Doubt) {
+    // The sort is stable, so a tie keeps the state.
+    routes.sort_by_key(|route| {
+        let doubt = match route.snapshot() {
+            None => own,
+            Some(snapshot) if snapshot.end.index > applied => doubt_of(snapshot),
+            // I5: less doubt is no reason to take the state back to an earlier index.
+            Some(snapshot) => doubt_of(snapshot).max(own),
+        };
+        (doubt, total_bytes(route.snapshot().into_iter().chain(&route.logs)))
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use bequest_recovery::entry::Position;
+    use bequest_recovery::pack::UploadId;
+
+    use super::*;
+
+    const REPORTED: Doubt = Doubt { is_reported: true, recovered_from: 0 };
+    const SOUND_INDEX: u64 = 100;
+    const REPORTED_INDEX: u64 = 300;
+
+    fn extent(after: u64, index: u64) -> Extent {
+        let end = Position { index, ..Position::START };
+        Extent { upload: UploadId::default(), packs: 1, bytes: 1000, after, end }
+    }
+
+    /// The index of the chosen snapshot. The older one is sound, but its route is longer.
+    fn chosen(own: Doubt, applied: u64) -> Option<u64> {
+        let mut routes = [
+            Route { origin: Origin::Snapshot(extent(0, SOUND_INDEX)), logs: vec![extent(SOUND_INDEX, REPORTED_INDEX)] },
+            Route { origin: Origin::Snapshot(extent(0, REPORTED_INDEX)), logs: Vec::new() },
+        ];
+        let doubt_of = |snapshot: &Extent| if snapshot.end.index == SOUND_INDEX { Doubt::NONE } else { REPORTED };
+        sort(&mut routes, own, applied, doubt_of);
+        routes[0].snapshot().map(|snapshot| snapshot.end.index)
+    }
+
+    #[test]
+    fn a_sound_snapshot_is_worth_a_longer_route() {
+        assert_eq!(chosen(Doubt::NONE, 0), Some(SOUND_INDEX));
+        assert_eq!(chosen(REPORTED, SOUND_INDEX - 1), Some(SOUND_INDEX));
+    }
+
+    /// After a power loss, the old state would pass for the restored one, because it has reached that snapshot's index.
+    #[test]
+    fn a_reported_state_does_not_go_back_to_a_sound_snapshot_that_it_has_passed() {
+        assert_eq!(chosen(REPORTED, SOUND_INDEX), Some(REPORTED_INDEX));
+        assert_eq!(chosen(REPORTED, 200), Some(REPORTED_INDEX));
+    }
 }

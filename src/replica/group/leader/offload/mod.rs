@@ -9,6 +9,7 @@ mod log_upload;
 mod packs;
 mod policy;
 mod snapshot_upload;
+mod state_size;
 mod trigger;
 mod verifier;
 
@@ -16,13 +17,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bequest_recovery::archive::Archive;
-use bequest_recovery::catalog::{Catalog, Extent, LOGS_MAX};
+use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::keeper::Outcome;
 use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::planted;
 use bequest_recovery::store::Reply;
 
-use super::spread::{Demand, Spread, WalSize};
+use super::background_rate::{BackgroundRate, Demand, WalSize};
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, Now};
 use crate::replica::group::shared::{BadObject, Shared, VersionedBallot};
@@ -31,6 +32,7 @@ use collector::{Collector, Keep};
 use log_upload::LogUpload;
 use packs::Packs;
 use snapshot_upload::SnapshotUpload;
+use state_size::StateSize;
 use trigger::Trigger;
 use verifier::Verifier;
 
@@ -58,6 +60,11 @@ pub(super) struct Offloader {
     /// When and why the last snapshot failed, until one is published.
     snapshot_failure: Option<(Now, String)>,
     snapshot_failures: u32,
+    state_size: StateSize,
+    /// The catalog shows that snapshots keep being cut short.
+    is_overdue: bool,
+    /// The WAL shows that even the log's uploads are, so the catalog gets no evidence.
+    is_backlog_overdue: bool,
     withholds_snapshots: bool,
     /// The uploads of manifests that may have been published, or may still be, since the pointer last moved.
     in_doubt: BTreeSet<UploadId>,
@@ -93,6 +100,9 @@ impl Offloader {
             snapshot: None,
             snapshot_failure: None,
             snapshot_failures: 0,
+            state_size: StateSize::default(),
+            is_overdue: false,
+            is_backlog_overdue: false,
             withholds_snapshots: false,
             in_doubt: BTreeSet::new(),
             attempted: 0,
@@ -153,19 +163,26 @@ impl Offloader {
     ) -> bool {
         let catalog = basis(shared, archive);
         let unpacked = |catalog: &Catalog| shared.log.engine().log().bytes_behind(catalog.end().index);
-        let has_grown = catalog.is_none_or(|old| policy::snapshot_is_due(old, unpacked(old)));
-        let cause = self.needs.snapshot.or(has_grown.then_some(SnapshotCause::Offload));
+        let expected_bytes = shared.apply.reported_bytes().map(|bytes| self.state_size.expected_bytes(bytes));
+        let has_shrunk = |old: &Catalog| expected_bytes.is_some_and(|bytes| policy::has_shrunk(old, bytes));
+        let is_due = catalog.is_none_or(|old| policy::snapshot_is_due(old, unpacked(old)) || has_shrunk(old));
+        let cause = self.needs.snapshot.or(is_due.then_some(SnapshotCause::Offload));
         if let Some(cause) = cause.filter(|_| self.snapshot.is_none() && self.may_retry_snapshot(cx.now)) {
             if !shared.acquire_pack(cx) {
                 return false;
             }
             let id = self.open_upload();
-            self.snapshot =
-                Some(SnapshotUpload::start(shared, cx, id, cause, self.spread(shared, catalog, cause, demand)));
+            self.snapshot = Some(SnapshotUpload::start(
+                shared,
+                cx,
+                id,
+                cause,
+                self.background_rate(shared, catalog, cause, demand),
+            ));
         }
         let Some(catalog) = catalog else { return self.snapshot.is_some() };
         // A full catalog waits for the snapshot that will shorten it.
-        if catalog.route(catalog.snapshot()).len() >= LOGS_MAX && self.finished_snapshot().is_none() {
+        if catalog.route(catalog.snapshot()).len() >= cx.facts.store.logs_max && self.finished_snapshot().is_none() {
             return false;
         }
         let last = index.max(self.snapshot.as_ref().and_then(SnapshotUpload::index).unwrap_or(0));
@@ -177,12 +194,18 @@ impl Offloader {
     }
 
     /// The speed of a snapshot that starts now. The WAL does not wait for it, since the log is offloaded meanwhile.
-    fn spread(&self, shared: &Shared, catalog: Option<&Catalog>, cause: SnapshotCause, demand: Demand) -> Spread {
+    fn background_rate(
+        &self,
+        shared: &Shared,
+        catalog: Option<&Catalog>,
+        cause: SnapshotCause,
+        demand: Demand,
+    ) -> BackgroundRate {
         // One that is due at this leader's first manifest may have been cut short by the failover.
-        let can_wait = cause == SnapshotCause::Offload && self.attempted > 0;
-        let Some(catalog) = catalog.filter(|_| can_wait) else { return Spread::default() };
+        let can_wait = cause == SnapshotCause::Offload && self.attempted > 0 && !self.is_overdue;
+        let Some(catalog) = catalog.filter(|_| can_wait) else { return BackgroundRate::default() };
         let bytes = catalog.snapshot().bytes.max(shared.apply.state_bytes());
-        Spread::new(demand, WalSize { bytes: policy::snapshot_room(bytes), segments: u64::MAX }, Some(bytes))
+        BackgroundRate::new(demand, WalSize { bytes: policy::snapshot_room(bytes), segments: u64::MAX }, Some(bytes))
     }
 
     /// The catalog's last extent, if the next packs should be added to it.
@@ -219,18 +242,21 @@ impl Offloader {
     pub(super) fn take_catalog(
         &mut self,
         shared: &Shared,
+        cx: &Context<'_>,
         archive: &Archive,
-        now: Now,
         is_urgent: bool,
     ) -> Option<Catalog> {
         let snapshot = self.finished_snapshot();
         let catalog = match (basis(shared, archive), &self.log) {
             (Some(catalog), Some(log)) => {
                 let is_small = |running: &SnapshotUpload| {
-                    running.packs.count() <= SMALL_SNAPSHOT_PACKS && now.since(running.started_at) < SNAPSHOT_WAIT
+                    running.packs.count() <= SMALL_SNAPSHOT_PACKS && cx.now.since(running.started_at) < SNAPSHOT_WAIT
                 };
                 let waits = snapshot.is_none() && self.snapshot.as_ref().is_some_and(is_small) && !is_urgent;
-                extended(shared, catalog, log.extent().filter(|_| !waits)?, snapshot)
+                if waits {
+                    return None;
+                }
+                extended(shared, cx, catalog, log.extent()?, snapshot)
             }
             (None, None) => Catalog::new(snapshot?),
             _ => return None,
@@ -245,17 +271,24 @@ impl Offloader {
     pub(super) fn published(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         let included = self.finished_snapshot().filter(|extent| self.in_doubt.contains(&extent.upload));
         if let (Some(upload), Some(Extent { end, bytes, .. })) = (&self.snapshot, included) {
-            let (cause, took) = (upload.cause, cx.now.since(upload.started_at));
+            let cause = upload.cause;
+            let took = cx.now.since(upload.started_at);
             cx.notify(shared.info.number(), Notice::Snapshot { cause, index: end.index, bytes, took });
+            self.state_size.snapshot_published(bytes);
+            self.is_overdue = false;
         }
-        (self.trigger, self.due_at) = (Trigger::new(shared, cx.now), None);
+        self.trigger = Trigger::new(shared, cx.now);
+        self.due_at = None;
         self.in_doubt.clear();
-        (self.log, self.is_stale, self.needs) = (None, true, Needs::default());
+        self.log = None;
+        self.is_stale = true;
+        self.needs = Needs::default();
     }
 
     /// A publication has failed. A snapshot is kept for the next one.
     pub(super) fn publication_failed(&mut self) {
-        (self.log, self.is_stale) = (None, true);
+        self.log = None;
+        self.is_stale = true;
     }
 
     /// Whether the uploads under way will lead to a manifest. The archive must be idle.
@@ -272,6 +305,7 @@ impl Offloader {
                     return self.snapshot_failed(shared, cx, &format!("no snapshot can be made of index {applied}"));
                 };
                 snapshot.taken(end);
+                self.state_size.snapshot_taken(shared.apply.reported_bytes());
                 self.log.iter_mut().for_each(|log| log.extend_to(applied));
             }
             MachineEvent::SnapshotChunk { upload, chunk } if upload == current => snapshot.chunk(cx, chunk),
@@ -359,6 +393,14 @@ impl Offloader {
         is_stalled.then_some("the snapshot is making no progress").or(failure)
     }
 
+    /// Like [`Self::snapshot_problem`], but no fault of this node, so no reason to transfer the leadership.
+    pub(super) fn starvation(&self) -> Option<&'static str> {
+        (self.is_overdue || self.is_backlog_overdue).then_some(
+            "a snapshot is overdue: its upload takes longer than a leader lasts, or than the catalog has room for; \
+             stop the restarts and failovers until it is published, or give the snapshot store more bandwidth",
+        )
+    }
+
     /// Draws the consequences of a new pointer, a failed attempt or a listing.
     pub(super) fn review(&mut self, shared: &Shared, cx: &mut Context<'_>, archive: &Archive) {
         if !archive.idle() || !std::mem::take(&mut self.is_stale) {
@@ -371,11 +413,18 @@ impl Offloader {
         };
         if self.snapshot.as_ref().and_then(SnapshotUpload::index).is_some_and(is_obsolete) {
             self.drop_snapshot(shared, cx);
-            (self.snapshot_failure, self.snapshot_failures) = (None, 0);
+            self.snapshot_failure = None;
+            self.snapshot_failures = 0;
         }
         let defect = |catalog: Option<&Catalog>| catalog?.extents().find_map(|it| shared.snapshots.bad_object(it));
-        let (newest, previous) = (defect(catalog), defect(archive.previous_catalog()));
-        let causes = [(newest.is_some(), SnapshotCause::Repair), (catalog.is_none(), SnapshotCause::Offload)];
+        let newest = defect(catalog);
+        let previous = defect(archive.previous_catalog());
+        let term = shared.ballot.current().term;
+        let logs_max = cx.facts.store.logs_max;
+        self.is_overdue = catalog.is_some_and(|catalog| policy::snapshot_is_overdue(catalog, term, logs_max));
+        self.is_backlog_overdue = trigger::backlog_is_overdue(shared, cx);
+        let is_needed = catalog.is_none() || self.is_overdue;
+        let causes = [(newest.is_some(), SnapshotCause::Repair), (is_needed, SnapshotCause::Offload)];
         self.needs = Needs { snapshot: first_cause(causes), publication: archive.keeps_chunks() || previous.is_some() };
         self.corruption = newest.or(previous).map(|BadObject { name, what }| {
             let url = shared.store_url();
@@ -447,7 +496,7 @@ fn is_readable(shared: &Shared, extent: &Extent) -> bool {
     shared.snapshots.bad_object(extent).is_none()
 }
 
-fn extended(shared: &Shared, catalog: &Catalog, log: Extent, snapshot: Option<Extent>) -> Catalog {
+fn extended(shared: &Shared, cx: &Context<'_>, catalog: &Catalog, log: Extent, snapshot: Option<Extent>) -> Catalog {
     let mut catalog = catalog.clone();
     catalog.logs.pop_if(|shorter| shorter.after == log.after);
     catalog.logs.push(log);
@@ -455,7 +504,7 @@ fn extended(shared: &Shared, catalog: &Catalog, log: Extent, snapshot: Option<Ex
     if let Some(snapshot) = snapshot.filter(fits) {
         catalog.add_snapshot(snapshot, |extent| is_readable(shared, extent));
     }
-    if catalog.logs.len() > LOGS_MAX {
+    if catalog.logs.len() > cx.facts.store.logs_max {
         catalog.drop_fallback();
     }
     catalog

@@ -31,15 +31,35 @@ pub(super) fn snapshot_room(state_bytes: u64) -> u64 {
 
 /// Whether a snapshot is due. `unpacked_bytes` is the size of the log after the catalog's end.
 pub(super) fn snapshot_is_due(catalog: &Catalog, unpacked_bytes: u64) -> bool {
+    is_due_after(catalog, catalog.route(catalog.snapshot()), unpacked_bytes)
+}
+
+/// Whether a rebirth would read much more than a new snapshot of `expected_bytes`, because the state has shrunk.
+pub(super) fn has_shrunk(catalog: &Catalog, expected_bytes: u64) -> bool {
+    expected_bytes < catalog.snapshot().bytes && catalog.bytes() as f64 >= (1.0 + LOG_SHARE) * expected_bytes as f64
+}
+
+/// Whether snapshots keep being cut short, as the leader of `term` can tell from the catalog.
+///
+/// One failover during a snapshot is normal. This takes two earlier leaders that each left a due snapshot unpublished,
+/// or a catalog that is nearly full.
+pub(super) fn snapshot_is_overdue(catalog: &Catalog, term: u64, logs_max: usize) -> bool {
+    let logs = catalog.route(catalog.snapshot());
+    let before = |term: u64| &logs[..logs.partition_point(|log| log.upload.term < term)];
+    let until_last_leader = before(term).last().map_or(&[][..], |last| before(last.upload.term));
+    logs.len() >= logs_max / 4 * 3 || (!until_last_leader.is_empty() && is_due_after(catalog, until_last_leader, 0))
+}
+
+/// Whether a snapshot was due after these first extents of the log that follows the newest one.
+fn is_due_after(catalog: &Catalog, logs: &[Extent], unpacked_bytes: u64) -> bool {
     // The first snapshot has no fallback.
     let [older, newer] = catalog.snapshots[..] else { return true };
-    let entries = catalog.end().index - newer.end.index;
-    let log_bytes = catalog.log_bytes() as f64 + entries as f64 * ENTRY_OVERHEAD as f64 + unpacked_bytes as f64;
+    let entries = logs.last().map_or(0, |last| last.end.index - newer.end.index);
+    let log_bytes = total_bytes(logs) as f64 + entries as f64 * ENTRY_OVERHEAD as f64 + unpacked_bytes as f64;
     // The state is assumed to grow with the log as it did between the last two snapshots.
     let between = total_bytes(catalog.route(&older).iter().filter(|log| log.after < newer.end.index));
     let growth = (newer.bytes.saturating_sub(older.bytes) as f64 / between.max(1) as f64).min(1.0);
     let state_bytes = newer.bytes as f64 + growth * log_bytes;
-    let logs = catalog.route(&newer);
     let packs: usize = logs.iter().map(|log| log.packs as usize).sum();
     log_bytes >= LOG_SHARE * state_bytes
         || logs.len() >= LOGS_PER_SNAPSHOT_MAX
@@ -101,6 +121,37 @@ mod tests {
         assert!(uploaded < 3.0 && longest < LOGS_MAX / 2, "{uploaded} {longest}");
         let (_, longest) = run(20_000, 100 << 10, |_| 2 << 30);
         assert!(longest < 150, "a trickle makes the manifest large: {longest}");
+    }
+
+    /// Two snapshots of 100 MiB, and after them a log extent of 40 MiB from each of these terms.
+    fn catalog_with_logs(terms: &[u64]) -> Catalog {
+        let extent = |term, mib: u64, after, index| {
+            let upload = UploadId { term, ..UploadId::default() };
+            Extent { upload, packs: 9, bytes: mib << 20, after, end: Position { index, ..Position::START } }
+        };
+        let mut catalog = Catalog::new(extent(1, 100, 0, 1));
+        catalog.logs.push(extent(1, 75, 1, 2));
+        catalog.add_snapshot(extent(1, 100, 0, 2), |_| true);
+        catalog.logs.extend(terms.iter().zip(2..).map(|(term, after)| extent(*term, 40, after, after + 1)));
+        catalog
+    }
+
+    #[test]
+    fn a_snapshot_is_overdue_once_two_leaders_have_left_it_unpublished() {
+        let is_overdue = |terms: &[u64], term| snapshot_is_overdue(&catalog_with_logs(terms), term, LOGS_MAX);
+        assert!(!is_overdue(&[1, 1, 1, 1, 1], 1), "one leader reports its own failures");
+        assert!(!is_overdue(&[1, 1, 1, 2, 2], 2), "one failover is normal");
+        assert!(!is_overdue(&[1, 2, 2], 3), "it was not due in term 1");
+        assert!(is_overdue(&[1, 1, 2], 3));
+        assert!(is_overdue(&[1, 2, 3, 4], 4));
+    }
+
+    #[test]
+    fn a_state_has_shrunk_if_a_rebirth_would_read_much_more_than_it() {
+        assert!(has_shrunk(&catalog_with_logs(&[]), 50 << 20));
+        assert!(!has_shrunk(&catalog_with_logs(&[]), 70 << 20));
+        assert!(has_shrunk(&catalog_with_logs(&[1]), 70 << 20));
+        assert!(!has_shrunk(&catalog_with_logs(&[1, 1, 1]), 100 << 20));
     }
 
     #[test]

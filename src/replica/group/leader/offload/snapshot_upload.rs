@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::packs::{Packs, WINDOW};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, Now};
-use crate::replica::group::leader::spread::{Demand, Spread};
+use crate::replica::group::leader::background_rate::{BackgroundRate, Demand};
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::SnapshotCause;
 
@@ -36,7 +36,7 @@ pub(super) struct SnapshotUpload {
     is_reserved: bool,
     /// When the newest pack was begun.
     reserved_at: Now,
-    spread: Spread,
+    rate: BackgroundRate,
     /// The stored bytes that `spread` knows of.
     counted_bytes: u64,
     /// Credit that the state machine has used up.
@@ -52,7 +52,7 @@ impl SnapshotUpload {
         cx: &mut Context<'_>,
         id: UploadId,
         cause: SnapshotCause,
-        spread: Spread,
+        rate: BackgroundRate,
     ) -> Self {
         let number = shared.snapshots.next_upload_id();
         cx.push(Effect::SnapshotTake { group: shared.info.number(), upload: number, credit: CREDIT });
@@ -66,7 +66,7 @@ impl SnapshotUpload {
             filling_bytes: 0,
             is_reserved: true,
             reserved_at: cx.now,
-            spread,
+            rate,
             counted_bytes: 0,
             spent: 0,
             has_ended: false,
@@ -117,11 +117,12 @@ impl SnapshotUpload {
         }
         let stored = self.packs.stored_bytes();
         if stored > self.counted_bytes {
-            self.spread.completed(cx.now, cx.now.since(self.reserved_at), stored - self.counted_bytes);
+            self.rate.completed(cx.now, cx.now.since(self.reserved_at), stored - self.counted_bytes);
             self.counted_bytes = stored;
         }
-        if !self.is_reserved && self.packs.reserve(shared, cx, self.spread.window(demand, WINDOW)) {
-            (self.is_reserved, self.reserved_at) = (true, cx.now);
+        if !self.is_reserved && self.packs.reserve(shared, cx, self.rate.window(demand, WINDOW)) {
+            self.is_reserved = true;
+            self.reserved_at = cx.now;
         }
         if !self.is_reserved {
             self.progressed_at = cx.now;
@@ -132,7 +133,7 @@ impl SnapshotUpload {
     }
 
     pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
-        self.spread.wake_at(now).filter(|_| !self.has_ended)
+        self.rate.wake_at(now).filter(|_| !self.has_ended)
     }
 
     /// The packs that this upload has in memory.
@@ -142,7 +143,10 @@ impl SnapshotUpload {
 
     /// The extent, once all of it is stored.
     pub(super) fn extent(&self) -> Option<Extent> {
-        self.packs.extent(0, self.end.filter(|_| self.has_ended)?)
+        if !self.has_ended {
+            return None;
+        }
+        self.packs.extent(0, self.end?)
     }
 
     pub(super) fn is_stalled(&self, now: Now) -> bool {

@@ -16,6 +16,17 @@ const RESIDUE_BYTES_MIN: u64 = 4 * ENTRY_OVERHEAD;
 /// The age in poll intervals while a follower lacks entries that would be trimmed. Otherwise it is one.
 const FOLLOWER_POLLS: u32 = 15;
 
+/// Whether offloads keep being cut short: a leader has left a backlog in the WAL, and the next has published none of it.
+pub(super) fn backlog_is_overdue(shared: &Shared, cx: &Context<'_>) -> bool {
+    let log = shared.log.engine().log();
+    let first = shared.snapshots.newest().index + 1;
+    let mut unpublished = (first..=log.last().index).rev().filter_map(|index| log.position(index));
+    let own_term = shared.ballot.current().term;
+    let Some(previous) = unpublished.find(|entry| entry.term < own_term) else { return false };
+    let Some(earlier) = unpublished.find(|entry| entry.term < previous.term) else { return false };
+    log.bytes_between(first, earlier.index) >= BACKLOG_PACKS * cx.facts.store.pack_bytes
+}
+
 #[derive(Debug)]
 pub(super) struct Trigger {
     since: Now,

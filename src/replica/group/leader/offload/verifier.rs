@@ -11,7 +11,7 @@ use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::Now;
-use crate::replica::group::leader::spread::Spread;
+use crate::replica::group::leader::background_rate::BackgroundRate;
 use crate::replica::group::shared::{BadObject, ObjectFailures, Shared};
 
 /// The pause before each round.
@@ -136,17 +136,19 @@ impl Verifier {
                 return false;
             }
             _ => {
-                let pause = if self.left == 0 { ROUND_PAUSE } else { Spread::pause(now.since(check.sent_at)) };
+                let pause = if self.left == 0 { ROUND_PAUSE } else { BackgroundRate::pause(now.since(check.sent_at)) };
                 self.state = State::Resting(now + pause);
                 return false;
             }
         };
-        (check.tries, check.send_at) = (check.tries + 1, Some(now + RETRY_DELAY));
+        check.tries += 1;
+        check.send_at = Some(now + RETRY_DELAY);
         let is_bad = check.tries >= TRIES;
         if is_bad {
             shared.snapshots.mark_bad(BadObject { name: check.name, what });
             // Corruption rarely affects only one object, so a new round begins at once.
-            (self.state, self.left) = (State::Resting(now), 0);
+            self.state = State::Resting(now);
+            self.left = 0;
         }
         is_bad
     }

@@ -1,0 +1,163 @@
+//! `large`: takes a large state through an import, rebirths, a failover, a backup and a restore, beside a plain copy.
+
+mod etcd;
+mod service;
+mod sqlite;
+mod steps;
+mod trial;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{ensure, Result};
+use bequest_harness::{Etcd, StoreKind, TestStore};
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use crate::deployment::{warm_up, Deployment};
+use crate::machine::free_bytes;
+use crate::options::{name, selects, size_in_words, sized, Common, Program};
+use crate::report::{Bound, Report};
+use crate::run::Run;
+use etcd::EtcdApi;
+use service::{Records, Service};
+use sqlite::Sqlite;
+use steps::{Step, Steps};
+use trial::{Trial, COPY, IMPORT, REBIRTH, REBUILD, STANDBY};
+
+const GIB: f64 = (1 << 30) as f64;
+const QUICK_STATE_BYTES: u64 = 32 << 20;
+/// A rebuild has the states of two nodes, a temporary copy, and up to three snapshots in the store.
+const COPIES_OF_STATE: u64 = 7;
+/// Added to a timeout for each MiB of state.
+const TIMEOUT_PER_MIB: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Kind {
+    /// The SQLite example.
+    Sqlite,
+    /// etcd's API, beside etcd's own `snapshot restore`. It needs `etcd` and `etcdctl`.
+    Etcd,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    pub(super) common: Common,
+    /// Only these services, separated by commas.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    only: Vec<Kind>,
+    /// Size of the values in the state; by default 8GiB for SQLite and 2GiB for etcd's API. It needs seven times that as disk.
+    #[arg(long, value_name = "BYTES", value_parser = sized(1 << 20, 100 << 30))]
+    state: Option<u64>,
+    #[command(flatten)]
+    program: Program,
+    /// The `bequest-sqlite` executable. Defaults to the one next to `bequest`.
+    #[arg(long, value_name = "FILE")]
+    sqlite_program: Option<PathBuf>,
+}
+
+/// The steps of one service. After an error, they are those that were completed.
+#[derive(Debug, Default, Serialize)]
+struct Measured {
+    service: String,
+    /// The size of the imported file, to which all figures refer.
+    file_bytes: u64,
+    steps: Vec<Step>,
+}
+
+/// Measures every service, each with its own ZooKeeper, store and nodes.
+pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Result<()> {
+    describe(report);
+    let mut all = Vec::new();
+    let mut ended = Ok(());
+    for kind in [Kind::Sqlite, Kind::Etcd].into_iter().filter(|kind| selects(&options.only, kind)) {
+        if kind == Kind::Etcd && run.common.etcd.is_none() && !Etcd::is_installed() {
+            report.skip("etcd's API", "etcd is not installed");
+            continue;
+        }
+        let mut measured = Measured { service: name(kind), ..Measured::default() };
+        let part = async |deployment: Deployment<'_>| match kind {
+            Kind::Sqlite => {
+                let beside = options.program.find()?.with_file_name("bequest-sqlite");
+                let service = Sqlite::new(options.sqlite_program.clone().unwrap_or(beside))?;
+                measure(service, options, &deployment, &mut measured).await
+            }
+            Kind::Etcd => measure(EtcdApi { run }, options, &deployment, &mut measured).await,
+        };
+        ended = Deployment::part(run, &name(kind), part).await;
+        record(&measured, report);
+        all.push(measured);
+        if ended.is_err() {
+            break;
+        }
+    }
+    report.detail("measurements", all);
+    ended
+}
+
+async fn measure<S: Service>(
+    service: S,
+    options: &Options,
+    deployment: &Deployment<'_>,
+    measured: &mut Measured,
+) -> Result<()> {
+    let Deployment { run, dir, .. } = deployment;
+    let state = options.state.unwrap_or(run.quick_or(QUICK_STATE_BYTES, S::STATE_BYTES));
+    let free = free_bytes(dir)?;
+    ensure!(
+        free >= COPIES_OF_STATE * state,
+        "too little disk space: free={} needed={}; lower --state, or use another --dir",
+        size_in_words(free),
+        size_in_words(COPIES_OF_STATE * state)
+    );
+    let ensemble = deployment.zookeeper(1, warm_up::LIMIT).await?;
+    let store = TestStore::start_in(StoreKind::File, &dir.join("objects")).await?;
+    let mut nodes = deployment.nodes("large", &ensemble, &options.program.find()?)?;
+    nodes.timeout += TIMEOUT_PER_MIB * (state >> 20) as u32;
+    let records = Records::new(state, nodes.values.clone());
+
+    let file = dir.join("source");
+    service.create_file(&records, &file, nodes.timeout).await?;
+    measured.file_bytes = file.metadata()?.len();
+    println!("file: {}", size_in_words(measured.file_bytes));
+    let steps = Steps { dir, done: &mut measured.steps };
+    Box::pin(Trial { service, nodes, store_url: store.url(), records }.run(&file, steps)).await
+}
+
+fn describe(report: &mut Report) {
+    report
+        .about("one ZooKeeper server, both nodes and a directory store share the disk; the page cache is not dropped");
+    report.about("copy: reads the imported file, writes it, and syncs it once");
+    report.about("rebirth: from the start of a node without a disk to the first acknowledged write");
+    report.about(
+        "rebirth after a kill: the same, from the restart of a node that was killed halfway through its download",
+    );
+    report.about("rebuild: `bequest rebuild` of the standby, which is a snapshot and a restore beside the old state");
+    report.about("disk: the peak growth of the whole file system during the step, in sizes of the file");
+}
+
+fn record(measured: &Measured, report: &mut Report) {
+    let Measured { service, file_bytes, steps } = measured;
+    let file = *file_bytes as f64;
+    let find = |name: &str| steps.iter().find(|step| step.name == name);
+    let Some(copy) = find(COPY) else { return };
+    let table = format!("{service}, a file of {}", size_in_words(*file_bytes));
+    for step in steps {
+        let mut row = report.row(&table, step.name, "");
+        row.value("time", "s", step.seconds);
+        row.value("time per GiB", "s", step.seconds / file * GIB);
+        row.value("copies", "", step.seconds / copy.seconds);
+        row.value("disk", "", step.disk_bytes as f64 / file);
+        row.value("longest pause of writes", "ms", step.pause_ms);
+    }
+    let mut goal = |step: &str, what: &str, bound: f64, figure: &dyn Fn(&Step) -> Option<f64>| {
+        report.ratio(format!("{service}: {step}, {what}"), find(step).and_then(figure), Some(Bound::AtMost(bound)));
+    };
+    goal(IMPORT, "copies", 4.0, &|step| Some(step.seconds / copy.seconds));
+    goal(REBIRTH, "copies", 3.0, &|step| Some(step.seconds / copy.seconds));
+    goal(REBIRTH, "disk", 1.2, &|step| Some(step.disk_bytes as f64 / file));
+    for step in [STANDBY, REBUILD] {
+        goal(step, "longest pause of writes, ms", 500.0, &|step| step.pause_ms);
+    }
+}

@@ -1,0 +1,141 @@
+//! The clients' connections to one endpoint.
+//!
+//! An address can change hands between a poll and a dial. A connection therefore gets its client's bytes only after a
+//! poll that began when it was already open, and that found the group at the same address.
+
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::address::{self, Address};
+use super::identity::Verdict;
+use super::poll::{Poll, Requests};
+use super::relay::Upstream;
+
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Target {
+    endpoint: Address,
+    /// Where clients are sent. Without `--targets`, it is the endpoint.
+    address: Address,
+    requests: Requests,
+    checked: watch::Sender<Checked>,
+    /// Where the group last answered.
+    home: Mutex<Option<SocketAddr>>,
+    /// Each connection holds a receiver. A change announces a shutdown, and dropping the sender closes them.
+    connections: Mutex<watch::Sender<()>>,
+    /// Whether it has sent bytes to a client since the last decision.
+    has_sent: Arc<AtomicBool>,
+}
+
+/// The outcome of the last poll.
+#[derive(Clone, Copy, Default)]
+struct Checked {
+    ticket: u64,
+    source: Option<SocketAddr>,
+    is_admitted: bool,
+}
+
+impl Target {
+    pub(super) fn new(endpoint: Address, address: Address, requests: Requests) -> Self {
+        Self {
+            endpoint,
+            address,
+            requests,
+            checked: watch::Sender::default(),
+            home: Mutex::default(),
+            connections: Mutex::default(),
+            has_sent: Arc::default(),
+        }
+    }
+
+    pub(super) fn endpoint(&self) -> &Address {
+        &self.endpoint
+    }
+
+    /// Releases or rejects the connections that have waited for this poll.
+    pub(super) fn publish(&self, poll: &Poll, verdict: &Verdict) {
+        if let (Verdict::Own, Some(source)) = (verdict, poll.source) {
+            let previous = self.home.lock().unwrap_or_else(PoisonError::into_inner).replace(source);
+            // A host that has vanished resets nothing, and the endpoint is no longer silent.
+            if previous.is_some_and(|previous| previous != source && !self.endpoint.known().contains(&previous)) {
+                self.close("its name has a new address");
+            }
+        }
+        self.requests.set_refused(matches!(verdict, Verdict::Refused(_)));
+        self.checked.send_replace(Checked { ticket: poll.ticket, source: poll.source, is_admitted: verdict.admits() });
+    }
+
+    pub(super) fn take_has_sent(&self) -> bool {
+        self.has_sent.swap(false, Ordering::Relaxed)
+    }
+
+    pub(super) fn announce_shutdown(&self) {
+        self.connections().send_replace(());
+    }
+
+    pub(super) fn close(&self, reason: impl fmt::Display) {
+        let count = std::mem::take(&mut *self.connections()).receiver_count();
+        if count > 0 {
+            tracing::warn!(to = %self, count, %reason, "closing connections");
+        }
+    }
+
+    fn connections(&self) -> MutexGuard<'_, watch::Sender<()>> {
+        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) async fn dial(&self) -> Option<Upstream> {
+        let closing = self.connections().subscribe();
+        let mut watched = closing.clone();
+        let dialled = tokio::select! {
+            biased;
+            _ = watched.wait_for(|()| false) => return None,
+            dialled = timeout(DIAL_TIMEOUT, self.connect_checked()) => dialled,
+        };
+        match dialled.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(node) => Some(Upstream { node, closing, has_sent: Arc::clone(&self.has_sent) }),
+            Err(error) => {
+                tracing::debug!(to = %self, %error, "cannot connect a client");
+                None
+            }
+        }
+    }
+
+    async fn connect_checked(&self) -> io::Result<TcpStream> {
+        // A target on another host has no address that a poll could check.
+        let is_polled_host = self.address.host().eq_ignore_ascii_case(self.endpoint.host());
+        let polled = self.checked.borrow().source;
+        let stream = match polled {
+            // The name may have other addresses, of which nothing is known.
+            Some(mut polled) if is_polled_host => {
+                self.endpoint.refresh();
+                polled.set_port(self.address.port());
+                address::dial(&[polled]).await?
+            }
+            _ => self.address.connect(None).await?,
+        };
+        let ticket = self.requests.ask_for_poll();
+        let mut checks = self.checked.subscribe();
+        let checked = *checks.wait_for(|checked| checked.ticket >= ticket).await.map_err(io::Error::other)?;
+        let dialled = stream.peer_addr()?.ip();
+        let has_moved = is_polled_host && checked.source.is_some_and(|source| source.ip() != dialled);
+        if has_moved || !checked.is_admitted {
+            return Err(io::Error::other("no poll has found the group at this address"));
+        }
+        Ok(stream)
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.address.fmt(formatter)
+    }
+}

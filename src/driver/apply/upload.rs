@@ -1,0 +1,111 @@
+//! The thread of a snapshot. It writes and compresses chunks as fast as the core grants credit.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use bequest_recovery::unstable::compress;
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+
+use crate::driver::inbox::{Inbox, Input};
+use crate::replica::event::{Event, GroupNumber, MachineEvent};
+use crate::replica::input::MachineReport;
+use crate::state_machine::applier::SnapshotStream;
+use crate::state_machine::traits::{MachineError, ProgressProbe};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Sends one snapshot to the core.
+pub(super) struct ChunkSender {
+    pub(super) group: GroupNumber,
+    pub(super) inbox: Inbox,
+    pub(super) upload: u64,
+    pub(super) compresses: bool,
+    /// It is closed if the snapshot is abandoned.
+    pub(super) credits: Receiver<u32>,
+}
+
+impl ChunkSender {
+    /// Starts the thread, which exits after the last chunk, or when it needs credit after being abandoned.
+    ///
+    /// It holds `copying` until the snapshot has been dropped, and with it any temporary copy.
+    pub(super) fn spawn(self, stream: SnapshotStream, copying: Arc<()>) -> io::Result<JoinHandle<()>> {
+        thread::Builder::new().name("snapshot".into()).spawn(move || {
+            // The watcher ends when this is dropped.
+            let _watching = stream.progress().map(|probe| self.watch(probe));
+            let written = self.send_chunks(stream);
+            // The core may answer the report with its next request.
+            drop(copying);
+            match written {
+                Some(Ok(())) => self.report(MachineEvent::SnapshotEnd { upload: self.upload }),
+                Some(Err(error)) => report_failure(&self.inbox, self.group, self.upload, &error),
+                None => {}
+            }
+        })
+    }
+
+    /// Reports the snapshot's progress from a further thread, because a probe may visit every file of the copy.
+    ///
+    /// That continues after the snapshot has been abandoned, since the next one waits for it.
+    fn watch(&self, probe: ProgressProbe) -> crossbeam_channel::Sender<()> {
+        let (watching, ended) = crossbeam_channel::bounded(0);
+        let group = self.group;
+        let inbox = self.inbox.clone();
+        let spawned = thread::Builder::new().name("snapshot-probe".into()).spawn(move || {
+            let mut before = 0;
+            while ended.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let Some(value) = probe() else { return };
+                if value != before {
+                    inbox.put(Input::Machine(group, MachineReport::SnapshotProgress));
+                }
+                before = value;
+            }
+        });
+        if let Err(error) = spawned {
+            tracing::warn!(%error, "cannot start a thread; a long snapshot may be reported as stalled");
+        }
+        watching
+    }
+
+    /// Returns `None` if the snapshot was abandoned.
+    fn send_chunks(&self, stream: SnapshotStream) -> Option<Result<(), MachineError>> {
+        let Self { group, upload, .. } = *self;
+        let mut credit = 0u64;
+        let mut is_abandoned = false;
+        let written = stream.write_to(&mut |chunk| {
+            // This comes before the wait for credit, so that it overlaps with the upload of earlier chunks.
+            let compressed = self.compresses.then(|| compress(&chunk)).flatten();
+            while credit == 0 {
+                match self.credits.recv() {
+                    Ok(more) => credit += u64::from(more),
+                    Err(_) => {
+                        is_abandoned = true;
+                        return Err(MachineError::new("snapshot abandoned"));
+                    }
+                }
+            }
+            credit -= 1;
+            self.inbox.put(match compressed {
+                Some(compressed) => Input::Machine(group, MachineReport::CompressedChunk { upload, chunk, compressed }),
+                None => Input::Event(Event::Machine(group, MachineEvent::SnapshotChunk { upload, chunk })),
+            });
+            Ok(())
+        });
+        match written {
+            Err(_) if is_abandoned => None,
+            written => Some(written),
+        }
+    }
+
+    fn report(&self, event: MachineEvent) {
+        self.inbox.event(Event::Machine(self.group, event));
+    }
+}
+
+pub(super) fn report_failure(inbox: &Inbox, group: GroupNumber, upload: u64, error: &MachineError) {
+    if error.is_unreadable() {
+        inbox.put(Input::Machine(group, MachineReport::Corrupt(error.to_string())));
+    }
+    inbox.event(Event::Machine(group, MachineEvent::SnapshotFailed { upload, message: error.to_string() }));
+}

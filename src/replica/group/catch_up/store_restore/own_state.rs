@@ -1,0 +1,77 @@
+//! Decides whether a restore may continue from the replica's own state.
+//!
+//! I4: entries may only be added to a state of the same history, and a rollback of ZooKeeper can have begun another. A
+//! state records only its index. But a hash covers all earlier entries, so any position at or beyond that index will do,
+//! if this node recorded it before the state got there. A restore therefore records where each extent ends (I20).
+
+use bequest_recovery::catalog::{Catalog, Extent};
+use bequest_recovery::entry::Position;
+use bequest_recovery::planted;
+use bequest_recovery::reader::Tail;
+
+use super::history;
+use crate::replica::group::shared::Shared;
+
+/// What is known about the last entry that the state machine has received.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum OwnState {
+    /// ZooKeeper had this position, so another hash at its index proves a rollback.
+    Verified(Position),
+    /// The local log has this position, but may have lost the write that replaced it. Another hash proves nothing.
+    Logged(Position),
+    /// The state precedes a position that ZooKeeper had. If that is inside an extent, the extent must be read first.
+    Covered { index: u64, proof: Option<Extent> },
+}
+
+impl OwnState {
+    /// Returns `None` if nothing can show that the state lies on the history of the catalog.
+    pub(super) fn find(shared: &Shared, catalog: &Catalog, tail: &Tail) -> Option<Self> {
+        let index = shared.apply.baseline();
+        let state = match Self::from_records(shared, index)? {
+            Self::Covered { .. } => Self::Covered { index, proof: proof(shared, catalog, index) },
+            state => state,
+        };
+        // A state before the tail is compared with the first pack.
+        let hash = match index.checked_sub(tail.base.index) {
+            None => return Some(state),
+            Some(0) => tail.base.hash,
+            Some(offset) => tail.entries.get(offset as usize - 1)?.1,
+        };
+        match state {
+            Self::Verified(position) | Self::Logged(position) => (hash == position.hash).then_some(state),
+            Self::Covered { .. } => Some(state),
+        }
+    }
+
+    fn from_records(shared: &Shared, index: u64) -> Option<Self> {
+        if let Some(position) = shared.apply.replayed() {
+            return Some(Self::Verified(position));
+        }
+        let logged = shared.log.stored().and_then(|local| local.entries.position(index));
+        match logged {
+            Some(position) if index <= shared.log.verified().index => Some(Self::Verified(position)),
+            _ if planted!(RestartForgetsTheCatchUp) => None,
+            _ if (1..=shared.log.furthest_seen().index).contains(&index) => Some(Self::Covered { index, proof: None }),
+            Some(position) if !shared.hints.is_stale_entry(index) => Some(Self::Logged(position)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn index(self) -> u64 {
+        match self {
+            Self::Verified(position) | Self::Logged(position) => position.index,
+            Self::Covered { index, .. } => index,
+        }
+    }
+}
+
+/// The extent that holds the recorded position, unless the read pass or the catalog has already confirmed a position
+/// at or beyond `index`.
+fn proof(shared: &Shared, catalog: &Catalog, index: u64) -> Option<Extent> {
+    let is_confirmed =
+        |extent: &Extent| extent.end.index >= index && history::seen_at(shared, extent.end.index).is_some();
+    if catalog.extents().any(is_confirmed) || planted!(CoveredStateNeedsNoProof) {
+        return None;
+    }
+    catalog.logs_after(shared.log.furthest_seen().index)?.first().copied()
+}

@@ -1,0 +1,87 @@
+//! Restrains one group's moves by placement, so that they do not repeat or undo transfers with other causes.
+
+use std::time::Duration;
+
+use bequest_recovery::backoff::Backoff;
+
+use super::condition::Cause;
+use crate::replica::context::Context;
+use crate::replica::event::{Incarnation, NodeId, Now};
+use crate::replica::message::TransferRequest;
+
+/// How long a leadership stays where an operator, an application or a local fault has moved it.
+const GRACE: Duration = Duration::from_secs(300);
+/// The shortest time between two of this node's transfers. It doubles while they recur within four times that.
+const BACK_OFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
+
+/// The last transfer that this node has made for placement.
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    at: Now,
+    version: i32,
+    back_off: Duration,
+}
+
+/// The last transfer to this node, for any cause.
+#[derive(Clone, Copy, Debug)]
+struct Received {
+    at: Now,
+    version: i32,
+    from: NodeId,
+    incarnation: Option<Incarnation>,
+    is_placement: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PlacementHistory {
+    sent: Option<Sent>,
+    received: Option<Received>,
+    stalled_at: Option<Now>,
+}
+
+impl PlacementHistory {
+    /// Records that this node's leadership has ended while its disk or state machine hung.
+    pub(crate) fn stalled(&mut self, now: Now) {
+        self.stalled_at = Some(now);
+    }
+
+    pub(crate) fn may_request(&self, now: Now) -> bool {
+        self.stalled_at.is_none_or(|at| now.since(at) >= GRACE)
+    }
+
+    /// Records a transfer of the ballot with this version, unless it is too early for one. Returns whether it did.
+    pub(crate) fn try_transfer(&mut self, cx: &Context<'_>, version: i32) -> bool {
+        // A leader that transferred because it was shutting down has lost its link, and may have the group back.
+        let is_in_grace = |received: Received| {
+            !received.is_placement
+                && cx.now.since(received.at) < GRACE
+                && cx.facts.link(received.from) == received.incarnation
+        };
+        if self.received.is_some_and(is_in_grace) || self.sent.is_some_and(|sent| cx.now < sent.at + sent.back_off) {
+            return false;
+        }
+        let recent = self.sent.filter(|sent| cx.now < sent.at + sent.back_off * 4);
+        let back_off = recent.map_or(BACK_OFF.min, |sent| BACK_OFF.after(sent.back_off));
+        self.sent = Some(Sent { at: cx.now, version, back_off });
+        true
+    }
+
+    /// Whether this node transfers the ballot with this version for placement.
+    pub(crate) fn is_transferring(&self, version: i32) -> bool {
+        self.sent.is_some_and(|sent| sent.version == version)
+    }
+
+    pub(crate) fn asked_to_lead(&mut self, cx: &Context<'_>, from: NodeId, request: &TransferRequest) {
+        let TransferRequest { version, is_placement, .. } = *request;
+        let incarnation = cx.facts.peers.get(&from).and_then(|peer| peer.known);
+        self.received = Some(Received { at: cx.now, version, from, incarnation, is_placement });
+    }
+
+    /// Tells a transfer for latency from other transfers. `version` is that of the ballot to be sealed.
+    pub(crate) fn refine(&self, cx: &Context<'_>, cause: Cause, version: i32) -> Cause {
+        match self.received.filter(|_| !cx.facts.spreads_leaders) {
+            Some(last) if cause == Cause::HandOver && last.version == version && last.is_placement => Cause::Nearer,
+            _ => cause,
+        }
+    }
+}

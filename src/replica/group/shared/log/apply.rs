@@ -1,0 +1,180 @@
+//! How far the state machine has come, and whether the application lets this node lead.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bequest_recovery::entry::Position;
+use bequest_recovery::record::SnapshotName;
+
+use crate::replica::context::Context;
+use crate::state_machine::version::FIRST_VERSION;
+
+#[derive(Debug)]
+pub(crate) struct ApplyProgress {
+    baseline: u64,
+    applied: u64,
+    /// How far a restore from the snapshot store has last brought the state.
+    replayed: Option<Position>,
+    ready_to_lead: bool,
+    is_candidate: bool,
+    uses_time: bool,
+    time_to_deadline: Option<Duration>,
+    supported_versions: RangeInclusive<u32>,
+    version: u32,
+    /// The last restored snapshot, or one at index 0.
+    last_restored: SnapshotName,
+    /// The state was not empty at the join.
+    was_recovered: bool,
+    /// The end of the log that the last catch-up has read.
+    replay_end: u64,
+    /// The time that a replay since the last snapshot would take, beyond that of ordinary entries.
+    work: Duration,
+    state_bytes: Option<u64>,
+}
+
+impl ApplyProgress {
+    pub(crate) fn new(recovered: u64) -> Self {
+        Self {
+            baseline: recovered,
+            applied: recovered,
+            replayed: None,
+            ready_to_lead: true,
+            is_candidate: true,
+            uses_time: false,
+            time_to_deadline: None,
+            supported_versions: FIRST_VERSION..=FIRST_VERSION,
+            version: FIRST_VERSION,
+            last_restored: SnapshotName::default(),
+            was_recovered: recovered > 0,
+            replay_end: 0,
+            work: Duration::ZERO,
+            state_bytes: None,
+        }
+    }
+
+    /// The last index that the state machine has reported as applied.
+    pub(crate) fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// The last index that reached the state machine without raft-rs: by recovery, a restore or an early replay.
+    pub(crate) fn baseline(&self) -> u64 {
+        self.baseline
+    }
+
+    pub(crate) fn ready_to_lead(&self) -> bool {
+        self.ready_to_lead && self.is_candidate
+    }
+
+    pub(crate) fn is_candidate(&self) -> bool {
+        self.is_candidate
+    }
+
+    pub(crate) fn set_candidate(&mut self, is_candidate: bool) {
+        self.is_candidate = is_candidate;
+    }
+
+    pub(crate) fn uses_time(&self) -> bool {
+        self.uses_time
+    }
+
+    pub(crate) fn use_time(&mut self) {
+        self.uses_time = true;
+    }
+
+    /// The group time from the last applied entry to the state machine's next deadline.
+    pub(crate) fn time_to_deadline(&self) -> Option<Duration> {
+        self.time_to_deadline
+    }
+
+    pub(crate) fn set_time_to_deadline(&mut self, remaining: Option<Duration>) {
+        self.time_to_deadline = remaining;
+    }
+
+    pub(crate) fn supported_versions(&self) -> &RangeInclusive<u32> {
+        &self.supported_versions
+    }
+
+    pub(crate) fn set_supported_versions(&mut self, versions: RangeInclusive<u32>) {
+        self.supported_versions = versions;
+    }
+
+    pub(crate) fn version(&self) -> u32 {
+        self.version
+    }
+
+    pub(crate) fn set_version(&mut self, version: u32) {
+        self.version = version;
+    }
+
+    pub(crate) fn machine_would_lead(&self) -> bool {
+        self.ready_to_lead
+    }
+
+    pub(crate) fn set_replay_end(&mut self, cx: &Context<'_>, index: u64) {
+        self.replay_end = if cx.facts.sends_reports { index } else { 0 };
+    }
+
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.applied < self.replay_end
+    }
+
+    pub(crate) fn worked(&mut self, time: Duration, state_bytes: Option<u64>) {
+        self.work = self.work.saturating_add(time);
+        self.state_bytes = state_bytes;
+    }
+
+    pub(crate) fn work(&self) -> Duration {
+        self.work
+    }
+
+    /// A snapshot covers the work so far.
+    pub(crate) fn clear_work(&mut self) {
+        self.work = Duration::ZERO;
+    }
+
+    /// The size that the state machine reports, or 0.
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.state_bytes.unwrap_or(0)
+    }
+
+    /// The size that the state machine reports, if it does.
+    pub(crate) fn reported_bytes(&self) -> Option<u64> {
+        self.state_bytes
+    }
+
+    pub(crate) fn was_recovered(&self) -> bool {
+        self.was_recovered
+    }
+
+    pub(crate) fn last_restored(&self) -> SnapshotName {
+        self.last_restored
+    }
+
+    /// Records a report of the state machine. Returns whether it has just become ready to lead.
+    pub(crate) fn update(&mut self, index: u64, ready_to_lead: bool) -> bool {
+        self.applied = self.applied.max(index);
+        !std::mem::replace(&mut self.ready_to_lead, ready_to_lead) && ready_to_lead
+    }
+
+    pub(crate) fn advance_baseline(&mut self, index: u64) {
+        self.baseline = index;
+    }
+
+    /// Records that the state machine has received everything up to `position` from the snapshot store.
+    pub(crate) fn replayed_to(&mut self, position: Position) {
+        self.baseline = position.index;
+        self.replayed = Some(position);
+    }
+
+    /// The position of the baseline, if a restore from the snapshot store has set it.
+    pub(crate) fn replayed(&self) -> Option<Position> {
+        self.replayed.filter(|position| position.index == self.baseline)
+    }
+
+    pub(crate) fn restored(&mut self, snapshot: SnapshotName) {
+        self.baseline = snapshot.index;
+        self.applied = snapshot.index;
+        self.last_restored = snapshot;
+    }
+}

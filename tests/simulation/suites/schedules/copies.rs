@@ -1,0 +1,303 @@
+//! Deaths during copies that take long (I19, I20), and snapshots that do not keep up with the log.
+
+use std::time::Duration;
+
+use bequest::replica::input::MachineReport;
+use bequest::{GroupError, ReasonCode};
+use bequest_recovery::catalog::Catalog;
+use bequest_recovery::store::Request;
+
+use super::store::STORED;
+use super::{stage, Stage};
+use crate::environment::store::is_probe;
+use crate::faults::crash::Termination;
+use crate::faults::mix::{delay, Mix, MILLI};
+
+/// A restore takes over 15 s.
+const SLOW: Mix = Mix { copy_step: Some(delay(400 * MILLI, 400 * MILLI)), ..STORED };
+const SLOW_WITHOUT_STORE: Mix = Mix { store: None, ..SLOW };
+
+impl Stage {
+    /// Leaves n1 leading and n2 following, with two snapshots. Copies are fast until they are turned slow.
+    fn start_with_snapshots(&mut self) {
+        self.0.copies.are_fast = true;
+        self.play("start n1; until n1 leads; start n2; until n2 follows");
+        self.publish(1, 4);
+        self.play("pass 100ms");
+    }
+
+    /// Leaves n2 paused, and so far behind that it needs a slow restore.
+    fn leave_follower_behind(&mut self) {
+        self.start_with_snapshots();
+        self.play("hold n2 messages; pause n2");
+        self.publish(1, 40);
+        self.0.held.clear();
+        self.play("pass 100ms");
+        self.0.copies.are_fast = false;
+    }
+
+    /// Stops n1 with its whole state, and lets n2 take the ballot.
+    fn stop_and_let_seal(&mut self) {
+        self.0.terminate(self.pid(1), Termination::Exit);
+        self.play("continue n2; until n2 succeeds; pass 1s");
+    }
+
+    fn state_index(&self, node: u64) -> u64 {
+        self.process(node).replicas[0].machine.applied()
+    }
+
+    /// Stops n2 while it replays the log that it has missed. Returns the index of its state.
+    fn interrupt_catch_up(&mut self, is_empty: bool) -> u64 {
+        self.0.copies.are_fast = false;
+        self.play(if is_empty { "wipe n2; start n2" } else { "start n2" });
+        let first = self.state_index(2).max(self.catalog().snapshot().end.index);
+        self.until("it has applied some packs", |stage| stage.state_index(2) > first + 10);
+        self.play("pass 5ms");
+        let reached = self.state_index(2);
+        assert!(reached < self.catalog().end().index, "the catch-up has already ended");
+        self.0.terminate(self.pid(2), Termination::Exit);
+        reached
+    }
+
+    /// Leaves n2 down, and much log after the newest snapshot.
+    fn miss_much_log(&mut self) {
+        self.start_with_snapshots();
+        self.kill_follower_with_verified_state();
+        self.hold_snapshots(1);
+        self.publish(1, 40);
+    }
+
+    fn finish(&mut self) {
+        self.0.copies.are_fast = true;
+        self.must_recover();
+    }
+}
+
+pub fn a_restoring_candidate_gives_way_to_a_node_with_the_state() {
+    for (mix, link) in [(&SLOW, "pass 1ms"), (&SLOW, "cut n1 n2"), (&SLOW_WITHOUT_STORE, "pass 1ms")] {
+        stage(mix, |stage| {
+            stage.leave_follower_behind();
+            stage.stop_and_let_seal();
+            let acknowledged = stage.count("acknowledged");
+            stage.play(&format!("{link}; start n1; pass 1s; propose n1; pass 100ms"));
+            assert_eq!(stage.count("acknowledged"), acknowledged + 1, "I19: {}", stage.0.describe());
+            let term = stage.term();
+            stage.play("pass 40s");
+            assert_eq!(stage.term(), term, "the leader was deposed again");
+            stage.finish();
+        });
+    }
+}
+
+pub fn a_reported_state_waits_for_a_restoring_candidate() {
+    stage(&SLOW, |stage| {
+        stage.leave_follower_behind();
+        stage.0.report_corruption(stage.pid(1), 0);
+        stage.stop_and_let_seal();
+        let term = stage.term();
+        stage.play("start n1; pass 3s");
+        assert_eq!(stage.term(), term, "a reported state has taken the ballot: {}", stage.0.describe());
+        stage.play("until n2 leads");
+    });
+}
+
+/// The state machine's work shows no progress, however long it takes. If it hangs, another empty node takes over.
+pub fn only_a_sound_node_replaces_a_candidate_whose_state_machine_is_slow() {
+    for mix in [&SLOW, &SLOW_WITHOUT_STORE] {
+        stage(mix, |stage| {
+            stage.leave_follower_behind();
+            stage.0.report_corruption(stage.pid(1), 0);
+            stage.play("hold n2 machine");
+            stage.stop_and_let_seal();
+            let term = stage.term();
+            stage.play("start n1; pass 15s");
+            assert_eq!(stage.term(), term, "a reported state has taken the ballot: {}", stage.0.describe());
+        });
+        stage(mix, |stage| {
+            stage.leave_follower_behind();
+            stage.play("hold n2 machine");
+            stage.stop_and_let_seal();
+            stage.0.copies.are_fast = true;
+            stage.play("wipe n1; start n1; until n1 leads");
+        });
+    }
+}
+
+pub fn two_empty_nodes_do_not_depose_each_other() {
+    for mix in [&SLOW, &SLOW_WITHOUT_STORE] {
+        stage(mix, |stage| {
+            stage.start_with_snapshots();
+            stage.0.copies.are_fast = false;
+            let term = stage.term();
+            stage.play("kill n1 n2; wipe n1 n2; start n1 n2; pass 6s");
+            let restoring = [1, 2].into_iter().filter(|node| stage.process(*node).replicas[0].machine.restoring());
+            assert!(restoring.count() == 2 || mix.store.is_none(), "a node waits for the other's download");
+            stage.until("a node leads", |stage| stage.0.leader().is_some());
+            assert!(stage.term() <= term + 2, "{}", stage.0.describe());
+            stage.finish();
+        });
+    }
+}
+
+/// The leader goes on meanwhile, so the extent that the follower has recorded may have grown.
+pub fn an_interrupted_catch_up_continues_from_its_state() {
+    for is_empty in [false, true] {
+        stage(&SLOW, |stage| {
+            stage.miss_much_log();
+            stage.interrupt_catch_up(is_empty);
+            let restores = stage.count("restore finished");
+            stage.0.copies.are_fast = true;
+            stage.publish(1, 3);
+            stage.play("start n2");
+            stage.until("it has caught up", |stage| stage.has_caught_up(2));
+            assert_eq!(stage.count("restore finished"), restores, "I20: it has restored a snapshot");
+            stage.finish();
+        });
+    }
+}
+
+/// ZooKeeper is rolled back behind the state that n2 has reached, and n1 writes another history far beyond it.
+pub fn an_interrupted_catch_up_is_not_continued_in_another_history() {
+    for filler in 0..3 {
+        stage(&SLOW, |stage| {
+            stage.start_with_snapshots();
+            stage.kill_follower_with_verified_state();
+            stage.hold_snapshots(1);
+            stage.publish(1, 3);
+            let backup = stage.0.zoo.backup();
+            let forked = stage.end();
+            stage.publish(1, 40);
+            let reached = stage.interrupt_catch_up(false);
+            assert!(reached > forked, "n2 has applied nothing that is lost");
+            let known = stage.end();
+            stage.0.copies.are_fast = true;
+            stage.play("kill n1; wipe n1");
+            stage.0.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[forked]);
+            stage.play("start n1; until n1 leads");
+            stage.hold_snapshots(1);
+            // The extents of the new history end at other indexes.
+            (0..filler).for_each(|_| stage.play("propose n1"));
+            stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| stage.status(1).last > known + 40);
+            stage.play("pass 100ms; start n2; pass 5s");
+            assert_eq!(stage.state_index(2), reached, "I4: entries of another history were applied");
+            assert!(matches!(stage.0.stops[..], [(_, GroupError::WentBackwards { .. })]), "{:?}", stage.0.stops);
+        });
+    }
+}
+
+/// A commit index alone is not written to the disk, so a leader that stops has applied more than its log shows.
+pub fn a_state_ahead_of_its_commit_index_is_continued() {
+    stage(&SLOW, |stage| {
+        stage.start_with_snapshots();
+        stage.0.terminate(stage.pid(1), Termination::Exit);
+        stage.play("until n2 leads");
+        stage.hold_snapshots(2);
+        stage.publish(2, 6);
+        let restores = stage.count("restore finished");
+        stage.play("start n1");
+        stage.until("it has caught up", |stage| stage.has_caught_up(1));
+        assert_eq!(stage.count("restore finished"), restores, "I20: it has restored a snapshot");
+        stage.finish();
+    });
+}
+
+pub fn snapshots_that_failovers_cut_short_are_reported() {
+    stage(&STORED, |stage| {
+        stage.start_with_store();
+        let snapshot = *stage.catalog().snapshot();
+        let mut codes = Vec::new();
+        for (leader, next) in [(1, 2), (2, 1), (1, 2)] {
+            stage.hold_snapshots(leader);
+            stage.publish(leader, 8);
+            codes.push(stage.reason_code(leader));
+            stage.hold_snapshots(next);
+            stage.play(&format!("kill n{leader}; until n{next} leads; start n{leader}; until n{leader} follows"));
+        }
+        stage.play("pass 100ms");
+        codes.push(stage.reason_code(2));
+        let [ok, failing] = [ReasonCode::Ok, ReasonCode::SnapshotFailing].map(Some);
+        assert_eq!(codes, [ok, ok, failing, failing], "{}", stage.0.describe());
+        assert_eq!(*stage.catalog().snapshot(), snapshot);
+        // It ends without a further write, and causes no transfer.
+        let term = stage.term();
+        stage.play("pass 20s");
+        stage.0.release_store();
+        stage.until("the report ends", |stage| stage.reason_code(2) == ok);
+        assert_ne!(*stage.catalog().snapshot(), snapshot);
+        assert_eq!(stage.term(), term);
+        stage.must_be_reborn();
+    });
+}
+
+/// No leader publishes anything, so the catalog shows nothing.
+pub fn offloads_that_failovers_cut_short_are_reported() {
+    const LONG_WAL: Mix = Mix { wal_segments: 200, ..STORED };
+    stage(&LONG_WAL, |stage| {
+        stage.start_with_store();
+        let hold_uploads = |stage: &mut Stage, node| {
+            stage.0.store.hold(stage.pid(node), |request| matches!(request, Request::Put(..)) && !is_probe(request));
+        };
+        let mut codes = Vec::new();
+        for (leader, next) in [(1, 2), (2, 1), (1, 2)] {
+            hold_uploads(stage, leader);
+            (0..20).for_each(|_| stage.play(&format!("propose n{leader}; pass 10ms")));
+            codes.push(stage.reason_code(leader));
+            hold_uploads(stage, next);
+            stage.play(&format!("kill n{leader}; until n{next} leads; start n{leader}; until n{leader} follows"));
+        }
+        let [ok, failing] = [ReasonCode::Ok, ReasonCode::SnapshotFailing].map(Some);
+        assert_eq!(codes, [ok, ok, failing], "{}", stage.0.describe());
+        stage.0.release_store();
+        stage.until("the report ends", |stage| stage.reason_code(2) == ok);
+        stage.must_be_reborn();
+    });
+}
+
+/// The snapshot that would shorten the catalog is stuck, and then its leader may die too.
+pub fn a_full_catalog_recovers() {
+    const LOGS_MAX: usize = 8;
+    const SMALL_CATALOG: Mix = Mix { adjust: |_, options| options.log_extents_max = Some(LOGS_MAX), ..STORED };
+    for dies in [false, true] {
+        stage(&SMALL_CATALOG, |stage| {
+            stage.start_with_store();
+            stage.hold_snapshots(1);
+            let is_full = |catalog: Catalog| catalog.route(catalog.snapshot()).len() >= LOGS_MAX;
+            stage.write_until(1, "the catalog is full", |stage| is_full(stage.catalog()));
+            let catalog = stage.catalog();
+            let refused = stage.count("busy") + 200;
+            stage.write_until(1, "writes stay refused", |stage| stage.count("busy") > refused);
+            assert_eq!(stage.catalog(), catalog);
+            assert_eq!(stage.reason_code(1), Some(ReasonCode::SnapshotFailing));
+            let leader = if dies { 2 } else { 1 };
+            stage.play(if dies { "kill n1; until n2 leads" } else { "pass 1s" });
+            stage.0.release_store();
+            stage.play("pass 10s");
+            let busy = stage.count("busy");
+            stage.publish(leader, 5);
+            assert_eq!(stage.count("busy"), busy);
+            assert_ne!(stage.catalog().snapshot(), catalog.snapshot());
+            stage.must_be_reborn();
+        });
+    }
+}
+
+/// The state machine reports a tenth of its snapshots' size throughout, which must cause no further snapshots.
+pub fn a_state_that_has_shrunk_gets_a_snapshot() {
+    stage(&STORED, |stage| {
+        let resize = |stage: &mut Stage, bytes: usize| {
+            stage.0.replica_mut(stage.pid(1), 0).machine.ballast = vec![bytes / 100; 100];
+            stage.0.report_machine(stage.pid(1), 0, MachineReport::Worked(Duration::ZERO, Some(bytes as u64 / 10)));
+        };
+        stage.play("start n1; until n1 leads");
+        resize(stage, 200_000);
+        stage.write_until(1, "it has two snapshots", |stage| {
+            stage.0.groups[0].mirror.published().next().is_some_and(|catalog| catalog.snapshots.len() == 2)
+        });
+        let large = *stage.catalog().snapshot();
+        stage.publish(1, 10);
+        assert_eq!(*stage.catalog().snapshot(), large);
+        resize(stage, 2_000);
+        stage.publish(1, 10);
+        assert!(stage.catalog().bytes() < large.bytes / 10, "{:?}", stage.catalog());
+    });
+}
