@@ -73,7 +73,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: bequest
-          image: registry.example/bequest:0.1.6
+          image: registry.example/bequest:0.1.7
           args:
             - serve
             - --node=$(POD_INDEX)
