@@ -697,9 +697,10 @@ impl Replica {
         self.role.kind() == Role::Follower && self.shared.awaits_new_leader(cx)
     }
 
-    /// Whether a corruption report has yet to reach ZooKeeper, and can. The peers learn of it only there.
+    /// Whether a corruption report or its end has yet to reach ZooKeeper, and can. The peers learn of a report only
+    /// there. Without its end, the next start would hold the report against the rebuilt state.
     pub(crate) fn awaits_stored_report(&self, cx: &Context<'_>) -> bool {
-        self.shared.rebuild.report().is_some() && !self.shared.notes.are_stored() && cx.facts.usable()
+        self.shared.rebuild.was_reported() && !self.shared.notes.are_stored() && cx.facts.usable()
     }
 
     /// Whether a forwarded write has an open outcome, and a leader that can decide it is linked and sends heartbeats.

@@ -11,8 +11,8 @@ use crate::replica::group::Replica;
 
 /// How long to wait for the new leaders to serve. Exiting uses disk and CPU, which they may share with this node.
 const LINGER: Duration = Duration::from_millis(300);
-/// How long to wait for the outcome of forwarded writes, and for ZooKeeper to store a corruption report. The driver's
-/// limit for the whole shutdown is longer.
+/// How long to wait for the outcome of forwarded writes, and for ZooKeeper to store a corruption report or its end.
+/// The driver's limit for the whole shutdown is longer.
 const DRAIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -447,6 +447,7 @@ impl World {
             Effect::ShutDown => {
                 assert!(process.shutting_down, "{pid:?} shuts down unasked");
                 self.counts.one("shut down cleanly");
+                self.finish_report_removals(pid);
                 self.terminate(pid, Termination::Exit);
                 self.schedule_restart(pid);
             }

@@ -41,6 +41,23 @@ impl World {
         }
     }
 
+    /// The disk thread works off its queue before a graceful exit.
+    pub fn finish_report_removals(&mut self, pid: Pid) {
+        let process = &self.processes[&pid];
+        let place = process.place;
+        let mut removals = Vec::new();
+        for (group, replica) in process.replicas.iter().enumerate() {
+            for job in &replica.writes {
+                if let DiskJob::EndReport(serial) = job {
+                    removals.push((group, *serial));
+                }
+            }
+        }
+        for (group, serial) in removals {
+            self.remove_report_file(place, group, serial);
+        }
+    }
+
     fn report_file(&self, place: Place, group: usize) -> Option<u64> {
         self.disks.get(&place)?.reports.get(&group).copied()
     }

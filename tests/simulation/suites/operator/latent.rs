@@ -308,6 +308,35 @@ fn a_report_just_before_an_exit_keeps_the_fault_from_the_sound_peer() {
     }
 }
 
+/// The follower stops as soon as its state has been replaced, and later returns without a peer that could rebuild it.
+#[test]
+fn a_graceful_stop_just_after_a_rebuild_leaves_no_report_against_the_sound_state() {
+    for mut operator in (0..12).map(Operator::new).filter(|operator| operator.world.durable) {
+        operator.start();
+        operator.act(Action::Remove, 3);
+        operator.recover();
+        operator.repeat("the transfer", |this| this.transfer(1), |this| this.world.leader() == this.pid(1));
+        let follower = operator.pid(2).expect("it runs");
+        operator.world.replica_mut(follower, 0).machine.corrupt_silently();
+        operator.write(1);
+        operator.until("node 2 has the fault", |this| this.is_corrupt(2));
+        operator.report(2);
+        let deadline = operator.world.now + RESUMES_WITHIN;
+        while operator.is_corrupt(2) || operator.replica(2).expect("it runs").role() != Role::Follower {
+            assert!(operator.world.now < deadline, "node 2 is not rebuilt: {}", operator.world.describe());
+            operator.pass(SECOND / 100_000);
+        }
+        operator.world.shut_down(follower);
+        operator.until("node 2 exits", |this| this.pid(2) != Some(follower));
+
+        operator.act(Action::Kill, 1);
+        operator.act(Action::Start, 2);
+        operator.pass(SETTLES_WITHIN);
+        assert!(!operator.is_reported(2), "{}", operator.world.describe());
+        fill(&mut operator, 2, "after the rebuild");
+    }
+}
+
 #[test]
 fn sound_states_outlive_faults_that_spread_before_their_report() {
     let outcomes = [

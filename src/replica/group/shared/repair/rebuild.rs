@@ -72,6 +72,8 @@ pub(crate) struct Rebuild {
     pub(crate) restoring: Option<Restoring>,
     /// The cause that the application has reported. No check of a copy can refute it.
     report: Option<String>,
+    /// There has been a report since the join, even if it has ended.
+    was_reported: bool,
     pub(crate) unnoted_report: Option<UnnotedReport>,
     /// The report has been repeated since the notes were last read.
     pub(crate) is_report_repeated: bool,
@@ -105,6 +107,7 @@ impl Rebuild {
     /// Takes the application's report. `status` describes it with its remedy.
     pub(crate) fn reported(&mut self, cause: String, status: String) {
         self.report = Some(cause);
+        self.was_reported = true;
         self.corruption = None;
         self.retry = None;
         self.transfer_retry = None;
@@ -113,6 +116,10 @@ impl Rebuild {
 
     pub(crate) fn report(&self) -> Option<&str> {
         self.report.as_deref()
+    }
+
+    pub(crate) fn was_reported(&self) -> bool {
+        self.was_reported
     }
 
     pub(crate) fn end_report(&mut self) {
