@@ -700,7 +700,7 @@ impl Replica {
     /// Whether a corruption report or its end has yet to reach ZooKeeper, and can. The peers learn of a report only
     /// there. Without its end, the next start would hold the report against the rebuilt state.
     pub(crate) fn awaits_stored_report(&self, cx: &Context<'_>) -> bool {
-        self.shared.rebuild.was_reported() && !self.shared.notes.are_stored() && cx.facts.usable()
+        self.shared.rebuild.has_had_report && !self.shared.notes.are_stored() && cx.facts.usable()
     }
 
     /// Whether a forwarded write has an open outcome, and a leader that can decide it is linked and sends heartbeats.

@@ -23,6 +23,7 @@ pub(super) fn found(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
     if shared.apply.was_recovered() {
         received(shared, cx, cause);
     } else if !planted!(EmptyStartDropsTheReport) {
+        shared.rebuild.has_had_report = true;
         shared.rebuild.unnoted_report = Some(UnnotedReport::OfLostState { cause: printable(cause) });
     }
 }

@@ -72,8 +72,8 @@ pub(crate) struct Rebuild {
     pub(crate) restoring: Option<Restoring>,
     /// The cause that the application has reported. No check of a copy can refute it.
     report: Option<String>,
-    /// There has been a report since the join, even if it has ended.
-    was_reported: bool,
+    /// This replica has dealt with a report, even if that has ended or was of a lost state.
+    pub(crate) has_had_report: bool,
     pub(crate) unnoted_report: Option<UnnotedReport>,
     /// The report has been repeated since the notes were last read.
     pub(crate) is_report_repeated: bool,
@@ -107,7 +107,7 @@ impl Rebuild {
     /// Takes the application's report. `status` describes it with its remedy.
     pub(crate) fn reported(&mut self, cause: String, status: String) {
         self.report = Some(cause);
-        self.was_reported = true;
+        self.has_had_report = true;
         self.corruption = None;
         self.retry = None;
         self.transfer_retry = None;
@@ -118,11 +118,8 @@ impl Rebuild {
         self.report.as_deref()
     }
 
-    pub(crate) fn was_reported(&self) -> bool {
-        self.was_reported
-    }
-
     pub(crate) fn end_report(&mut self) {
+        self.has_had_report = true;
         self.report = None;
         self.corruption = None;
     }
