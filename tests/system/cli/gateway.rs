@@ -6,6 +6,7 @@ mod relay;
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use bequest_harness::{Framing, Process, ProcessBuilder, Proxy};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -46,10 +47,13 @@ impl Gateway {
 
     /// Waits until a new connection reaches the node with this ID, and returns it.
     async fn connect_to(&self, id: u64) -> TestResult<TcpStream> {
-        get_until(self.address, "/status", |response| response.json()["node"] == id).await;
-        let mut stream = TcpStream::connect(self.address).await?;
-        assert_is_open(&mut stream).await;
-        Ok(stream)
+        let connect = async || -> TestResult<TcpStream> {
+            let mut stream = TcpStream::connect(self.address).await?;
+            let status = tokio::time::timeout(Duration::from_secs(5), status_on(&mut stream)).await??;
+            require(&status["node"], |node| **node == id)?;
+            Ok(stream)
+        };
+        Ok(eventually(&format!("a connection to node {id}"), connect).await)
     }
 
     fn assert_closed_nothing(&self) -> TestResult {
@@ -58,6 +62,19 @@ impl Gateway {
         assert!(!log.contains(CLOSING), "{log}");
         Ok(())
     }
+}
+
+/// Asks on this very connection, because the gateway sends the next one elsewhere if the node stalls.
+async fn status_on(stream: &mut TcpStream) -> TestResult<serde_json::Value> {
+    stream.write_all(b"GET /status HTTP/1.1\r\nHost: node\r\n\r\n").await?;
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(stream.read_u8().await?.to_ascii_lowercase().into());
+    }
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).ok_or("no length")?;
+    let mut body = vec![0; length.parse()?];
+    stream.read_exact(&mut body).await?;
+    Ok(serde_json::from_slice(&body)?)
 }
 
 async fn assert_is_open(stream: &mut TcpStream) {
