@@ -26,6 +26,8 @@ jobs:
           persist-credentials: false
           # The steps `upgrade` and `api` build the released commits.
           fetch-depth: 0
+      # The container runs as root, but the runner's user owns the checkout.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # For the prebuilt RocksDB and the linters.
       - uses: mamba-org/setup-micromamba@v3
       - run: rustup component add clippy rustfmt
@@ -47,3 +49,6 @@ jobs:
         run: .ci/run
       - if: github.event_name == 'schedule'
         run: scripts/nightly --daily
+        env:
+          # The default size needs more disk than a hosted runner promises.
+          BEQUEST_SQLITE_MIB: 256

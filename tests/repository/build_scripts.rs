@@ -230,3 +230,24 @@ fn the_readmes_install_needs_no_cached_library_and_another_says_so() {
     assert!(host.script("cargo install", &[], 0).contains("at run time; set ROCKSDB_COMPILE=1"));
     assert_eq!(host.script("cargo install", &[("ROCKSDB_COMPILE", "1")], 0), "cargo lib=[unset] flags=[]\n");
 }
+
+#[test]
+fn a_tier_refuses_a_filter_instead_of_running_other_tests() {
+    let host = Host::new();
+    host.mock("suite-0", r#"echo "ran $*""#);
+    for arguments in ["quick suite-0 cli::", "rest suite-0 cli::", "rest suite-0 --skip=cli::"] {
+        let output = host.script(&format!("lib/run-tier {arguments}"), &[], 1);
+        assert!(output.starts_with("a tier takes no filter"), "{output}");
+    }
+    assert_eq!(host.script("lib/run-tier rest suite-0 --nocapture", &[], 0), "ran --nocapture\n");
+}
+
+#[test]
+fn each_mode_of_the_nightly_script_reads_its_further_arguments() {
+    let host = Host::new();
+    host.mock("date", "echo 1");
+    for mode in ["--sample", "--daily", "--release"] {
+        let output = host.script(&format!("nightly {mode} typo"), &[], 1);
+        assert!(output.contains("unknown step 'typo'"), "{output}");
+    }
+}
