@@ -98,6 +98,11 @@ impl Candidate {
         shared.observe_ballot(cx, self.failover.ballot().clone());
         // An even newer ballot may have been seen while the outcome was unknown.
         self.ballot_changed(shared, cx)?;
+        self.resign_if_stopping(shared, cx)
+    }
+
+    /// Acts on a stop that was requested during a seal or an installation, which cannot be cancelled.
+    fn resign_if_stopping(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
         if cx.facts.shutting_down || shared.is_leaving {
             self.hand_over(shared, cx)?;
         }
@@ -287,8 +292,10 @@ impl RoleState for Candidate {
 
     fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
         let Stage::Reading(catch_up) = &mut self.stage else { return STAY };
-        let restored = or_fail(catch_up.machine_event(shared, cx, event))?;
-        restored.map_or(STAY, |tail| self.replay_and_campaign(shared, cx, tail))
+        match or_fail(catch_up.machine_event(shared, cx, event))? {
+            Some(tail) => self.replay_and_campaign(shared, cx, tail),
+            None => self.resign_if_stopping(shared, cx),
+        }
     }
 
     fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {

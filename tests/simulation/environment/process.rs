@@ -64,6 +64,8 @@ pub struct Process {
     pub wake_serial: u64,
     /// The process is paused, and its events wait in `frozen`.
     pub paused: bool,
+    /// When its last pause ended.
+    pub resumed_at: Micros,
     pub frozen: Vec<SimEvent>,
     pub incarnation: Option<Incarnation>,
     pub zk_client: Client,
@@ -169,6 +171,7 @@ impl World {
             step_due: false,
             wake_serial: 0,
             paused: false,
+            resumed_at: 0,
             frozen: Vec::new(),
             incarnation: None,
             zk_client: Client::new(window, self.mix.shared),

@@ -146,6 +146,7 @@ impl World {
     pub fn resume(&mut self, pid: Pid) {
         let Some(process) = self.processes.get_mut(&pid).filter(|process| process.paused) else { return };
         process.paused = false;
+        process.resumed_at = self.now;
         let stood = process.clock.resume(self.now);
         process.zk_client.clock_stopped_for(stood);
         let frozen = std::mem::take(&mut process.frozen);

@@ -368,11 +368,14 @@ impl World {
 
     pub fn overdue(&mut self, pid: Pid) {
         let Some(process) = self.processes.get(&pid) else { return };
-        assert!(
-            process.paused || process.zk_client.connection.is_none(),
-            "liveness: {pid:?} was asked to shut down ten seconds ago and has not"
-        );
-        self.kill(pid, Termination::Exit);
+        if process.paused || process.zk_client.connection.is_none() {
+            self.kill(pid, Termination::Exit);
+            return;
+        }
+        // A process that was paused may only just have received the request.
+        let deadline = process.resumed_at + 10 * SECOND;
+        assert!(self.now < deadline, "liveness: {pid:?} was asked to shut down ten seconds ago and has not");
+        self.after(deadline - self.now, SimEvent::Overdue(pid));
     }
 
     pub fn end(&mut self, fault: LastingFault) {

@@ -88,6 +88,12 @@ fn slow_copies_delay_no_leader_and_are_not_repeated() {
     }
 }
 
+/// In this run, the request arrives while a candidate installs a snapshot, with much log still to replay.
+#[test]
+fn a_stop_during_an_installation_does_not_wait_for_the_replay() {
+    assert_eq!(with_slow_copies(267).run(false).failure, None);
+}
+
 #[test]
 #[ignore = "replays the run that BEQUEST_SEED names"]
 fn one_seed() {
