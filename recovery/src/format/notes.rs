@@ -71,6 +71,9 @@ pub struct Notes {
     /// The highest index that a reported state is known to have reached.
     #[prost(uint64, tag = "15")]
     reported_until: u64,
+    /// By node: the last snapshot that it has begun to install over a state that its application had not reported.
+    #[prost(btree_map = "uint64, uint64", tag = "16")]
+    installations: BTreeMap<u64, u64>,
 }
 
 /// An entry after which two replicas differ.

@@ -594,7 +594,7 @@ impl Replica {
             rate_caps: [caps.bytes_per_second, caps.transactions_per_second],
             marks: notes.marks(env.config.node),
             service: self.shared.service.view(env),
-            needs_report_file: reported_state::needs_file(&self.shared),
+            needs_report_file: reported_state::needs_file(&self.shared, env.config.node),
             safeguard: self.shared.rebuild.restoring.and_then(|restoring| restoring.safeguard),
             saves_at_stop: trust::saves_at_stop(&self.shared, env.config.node),
             store: self.store_status(),

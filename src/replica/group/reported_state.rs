@@ -2,7 +2,8 @@
 //!
 //! The application can see faults that no check of a copy finds, so its report needs no confirmation. The report ends
 //! when a snapshot with less doubt replaces the state, with a start on an empty state, or when an operator accepts the state.
-//! If the replica has taken the fault over from a snapshot, only a snapshot without doubt ends its report.
+//! If the replica has taken the fault over from a snapshot, only a snapshot without doubt ends its report. The same holds
+//! if a crash has undone a restore, because the report may concern the restored state and not the one that is back.
 //!
 //! However it ends, the report's file stays until the notes have put this node's snapshots in doubt (I16).
 
@@ -11,6 +12,7 @@ use bequest_recovery::unstable::Trust;
 
 use super::shared::{Change, Shared, UnnotedReport, CAUSE_CHARS_MAX};
 use crate::replica::context::Context;
+use crate::replica::event::NodeId;
 
 /// Takes the application's report against the present state.
 pub(super) fn received(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
@@ -29,8 +31,10 @@ pub(super) fn found(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
 }
 
 /// Whether a crash would lose a report or its consequences, if there were no file.
-pub(super) fn needs_file(shared: &Shared) -> bool {
-    shared.rebuild.report().is_some() || shared.rebuild.unnoted_report.is_some() || !shared.notes.are_stored()
+pub(super) fn needs_file(shared: &Shared, own: NodeId) -> bool {
+    // The file would turn a warning back into the application's report.
+    let is_open = shared.rebuild.report().is_some_and(|cause| !is_the_warning(shared, own, cause));
+    is_open || shared.rebuild.unnoted_report.is_some() || !shared.notes.are_stored()
 }
 
 fn printable(cause: &str) -> String {
@@ -39,13 +43,13 @@ fn printable(cause: &str) -> String {
 
 /// Takes a report. A repetition counts only if an operator has accepted the state, which the notes may not show yet.
 fn report(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
-    if shared.rebuild.report().is_some() && !is_only_a_warning(shared, cx) {
+    if shared.rebuild.report().is_some() && !is_only_a_warning(shared, cx.config.node) {
         shared.rebuild.is_report_repeated = true;
         return shared.notes.refresh();
     }
     let cause = printable(cause);
     let node = cx.config.node.0;
-    let is_warning = is_only_a_warning(shared, cx) && shared.notes.get().report(node) == Some(&cause);
+    let is_warning = is_the_warning(shared, cx.config.node, &cause);
     let withholds = if is_warning { "" } else { "takes no snapshots, and " };
     let status = format!(
         "the state is corrupt: {cause}; it {withholds}is rebuilt once a sound node can lead. If there is \
@@ -59,7 +63,12 @@ fn report(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
 /// Makes the replica and the notes agree. Returns the cause if the report was new to either.
 pub(super) fn reconcile(shared: &mut Shared, cx: &mut Context<'_>) -> Option<String> {
     let of_lost_state = doubt_snapshots(shared, cx);
-    reconcile_present_state(shared, cx).or(of_lost_state)
+    let of_present_state = reconcile_present_state(shared, cx);
+    let has_state_from_disk = shared.apply.was_recovered() && shared.rebuild.restoring.is_none();
+    if has_state_from_disk && shared.rebuild.report().is_some() {
+        shared.note(cx, Change::Started { applied: shared.apply.applied().max(shared.apply.baseline()) });
+    }
+    of_present_state.or(of_lost_state)
 }
 
 /// Puts this node's snapshots in doubt, whatever becomes of the report itself. Returns the cause if the state is lost.
@@ -101,7 +110,7 @@ fn reconcile_present_state(shared: &mut Shared, cx: &mut Context<'_>) -> Option<
         }
         (noted, Some(cause))
             if shared.notes.are_known(cx)
-                && noted.is_none_or(|noted| noted != cause && is_only_a_warning(shared, cx)) =>
+                && noted.is_none_or(|noted| noted != cause && is_only_a_warning(shared, cx.config.node)) =>
         {
             let cause = cause.to_owned();
             shared.note(cx, Change::Reported { cause: cause.clone(), index });
@@ -116,17 +125,21 @@ fn reconcile_present_state(shared: &mut Shared, cx: &mut Context<'_>) -> Option<
 pub(super) fn restored(shared: &mut Shared, cx: &mut Context<'_>) {
     match shared.notes.get().report(cx.config.node.0).map(str::to_owned) {
         None => shared.rebuild.end_report(),
-        Some(cause) if is_only_a_warning(shared, cx) => report(shared, cx, &cause),
+        Some(cause) if is_only_a_warning(shared, cx.config.node) => report(shared, cx, &cause),
         Some(_) => {}
     }
 }
 
 /// Whether this replica has taken over a snapshot that was recovered, but not reported. Its state is then as good as its
 /// peers', so it is published. A report of its own application replaces that warning.
-fn is_only_a_warning(shared: &Shared, cx: &Context<'_>) -> bool {
+fn is_only_a_warning(shared: &Shared, own: NodeId) -> bool {
     let notes = shared.notes.get();
-    let node = cx.config.node.0;
-    notes.has_taken_over(node) && !notes.state_doubt(node).is_reported
+    notes.has_taken_over(own.0) && !notes.state_doubt(own.0).is_reported
+}
+
+/// Whether `cause` is the text of that warning, and not a new report.
+fn is_the_warning(shared: &Shared, own: NodeId, cause: &str) -> bool {
+    is_only_a_warning(shared, own) && shared.notes.get().report(own.0) == Some(cause)
 }
 
 fn end(shared: &mut Shared, cx: &mut Context<'_>) {

@@ -159,10 +159,19 @@ pub(super) fn may_install(shared: &mut Shared, cx: &mut Context<'_>) -> Verdict 
         return Verdict::StartOver;
     }
     announce(shared, cx, replacement);
+    announce_installation(shared, cx, replacement);
     if shared.notes.has_unstored_origins() {
         Verdict::Wait
     } else {
         Verdict::Install
+    }
+}
+
+/// A crash can bring the old state back. The next start must then know that a report may concern the new one.
+fn announce_installation(shared: &mut Shared, cx: &mut Context<'_>, replacement: Replacement) {
+    let is_known_corrupt = is_reported(shared, cx) && !shared.notes.get().has_taken_over(cx.config.node.0);
+    if replacement.applied > 0 && !is_known_corrupt && !shared.notes.are_corrupt() {
+        shared.note(cx, Change::Installing { index: replacement.snapshot.index });
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) struct Corruption {
     /// An operator has overruled the report. Removing it would not say that, since older releases drop the field too.
     #[prost(bool, tag = "3")]
     is_accepted: bool,
-    /// No application has made this report: a snapshot with this doubt has replaced a state with less.
+    /// The node's own state may have been sound: a snapshot has brought this doubt.
     #[prost(message, optional, tag = "4")]
     taken_over: Option<Doubt>,
 }
@@ -108,6 +108,15 @@ pub trait Trust {
     /// A report from [`take_over`](Self::take_over) ends only if the snapshot has no doubt at all. That restore may
     /// never have happened, so this snapshot may be the one that replaces the sound state.
     fn relieve(&mut self, node: u64, snapshot: SnapshotName);
+
+    /// Records that `node` is about to install the snapshot at `index`.
+    fn add_installation(&mut self, node: u64, index: u64);
+
+    /// Records that `node` has started with a state at `applied`.
+    ///
+    /// If that state precedes the node's last installation, its application may have reported the installed one. The
+    /// report then gets this `cause`, and counts as one from [`take_over`](Self::take_over).
+    fn started_at(&mut self, node: u64, applied: u64, cause: &str);
 }
 
 impl Trust for Notes {
@@ -207,6 +216,20 @@ impl Trust for Notes {
             set_recovered_from(self, node, doubt.recovered_from);
             let floor = self.rebuilt.entry(node).or_default();
             *floor = snapshot.index.max(*floor);
+        }
+    }
+
+    fn add_installation(&mut self, node: u64, index: u64) {
+        let last = self.installations.entry(node).or_default();
+        *last = index.max(*last);
+    }
+
+    fn started_at(&mut self, node: u64, applied: u64, cause: &str) {
+        let is_earlier_state = self.installations.get(&node).is_some_and(|index| applied < *index);
+        let Some(report) = open_report(self, node) else { return };
+        if is_earlier_state && report.taken_over.is_none() {
+            let report = Corruption { cause: cause.into(), taken_over: Some(self.state_doubt(node)), ..*report };
+            self.corruptions.insert(node, report);
         }
     }
 }
@@ -336,6 +359,25 @@ mod tests {
         assert_eq!(notes.encode_for(GROUP), fixture);
         assert_eq!([1, 2].map(|node| notes.report(node)), [Some("bad page"), None]);
         assert_eq!([7, 8].map(|index| notes.snapshot_doubt(snapshot(index, 1))), [REPORTED, Doubt::NONE]);
+        assert_eq!(Notes::decode_for(&fixture.into(), GROUP), Ok(notes));
+    }
+
+    #[test]
+    fn a_report_counts_as_taken_over_only_for_a_state_before_the_last_installation() {
+        let mut notes = reported();
+        notes.add_installation(1, 10);
+        notes.started_at(1, 10, "undone");
+        assert_eq!((notes.report(1), notes.has_taken_over(1)), (Some("bad page"), false));
+        notes.started_at(1, 9, "undone");
+        assert_eq!((notes.report(1), notes.has_taken_over(1), notes.state_doubt(1)), (Some("undone"), true, REPORTED));
+    }
+
+    #[test]
+    fn stored_installations_open() {
+        let mut notes = Notes::default();
+        notes.add_installation(2, 20);
+        let fixture: &[u8] = include_bytes!("../fixtures/notes-1-installations.bin");
+        assert_eq!(notes.encode_for(GROUP), fixture);
         assert_eq!(Notes::decode_for(&fixture.into(), GROUP), Ok(notes));
     }
 

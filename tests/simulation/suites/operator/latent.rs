@@ -282,6 +282,64 @@ fn a_replica_says_that_it_took_a_fault_over_although_its_first_restore_was_inter
     assert!(interrupted > 0, "no restore was interrupted");
 }
 
+/// Node 2 restores a faulty snapshot and reports it. A crash then brings its sound state back, before or after ZooKeeper
+/// has the report.
+#[test]
+fn a_replica_says_that_it_took_a_fault_over_although_a_crash_undid_the_restore_that_it_reported() {
+    for is_stored in [false, true] {
+        let mut undone = 0;
+        for mut operator in (0..24).map(Operator::new).filter(|operator| operator.world.durable) {
+            if !undo_a_reported_restore(&mut operator, is_stored) {
+                continue;
+            }
+            undone += 1;
+            operator.report(1);
+            operator.until("the report is stored", |this| this.is_reported(1));
+            operator.act(Action::Wipe, 1);
+            fill(&mut operator, 1, "after the remedy");
+            for action in [Action::Start, Action::Restart] {
+                operator.act(action, 2);
+                operator.until("node 2 has the fault", |this| this.is_corrupt(2) && this.has_caught_up());
+                operator.pass(SETTLES_WITHIN);
+                let reason = &operator.replica(2).and_then(|it| it.status.as_ref()).expect("it runs").reason;
+                assert!(reason.contains("an earlier state") && !reason.contains("takes no snapshots"), "{reason}");
+            }
+            operator.recover();
+        }
+        assert!(undone > 0, "no restore was undone");
+    }
+}
+
+/// Returns whether the disk of node 2 has its sound state again.
+fn undo_a_reported_restore(operator: &mut Operator, is_stored: bool) -> bool {
+    operator.start();
+    operator.has_latent_fault = true;
+    operator.act(Action::Remove, 3);
+    operator.recover();
+    operator.world.terminate(operator.pid(2).expect("it runs"), Termination::Exit);
+    let sound_disk = operator.world.disks[&super::place(2)].clone();
+    operator.until("node 1 leads", |this| this.world.leader() == this.pid(1));
+    operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
+    fill(operator, 1, "before the report");
+    operator.act(Action::Start, 2);
+    operator.until("node 2 catches up", Operator::has_caught_up);
+    if !operator.is_corrupt(2) {
+        return false;
+    }
+    operator.report(2);
+    let deadline = operator.world.now + RESUMES_WITHIN;
+    while is_stored && !operator.is_reported(2) {
+        assert!(operator.world.now < deadline, "the report is not stored: {}", operator.world.describe());
+        operator.pass(SECOND / 10_000);
+    }
+    operator.world.terminate(operator.pid(2).expect("it runs"), Termination::Power);
+    // Only the report's file was synced.
+    let disk = operator.world.disks.get_mut(&super::place(2)).expect("it exists");
+    let lost = std::mem::replace(disk, sound_disk);
+    disk.reports = lost.reports;
+    true
+}
+
 /// The leader publishes a fault, reports it and exits at once. A state in memory is empty at the next start.
 #[test]
 fn a_report_just_before_an_exit_keeps_the_fault_from_the_sound_peer() {

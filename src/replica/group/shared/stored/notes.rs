@@ -17,6 +17,9 @@ use crate::state_machine::version::FIRST_VERSION;
 
 /// The report against a state that a more doubtful snapshot has replaced.
 const TAKEN_OVER: &str = "it may have a fault of the reported peer whose snapshot it restored";
+/// The report against a state that has returned in place of a reported one.
+const RETURNED: &str =
+    "it was reported, but a crash brought back an earlier state, which a restore saves in `diverged`";
 
 /// A snapshot that replaces this replica's state.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +37,9 @@ pub(crate) enum Change {
     Led { term: u64 },
     Authored { term: u64, index: u64, newest: u64 },
     Restoring(Replacement),
+    Installing { index: u64 },
     Installed(Replacement),
+    Started { applied: u64 },
     Restored { snapshot: SnapshotName, is_requested: bool },
     Replayed,
     Resolve { members: Vec<u64>, term: u64, floor: u64 },
@@ -57,6 +62,8 @@ impl Change {
                 let cause = format!("{TAKEN_OVER}; the former state is saved in `diverged`");
                 notes.take_over(own.0, *snapshot, *applied, &cause);
             }
+            Self::Installing { index } => notes.add_installation(own.0, *index),
+            Self::Started { applied } => notes.started_at(own.0, *applied, RETURNED),
             Self::Installed(Replacement { snapshot, applied, .. }) => {
                 // The snapshot's author may have been reported during the installation, too late for a copy.
                 notes.take_over(own.0, *snapshot, *applied, TAKEN_OVER);
@@ -141,7 +148,9 @@ impl NotesView {
 
     /// Whether a change that may concern the side or the doubt of a state or a snapshot has yet to be stored.
     pub(crate) fn has_unstored_origins(&self) -> bool {
-        let is_origin = |change: &Change| matches!(change, Change::Authored { .. } | Change::Restoring(_));
+        let is_origin = |change: &Change| {
+            matches!(change, Change::Authored { .. } | Change::Restoring(_) | Change::Installing { .. })
+        };
         self.unstored.iter().any(|change| is_origin(change) || self.view.divergence().is_some())
             && !planted!(NotesStayInMemory)
     }
