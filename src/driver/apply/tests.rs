@@ -346,6 +346,16 @@ fn snapshot_chunks_come_no_faster_than_granted() {
 }
 
 #[test]
+fn the_size_of_the_state_is_reported_before_its_snapshot() {
+    let bench = Bench::joined();
+    drop(bench.apply(1, b"a"));
+    assert_eq!(bench.next(), "applied 1 ready=false");
+    bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1, compresses: false });
+    assert!(matches!(bench.inputs.recv_timeout(LIMIT), Some(Input::Machine(GROUP, MachineReport::Worked(..)))));
+    assert_eq!(bench.next(), "taken 7 at 1");
+}
+
+#[test]
 fn a_snapshot_makes_progress_while_its_machine_is_busy() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"a"));

@@ -361,6 +361,8 @@ impl Worker {
             Ok(stream) => stream,
             Err(error) => return report_failure(&self.inbox, self.group, upload, &error),
         };
+        // The core judges the snapshot by the state's size, which must not wait for the next poll.
+        self.report_work();
         self.report(MachineEvent::SnapshotTaken { upload, applied: stream.applied() });
         let (sender, credits) = crossbeam_channel::unbounded();
         let _ = sender.send(credit);
@@ -539,6 +541,10 @@ impl Worker {
 
     fn report_activity(&mut self, applier: &mut Applier) {
         self.report_digests(applier, 1);
+        self.report_work();
+    }
+
+    fn report_work(&mut self) {
         let work = self.activity.take_work(*lock(&self.shared.state_bytes));
         if let Some(report) = work {
             self.inbox.put(Input::Machine(self.group, report));
