@@ -197,10 +197,11 @@ async fn rebirth_is_measured_from_log_and_snapshot_and_beside_writers_that_never
         assert!(output.contains(told), "{told}: {output}");
     }
     let fetched = |at: usize| json["measurements"][at]["reborn"][0]["bytes"].as_u64().expect("bytes");
-    // Keys and values of that size, and little beside.
+    // Keys and values of that size, and little beside. Each byte of a value has six random bits, which limits compression.
+    let compressed_min = (1 << 20) * 6 / 8;
     assert!(fetched(0) < 64 << 10, "{json}");
-    assert!((1 << 20..3 << 19).contains(&fetched(1)), "{json}");
-    assert!(fetched(2) > 1 << 20, "{json}");
+    assert!((compressed_min..3 << 19).contains(&fetched(1)), "{json}");
+    assert!(fetched(2) > compressed_min, "{json}");
     let aged = &json["aged"][0];
     assert!(["writes", "empty", "at_rest", "mid_load"].iter().all(|name| aged[name].as_f64() > Some(0.0)), "{aged}");
     assert!(output.contains("in mid-load: rebirth / empty group"), "{output}");

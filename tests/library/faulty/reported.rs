@@ -18,6 +18,15 @@ async fn garbled(nodes: &[u64]) -> Result<Pair> {
     Ok(pair)
 }
 
+/// Node 1 has `[0]` and takes snapshots of it, while node 2 keeps `[7]`.
+async fn published_beside_a_sound_follower() -> Result<Pair> {
+    let pair = garbled(&[1]).await?;
+    // Through the follower, so that it never falls behind a snapshot.
+    pair.fill(2).await?;
+    assert_eq!(pair.read(2).await?, Some(vec![7]));
+    Ok(pair)
+}
+
 fn report(pair: &Pair, node: u64) {
     pair.client(node).client().report_corruption("bad\nchecksum");
 }
@@ -81,9 +90,7 @@ async fn a_report_that_never_reached_zookeeper_keeps_a_lone_node_from_publishing
 /// Node 1 publishes `[0]` beside a sound node 2, reports it, and exits before ZooKeeper has the report.
 /// Also returns the term in which it led.
 async fn reported_and_gone() -> Result<(Pair, u64)> {
-    let mut pair = garbled(&[1]).await?;
-    // Through the follower, so that it never falls behind a snapshot.
-    pair.fill(2).await?;
+    let mut pair = published_beside_a_sound_follower().await?;
     pair.until("a snapshot", async || pair.stored().await.is_ok_and(|found| !found.snapshots.is_empty())).await;
     let term = pair.status(1).term;
     pair.cluster.partition_from_zookeeper(1);
@@ -248,9 +255,7 @@ async fn a_rebuild_from_a_recovered_state_keeps_pointing_to_the_copy_until_a_sta
 
 #[tokio::test]
 async fn a_state_that_was_recovered_from_its_own_faulty_snapshot_is_rebuilt_from_the_sound_member() -> Result<()> {
-    let mut pair = garbled(&[1]).await?;
-    pair.fill(1).await?;
-    pair.read(2).await?;
+    let mut pair = published_beside_a_sound_follower().await?;
     pair.cluster.kill(2).await;
     report(&pair, 1);
     pair.until("it is stored", async || pair.stored().await.is_ok_and(|found| !found.failures.is_empty())).await;
@@ -268,9 +273,7 @@ async fn a_state_that_was_recovered_from_its_own_faulty_snapshot_is_rebuilt_from
 
 #[tokio::test]
 async fn a_report_after_a_restart_has_both_snapshots_replaced() -> Result<()> {
-    let mut pair = garbled(&[1]).await?;
-    pair.fill(1).await?;
-    pair.read(2).await?;
+    let mut pair = published_beside_a_sound_follower().await?;
     pair.cluster.restart(1).await?;
     pair.codes_become([ReasonCode::Ok; 2]).await;
     let (stored, term) = (async || pair.stored().await.map(|found| found.snapshots), pair.status(1).term);

@@ -106,9 +106,12 @@ async fn a_server_that_has_lost_the_wals_is_refused_until_it_has_copied_the_lead
         skipped(&format!("ZooKeeper {version} keeps the children of a re-created znode"));
         return Ok(());
     }
-    for node in &group.nodes {
-        let written = node.refused().await;
-        assert!(written.contains("damaged in zookeeper") && written.contains("the WAL of term"), "{written}");
+    for node in &mut group.nodes {
+        node.start();
+        // The last leader fails to join. Another node joins as a follower, and stops its replica when it takes over.
+        let cause = node.stopped_or_exited().await;
+        assert!(cause.contains("damaged in zookeeper") && cause.contains("the WAL of term"), "{cause}");
+        node.kill().await;
     }
     let findings = check(command(&group.zk, "doctor"), 1, "another server has the data").await;
     assert_eq!(findings.matches("a rebirth would fail").count(), 1, "{findings}");
