@@ -38,6 +38,11 @@ pub struct Backend {
 }
 
 impl Backend {
+    /// The process has no replica left, so it serves nobody. The next one gets as much time as after a restart.
+    pub fn last_replica_left(&mut self) {
+        self.stranded_since = None;
+    }
+
     pub fn take_sample(&mut self, now: Micros) -> bool {
         let is_due = now >= self.sample_at;
         if is_due {

@@ -56,6 +56,8 @@ struct Member {
     origin: u64,
     /// By origin, because a power loss can bring an earlier state back.
     standings: BTreeMap<u64, Standing>,
+    /// While the state is empty: the standing of the lost one, whose last publication may still be in flight.
+    lost: Option<Standing>,
     /// The files in its data directory.
     copies: Vec<(Safeguard, StateFacts)>,
     took_chunk_at: Micros,
@@ -72,6 +74,10 @@ struct Member {
 impl Member {
     fn standing(&self) -> Standing {
         self.standings.get(&self.origin).copied().unwrap_or_default()
+    }
+
+    fn standing_of_publication(&self) -> Standing {
+        self.lost.unwrap_or_else(|| self.standing())
     }
 
     fn standing_mut(&mut self) -> &mut Standing {
@@ -215,6 +221,7 @@ impl CorruptionChecker {
             }
         }
         let state = replica.machine.state();
+        member.lost = (state.applied == 0).then(|| member.standing_of_publication());
         member.origin = state.origin;
         if state.applied == 0 {
             (member.standings, member.taken_over) = Default::default();
@@ -244,7 +251,7 @@ impl World {
         };
         // A publication is fenced, so the ballot names its author.
         let author = mirror.ballot.0.node;
-        let standing = corruption.members.entry(author).or_default().standing();
+        let standing = corruption.members.entry(author).or_default().standing_of_publication();
         if let Some(index) = newest {
             corruption.snapshots.entry(index).or_insert((author, standing));
         }

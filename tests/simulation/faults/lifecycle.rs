@@ -102,6 +102,10 @@ impl World {
         new.tokens = std::mem::take(&mut old.tokens);
         new.lifecycle = Lifecycle { is_leaving: false, ..std::mem::take(&mut old.lifecycle) };
         *old = new;
+        let process = self.processes.get_mut(&pid).expect("it runs");
+        if process.replicas.iter().all(|replica| !replica.joined) {
+            process.backend.last_replica_left();
+        }
         self.counts.one("replica joined again");
         self.join(pid, group);
     }
