@@ -1,5 +1,6 @@
 //! Nodes that run, but could not serve.
 
+use bequest::admin::RebuildError;
 use bequest::durable::Result;
 use bequest::election::ElectionError;
 use bequest::monitor::{drill, DrillError};
@@ -105,7 +106,13 @@ async fn an_operators_actions_are_counted_by_cause() -> Result<()> {
     pair.counts("snapshots", "rebuild").await;
     pair.counts("snapshots", "outdated").await;
     pair.codes_become([ReasonCode::Ok; 2]).await;
-    pair.client(1).client().rebuild().await?;
+    // Just after its own rebuild, node 2 may not count as a source yet. The refusal says to try again.
+    let is_rebuilt = async || match pair.client(1).client().rebuild().await {
+        Ok(_) => true,
+        Err(RebuildError::NoPeer) => false,
+        Err(error) => panic!("{error}"),
+    };
+    pair.until("node 1 is rebuilt", is_rebuilt).await;
     pair.counts("step_downs", "rebuild").await;
 
     let pair = Pair::start().await?;
