@@ -155,8 +155,8 @@ impl Service {
             ("descriptors", fs::read_dir("/proc/self/fd")?.count() as u64),
             ("metrics", self.nodes[0].monitor().metrics().lines().count() as u64),
             ("watches", self.figure("zk_watch_count").await),
-            // Tombstones and registrations are fences, so they must stay.
-            ("other znodes", self.figure("zk_znode_count").await - age * (4 * TENANTS + 3 * 2)),
+            // Eight znodes of a deleted group and three of a former member must stay (docs/reference/limitations.md).
+            ("other znodes", self.figure("zk_znode_count").await - age * (8 * TENANTS + 3 * 2)),
         ]);
         for line in COMMANDS {
             let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").await?, unbounded_channel());
