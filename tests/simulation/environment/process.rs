@@ -570,11 +570,12 @@ impl World {
 
     fn status(&mut self, pid: Pid, group: usize, status: Box<GroupStatus>) {
         self.check_no_divergence(pid, group);
+        let expects_damage = self.expects_stops || self.reports_replaced_anchor(&status.reason);
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let replica = &mut process.replicas[group];
         // Such a replica waits for a repair instead of stopping, which would hide a false finding.
         let finds_damage = status.reason.contains("damaged in zookeeper");
-        assert!(self.expects_stops || !finds_damage, "I6: {pid:?} finds damage that no fault made: {}", status.reason);
+        assert!(expects_damage || !finds_damage, "I6: {pid:?} finds damage that no fault made: {}", status.reason);
         let before = replica.status.as_ref().map(|before| before.role);
         if before != Some(status.role) {
             self.counts.one(&format!("role: {:?}", status.role));

@@ -99,6 +99,26 @@ pub fn a_delayed_vacate_does_not_change_a_group_that_reuses_the_name() {
     });
 }
 
+/// The node's pin can be refused for lack of the anchor before the node has read the tombstone.
+pub fn a_starting_node_stops_when_the_name_is_reused() {
+    const SHORT_WAL: Mix = Mix { wal_segments: 9, ..FOUR };
+    let mut stops_at_anchor = 0;
+    for millis in 1..60 {
+        stage(&SHORT_WAL, |stage| {
+            stage.change(Change::Upgrade);
+            stage.play("start n1; until n1 leads");
+            stage.publish(1, 4);
+            stage.play(&format!("start n2; pass {millis}ms"));
+            stage.change(Change::Delete(bootstrap::uuid(0)));
+            let before = stage.znodes();
+            stage.until("both nodes exit", |stage| stage.0.processes.is_empty());
+            assert!(stage.znodes() == before, "I2: the deleted group wrote to the new one");
+            stops_at_anchor += stage.count("stopped: anchor replaced");
+        });
+    }
+    assert!(stops_at_anchor > 0, "no node was stopped by the anchor's check");
+}
+
 /// Release 0.1.0 seals any ballot that it can decode, and drops the fields that it does not know.
 pub fn an_older_release_cannot_erase_the_configuration() {
     stage(&FOUR, |stage| {
