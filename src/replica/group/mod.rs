@@ -491,7 +491,7 @@ impl Replica {
         }
         self.run(cx, RoleState::process_ready);
         self.run(cx, RoleState::flush);
-        self.run(cx, |role, shared, _| operations::finish_leaving(role, shared));
+        self.run(cx, |role, shared, cx| operations::finish_leaving(role, shared, cx));
         // The probe needs no timer of its own, because every poll of the ballot ends here.
         if self.role.error().is_none() {
             self.shared.probe_store(cx);
@@ -697,10 +697,8 @@ impl Replica {
         self.role.kind() == Role::Follower && self.shared.awaits_new_leader(cx)
     }
 
-    /// Whether a corruption report or its end has yet to reach ZooKeeper, and can. The peers learn of a report only
-    /// there. Without its end, the next start would hold the report against the rebuilt state.
     pub(crate) fn awaits_stored_report(&self, cx: &Context<'_>) -> bool {
-        self.shared.rebuild.has_had_report && !self.shared.notes.are_stored() && cx.facts.usable()
+        reported_state::awaits_storage(&self.shared, cx)
     }
 
     /// Whether a forwarded write has an open outcome, and a leader that can decide it is linked and sends heartbeats.

@@ -9,16 +9,17 @@ use std::ops::ControlFlow::Break;
 use super::role::{RoleState, Step, Transition, STAY};
 use super::shared::Shared;
 use super::transitions::CurrentRole;
-use super::{self_repair, trust};
+use super::{reported_state, self_repair, trust};
 use crate::error::{GroupError, RebuildError};
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Token};
 use crate::replica::status::{Need, Role};
 
-/// Stops a replica that is leaving, once it holds no ballot and knows the outcome of its forwarded writes.
-pub(super) fn finish_leaving(role: &dyn RoleState, shared: &Shared) -> Step {
+/// Stops a replica that is leaving, once it holds no ballot, knows the outcome of its forwarded writes, and has stored
+/// any corruption report or its end. The driver limits the wait.
+pub(super) fn finish_leaving(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Step {
     let is_drained = !role.may_hold_ballot() && !shared.forwarder.writes.has_open_attempts();
-    if shared.is_leaving && is_drained {
+    if shared.is_leaving && is_drained && !reported_state::awaits_storage(shared, cx) {
         return Break(Transition::Fail(GroupError::Left));
     }
     STAY

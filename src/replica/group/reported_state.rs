@@ -37,6 +37,12 @@ pub(super) fn needs_file(shared: &Shared, own: NodeId) -> bool {
     is_open || shared.rebuild.unnoted_report.is_some() || !shared.notes.are_stored()
 }
 
+/// Whether a corruption report or its end has yet to reach ZooKeeper, and can. The peers learn of a report only
+/// there. Without its end, the next join would hold the report against the rebuilt state.
+pub(super) fn awaits_storage(shared: &Shared, cx: &Context<'_>) -> bool {
+    shared.rebuild.has_had_report && !shared.notes.are_stored() && cx.facts.usable()
+}
+
 fn printable(cause: &str) -> String {
     format!("{cause:.CAUSE_CHARS_MAX$}").replace(char::is_control, " ")
 }

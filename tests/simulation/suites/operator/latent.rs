@@ -20,6 +20,7 @@ use rand::Rng;
 
 use super::{play, Action, Operator, ACTIONS, SETTLES_WITHIN};
 use crate::environment::bootstrap;
+use crate::environment::world::Pid;
 use crate::faults::crash::Termination;
 use crate::faults::mix::{Micros, SECOND};
 
@@ -367,8 +368,8 @@ fn a_report_just_before_an_exit_keeps_the_fault_from_the_sound_peer() {
 }
 
 /// The follower stops as soon as its state has been replaced, and later returns without a peer that could rebuild it.
-#[test]
-fn a_graceful_stop_just_after_a_rebuild_leaves_no_report_against_the_sound_state() {
+/// Calls `stop` as soon as node 2 has replaced its reported state. Node 2 must then count as sound without its peer.
+fn stop_just_after_a_rebuild(stop: fn(&mut Operator, Pid)) {
     for mut operator in (0..12).map(Operator::new).filter(|operator| operator.world.durable) {
         operator.start();
         operator.act(Action::Remove, 3);
@@ -384,15 +385,32 @@ fn a_graceful_stop_just_after_a_rebuild_leaves_no_report_against_the_sound_state
             assert!(operator.world.now < deadline, "node 2 is not rebuilt: {}", operator.world.describe());
             operator.pass(SECOND / 100_000);
         }
-        operator.world.shut_down(follower);
-        operator.until("node 2 exits", |this| this.pid(2) != Some(follower));
+        stop(&mut operator, follower);
 
-        operator.act(Action::Kill, 1);
-        operator.act(Action::Start, 2);
         operator.pass(SETTLES_WITHIN);
         assert!(!operator.is_reported(2), "{}", operator.world.describe());
         fill(&mut operator, 2, "after the rebuild");
     }
+}
+
+#[test]
+fn a_graceful_stop_just_after_a_rebuild_leaves_no_report_against_the_sound_state() {
+    stop_just_after_a_rebuild(|operator, follower| {
+        operator.world.shut_down(follower);
+        operator.until("node 2 exits", |this| this.pid(2) != Some(follower));
+        operator.act(Action::Kill, 1);
+        operator.act(Action::Start, 2);
+    });
+}
+
+#[test]
+fn a_replica_that_leaves_just_after_a_rebuild_is_sound_when_it_joins_again() {
+    stop_just_after_a_rebuild(|operator, follower| {
+        operator.world.leave(follower, 0, GroupInput::Leave);
+        operator.until("node 2 leaves", |this| this.replica(2).is_some_and(|replica| !replica.joined));
+        operator.world.rejoin(follower, 0);
+        operator.act(Action::Kill, 1);
+    });
 }
 
 #[test]
