@@ -77,7 +77,9 @@ impl Files {
         let mut spare = Vec::new();
         for entry in fs::read_dir(folder).map_err(refused)? {
             let name = entry.map_err(refused)?.file_name().to_string_lossy().into_owned();
-            let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
+            // Another file may have a name such as `2026`.
+            let number =
+                |digits: &str| u64::from_str_radix(digits, 16).ok().filter(|it| format!("{it:016x}") == digits);
             if let Some(number) = name.strip_prefix(SPARE).and_then(number) {
                 spare.push(number);
             } else if let Some(number) = number(&name) {

@@ -26,13 +26,15 @@ pub(super) fn find(directory: &Directory, group: GroupUuid) -> Result<Option<(St
         return Ok(None);
     }
     let failed = |error| io_error("list the state machines' directories", &root, error);
+    let mut found = Vec::new();
     for entry in fs::read_dir(&root).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         if let Some(api) = entry.file_name().to_string_lossy().strip_prefix(&prefix) {
-            return Ok(Some((api.to_owned(), entry.path())));
+            found.push((api.to_owned(), entry.path()));
         }
     }
-    Ok(None)
+    // A group has one directory. An operator's copy of it has a longer name, such as `<uuid>.<api>.bak`.
+    Ok(found.into_iter().min_by_key(|(api, _)| api.len()))
 }
 
 pub(super) fn remove(directory: &Directory, group: GroupUuid) -> Result<(), StorageError> {

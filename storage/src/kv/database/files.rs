@@ -21,7 +21,8 @@ pub(super) fn staged(directory: &Directory, number: u64) -> PathBuf {
 pub(super) fn remove_staged(directory: &Directory) -> Result<(), StorageError> {
     let failed = |error| io_error("remove the files of an interrupted restore", &directory.database(), error);
     let mut files = list(directory).map_err(failed)?;
-    files.retain(|file| file.file_name().to_string_lossy().starts_with(STAGED));
+    let is_staged = |name: &str| name.strip_prefix(STAGED).is_some_and(|number| number.parse::<u64>().is_ok());
+    files.retain(|file| is_staged(&file.file_name().to_string_lossy()));
     files.iter().try_for_each(|file| fs::remove_file(file.path())).map_err(failed)
 }
 
