@@ -1,14 +1,15 @@
 //! State machines whose state is on disk, in an engine such as SQLite or RocksDB.
 //!
 //! Implement [`DurableStateMachine`] and call [`join`]. The library encodes commands, tracks the applied index, and
-//! moves snapshots as files. `examples/sqlite` in the repository is a complete service.
+//! moves snapshots as files. `examples/rocksdb` and `examples/sqlite` in the repository are complete services.
 //!
 //! A plain [`StateMachine`](crate::StateMachine) gets the same file snapshots from [`Staging`].
 
 pub use bequest_storage::SyncingWriter;
 
 pub use crate::state_machine::durable::{adapter::Durable, DurableStateMachine};
-pub use crate::state_machine::files::{CopyJob, Error, Received, Result, Staging};
+pub use crate::state_machine::files::{CopyJob, CouldNotCheck, Error, Received, Result, Staging};
+pub use crate::state_machine::traits::FlushJob;
 
 use crate::state_machine::files::machine_error;
 use crate::{JoinContext, JoinError, Node, TypedClient};

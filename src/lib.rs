@@ -213,6 +213,11 @@ pub mod unstable {
     #[cfg(feature = "node-lite")]
     pub use crate::{node::listen, ops::monitor::doctor::members::add_missing_links};
 
+    /// The state machines to flush, behind the effects of this output.
+    pub fn flushes(output: &crate::replica::output::Output) -> Vec<crate::replica::event::GroupNumber> {
+        output.flushes.clone()
+    }
+
     /// The copy that must precede a restore that begins in the step of these details.
     pub fn safeguard(details: &crate::replica::output::GroupDetails) -> Option<Safeguard> {
         details.safeguard

@@ -188,6 +188,13 @@ mod chosen {
         ClientsNeverReturn: "a node with a corrupt state keeps sending clients to a peer that has died since",
         CompressesUnasked: "a leader compresses segments under a ballot that an older release can seal",
         AnyLackingGroupFailsTheCheck: "a node sends its clients away for a group that no peer serves either",
+        PostponedSnapshotIsNoFault: "a leader whose snapshot waits for a hung copy keeps the leadership",
+        DivergedStateNeverOvertakes: "a diverged replica waits for a restoring candidate, although no side is chosen",
+        LateCopyIsAppliedAgain: "the entries that a late copy already has are applied to it",
+        LateCopyIsCommittedBack: "a late copy is committed with an index below its own",
+        FlushIsNotAwaited: "the local log is compacted before the state machine has flushed those entries",
+        RestoreOutlivesItsLog: "a leader deletes the log that a restoring follower needs next",
+        InstalledStateIsReplaced: "a follower that has just installed a snapshot restores the next one, to save bytes",
     }
 
     thread_local! {

@@ -16,7 +16,7 @@ use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::error::{GroupError, NodeError};
-use crate::replica::event::{Event, GroupNumber, NodeId};
+use crate::replica::event::{Event, GroupNumber, MachineEvent, NodeId};
 use crate::replica::input::MachineReport;
 
 /// A report to the event loop.
@@ -58,6 +58,13 @@ impl Inbox {
     /// Queues an event for the core, unless the event loop has exited.
     pub(crate) fn event(&self, event: Event) {
         self.put(Input::Event(event));
+    }
+
+    /// Stops a group, because its state machine has failed.
+    pub(crate) fn machine_failed(&self, group: GroupNumber, error: GroupError) {
+        let message = error.to_string();
+        self.put(Input::MachineFailed(group, error));
+        self.event(Event::Machine(group, MachineEvent::Failed { message }));
     }
 }
 

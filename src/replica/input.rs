@@ -56,6 +56,9 @@ pub enum MachineReport {
     Worked(Duration, Option<u64>),
     /// The snapshot that it is taking has advanced, although it has no chunk yet.
     SnapshotProgress,
+    /// The state is durable up to this index. A driver that reports this at the join is asked for flushes.
+    #[doc(hidden)]
+    Flushed(u64),
     /// A snapshot has shown that the state is corrupt, for this reason.
     Corrupt(String),
     /// The application has found the state corrupt, for this reason. A copy of it may still pass verification.

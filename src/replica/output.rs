@@ -35,6 +35,8 @@ pub struct Output {
     pub cap_delays: [Duration; 2],
     #[cfg_attr(not(feature = "node-lite"), allow(dead_code, reason = "only the driver reads notices"))]
     pub(crate) notices: Vec<(GroupNumber, Notice)>,
+    /// The state machines to flush, behind the effects of this step.
+    pub(crate) flushes: Vec<GroupNumber>,
     /// The subtrees in which no watch is needed any more.
     pub unwatched: Vec<String>,
     /// The peers that need not be dialled any more. This overrides the effects of the same step.

@@ -3,6 +3,8 @@
 //! An error or panic in user code becomes an error that names the index. The [`Applier`] then rejects every call,
 //! because skipping an entry would make replicas diverge.
 
+mod restoring;
+
 use std::ops::RangeInclusive;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::time::Duration;
@@ -12,17 +14,18 @@ use bequest_recovery::planted;
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 
+pub use self::restoring::Restoring;
 use super::audit::SessionAudit;
 use super::binding::{self, Binding};
 use super::digest::{Digests, EntryDigest};
 use super::limit::{StateLimit, LIMIT_ROW};
-use super::preamble::{encode_rows, write_preamble, Header, Preamble};
+use super::preamble::{encode_rows, write_preamble, Header};
 use super::run::Run;
 use super::sessions::{Admission, SessionTable};
 use super::stamp::Stamp;
 use super::time::{GroupTime, TIME_ROW};
-use super::traits::{MachineError, ProgressProbe, Restore, Snapshot, StateMachine};
-use super::version::{GroupVersion, FIRST_VERSION, VERSION_ROW};
+use super::traits::{FlushJob, MachineError, ProgressProbe, Snapshot, StateMachine};
+use super::version::{GroupVersion, FIRST_VERSION};
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::event::{Apply, Token};
@@ -99,6 +102,8 @@ pub struct Applier {
     digests: Option<Digests>,
     run: Run,
     applied: u64,
+    /// The index of the last restored copy. It can be later than its snapshot, so the entries up to it are skipped.
+    copied: u64,
     failed: Option<GroupError>,
     /// The group that each commit and restore binds the state to.
     bind_to: Option<Uuid>,
@@ -152,19 +157,26 @@ impl Applier {
             digests: None,
             run: Run::default(),
             applied,
+            copied: 0,
             failed: None,
             bind_to,
         };
         Ok((applier, audit))
     }
 
-    /// Index of the last entry whose effect is in the state.
+    /// Index of the last entry that was applied or restored. The next one must follow it.
     pub fn applied(&self) -> u64 {
         self.applied
     }
 
+    /// The index that the state has reached. It exceeds [`applied`](Self::applied) after the restore of a late copy.
+    #[doc(hidden)]
+    pub fn state_index(&self) -> u64 {
+        self.applied.max(self.copied)
+    }
+
     /// The index for commits and snapshots. It excludes an unfinished run, which has had no effect yet.
-    fn resumable(&self) -> u64 {
+    pub(crate) fn resumable(&self) -> u64 {
         self.applied - self.run.entries()
     }
 
@@ -272,16 +284,22 @@ impl Applier {
         for Apply { entry, token } in entries {
             let expected = self.applied + 1;
             assert_eq!(entry.index, expected, "committed entries are applied in order, each once");
-            let answer = self.apply_entry(&entry, observe)?;
-            self.record_digest(entry.index, &answer)?;
+            if entry.index > self.copied || planted!(LateCopyIsAppliedAgain) {
+                let answer = self.apply_entry(&entry, observe)?;
+                self.record_digest(entry.index, &answer)?;
+                answers.extend(token.map(|token| (token, answer)));
+            } else {
+                assert!(token.is_none(), "a caller waits for an entry that a stored snapshot has: index={expected}");
+            }
             self.applied = entry.index;
-            answers.extend(token.map(|token| (token, answer)));
             if enough() {
                 break;
             }
         }
         // A batch that holds only parts of an unfinished run has changed nothing.
-        if self.run.entries() == 0 || self.resumable() > before {
+        let has_effect = self.run.entries() == 0 || self.resumable() > before;
+        // A commit below the copy's index would make a restart apply the entries up to there again.
+        if has_effect && (self.resumable() >= self.copied || planted!(LateCopyIsCommittedBack)) {
             self.commit()?;
         }
         Ok(answers)
@@ -468,7 +486,15 @@ impl Applier {
 
     /// Returns the applied index, unless a failure has left a batch uncommitted.
     pub(crate) fn committed_index(&self) -> Result<u64, ReadError> {
-        self.failed.clone().map_or(Ok(self.applied), |error| Err(ReadError::Stopped(error)))
+        self.failed.clone().map_or(Ok(self.state_index()), |error| Err(ReadError::Stopped(error)))
+    }
+
+    /// Returns the job that makes the state durable, if it needs one.
+    pub(crate) fn begin_flush(&mut self) -> Result<Option<FlushJob>, GroupError> {
+        if let Some(error) = &self.failed {
+            return Err(error.clone());
+        }
+        guard("begin_flush", || self.machine.begin_flush()).inspect_err(|error| self.failed = Some(error.clone()))
     }
 
     /// Returns the size that the state machine reports.
@@ -525,17 +551,13 @@ impl Applier {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        let Self { machine, sessions, state_limit, time, version, digests, run, applied, bind_to, .. } = self;
-        let machine = guard("restore", || machine.restore())?.map_err(|error| failure(&error))?;
-        let bind_to = *bind_to;
-        let preamble = Preamble::Header;
-        Ok(Restoring { machine, sessions, state_limit, time, version, digests, run, applied, bind_to, preamble })
+        Restoring::begin(self)
     }
 }
 
 /// Runs the user's code, and turns a panic into an error. Unwinding cannot leave the applier's own state half changed,
 /// and a state machine that panics while it applies entries is not given any more.
-fn guard<T>(what: &str, run: impl FnOnce() -> T) -> Result<T, GroupError> {
+pub(crate) fn guard<T>(what: &str, run: impl FnOnce() -> T) -> Result<T, GroupError> {
     guard_with(|| what.to_owned(), run)
 }
 
@@ -599,71 +621,6 @@ impl SnapshotStream {
         };
         let machine = self.machine;
         guard("snapshot", || machine.write_to(&mut checked)).map_err(|error| MachineError::new(error.to_string()))?
-    }
-}
-
-/// A restore in progress. Dropping it keeps the old state.
-pub struct Restoring<'a> {
-    machine: Box<dyn Restore + 'a>,
-    sessions: &'a mut SessionTable,
-    state_limit: &'a mut StateLimit,
-    time: &'a mut GroupTime,
-    version: &'a mut GroupVersion,
-    digests: &'a mut Option<Digests>,
-    run: &'a mut Run,
-    applied: &'a mut u64,
-    bind_to: Option<Uuid>,
-    preamble: Preamble,
-}
-
-impl Restoring<'_> {
-    /// Consumes the next chunk, exactly as [`SnapshotStream::write_to`] wrote it.
-    ///
-    /// # Errors
-    /// If the chunk is invalid. The old state remains.
-    pub fn write(&mut self, chunk: Bytes) -> Result<(), MachineError> {
-        if !matches!(self.preamble, Preamble::Done { .. }) {
-            self.preamble.read(&chunk)?;
-            let Preamble::Done { header, .. } = &self.preamble else { return Ok(()) };
-            return self
-                .version
-                .require(header.version, header.applied)
-                .map_err(|error| MachineError::new(error.to_string()));
-        }
-        guard("restore", || self.machine.write(chunk)).map_err(|error| MachineError::new(error.to_string()))?
-    }
-
-    /// Installs the new state, at index `applied`.
-    ///
-    /// # Errors
-    /// If the snapshot is incomplete, has another index, or cannot be stored. The old state remains.
-    pub fn finish(self, applied: u64) -> Result<(), MachineError> {
-        let Preamble::Done { header: Header { applied: found, state_limit, time_nanos, version }, mut rows } =
-            self.preamble
-        else {
-            return Err(MachineError::new("snapshot ends before its rows do"));
-        };
-        if found != applied {
-            return Err(MachineError::new(format!("snapshot of another index: found={found} expected={applied}")));
-        }
-        let table = SessionTable::from_rows(&rows, applied).map_err(|error| MachineError::new(error.to_string()))?;
-        let state_limit = LIMIT_ROW.stored(state_limit);
-        let time = TIME_ROW.stored(time_nanos);
-        let version = VERSION_ROW.stored(Some(version.into()));
-        rows.extend([state_limit.encode(), time.encode(), version.encode()].into_iter().flatten());
-        rows.extend(self.bind_to.map(|group| Binding::new(group, applied, &table).to_row()));
-        let machine = self.machine;
-        guard("restore", || machine.finish(applied, &rows)).map_err(|error| MachineError::new(error.to_string()))??;
-        *self.sessions = table;
-        *self.state_limit = StateLimit::new(state_limit);
-        self.time.row = time;
-        self.version.row = version;
-        self.digests.iter_mut().for_each(|recorded| *recorded = Digests::default());
-        if !planted!(RunSurvivesRestore) {
-            self.run.discard();
-        }
-        *self.applied = applied;
-        Ok(())
     }
 }
 

@@ -36,6 +36,11 @@ impl Binding {
         (Bytes::from_static(KEY), value.into())
     }
 
+    /// Whether these are all the sessions that the bound state had.
+    pub(super) fn covers(&self, sessions: &SessionTable) -> bool {
+        self.fingerprint == sessions.fingerprint()
+    }
+
     /// Removes the binding from recovered rows, which leaves the session rows.
     pub(super) fn take_from(rows: &mut Vec<(Bytes, Bytes)>) -> Result<Option<Self>, GroupError> {
         let row = rows.extract_if(.., |(key, _)| *key == KEY).last();
@@ -69,7 +74,7 @@ pub(super) fn verify(
         _ if applied == 0 => Ok(None),
         Some(stored) if stored.group != group => Err(GroupError::ForeignState { stored: stored.group, joined: group }),
         // A state machine may report the index of its last command, which can be lower than that of its last commit.
-        Some(stored) if stored.applied >= applied => match stored.fingerprint == sessions.fingerprint() {
+        Some(stored) if stored.applied >= applied => match stored.covers(sessions) {
             true => Ok(None),
             false => Err(GroupError::RowsLost { applied }),
         },

@@ -53,7 +53,9 @@ pub(crate) fn load(applier: &mut Applier, next: &mut dyn FnMut() -> Option<Piece
         source.finish_at(resume_at)?;
     }
     if has_snapshot || oldest.after > 0 {
-        restoring.finish(oldest.after)?;
+        // A saved copy of a state has no entries, and stands for whatever that state had reached.
+        let last = if oldest.last > oldest.after { oldest.last } else { u64::MAX };
+        restoring.finish_up_to(oldest.after, last)?;
     } else {
         // The source had no snapshot, so the old state remains. It is empty, or what an interrupted replay left.
         drop(restoring);

@@ -46,6 +46,9 @@ impl MachineError {
 /// earlier commit. A deletion may name a key that was never stored, which is no error.
 pub type RowChange = (Bytes, Option<Bytes>);
 
+/// Blocks until the batches that were committed before its creation are on disk.
+pub type FlushJob = Box<dyn FnOnce() -> Result<(), Box<dyn std::error::Error + Send + Sync>> + Send>;
+
 /// The applied index and the library's rows, as a durable state machine last stored them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
@@ -217,6 +220,17 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
+    /// Returns a job that makes all batches so far durable. Implement this if [`commit`](Self::commit) can leave them
+    /// in memory for long, as an engine without its own write-ahead log does.
+    ///
+    /// The node then keeps the entries in its local log until a job has covered them, so a restart needs no snapshot.
+    /// `None` means that no job is needed. The call comes between batches, about four times per WAL limit of writes, and
+    /// must be fast. The job runs on another thread, beside commands and snapshots, but not beside a restore or another
+    /// such job. If it fails, the node stops this group.
+    fn begin_flush(&mut self) -> Option<FlushJob> {
+        None
+    }
+
     /// Runs a read-only query. Commands wait meanwhile, and after thirty seconds this node may lose its leadership. Run
     /// slow reads on your own threads, after [`Client::barrier`](crate::Client::barrier).
     ///
@@ -330,6 +344,10 @@ impl StateMachine for Box<dyn StateMachine> {
         (**self).commit(applied, rows)
     }
 
+    fn begin_flush(&mut self) -> Option<FlushJob> {
+        (**self).begin_flush()
+    }
+
     fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {
         (**self).query(query)
     }
@@ -383,6 +401,9 @@ pub trait Snapshot: Send {
 /// Returns a number that changes while a snapshot makes progress, and `None` once it has ended. It may be slow.
 pub(crate) type ProgressProbe = Box<dyn Fn() -> Option<u64> + Send>;
 
+/// Takes the index and the rows that a received copy has stored, if any. Returns those to install it with.
+pub(crate) type ChooseRows<'a> = dyn FnMut(Option<Recovered>) -> Result<Recovered, MachineError> + 'a;
+
 /// Rebuilds a state machine's state from the chunks of a snapshot.
 pub trait Restore {
     /// Receives the next chunk, exactly as [`Snapshot::write_to`] wrote it.
@@ -398,4 +419,11 @@ pub trait Restore {
     /// # Errors
     /// If the state is incomplete or cannot be stored. The old state must remain intact.
     fn finish(self: Box<Self>, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), MachineError>;
+
+    /// Like [`finish`](Self::finish), for a copy that can tell its own index. The library calls only this method.
+    #[doc(hidden)]
+    fn finish_choosing(self: Box<Self>, choose: &mut ChooseRows<'_>) -> Result<(), MachineError> {
+        let Recovered { applied, rows } = choose(None)?;
+        self.finish(applied, &rows)
+    }
 }

@@ -40,7 +40,8 @@ pub enum Rule {
     Recover,
     /// `recover` returns the library's rows as `commit` and `Restore::finish` left them at that index.
     Rows,
-    /// A snapshot has valid chunks, and does not change when later commands are applied.
+    /// A snapshot has valid chunks, and does not change when later commands are applied. The copy of a
+    /// `DurableStateMachine` may have those commands, if it has their rows too.
     Snapshot,
     /// A restore replaces the whole state and the applied index, and only when it is finished.
     Restore,
@@ -211,10 +212,16 @@ impl<M: StateMachine> Check<'_, M> {
     /// Reopens after `done` commands and an unfinished batch. Returns whether any state survived.
     fn recovery(&self, done: usize) -> Result<bool, Violation> {
         let mut instance = self.at(done)?;
+        let flush = instance.machine.begin_flush();
+        let is_flushed = flush.is_some();
+        flush.map_or(Ok(()), |job| job()).map_err(|error| Rule::Recover.broken(format!("flush: {error}")))?;
         if done < self.steps.len() {
             self.apply_next(&mut instance, Rule::Recover)?;
         }
         let mut instance = self.reopen(instance, done)?;
+        if is_flushed {
+            Rule::Recover.expect("the index after a flush and reopening", &index(done), &index(instance.done))?;
+        }
         let survived = instance.done > 0;
         self.advance(&mut instance, self.steps.len(), Rule::Recover)?;
         Ok(survived)
@@ -259,9 +266,22 @@ impl<M: StateMachine> Check<'_, M> {
     }
 
     fn snapshot_isolation(&self, done: usize) -> Result<(), Violation> {
+        let rule = Rule::Snapshot;
+        let chunks = self.snapshot(done, self.steps.len())?;
         let mut target = self.empty()?;
-        target.restore(&self.snapshot(done, self.steps.len())?, Some(done))?;
-        self.expect_state(&target, Rule::Snapshot, "in a snapshot that was written out after later commands")
+        let mut restore = target.machine.restore().map_err(|error| rule.broken(error))?;
+        chunks.into_iter().try_for_each(|chunk| restore.write(chunk)).map_err(|error| rule.broken(error))?;
+        // A copy that tells its own index may be of a later commit.
+        let mut copied = done;
+        let mut choose = |own: Option<Recovered>| {
+            if own.is_some_and(|own| own.applied == index(self.steps.len())) {
+                copied = self.steps.len();
+            }
+            Ok(Recovered { applied: index(copied), rows: Vec::from_iter(rows(copied)) })
+        };
+        restore.finish_choosing(&mut choose).map_err(|error| rule.broken(error))?;
+        target.done = copied;
+        self.expect_state(&target, rule, "in a snapshot that was written out after later commands")
     }
 
     /// Takes a snapshot after `taken` commands, and writes it out after `written`.

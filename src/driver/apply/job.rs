@@ -70,6 +70,8 @@ pub(crate) enum MachineJob {
     SnapshotAbandon {
         upload: u64,
     },
+    /// Has the state made durable, and the core told how far.
+    Flush,
     /// Saves the state of a diverged replica.
     Save(Box<StateCopy>),
     RestoreBegin {

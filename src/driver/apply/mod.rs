@@ -5,6 +5,7 @@
 
 mod activity;
 mod change_log;
+mod flush;
 mod hosted;
 mod job;
 mod pool;

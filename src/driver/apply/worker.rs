@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use super::activity::Activity;
 use super::change_log::{ChangeLog, Recorder};
+use super::flush::Flusher;
 use super::job::{MachineJob, ProposeAnswer};
 use super::safekeeping::{Occasion, StateCopy};
 use super::upload::{report_failure, ChunkSender};
@@ -87,6 +88,7 @@ pub(super) struct Worker {
     copying: Arc<()>,
     // The `SnapshotTake` that waits for that thread. Each poll tries it again.
     postponed: Option<MachineJob>,
+    flusher: Flusher,
     activity: Activity,
     commit_time: Duration,
     totals: Applied,
@@ -122,7 +124,7 @@ impl Shared {
     /// Records a state that was recovered or restored.
     pub(super) fn state_replaced(&self, applier: &Applier) {
         self.record_size(applier);
-        self.changes.send_modify(|log| log.skip_to(applier.applied()));
+        self.changes.send_modify(|log| log.skip_to(applier.state_index()));
     }
 
     pub(super) fn record_size(&self, applier: &Applier) {
@@ -150,6 +152,7 @@ impl Worker {
             writers: Vec::new(),
             copying: Arc::default(),
             postponed: None,
+            flusher: Flusher::default(),
             activity: Activity::default(),
             commit_time: Duration::ZERO,
             totals: Applied::default(),
@@ -175,6 +178,7 @@ impl Worker {
                     poll_pending.store(false, Ordering::Release);
                     self.report_ready(applier);
                     self.report_activity(applier);
+                    self.flusher.advance(applier, self.group, &self.inbox);
                     if let Some(job) = self.postponed.take() {
                         self.next.push_front(job);
                     }
@@ -202,8 +206,8 @@ impl Worker {
         Next::More
     }
 
-    /// Drops the state machine and closes its queue. Returns the snapshot threads that are still running.
-    pub(super) fn stop(self, mut applier: Applier) -> Vec<JoinHandle<()>> {
+    /// Drops the state machine and closes its queue. Returns the threads of snapshots and flushes that still run.
+    pub(super) fn stop(mut self, mut applier: Applier) -> Vec<JoinHandle<()>> {
         // User code may panic here.
         drop(catch_unwind(AssertUnwindSafe(|| {
             if self.leads {
@@ -213,6 +217,7 @@ impl Worker {
             drop(applier);
         })));
         let mut writers = self.writers;
+        writers.extend(self.flusher.take_thread());
         drop((self.jobs, self.next));
         *lock(&self.shared.upload) = None;
         writers.retain(|writer| !writer.is_finished());
@@ -238,7 +243,7 @@ impl Worker {
             }
             MachineJob::QueryStale { query, answer, permit } => {
                 if !answer.is_closed() {
-                    drop(answer.send(applier.query(&query).map(|bytes| (applier.applied(), bytes))));
+                    drop(answer.send(applier.query(&query).map(|bytes| (applier.state_index(), bytes))));
                 }
                 drop(permit);
             }
@@ -246,6 +251,10 @@ impl Worker {
                 self.take_snapshot(applier, upload, credit, compresses);
             }
             MachineJob::SnapshotAbandon { upload } => self.abandon(upload),
+            MachineJob::Flush => {
+                self.flusher.request();
+                self.flusher.advance(applier, self.group, &self.inbox);
+            }
             // Jobs of a failed or cancelled restore may still be queued.
             MachineJob::RestoreChunk { .. } | MachineJob::RestoreFinish { .. } | MachineJob::RestoreAbandon { .. } => {}
             MachineJob::Leadership(leads) => self.notify_leadership(applier, leads),
@@ -390,6 +399,7 @@ impl Worker {
 
     /// Runs a whole restore. The state machine can do nothing else meanwhile.
     pub(super) fn restore(&mut self, applier: &mut Applier, restore: u64) {
+        self.flusher.wait();
         // A change of leadership is delivered after the restore has released the state machine.
         let mut leading = None;
         let before = applier.applied();
@@ -407,6 +417,15 @@ impl Worker {
         let failed = |message| MachineEvent::RestoreFailed { restore, message };
         match loaded {
             Ok(()) => {
+                if applier.state_index() > applier.applied() {
+                    let snapshot = applier.applied();
+                    let copy = applier.state_index();
+                    tracing::info!(
+                        snapshot,
+                        copy,
+                        "the restored copy is later than its snapshot; continuing from the copy"
+                    );
+                }
                 self.replaced_index = None;
                 self.shared.state_replaced(applier);
                 self.report(MachineEvent::Restored { restore });
@@ -457,6 +476,7 @@ impl Worker {
                 // A leader does not restore, so that term has ended.
                 MachineJob::CaughtUp { .. } => {}
                 MachineJob::Poll => self.poll_deferred = true,
+                MachineJob::Flush => self.flusher.request(),
                 MachineJob::Query(..) | MachineJob::QueryStale { .. } | MachineJob::SnapshotTake { .. } => {
                     self.refuse(job);
                 }
@@ -559,9 +579,7 @@ impl Worker {
     }
 
     fn fail(&self, error: GroupError) {
-        let message = error.to_string();
-        self.inbox.put(Input::MachineFailed(self.group, error));
-        self.report(MachineEvent::Failed { message });
+        self.inbox.machine_failed(self.group, error);
     }
 
     pub(super) fn report(&self, event: MachineEvent) {

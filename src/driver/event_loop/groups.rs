@@ -84,6 +84,7 @@ impl Groups {
         inputs.push(Event::Join { group, name, local, applied }.into());
         inputs.push(Input::Group(group, GroupInput::Expect(uuid)));
         inputs.push(Input::Machine(group, MachineReport::Supports(machine.declared().versions.clone())));
+        inputs.push(Input::Machine(group, MachineReport::Flushed(applied)));
         let mut reports = ReportCustody::default();
         inputs.extend(report.map(|report| Input::Machine(group, reports.found(report))));
         if uses_time {
@@ -246,6 +247,12 @@ impl Groups {
         };
         if let Some(group) = self.groups.get_mut(&group) {
             group.submit(job);
+        }
+    }
+
+    pub(super) fn flush(&self, number: GroupNumber) {
+        if let Some(group) = self.groups.get(&number) {
+            group.machine.submit(MachineJob::Flush);
         }
     }
 

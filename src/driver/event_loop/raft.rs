@@ -227,6 +227,7 @@ impl EventLoop<'_> {
         // Details go first, so that whoever a status wakes finds those that belong to it.
         self.groups.set_details(&output.groups, &mut self.writes);
         let end = self.execute(output.effects, &output.groups);
+        output.flushes.into_iter().for_each(|group| self.groups.flush(group));
         output.unwatched.into_iter().for_each(|path| self.keeper.unwatch(path));
         output.forgotten_peers.into_iter().for_each(|peer| self.peers.forget(peer));
         #[cfg(feature = "object-store")]

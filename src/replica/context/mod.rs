@@ -59,6 +59,7 @@ pub(crate) struct Environment {
     /// The rebuilds that have ended in the current step.
     pub(crate) rebuilds: Vec<(Token, Result<u64, RebuildError>)>,
     pub(crate) notices: Vec<(GroupNumber, Notice)>,
+    pub(crate) flushes: Vec<GroupNumber>,
     random: Random,
 }
 
@@ -74,6 +75,7 @@ impl Environment {
             detailed: Default::default(),
             rebuilds: Default::default(),
             notices: Default::default(),
+            flushes: Default::default(),
             random,
         }
     }
@@ -105,8 +107,8 @@ impl Environment {
     }
 
     pub(crate) fn context(&mut self) -> Context<'_> {
-        let Self { now, config, facts, calls, effects, detailed, rebuilds, notices, random } = self;
-        Context { now: *now, config, random, facts, calls, effects, detailed, rebuilds, notices }
+        let Self { now, config, facts, calls, effects, detailed, rebuilds, notices, flushes, random } = self;
+        Context { now: *now, config, random, facts, calls, effects, detailed, rebuilds, notices, flushes }
     }
 }
 
@@ -122,6 +124,7 @@ pub(crate) struct Context<'a> {
     detailed: &'a mut BTreeMap<GroupNumber, bool>,
     rebuilds: &'a mut Vec<(Token, Result<u64, RebuildError>)>,
     notices: &'a mut Vec<(GroupNumber, Notice)>,
+    flushes: &'a mut Vec<GroupNumber>,
 }
 
 impl Context<'_> {
@@ -140,6 +143,11 @@ impl Context<'_> {
 
     pub(crate) fn notify(&mut self, group: GroupNumber, notice: Notice) {
         self.notices.push((group, notice));
+    }
+
+    /// Asks the state machine to make everything durable that it has received.
+    pub(crate) fn flush(&mut self, group: GroupNumber) {
+        self.flushes.push(group);
     }
 
     /// Sends a request to ZooKeeper. Its outcome is routed to `owner`.

@@ -296,6 +296,7 @@ impl Replica {
                 self.shared.apply.worked(time, state_bytes);
                 self.shared.reports.progressed();
             }
+            MachineReport::Flushed(index) => self.shared.log.flushed(cx, index),
             MachineReport::SnapshotProgress => self.role.snapshot_progressed(cx.now),
             MachineReport::CompressedChunk { upload, chunk, compressed } => {
                 let event = MachineEvent::SnapshotChunk { upload, chunk };

@@ -145,16 +145,18 @@ impl Core {
         while let Some((group, has_members)) = self.env.detailed.pop_first() {
             groups.extend(self.details(group, has_members).map(|details| (group, details)));
         }
-        let Environment { effects, calls, rebuilds, notices, .. } = &mut self.env;
+        let Environment { effects, calls, rebuilds, notices, flushes, .. } = &mut self.env;
         let store_calls = calls.store.take_unsent();
         let log_memory_used = calls.memory.total();
         let effects = std::mem::take(effects);
         let rebuilds = std::mem::take(rebuilds);
         let notices = std::mem::take(notices);
+        let flushes = std::mem::take(flushes);
         let cap_delays = calls.cap.delays();
         Output {
             effects,
             store_calls,
+            flushes,
             groups,
             rebuilds,
             wake_at,

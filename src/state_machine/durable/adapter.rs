@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::rows::{self, index_row, Rows};
 use super::DurableStateMachine;
 use crate::state_machine::files::{describe, machine_error, Staging};
+use crate::state_machine::traits::FlushJob;
 use crate::state_machine::typed::{codec, TYPE_QUERY};
 use crate::{CodecError, MachineError, Recovered, Restore, RowChange, Snapshot, Stamp, StateMachine};
 
@@ -146,6 +147,14 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
         Ok(())
     }
 
+    fn begin_flush(&mut self) -> Option<FlushJob> {
+        // Only another restore can make this state usable again.
+        if self.is_indeterminate {
+            return None;
+        }
+        self.machine.begin_flush()
+    }
+
     fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {
         if query == TYPE_QUERY {
             return Ok(std::any::type_name::<Self>().into());
@@ -162,10 +171,13 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
     }
 
     fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
-        self.staging()?.restore(move |copy, applied, rows| {
-            let rows: Rows = rows.iter().cloned().chain([index_row(applied)]).collect();
+        self.staging()?.restore_choosing(move |copy, choose| {
             M::verify_copy(copy.path())?;
-            rows::replace(&mut self.machine.open_copy(copy.path())?, &rows)?;
+            let mut opened = self.machine.open_copy(copy.path())?;
+            let Recovered { applied, rows } = choose(rows::of_copy(&opened)?)?;
+            let rows: Rows = rows.into_iter().chain([index_row(applied)]).collect();
+            rows::replace(&mut opened, &rows)?;
+            drop(opened);
             copy.sync()?;
             self.is_indeterminate = true;
             self.machine.restore(copy)?;

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 
 use super::files::{CopyJob, Received, Result};
+use super::traits::FlushJob;
 #[cfg(doc)]
 use crate::StateMachine;
 use crate::{RowChange, Stamp};
@@ -47,12 +48,18 @@ pub trait DurableStateMachine: Sized + Send + 'static {
 
     /// Ends a batch, which may be empty. Must store its effects and the changes in `rows` atomically.
     ///
-    /// They need not be on disk on return, provided that a crash loses only the most recent whole batches. No key
-    /// [occurs twice](RowChange) in `rows`.
+    /// They need not be on disk on return, provided that a crash loses only the most recent whole batches. If they
+    /// can stay in memory for long, implement [`begin_flush`](Self::begin_flush). No key [occurs twice](RowChange) in `rows`.
     ///
     /// # Errors
     /// The group stops on this node.
     fn commit(&mut self, rows: &[RowChange]) -> Result<()>;
+
+    /// Returns a job that makes all batches so far durable, for an engine that runs without its own write-ahead log.
+    /// See [`StateMachine::begin_flush`].
+    fn begin_flush(&mut self) -> Option<FlushJob> {
+        None
+    }
 
     /// Returns all rows that [`commit`](Self::commit) has stored and not deleted, in any order.
     ///
@@ -86,11 +93,16 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// The caller receives [`ReadError::Unreadable`](crate::ReadError::Unreadable).
     fn query(&self, query: Self::Query) -> Result<Self::QueryAnswer>;
 
-    /// Takes a cheap view of the state, such as a read transaction or a checkpoint, and returns a job that copies it.
+    /// Returns a job that copies the state, with its rows.
     ///
     /// The job runs on another thread while commands are applied. It must leave a closed copy at `to`, as described by
     /// [`Staging::snapshot`](crate::durable::Staging::snapshot). Write large files through a
     /// [`SyncingWriter`](crate::durable::SyncingWriter).
+    ///
+    /// The copy must be the state as of one [`commit`](Self::commit): the last one before this call, or any later one.
+    /// Either take a cheap view now, such as a read transaction, or let the job take an atomic checkpoint. A restore
+    /// continues from the index in the copy's rows, and refuses a copy that is older than this call. A copy without rows
+    /// must be of a view that was taken now.
     ///
     /// A restore can also run beside the job. Unchanged blocks of the copy are stored only once in ZooKeeper, but a
     /// snapshot store always receives full snapshots.
@@ -110,11 +122,18 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// library then uses whatever is at `path`. If the engine repairs the copy, return an error, as a repair can lose data.
     ///
     /// # Errors
-    /// A leader publishes nothing, so its WAL fills. It is rebuilt once another node can lead, unless the group has
-    /// diverged. There, an [`io::Error`](std::io::Error) of the host, such as a full disk, only fails the snapshot.
+    /// An error means that the copy is **corrupt**, unless it or one of its sources is
     ///
-    /// A replica that has received the copy keeps its state, and asks the leader once for a new snapshot. It stops if that
-    /// fails too, if no other node leads, or if the group has diverged.
+    /// - a [`CouldNotCheck`](crate::durable::CouldNotCheck), in which you should wrap your engine's I/O errors;
+    /// - an [`io::Error`](std::io::Error) of any kind but `InvalidData`, `InvalidInput`, `NotFound`, `UnexpectedEof` and
+    ///   `Other`; or
+    /// - an error that quotes the system's text for a lack of file descriptors, memory, disk space or quota.
+    ///
+    /// A copy that could not be checked only fails the snapshot. The leader tries again, and yields to a ready standby.
+    /// After a corrupt one, the leader is also rebuilt once another node can lead, unless the group has diverged.
+    ///
+    /// After either error, a replica that has received the copy keeps its state, and asks the leader once for a new
+    /// snapshot. It stops if that fails too, if no other node leads, or if the group has diverged.
     fn verify_copy(path: &Path) -> Result<()> {
         let _ = path;
         Ok(())
@@ -122,7 +141,7 @@ pub trait DurableStateMachine: Sized + Send + 'static {
 
     /// Opens a copy that [`snapshot`](Self::snapshot) made, as a separate instance that shares nothing with this one.
     ///
-    /// The library commits the right rows to it and drops it, which must close its files.
+    /// The library reads its rows, commits the right ones and drops it, which must close its files.
     ///
     /// # Errors
     /// The restore fails, and the old state remains.

@@ -24,7 +24,19 @@ fn stored(machine: &impl DurableStateMachine) -> Result<Rows> {
 }
 
 pub(super) fn recover(machine: &impl DurableStateMachine) -> Result<Recovered> {
-    let mut rows = stored(machine)?;
+    decode(stored(machine)?)
+}
+
+/// Returns `None` for a copy without an index, such as an imported one.
+pub(super) fn of_copy(copy: &impl DurableStateMachine) -> Result<Option<Recovered>> {
+    let rows = stored(copy)?;
+    if !rows.contains_key(KEY) {
+        return Ok(None);
+    }
+    decode(rows).map(Some)
+}
+
+fn decode(mut rows: Rows) -> Result<Recovered> {
     let applied = match rows.remove(KEY).as_deref() {
         None if rows.is_empty() => 0,
         Some(&[FORMAT, ref index @ ..]) if index.len() == 8 => u64::from_be_bytes(index.try_into()?),

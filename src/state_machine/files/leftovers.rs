@@ -1,27 +1,96 @@
 //! Deletes the temporary copies that a crash has left, while the replica already serves.
+//!
+//! An operator may have linked or mounted the directory, so it can hold files that are not ours.
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use tempfile::TempDir;
+
+use super::COPY_NAME;
+
+/// The random letters and digits that follow the prefix of a temporary directory.
+const RANDOM_CHARS: usize = 6;
+
+/// What a temporary directory is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Snapshot,
+    Restore,
+    /// It holds other temporary directories, which are being deleted.
+    Deletion,
+}
+
+impl Purpose {
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::Snapshot => "snapshot-",
+            Self::Restore => "restore-",
+            Self::Deletion => "deleted-",
+        }
+    }
+
+    pub(super) fn create_in(self, dir: &Path) -> io::Result<TempDir> {
+        tempfile::Builder::new().prefix(self.prefix()).rand_bytes(RANDOM_CHARS).tempdir_in(dir)
+    }
+
+    /// Returns `None` unless [`create_in`](Self::create_in) could have chosen this name.
+    fn of(path: &Path) -> Option<Self> {
+        let name = path.file_name()?.to_str()?;
+        let is_random = |rest: &str| rest.len() == RANDOM_CHARS && rest.bytes().all(|it| it.is_ascii_alphanumeric());
+        let all = [Self::Snapshot, Self::Restore, Self::Deletion];
+        all.into_iter().find(|purpose| name.strip_prefix(purpose.prefix()).is_some_and(is_random))
+    }
+}
+
+/// Lists our temporary directories in `dir`.
+fn find(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = list(dir)?;
+    paths.retain(|path| is_ours(path));
+    Ok(paths)
+}
+
+/// A name such as `snapshot-backup` looks like ours, so the contents must fit too.
+fn is_ours(path: &Path) -> bool {
+    let Some(purpose) = Purpose::of(path) else { return false };
+    if path.is_symlink() {
+        return false;
+    }
+    let Ok(contents) = list(path) else { return false };
+    if purpose == Purpose::Deletion {
+        return contents.iter().all(|inner| is_ours(inner));
+    }
+    // Engines name their journals and unfinished checkpoints after the copy.
+    let is_copy = |inner: &PathBuf| inner.file_name().is_some_and(|name| name.to_string_lossy().starts_with(COPY_NAME));
+    contents.is_empty() || contents.iter().any(is_copy)
+}
+
+fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
+}
+
+/// Deletes the leftovers in `dir` before it returns.
+pub(super) fn delete_now(dir: &Path) -> io::Result<()> {
+    find(dir)?.iter().try_for_each(fs::remove_dir_all)
+}
 
 /// A deletion that may still be running. Dropping it waits for its end.
 #[derive(Debug, Default)]
 pub(super) struct Leftovers(Mutex<Option<JoinHandle<()>>>);
 
 impl Leftovers {
-    /// Starts to delete everything that is in `dir` now.
+    /// Starts to delete the leftovers that are in `dir` now.
     pub(super) fn delete(dir: &Path) -> io::Result<Self> {
-        let entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
-        if entries.is_empty() {
+        let paths = find(dir)?;
+        if paths.is_empty() {
             return Ok(Self::default());
         }
-        let aside = TempDir::with_prefix_in("deleted-", dir)?;
-        for entry in entries {
-            fs::rename(entry.path(), aside.path().join(entry.file_name()))?;
+        let aside = Purpose::Deletion.create_in(dir)?;
+        for path in paths {
+            fs::rename(&path, aside.path().join(path.file_name().unwrap_or_default()))?;
         }
         let thread = thread::Builder::new().name("bequest-delete".into()).spawn(move || {
             if let Err(error) = aside.close() {
@@ -49,17 +118,24 @@ impl Drop for Leftovers {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::symlink;
+
     use super::super::{Staging, STAGING_NAME};
     use super::*;
+
+    const OURS: [&str; 3] =
+        ["snapshot-a1B2c3/state", "restore-000000/state.tmp", "deleted-cccccc/snapshot-dddddd/state"];
+
+    fn fill(dir: &Path, files: usize) {
+        fs::create_dir_all(dir).expect("writable");
+        (0..files).for_each(|file| fs::write(dir.join(file.to_string()), "x").expect("writable"));
+    }
 
     #[test]
     fn a_copy_begins_only_after_the_leftovers_of_any_number_of_crashes_are_gone() {
         let parent = TempDir::new().expect("a directory");
         let dir = parent.path().join(STAGING_NAME);
-        for name in ["snapshot-a/state", "restore-b", "deleted-c/snapshot-d"] {
-            fs::create_dir_all(dir.join(name)).expect("writable");
-            (0..300).for_each(|file| fs::write(dir.join(name).join(file.to_string()), "x").expect("writable"));
-        }
+        OURS.iter().for_each(|name| fill(&dir.join(name), 300));
         let staging = Staging::open_without_waiting(parent.path()).expect("writable");
         let listed = dir.clone();
         let job = move |to| {
@@ -69,5 +145,36 @@ mod tests {
         let snapshot = staging.snapshot(|to| Ok(Box::new(move || job(to)))).expect("a view");
         snapshot.write_to(&mut |_| Ok(())).expect("a snapshot");
         assert_eq!(dir.read_dir().expect("readable").count(), 0);
+    }
+
+    #[test]
+    fn an_operators_files_stay_whether_the_directory_is_linked_or_not() {
+        let foreign = ["lost+found", "snapshot-backup", "snapshot-2026/state", "deleted-eeeeee/nightly"];
+        for open in [Staging::open, Staging::open_without_waiting] {
+            for is_linked in [false, true] {
+                let parent = TempDir::new().expect("a directory");
+                let staging = parent.path().join(STAGING_NAME);
+                let dir = if is_linked { parent.path().join("other-disk") } else { staging.clone() };
+                OURS.iter().chain(&foreign).for_each(|name| fill(&dir.join(name), 1));
+                fs::write(dir.join("restore-script"), "x").expect("writable");
+                symlink("snapshot-2026", dir.join("snapshot-latest")).expect("a link");
+                if is_linked {
+                    symlink(&dir, &staging).expect("a link");
+                }
+                drop(open(parent.path()).expect("writable"));
+                assert!(foreign.iter().all(|name| dir.join(name).join("0").exists()));
+                assert_eq!(list(&dir).expect("readable").len(), foreign.len() + 2, "{:?}", list(&dir));
+                assert_eq!(staging.is_symlink(), is_linked);
+            }
+        }
+    }
+
+    #[test]
+    fn a_dangling_link_does_not_prevent_a_start() {
+        let parent = TempDir::new().expect("a directory");
+        let dir = parent.path().join(STAGING_NAME);
+        symlink("unmounted/scratch", &dir).expect("a link");
+        Staging::open_without_waiting(parent.path()).expect("writable");
+        assert!(dir.is_dir());
     }
 }

@@ -15,9 +15,10 @@ mod install;
 mod leftovers;
 mod pack;
 mod unpack;
+mod verdict;
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,9 +26,10 @@ use std::time::Instant;
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use self::leftovers::Leftovers;
+use self::leftovers::{Leftovers, Purpose};
 use self::unpack::Unpacker;
-use super::traits::{MachineError, ProgressProbe, Restore, Snapshot};
+pub use self::verdict::CouldNotCheck;
+use super::traits::{ChooseRows, MachineError, ProgressProbe, Recovered, Restore, Snapshot};
 
 const MAGIC: &[u8] = b"bqfiles";
 const FORMAT: u8 = 1;
@@ -61,19 +63,16 @@ pub struct Staging {
 }
 
 impl Staging {
-    /// Creates `dir/bequest-tmp`, and deletes what a crash has left there.
+    /// Creates `dir/bequest-tmp`, and deletes the copies that a crash has left there. Other files in it stay.
     ///
     /// `dir` must belong to one state machine. It must be on the state's file system, but not inside the state.
     ///
     /// # Errors
-    /// If the directory cannot be emptied or created.
+    /// If the directory cannot be created, or a copy cannot be deleted.
     pub fn open(dir: &Path) -> Result<Self, MachineError> {
         let dir = dir.join(STAGING_NAME);
-        match fs::remove_dir_all(&dir) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => fs::create_dir_all(&dir),
-        }
-        .map_err(|error| machine_error(failed("clear", &dir)(error)))?;
+        create_staging(&dir).map_err(|error| machine_error(failed("create", &dir)(error)))?;
+        leftovers::delete_now(&dir).map_err(|error| machine_error(failed("clear", &dir)(error)))?;
         Ok(Self { dir, leftovers: Arc::default() })
     }
 
@@ -108,7 +107,7 @@ impl Staging {
         view: impl FnOnce(PathBuf) -> Result<CopyJob>,
         verify: fn(&Path) -> Result<()>,
     ) -> Result<Box<dyn Snapshot>, MachineError> {
-        let dir = self.temporary("snapshot-")?;
+        let dir = self.temporary(Purpose::Snapshot)?;
         let job = view(dir.path().join(COPY_NAME)).map_err(machine_error)?;
         Ok(Box::new(FileSnapshot { job, dir, verify, leftovers: self.leftovers.clone() }))
     }
@@ -124,8 +123,19 @@ impl Staging {
         &self,
         install: impl FnOnce(Received, u64, &[(Bytes, Bytes)]) -> Result<()> + 'a,
     ) -> Result<Box<dyn Restore + 'a>, MachineError> {
+        self.restore_choosing(|copy, choose| {
+            let Recovered { applied, rows } = choose(None)?;
+            install(copy, applied, &rows)
+        })
+    }
+
+    /// Like [`restore`](Self::restore), for an `install` that can read the copy's own index and rows.
+    pub(crate) fn restore_choosing<'a>(
+        &self,
+        install: impl FnOnce(Received, &mut ChooseRows<'_>) -> Result<()> + 'a,
+    ) -> Result<Box<dyn Restore + 'a>, MachineError> {
         self.leftovers.wait();
-        let dir = self.temporary("restore-")?;
+        let dir = self.temporary(Purpose::Restore)?;
         let path = dir.path().join(COPY_NAME);
         Ok(Box::new(FileRestore { unpacker: Unpacker::new(path.clone()), copy: Received { path, _dir: dir }, install }))
     }
@@ -133,15 +143,23 @@ impl Staging {
     /// Keeps a copy of the state at `to`, which appears only once it is complete.
     pub(crate) fn keep(&self, view: impl FnOnce(PathBuf) -> Result<CopyJob>, to: &Path) -> Result<()> {
         self.leftovers.wait();
-        let dir = self.temporary("snapshot-")?;
+        let dir = self.temporary(Purpose::Snapshot)?;
         let copy = Received { path: dir.path().join(COPY_NAME), _dir: dir };
         view(copy.path.clone())?()?;
         copy.move_to(to)
     }
 
-    fn temporary(&self, prefix: &str) -> Result<TempDir, MachineError> {
-        TempDir::with_prefix_in(prefix, &self.dir).map_err(|error| machine_error(failed("write to", &self.dir)(error)))
+    fn temporary(&self, purpose: Purpose) -> Result<TempDir, MachineError> {
+        purpose.create_in(&self.dir).map_err(|error| machine_error(failed("write to", &self.dir)(error)))
     }
+}
+
+fn create_staging(dir: &Path) -> io::Result<()> {
+    if dir.is_symlink() && !dir.is_dir() {
+        tracing::warn!(path = %dir.display(), "the link for temporary copies leads to no directory, and is replaced by one");
+        fs::remove_file(dir)?;
+    }
+    fs::create_dir_all(dir)
 }
 
 /// A received copy of a state: the file or directory of which a snapshot was taken. Dropping it deletes it.
@@ -182,23 +200,19 @@ struct FileSnapshot {
     leftovers: Arc<Leftovers>,
 }
 
-/// Whether the host lacked a resource, which says nothing about the copy that was being verified.
-fn is_host_fault(error: &(dyn std::error::Error + 'static)) -> bool {
-    use std::io::ErrorKind::{InvalidData, InvalidInput, NotFound, Other, UnexpectedEof};
-    std::iter::successors(Some(error), |error| error.source())
-        .filter_map(|error| error.downcast_ref::<io::Error>())
-        .any(|error| !matches!(error.kind(), InvalidData | InvalidInput | NotFound | Other | UnexpectedEof))
-}
-
 impl Snapshot for FileSnapshot {
     fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
         self.leftovers.wait();
         let Self { job, dir, verify, .. } = *self;
         job().and_then(|()| check_alone(dir.path())).map_err(machine_error)?;
         let copy = dir.path().join(COPY_NAME);
-        verify(&copy).map_err(|error| match is_host_fault(&*error) {
-            true => machine_error(error),
-            false => MachineError::unreadable(describe(&*error)),
+        verify(&copy).map_err(|error| {
+            let message = describe(&*error);
+            if verdict::is_corruption(&*error) {
+                MachineError::unreadable(message)
+            } else {
+                MachineError::new(message)
+            }
         })?;
         pack::pack(&copy, chunk).map_err(machine_error)
     }
@@ -239,14 +253,26 @@ struct FileRestore<F> {
     install: F,
 }
 
-impl<F: FnOnce(Received, u64, &[(Bytes, Bytes)]) -> Result<()>> Restore for FileRestore<F> {
+impl<F: FnOnce(Received, &mut ChooseRows<'_>) -> Result<()>> Restore for FileRestore<F> {
     fn write(&mut self, chunk: Bytes) -> Result<(), MachineError> {
         self.unpacker.write(&chunk).map_err(machine_error)
     }
 
     fn finish(self: Box<Self>, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
+        self.finish_choosing(&mut |own| match own {
+            // Only a wrapper around the adapter gets here, and its caller would apply those commands again.
+            Some(own) if own.applied > applied => Err(MachineError::new(format!(
+                "the copy has later commands than its snapshot: copy={} snapshot={applied}; take the view in \
+                 `snapshot` and not in its job, or return the adapter's `Restore` without a wrapper",
+                own.applied
+            ))),
+            _ => Ok(Recovered { applied, rows: rows.to_vec() }),
+        })
+    }
+
+    fn finish_choosing(self: Box<Self>, choose: &mut ChooseRows<'_>) -> Result<(), MachineError> {
         let Self { unpacker, copy, install } = *self;
-        unpacker.finish().and_then(|()| copy.sync()).and_then(|()| install(copy, applied, rows)).map_err(machine_error)
+        unpacker.finish().and_then(|()| copy.sync()).and_then(|()| install(copy, choose)).map_err(machine_error)
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raft::eraftpb::MessageType;
 
 use super::apply::ApplyProgress;
-use super::disk_compaction::DiskCompaction;
+use super::disk_compaction::{Compaction, DiskCompaction};
 use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::event::{Apply, Birth, Effect, Entries, GroupNumber, Known, LocalGroup, NodeId, Persist};
@@ -339,7 +339,9 @@ impl LocalLog {
             persist.known = Some(self.known);
         }
         if persist.reset.is_some() {
-            self.disk_compaction = DiskCompaction::default();
+            self.disk_compaction.reset();
+            // The log no longer leads to the restored state.
+            self.request_flush(cx);
         }
         self.last_write += 1;
         persist.number = self.last_write;
@@ -397,11 +399,31 @@ impl LocalLog {
         let base = log.compact(index);
         let dropped = before - log.bytes();
         let settled = log.position(settled).unwrap_or(base);
-        let compact = if is_frequent {
-            self.disk_compaction.dropped(dropped, base, settled, info.limits().wal_bytes)
+        let wal_bytes = info.limits().wal_bytes;
+        let due = if is_frequent {
+            self.disk_compaction.batch(dropped, base, settled, wal_bytes)
         } else {
-            Some(base)
+            Some(Compaction { base, bytes: dropped })
         };
+        let Some(compaction) = due else { return };
+        self.request_flush(cx);
+        let base = self.disk_compaction.add(compaction, wal_bytes);
+        self.compact_disk(cx, base);
+    }
+
+    /// The state is durable up to `index`.
+    pub(crate) fn flushed(&mut self, cx: &mut Context<'_>, index: u64) {
+        let base = self.disk_compaction.flushed(index);
+        self.compact_disk(cx, base);
+    }
+
+    fn request_flush(&self, cx: &mut Context<'_>) {
+        if self.disk_compaction.awaits_flushes() {
+            cx.flush(self.group);
+        }
+    }
+
+    fn compact_disk(&mut self, cx: &mut Context<'_>, compact: Option<Position>) {
         if compact.is_some() {
             self.persist(cx, Persist { compact, ..Persist::default() });
         }
