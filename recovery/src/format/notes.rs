@@ -177,6 +177,12 @@ impl Notes {
         self.divergences.is_empty() || self.is_chosen(self.side(node))
     }
 
+    /// Whether `node` has the chosen side, or a snapshot may bring it there. Not so before an operator has chosen.
+    #[doc(hidden)]
+    pub fn may_reach_chosen_side(&self, node: u64) -> bool {
+        self.is_trusted(node) || self.terms.values().any(|side| self.is_chosen(*side))
+    }
+
     /// Whether a rebuild of `node` from `source` would leave it with a trusted state other than its own.
     pub fn is_repaired_by(&self, node: u64, source: u64) -> bool {
         let own = self.side(node);
