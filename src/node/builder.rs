@@ -313,6 +313,21 @@ impl NodeBuilder {
         self
     }
 
+    /// Limits the log that a rebirth replays after the newest snapshot, in bytes. By default, that log can reach about
+    /// the size of the state.
+    ///
+    /// A snapshot begins at two thirds of the limit, so each byte written costs up to `1 + 1.5 * state / limit` bytes of
+    /// uploads. Writes never wait for it: the log exceeds the limit if they add more than the last third during an upload
+    /// at full speed.
+    ///
+    /// It applies to the groups with a snapshot store that this node leads, so set it on every node. In other groups, the
+    /// WAL limit bounds that log. [`open`](Self::open) fails unless it is between 1 MiB and 1 TiB.
+    #[must_use]
+    pub fn replay_limit(mut self, bytes: impl Into<Option<u64>>) -> Self {
+        self.settings.replay_limit = bytes.into();
+        self
+    }
+
     /// Sets whether replicas compare digests of their answers and states with their peers. Default: `true`.
     ///
     /// A difference is reported as a [divergence](crate::Status::divergence). The replicas keep serving, but save copies

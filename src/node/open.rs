@@ -259,6 +259,7 @@ fn core_options(settings: &Settings, address: &Address, sync: DiskSync) -> CoreO
         lead_near_zookeeper: settings.lead_near_zookeeper,
         spread_leaders: settings.spread_leaders,
         takeover_bound: settings.takeover_bound,
+        replay_limit: settings.replay_limit,
         applies_ahead_of_disk: sync == DiskSync::Background,
         early_snapshot_interval: standard.early_snapshot_interval.filter(|_| settings.early_snapshots),
         log_memory: Some(settings.log_memory()),

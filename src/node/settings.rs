@@ -29,6 +29,7 @@ const PROPOSAL_BYTES: RangeInclusive<usize> = 1 << 20..=4 << 30;
 /// Three heartbeats at the shortest interval.
 const FAST_FAILOVER_MIN: Duration = Duration::from_millis(15);
 const LOG_MEMORY: u64 = crate::replica::Options::LOG_MEMORY;
+const REPLAY_LIMIT_RANGE: RangeInclusive<u64> = 1 << 20..=1 << 40;
 const LOG_MEMORY_RANGE: RangeInclusive<u64> = 16 << 20..=1 << 40;
 const HISTORY_BYTES: usize = 4 << 20;
 /// Only this many groups have a history by default, so that a node with thousands does not pay for it unasked.
@@ -68,6 +69,7 @@ pub(crate) struct Settings {
     pub(crate) compare_digests: bool,
     pub(crate) takeover_bound: Option<Duration>,
     pub(crate) early_snapshots: bool,
+    pub(crate) replay_limit: Option<u64>,
     pub(crate) segment_bytes: usize,
     pub(crate) segments_in_flight: usize,
     pub(crate) proposals_in_flight: usize,
@@ -105,6 +107,7 @@ impl Settings {
             compare_digests: true,
             takeover_bound: None,
             early_snapshots: true,
+            replay_limit: None,
             segment_bytes: 256 * 1024,
             segments_in_flight: 8,
             proposals_in_flight: 8192,
@@ -182,6 +185,9 @@ impl Settings {
             ("reads_in_flight", self.reads_in_flight, 1..=CALLS_MAX, "1 to 1048576"),
         ] {
             require(range.contains(&value), field, value, what)?;
+        }
+        if let Some(bytes) = self.replay_limit {
+            require(REPLAY_LIMIT_RANGE.contains(&bytes), "replay_limit", bytes, "1 MiB to 1 TiB, or off")?;
         }
         let Some(bytes) = self.log_memory else { return Ok(()) };
         require(LOG_MEMORY_RANGE.contains(&bytes), "log_memory", bytes, "16 MiB to 1 TiB")

@@ -35,6 +35,8 @@ pub struct Options {
     pub early_snapshot_interval: Option<Duration>,
     /// A tail that costs less than restoring this many bytes causes no early snapshot.
     pub early_snapshot_floor_bytes: u64,
+    /// Makes leaders of groups with a snapshot store keep the log after the newest snapshot below this many bytes.
+    pub replay_limit: Option<u64>,
     /// The budget in bytes for the log entries that all groups together hold in memory.
     pub log_memory: Option<u64>,
     /// Limits what the node sends to ZooKeeper.

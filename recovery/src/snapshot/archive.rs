@@ -220,6 +220,13 @@ impl Archive {
         kept.iter().all(|name| self.contents.contains_key(name)).then(|| extents.map(|extent| extent.upload).collect())
     }
 
+    /// The index of the manifest that the last sweep has kept for a pin of `node`.
+    #[doc(hidden)]
+    pub fn pinned_index(&self, node: u64) -> Option<u64> {
+        let (name, ..) = self.pins.get(&node)?;
+        self.contents.contains_key(&(name.index, name.term)).then_some(name.index)
+    }
+
     /// A transaction that succeeds only if the ballot and the pointer are as this leader knows them.
     #[doc(hidden)]
     pub fn confirmation(&self) -> Request {

@@ -180,6 +180,10 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_EARLY_SNAPSHOTS")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
     pub(crate) early_snapshots: bool,
+    /// With a snapshot store: the most log that a rebirth should replay after the newest snapshot. A lower limit costs
+    /// more uploads. From 1MiB to 1TiB, or `off`, which allows about the size of the state.
+    #[arg(long, value_name = "SIZE", default_value = "off", value_parser = size_or_off, env = "BEQUEST_REPLAY_LIMIT")]
+    pub(crate) replay_limit: SizeOrOff,
     /// Slow writers down while a live standby would need longer than this to take over. From 1s to 1h, or `off`.
     #[arg(long, value_name = "TIME", default_value = "off", value_parser = time::or_off, env = "BEQUEST_TAKEOVER_BOUND")]
     pub(crate) takeover_bound: TimeOrOff,
@@ -276,6 +280,16 @@ fn normalize(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
         }
     }
     normalized
+}
+
+/// An alias, so that clap treats `None` as a value.
+type SizeOrOff = Option<u64>;
+
+fn size_or_off(text: &str) -> Result<SizeOrOff, String> {
+    if values::text(text)?.eq_ignore_ascii_case("off") {
+        return Ok(None);
+    }
+    values::size(text).map(Some)
 }
 
 fn progress_interval(text: &str) -> Result<Duration, String> {

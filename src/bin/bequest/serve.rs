@@ -137,6 +137,7 @@ async fn start(
     let node = builder
         .lead_near_zookeeper(options.lead_near_zookeeper)
         .early_snapshots(options.early_snapshots)
+        .replay_limit(options.replay_limit)
         .takeover_bound(options.takeover_bound)
         .log_memory(options.log_memory)
         .zk_bytes_per_second(options.cap.zk_bytes_per_second)

@@ -103,6 +103,7 @@ impl Environment {
         facts.takeover_bound = options.takeover_bound.or(facts.takeover_bound);
         facts.store.has_client |= options.has_store_client;
         facts.store.pack_bytes = options.pack_bytes.unwrap_or(facts.store.pack_bytes).min(PACK_BYTES);
+        facts.store.replay_limit = options.replay_limit.or(facts.store.replay_limit);
         facts.store.logs_max = options.log_extents_max.unwrap_or(facts.store.logs_max).min(LOGS_MAX);
     }
 

@@ -23,11 +23,13 @@ pub(crate) struct StoreSettings {
     pub(crate) pack_bytes: u64,
     /// The log extents that a catalog may hold.
     pub(crate) logs_max: usize,
+    /// The operator's bound on the log after the newest snapshot.
+    pub(crate) replay_limit: Option<u64>,
 }
 
 impl Default for StoreSettings {
     fn default() -> Self {
-        Self { has_client: false, pack_bytes: PACK_BYTES, logs_max: LOGS_MAX }
+        Self { has_client: false, pack_bytes: PACK_BYTES, logs_max: LOGS_MAX, replay_limit: None }
     }
 }
 

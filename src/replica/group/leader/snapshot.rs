@@ -368,7 +368,9 @@ impl Snapshotter {
         let demand = self.demand(shared, cx);
         let bytes_max = self.archive.newest_bytes() + bytes_since_snapshot(shared);
         if let Some(offloader) = &mut self.offloader {
-            if !offloader.begin(shared, cx, &self.archive, index, demand) {
+            let begins = offloader.begin(shared, cx, &self.archive, index, demand);
+            self.is_incomplete |= offloader.awaits_state_machine() && !planted!(PostponedSnapshotIsNoFault);
+            if !begins {
                 return;
             }
             // Only a manifest goes to ZooKeeper.
@@ -377,10 +379,18 @@ impl Snapshotter {
             self.queue.set_rate(Some(self.background_rate(shared, cx, cause, bytes_max)));
             self.started = Some((cause, cx.now));
             self.size.begin(shared, &self.archive, index);
-            request_snapshot(shared, cx);
+            self.request_snapshot(shared, cx);
         }
         cx.calls.uploads.started(group, cx.now, bytes_max);
         self.schedule.started(cx.now);
+    }
+
+    /// The state machine may never begin this snapshot, because it first waits for an abandoned copy.
+    fn request_snapshot(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        let group = shared.info.number();
+        let upload = shared.snapshots.next_upload_id();
+        cx.push(Effect::SnapshotTake { group, upload, credit: REQUESTS_MAX as u32 });
+        self.is_incomplete |= !planted!(PostponedSnapshotIsNoFault);
     }
 
     /// Continues the uploads to the store, and publishes them when they are complete.
@@ -496,7 +506,7 @@ impl Snapshotter {
             }
             MachineEvent::SnapshotEnd { upload } if upload == current && self.size.is_dry_run() => {
                 self.size.dry_run_succeeded(shared);
-                request_snapshot(shared, cx);
+                self.request_snapshot(shared, cx);
                 Default::default()
             }
             MachineEvent::SnapshotEnd { upload } if upload == current => {
@@ -568,12 +578,6 @@ impl Snapshotter {
         }
         Ok(())
     }
-}
-
-fn request_snapshot(shared: &mut Shared, cx: &mut Context<'_>) {
-    let group = shared.info.number();
-    let upload = shared.snapshots.next_upload_id();
-    cx.push(Effect::SnapshotTake { group, upload, credit: REQUESTS_MAX as u32 });
 }
 
 /// Tells the state machine to stop sending chunks, if it is sending any.

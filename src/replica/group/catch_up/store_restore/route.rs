@@ -27,7 +27,8 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// Returns the route with the least doubt, and of those the shortest. It avoids the objects that are known to be
+    /// Returns the route with the least doubt, and of those the shortest, unless this catch-up has installed a
+    /// snapshot already. It avoids the objects that are known to be
     /// unreadable. If no route does, the error names one.
     pub(crate) fn choose(shared: &Shared, cx: &Context<'_>, catalog: &Catalog, tail: &Tail) -> Result<Self, BadObject> {
         if let Some(route) = Self::for_rebuild(shared, catalog).filter(|_| !planted!(RebuildKeepsTheState)) {
@@ -46,7 +47,11 @@ impl Route {
         let notes = shared.notes.get();
         let own = notes.state_doubt(cx.config.node.0);
         let applied = shared.apply.applied().max(shared.apply.baseline());
-        sort(&mut routes, own, applied, |snapshot| notes.snapshot_doubt(snapshot_at(snapshot.end)));
+        // Bytes do not show how long an installation takes. If newer snapshots have appeared during the last one, they
+        // would during the next one too.
+        let has_just_installed = shared.apply.last_restored().index > 0 && shared.apply.replayed().is_some();
+        let prefers_state = has_just_installed && !planted!(InstalledStateIsReplaced);
+        sort(&mut routes, own, applied, prefers_state, |snapshot| notes.snapshot_doubt(snapshot_at(snapshot.end)));
         let defect = |route: &Self| route.extents().find_map(|extent| shared.snapshots.bad_object(extent)).cloned();
         let mut first_defect = None;
         for route in routes {
@@ -100,7 +105,7 @@ impl Route {
 }
 
 /// Puts the best route first, for a state that has the doubt `own` and has reached the index `applied`.
-fn sort(routes: &mut [Route], own: Doubt, applied: u64, doubt_of: impl Fn(&Extent) -> Doubt) {
+fn sort(routes: &mut [Route], own: Doubt, applied: u64, prefers_state: bool, doubt_of: impl Fn(&Extent) -> Doubt) {
     // The sort is stable, so a tie keeps the state.
     routes.sort_by_key(|route| {
         let doubt = match route.snapshot() {
@@ -109,7 +114,11 @@ fn sort(routes: &mut [Route], own: Doubt, applied: u64, doubt_of: impl Fn(&Exten
             // I5: less doubt is no reason to take the state back to an earlier index.
             Some(snapshot) => doubt_of(snapshot).max(own),
         };
-        (doubt, total_bytes(route.snapshot().into_iter().chain(&route.logs)))
+        (
+            doubt,
+            prefers_state && route.snapshot().is_some(),
+            total_bytes(route.snapshot().into_iter().chain(&route.logs)),
+        )
     });
 }
 
@@ -136,7 +145,7 @@ mod tests {
             Route { origin: Origin::Snapshot(extent(0, REPORTED_INDEX)), logs: Vec::new() },
         ];
         let doubt_of = |snapshot: &Extent| if snapshot.end.index == SOUND_INDEX { Doubt::NONE } else { REPORTED };
-        sort(&mut routes, own, applied, doubt_of);
+        sort(&mut routes, own, applied, false, doubt_of);
         routes[0].snapshot().map(|snapshot| snapshot.end.index)
     }
 

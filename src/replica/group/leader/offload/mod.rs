@@ -5,6 +5,7 @@
 //! order is always packs, manifest, pointer, so a crash or a late PUT leaves only garbage.
 
 mod collector;
+mod held_log;
 mod log_upload;
 mod packs;
 mod policy;
@@ -29,8 +30,10 @@ use crate::replica::event::{Effect, MachineEvent, Now};
 use crate::replica::group::shared::{BadObject, Shared, VersionedBallot};
 use crate::replica::notice::{first_cause, Notice, SnapshotCause};
 use collector::{Collector, Keep};
+use held_log::{held_extents, HeldLog};
 use log_upload::LogUpload;
 use packs::Packs;
+use policy::Policy;
 use snapshot_upload::SnapshotUpload;
 use state_size::StateSize;
 use trigger::Trigger;
@@ -70,6 +73,7 @@ pub(super) struct Offloader {
     in_doubt: BTreeSet<UploadId>,
     /// The highest index of such a manifest. A late request could replace another manifest of the same index.
     attempted: u64,
+    held_log: HeldLog,
     collector: Collector,
     verifier: Verifier,
     /// Describes an unreadable object that the newest or the previous manifest names.
@@ -106,6 +110,7 @@ impl Offloader {
             withholds_snapshots: false,
             in_doubt: BTreeSet::new(),
             attempted: 0,
+            held_log: HeldLog::default(),
             collector: Collector::new(),
             verifier: Verifier::new(now, ballot.nonce),
             corruption: None,
@@ -163,9 +168,10 @@ impl Offloader {
     ) -> bool {
         let catalog = basis(shared, archive);
         let unpacked = |catalog: &Catalog| shared.log.engine().log().bytes_behind(catalog.end().index);
-        let expected_bytes = shared.apply.reported_bytes().map(|bytes| self.state_size.expected_bytes(bytes));
+        let expected_bytes = shared.apply.reported_bytes().and_then(|bytes| self.state_size.expected_bytes(bytes));
+        let policy = policy(shared, cx);
         let has_shrunk = |old: &Catalog| expected_bytes.is_some_and(|bytes| policy::has_shrunk(old, bytes));
-        let is_due = catalog.is_none_or(|old| policy::snapshot_is_due(old, unpacked(old)) || has_shrunk(old));
+        let is_due = catalog.is_none_or(|old| policy.snapshot_is_due(old, unpacked(old)) || has_shrunk(old));
         let cause = self.needs.snapshot.or(is_due.then_some(SnapshotCause::Offload));
         if let Some(cause) = cause.filter(|_| self.snapshot.is_none() && self.may_retry_snapshot(cx.now)) {
             if !shared.acquire_pack(cx) {
@@ -177,7 +183,7 @@ impl Offloader {
                 cx,
                 id,
                 cause,
-                self.background_rate(shared, catalog, cause, demand),
+                self.background_rate(policy, catalog, cause, demand),
             ));
         }
         let Some(catalog) = catalog else { return self.snapshot.is_some() };
@@ -196,7 +202,7 @@ impl Offloader {
     /// The speed of a snapshot that starts now. The WAL does not wait for it, since the log is offloaded meanwhile.
     fn background_rate(
         &self,
-        shared: &Shared,
+        policy: Policy,
         catalog: Option<&Catalog>,
         cause: SnapshotCause,
         demand: Demand,
@@ -204,8 +210,8 @@ impl Offloader {
         // One that is due at this leader's first manifest may have been cut short by the failover.
         let can_wait = cause == SnapshotCause::Offload && self.attempted > 0 && !self.is_overdue;
         let Some(catalog) = catalog.filter(|_| can_wait) else { return BackgroundRate::default() };
-        let bytes = catalog.snapshot().bytes.max(shared.apply.state_bytes());
-        BackgroundRate::new(demand, WalSize { bytes: policy::snapshot_room(bytes), segments: u64::MAX }, Some(bytes))
+        let room = WalSize { bytes: policy.snapshot_room(catalog), segments: u64::MAX };
+        BackgroundRate::new(demand, room, Some(policy.state_bytes(catalog)))
     }
 
     /// The catalog's last extent, if the next packs should be added to it.
@@ -256,7 +262,9 @@ impl Offloader {
                 if waits {
                     return None;
                 }
-                extended(shared, cx, catalog, log.extent()?, snapshot)
+                let log = log.extent()?;
+                let held_after = self.held_log.needed_after(shared, cx, archive);
+                extended(shared, cx, catalog, log, snapshot, held_after)
             }
             (None, None) => Catalog::new(snapshot?),
             _ => return None,
@@ -315,6 +323,11 @@ impl Offloader {
             }
             _ => {}
         }
+    }
+
+    /// Whether the state machine has been asked for a snapshot, and has not sent its last chunk.
+    pub(super) fn awaits_state_machine(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| !snapshot.has_ended())
     }
 
     pub(super) fn snapshot_progressed(&mut self, now: Now) {
@@ -421,7 +434,8 @@ impl Offloader {
         let previous = defect(archive.previous_catalog());
         let term = shared.ballot.current().term;
         let logs_max = cx.facts.store.logs_max;
-        self.is_overdue = catalog.is_some_and(|catalog| policy::snapshot_is_overdue(catalog, term, logs_max));
+        self.is_overdue =
+            catalog.is_some_and(|catalog| policy(shared, cx).snapshot_is_overdue(catalog, term, logs_max));
         self.is_backlog_overdue = trigger::backlog_is_overdue(shared, cx);
         let is_needed = catalog.is_none() || self.is_overdue;
         let causes = [(newest.is_some(), SnapshotCause::Repair), (is_needed, SnapshotCause::Offload)];
@@ -496,16 +510,35 @@ fn is_readable(shared: &Shared, extent: &Extent) -> bool {
     shared.snapshots.bad_object(extent).is_none()
 }
 
-fn extended(shared: &Shared, cx: &Context<'_>, catalog: &Catalog, log: Extent, snapshot: Option<Extent>) -> Catalog {
+fn policy(shared: &Shared, cx: &Context<'_>) -> Policy {
+    Policy { reported_bytes: shared.apply.state_bytes(), replay_limit: cx.facts.store.replay_limit }
+}
+
+/// Adds the uploads to a catalog, and drops the log that neither a snapshot nor the followers after `held_after` need.
+fn extended(
+    shared: &Shared,
+    cx: &Context<'_>,
+    catalog: &Catalog,
+    log: Extent,
+    snapshot: Option<Extent>,
+    held_after: Option<u64>,
+) -> Catalog {
+    let logs_max = cx.facts.store.logs_max;
     let mut catalog = catalog.clone();
     catalog.logs.pop_if(|shorter| shorter.after == log.after);
     catalog.logs.push(log);
+    let all_logs = catalog.logs.clone();
+    catalog.logs = catalog.route(&catalog.snapshots[0]).to_vec();
     let fits = |snapshot: &Extent| (catalog.snapshot().end.index + 1..=log.end.index).contains(&snapshot.end.index);
     if let Some(snapshot) = snapshot.filter(fits) {
         catalog.add_snapshot(snapshot, |extent| is_readable(shared, extent));
     }
-    if catalog.logs.len() > cx.facts.store.logs_max {
+    if catalog.logs.len() > logs_max {
         catalog.drop_fallback();
+    }
+    if let Some(index) = held_after {
+        let held = held_extents(&all_logs, &catalog.logs, index, logs_max, |extent| is_readable(shared, extent));
+        catalog.logs = [held, &catalog.logs].concat();
     }
     catalog
 }

@@ -7,10 +7,13 @@ use bequest_recovery::catalog::{total_bytes, Catalog, Extent, LOGS_MAX};
 
 use crate::replica::event::ENTRY_OVERHEAD;
 
-/// A snapshot is due when the log since the last one reaches this share of the state's size. Each byte written is then
-/// uploaded at most 1 + 1/0.75 times.
+/// A snapshot is due when the log since the last one reaches this share of the state's size. While that size is constant,
+/// each byte written is uploaded 1 + 1/0.75 times.
 const LOG_SHARE: f64 = 0.75;
+/// The log may grow by this share of that interval while the snapshot is uploaded.
+const UPLOAD_SHARE: f64 = 0.5;
 /// A snapshot is also due after this many log extents. Two such intervals and their uploads fit a catalog.
+/// With the default WAL limit, this comes first for a state of over 176 GiB.
 const LOGS_PER_SNAPSHOT_MAX: usize = LOGS_MAX * 3 / 8;
 /// So it is after as many log packs, if they also outnumber the snapshot's by this factor. Only small packs get there.
 const PACK_RATIO_MAX: usize = 8;
@@ -24,46 +27,70 @@ pub(super) fn has_room(catalog: &Catalog, last: &Extent, wal_bytes: u64) -> bool
     last.bytes < wal_bytes / EXTENT_DIVISOR && (last.packs as usize) < catalog.logs.len()
 }
 
-/// How far the log may grow during the snapshot of a state of this size: half of the way to the next one.
-pub(super) fn snapshot_room(state_bytes: u64) -> u64 {
-    (state_bytes as f64 * LOG_SHARE / 2.0) as u64
-}
-
-/// Whether a snapshot is due. `unpacked_bytes` is the size of the log after the catalog's end.
-pub(super) fn snapshot_is_due(catalog: &Catalog, unpacked_bytes: u64) -> bool {
-    is_due_after(catalog, catalog.route(catalog.snapshot()), unpacked_bytes)
-}
-
 /// Whether a rebirth would read much more than a new snapshot of `expected_bytes`, because the state has shrunk.
 pub(super) fn has_shrunk(catalog: &Catalog, expected_bytes: u64) -> bool {
     expected_bytes < catalog.snapshot().bytes && catalog.bytes() as f64 >= (1.0 + LOG_SHARE) * expected_bytes as f64
 }
 
-/// Whether snapshots keep being cut short, as the leader of `term` can tell from the catalog.
-///
-/// One failover during a snapshot is normal. This takes two earlier leaders that each left a due snapshot unpublished,
-/// or a catalog that is nearly full.
-pub(super) fn snapshot_is_overdue(catalog: &Catalog, term: u64, logs_max: usize) -> bool {
-    let logs = catalog.route(catalog.snapshot());
-    let before = |term: u64| &logs[..logs.partition_point(|log| log.upload.term < term)];
-    let until_last_leader = before(term).last().map_or(&[][..], |last| before(last.upload.term));
-    logs.len() >= logs_max / 4 * 3 || (!until_last_leader.is_empty() && is_due_after(catalog, until_last_leader, 0))
+/// What the schedule depends on, apart from the catalog.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Policy {
+    /// The size that the state machine reports, or 0.
+    pub(super) reported_bytes: u64,
+    /// The operator's bound on the log after the newest snapshot.
+    pub(super) replay_limit: Option<u64>,
 }
 
-/// Whether a snapshot was due after these first extents of the log that follows the newest one.
-fn is_due_after(catalog: &Catalog, logs: &[Extent], unpacked_bytes: u64) -> bool {
-    // The first snapshot has no fallback.
-    let [older, newer] = catalog.snapshots[..] else { return true };
-    let entries = logs.last().map_or(0, |last| last.end.index - newer.end.index);
-    let log_bytes = total_bytes(logs) as f64 + entries as f64 * ENTRY_OVERHEAD as f64 + unpacked_bytes as f64;
-    // The state is assumed to grow with the log as it did between the last two snapshots.
-    let between = total_bytes(catalog.route(&older).iter().filter(|log| log.after < newer.end.index));
-    let growth = (newer.bytes.saturating_sub(older.bytes) as f64 / between.max(1) as f64).min(1.0);
-    let state_bytes = newer.bytes as f64 + growth * log_bytes;
-    let packs: usize = logs.iter().map(|log| log.packs as usize).sum();
-    log_bytes >= LOG_SHARE * state_bytes
-        || logs.len() >= LOGS_PER_SNAPSHOT_MAX
-        || packs >= LOGS_PER_SNAPSHOT_MAX.max(PACK_RATIO_MAX * newer.packs as usize)
+impl Policy {
+    /// The state's size. An engine that reports its live bytes can have much larger files, and those are what is uploaded.
+    pub(super) fn state_bytes(self, catalog: &Catalog) -> u64 {
+        catalog.snapshot().bytes.max(self.reported_bytes)
+    }
+
+    /// Whether a snapshot is due. `unpacked_bytes` is the size of the log after the catalog's end.
+    pub(super) fn snapshot_is_due(self, catalog: &Catalog, unpacked_bytes: u64) -> bool {
+        self.is_due_after(catalog, catalog.route(catalog.snapshot()), unpacked_bytes)
+    }
+
+    /// How far the log may grow during a snapshot.
+    pub(super) fn snapshot_room(self, catalog: &Catalog) -> u64 {
+        (self.interval(self.state_bytes(catalog) as f64) * UPLOAD_SHARE) as u64
+    }
+
+    /// Whether snapshots keep being cut short, as the leader of `term` can tell from the catalog.
+    ///
+    /// One failover during a snapshot is normal. This takes two earlier leaders that each left a due snapshot
+    /// unpublished, or a catalog that is nearly full.
+    pub(super) fn snapshot_is_overdue(self, catalog: &Catalog, term: u64, logs_max: usize) -> bool {
+        let logs = catalog.route(catalog.snapshot());
+        let before = |term: u64| &logs[..logs.partition_point(|log| log.upload.term < term)];
+        let until_last_leader = before(term).last().map_or(&[][..], |last| before(last.upload.term));
+        let was_due = !until_last_leader.is_empty() && self.is_due_after(catalog, until_last_leader, 0);
+        was_due || logs.len() >= logs_max / 4 * 3
+    }
+
+    /// The log at which a snapshot begins. The replay limit must also cover what is written during its upload.
+    fn interval(self, state_bytes: f64) -> f64 {
+        let limit = self.replay_limit.map_or(f64::INFINITY, |limit| limit as f64);
+        (LOG_SHARE * state_bytes).min(limit / (1.0 + UPLOAD_SHARE))
+    }
+
+    /// Whether a snapshot was due after these first extents of the log that follows the newest one.
+    fn is_due_after(self, catalog: &Catalog, logs: &[Extent], unpacked_bytes: u64) -> bool {
+        // The first snapshot has no fallback.
+        let [older, newer] = catalog.snapshots[..] else { return true };
+        let entries = logs.last().map_or(0, |last| last.end.index - newer.end.index);
+        let log_bytes = total_bytes(logs) as f64 + entries as f64 * ENTRY_OVERHEAD as f64 + unpacked_bytes as f64;
+        // A reported size can be far above that of a snapshot, as for data that compresses. So it counts only as far as
+        // the snapshots themselves have been growing.
+        let between = total_bytes(catalog.route(&older).iter().filter(|log| log.after < newer.end.index));
+        let growth = (newer.bytes.saturating_sub(older.bytes) as f64 / between.max(1) as f64).min(1.0);
+        let state_bytes = (newer.bytes as f64 + growth * log_bytes).min(self.state_bytes(catalog) as f64);
+        let packs: usize = logs.iter().map(|log| log.packs as usize).sum();
+        log_bytes >= self.interval(state_bytes)
+            || logs.len() >= LOGS_PER_SNAPSHOT_MAX
+            || packs >= LOGS_PER_SNAPSHOT_MAX.max(PACK_RATIO_MAX * newer.packs as usize)
+    }
 }
 
 #[cfg(test)]
@@ -85,7 +112,8 @@ mod tests {
         let mut uploaded = 0;
         let mut longest = 0;
         for step in 1..=steps {
-            let is_due = snapshot_is_due(&catalog, bytes);
+            let is_due =
+                Policy { reported_bytes: state_bytes(step), replay_limit: None }.snapshot_is_due(&catalog, bytes);
             let is_open =
                 |last: &Extent| last.after >= catalog.snapshot().end.index && has_room(&catalog, last, 256 << 20);
             let is_open = catalog.logs.last().is_some_and(is_open);
@@ -138,7 +166,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_overdue_once_two_leaders_have_left_it_unpublished() {
-        let is_overdue = |terms: &[u64], term| snapshot_is_overdue(&catalog_with_logs(terms), term, LOGS_MAX);
+        let is_overdue =
+            |terms: &[u64], term| Policy::default().snapshot_is_overdue(&catalog_with_logs(terms), term, LOGS_MAX);
         assert!(!is_overdue(&[1, 1, 1, 1, 1], 1), "one leader reports its own failures");
         assert!(!is_overdue(&[1, 1, 1, 2, 2], 2), "one failover is normal");
         assert!(!is_overdue(&[1, 2, 2], 3), "it was not due in term 1");

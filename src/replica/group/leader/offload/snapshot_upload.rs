@@ -101,6 +101,10 @@ impl SnapshotUpload {
         self.close_pack();
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
     fn close_pack(&mut self) {
         if !self.filling.is_empty() {
             self.packs.push(Pack::Chunks(std::mem::take(&mut self.filling)));

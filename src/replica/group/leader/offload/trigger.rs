@@ -13,6 +13,8 @@ const BACKLOG_PACKS: u64 = 3;
 const RESIDUE_DIVISOR: u64 = 8;
 /// Exceeds the no-op that a publication may need, which would otherwise cause the next one.
 const RESIDUE_BYTES_MIN: u64 = 4 * ENTRY_OVERHEAD;
+/// Snapshots begin and are published only with an offload, so a small replay limit needs small offloads.
+const OFFLOADS_PER_REPLAY_LIMIT: u64 = 8;
 /// The age in poll intervals while a follower lacks entries that would be trimmed. Otherwise it is one.
 const FOLLOWER_POLLS: u32 = 15;
 
@@ -46,6 +48,9 @@ impl Trigger {
     /// When the next manifest is due. `grown_bytes` is the size of the WAL after the newest one.
     pub(super) fn due_at(&self, shared: &Shared, cx: &Context<'_>, grown_bytes: u64) -> Option<Now> {
         let pack_bytes = cx.facts.store.pack_bytes;
+        if cx.facts.store.replay_limit.is_some_and(|limit| grown_bytes >= limit / OFFLOADS_PER_REPLAY_LIMIT) {
+            return Some(self.since);
+        }
         let residue = (pack_bytes / RESIDUE_DIVISOR).max(RESIDUE_BYTES_MIN);
         let wal_bytes = self.fallback_bytes.unwrap_or(residue) + grown_bytes;
         if wal_bytes < residue {
