@@ -47,6 +47,7 @@ impl MachineError {
 pub type RowChange = (Bytes, Option<Bytes>);
 
 /// Blocks until the batches that were committed before its creation are on disk.
+#[cfg_attr(not(feature = "node-lite"), allow(unreachable_pub, reason = "the module `durable` exports it"))]
 pub type FlushJob = Box<dyn FnOnce() -> Result<(), Box<dyn std::error::Error + Send + Sync>> + Send>;
 
 /// The applied index and the library's rows, as a durable state machine last stored them.

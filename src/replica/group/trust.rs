@@ -48,15 +48,13 @@ pub(super) fn prevails(shared: &Shared, cx: &Context<'_>, peer: NodeId) -> bool 
 
 /// Whether this replica's state is good enough to take the ballot from a `holder` that works, but is still restoring.
 ///
-/// A state on which the replica has failed before must first show that it can apply the log, which ends that suspicion.
+/// A failure in the notes does not count, even if it is suspect. It ends only once the replica has caught up, which can
+/// need a leader. Outside a divergence, it has the state verified at the start, and that check does count.
 pub(super) fn may_overtake(shared: &Shared, cx: &Context<'_>, holder: NodeId) -> bool {
     let notes = shared.notes.get();
-    let own = cx.config.node.0;
-    let has_failed = notes.failures.get(&own).is_some_and(|failure| failure.is_suspect);
-    let is_suspect =
-        has_failed || shared.rebuild.corruption().is_some() || shared.rebuild.is_running() || is_reported(shared, cx);
+    let is_suspect = shared.rebuild.corruption().is_some() || shared.rebuild.is_running() || is_reported(shared, cx);
     let has_better_side = notes.may_reach_chosen_side(holder.0) || planted!(DivergedStateNeverOvertakes);
-    let is_worse = (!notes.is_trusted(own) && has_better_side) || prevails(shared, cx, holder);
+    let is_worse = (!notes.is_trusted(cx.config.node.0) && has_better_side) || prevails(shared, cx, holder);
     !(is_suspect || is_worse) || planted!(ReportedStateOvertakes)
 }
 

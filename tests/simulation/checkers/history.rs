@@ -150,7 +150,7 @@ impl History {
 
     /// Checks that a state matches the history at its applied index.
     pub fn check_state(&self, whose: &str, machine: &ApplyThread) {
-        let (applied, (accounts, lists)) = (machine.applied(), machine.scan());
+        let (applied, (accounts, lists)) = (machine.state_index(), machine.scan());
         for (key, list) in (0..).zip(lists) {
             assert_eq!(list, self.list(key, applied), "I4: {whose} has another state of {applied}, key {key}");
         }

@@ -30,6 +30,7 @@ pub enum Job {
     Finish { restore: u64, applied: u64 },
     Abandon(u64),
     Leadership(bool),
+    Flush,
 }
 
 /// A result of a job.
@@ -42,9 +43,14 @@ pub enum Output {
     Advance(Advance),
     Deadline(Option<Duration>),
     Report(MachineReport),
-    Upgraded { version: u32, index: u64 },
+    Upgraded {
+        version: u32,
+        index: u64,
+    },
     Write(State),
     Restored,
+    /// The state is to be durable up to this index.
+    Flush(u64),
 }
 
 #[derive(Debug)]
@@ -52,6 +58,8 @@ struct Upload {
     number: u64,
     credit: u32,
     chunks: VecDeque<Bytes>,
+    /// The state is copied once these chunks have been sent.
+    is_late: bool,
 }
 
 /// A state machine with its queue of jobs.
@@ -71,6 +79,8 @@ pub struct ApplyThread {
     pub ballast: Vec<usize>,
     /// Snapshots begin, and then send nothing.
     pub snapshots_hang: bool,
+    /// One has done so. As in the real driver, no later one begins, even if that one was abandoned.
+    has_hung_copy: bool,
     /// What has happened to the state since [`crate::checkers::corruption`] last looked.
     pub facts: Vec<Fact>,
 }
@@ -96,6 +106,7 @@ impl ApplyThread {
             is_corrupt: false,
             ballast: Vec::new(),
             snapshots_hang: false,
+            has_hung_copy: false,
             facts: Vec::new(),
         }
     }
@@ -110,6 +121,15 @@ impl ApplyThread {
     /// The index of the last applied entry.
     pub fn applied(&self) -> u64 {
         self.applier.applied()
+    }
+
+    /// The index that the state has reached. After the restore of a late copy, it exceeds [`Self::applied`].
+    pub fn state_index(&self) -> u64 {
+        self.applier.state_index()
+    }
+
+    pub fn copy_late(&mut self) {
+        self.probe.lock().unwrap_or_else(PoisonError::into_inner).copies_late = true;
     }
 
     /// The index that a snapshot would have now.
@@ -254,6 +274,8 @@ impl ApplyThread {
                 answers.chain(self.deadline_change()).chain([Output::Event(applied)]).collect()
             }
             Job::Query(token) => vec![Output::Query(token)],
+            Job::Flush => vec![Output::Flush(self.snapshot_index())],
+            Job::Take { .. } if self.has_hung_copy => Vec::new(),
             Job::Take { upload, credit } => self.take(upload, credit),
             Job::Begin(restore, safeguard) => {
                 self.facts.extend(safeguard.map(|safeguard| Fact::Saved(safeguard, self.state())));
@@ -302,7 +324,9 @@ impl ApplyThread {
         for (place, bytes) in self.ballast.iter().enumerate() {
             chunks.push_back(format!("{BALLAST} {applied} {place}{}", "-".repeat(*bytes)).into());
         }
-        self.upload = (!self.snapshots_hang).then_some(Upload { number: upload, credit, chunks });
+        let is_late = self.probe.lock().unwrap_or_else(PoisonError::into_inner).copies_late;
+        self.has_hung_copy = self.snapshots_hang;
+        self.upload = (!self.snapshots_hang).then_some(Upload { number: upload, credit, chunks, is_late });
         let mut output = vec![Output::Event(MachineEvent::SnapshotTaken { upload, applied })];
         output.append(&mut self.send_chunks());
         output
@@ -315,6 +339,10 @@ impl ApplyThread {
             upload.credit -= 1;
             if let Some(chunk) = upload.chunks.pop_front() {
                 output.push(Output::Event(MachineEvent::SnapshotChunk { upload: upload.number, chunk }));
+            }
+            if upload.chunks.is_empty() && std::mem::take(&mut upload.is_late) {
+                let probe = self.probe.lock().unwrap_or_else(PoisonError::into_inner);
+                upload.chunks.extend(machine::late_copy(&probe.latest));
             }
         }
         if upload.chunks.is_empty() {

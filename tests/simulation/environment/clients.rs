@@ -398,6 +398,9 @@ impl World {
         assert!(after <= end, "I1: {pid:?} applied {after}, the log in zookeeper ends at {end}");
         if output.iter().any(|output| matches!(output, Output::Restored)) {
             self.counts.one("restore finished");
+            if self.processes[&pid].replicas[group].machine.state_index() > after {
+                self.counts.one("late copy restored");
+            }
             self.note(("restored", pid.0, after), || format!("{pid:?} restored the state at {after}"));
             if !self.restored_new_history(pid, group, after) {
                 self.check_state(pid, group);
@@ -458,12 +461,20 @@ impl World {
                 Output::Upgraded { version, index } => self.version_reached(pid, group, version, index),
                 Output::AppliedWrite(_) => {}
                 Output::Write(state) => {
+                    let flushes_itself = !self.mix.is_engine;
                     if let Some(disk) = self.disk(pid) {
                         disk.write(crate::environment::disk::Write::Machine(group, state));
-                        if disk.unflushed() > UNFLUSHED_MAX {
+                        if flushes_itself && disk.unflushed() > UNFLUSHED_MAX {
                             disk.flush_machines();
                         }
                     }
+                }
+                Output::Flush(index) => {
+                    // Any other state machine has no job for it, and promises nothing.
+                    if self.mix.is_engine {
+                        self.disk(pid).into_iter().for_each(|disk| disk.flush_machines());
+                    }
+                    self.report_machine(pid, group, MachineReport::Flushed(index));
                 }
                 // A restored state is written like any batch, so a crash soon afterwards leaves the old state.
                 Output::Restored => {}
@@ -536,7 +547,7 @@ impl World {
         if self.answers_in_new_history(pid, group, token.0, true) {
             return;
         }
-        let applied = self.processes[&pid].replicas[group].machine.applied();
+        let applied = self.processes[&pid].replicas[group].machine.state_index();
         let (Purpose::Read { known, .. } | Purpose::Scan { known }) = purpose else {
             panic!("{token:?} was answered as a read: {purpose:?}");
         };

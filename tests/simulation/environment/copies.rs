@@ -19,10 +19,13 @@ const INSTALL_STEPS: u64 = 8;
 const PACK_STEPS: u64 = 6;
 
 impl ApplyThread {
-    /// Gives the state as many chunks as the mix needs.
+    /// Gives the state the size and the kind of copies that the mix needs.
     pub fn sized_for(mut self, mix: &Mix) -> Self {
         if mix.copy_step.is_some() {
             self.ballast = vec![BALLAST_BYTES; BALLAST_CHUNKS];
+        }
+        if mix.is_engine {
+            self.copy_late();
         }
         self
     }

@@ -27,6 +27,8 @@ const UPGRADES: u64 = u64::MAX - 2;
 pub const SIDE: u64 = u64::MAX - 3;
 /// A reserved key for [`State::is_faulty`] in a snapshot or a query. A query also returns the state's origin.
 pub const FAULT: u64 = u64::MAX - 4;
+// A reserved key for the index and the rows in a late copy.
+const ROWS: u64 = u64::MAX - 5;
 
 /// Expiries in group time, by the value that granted them.
 type Leases = BTreeMap<u64, Duration>;
@@ -74,6 +76,34 @@ pub struct MachineProbe {
     pub committed: Option<State>,
     /// Whether the state machine reports that it is ready to lead.
     pub ready: bool,
+    /// Makes snapshots empty, because the simulator adds [`late_copy`] to them.
+    pub copies_late: bool,
+    /// The state as of the last commit, if copies are late.
+    pub latest: State,
+}
+
+/// The chunks of a copy that has its own index and rows.
+pub fn late_copy(state: &State) -> Vec<Bytes> {
+    let mut rows = bytes_of(&[ROWS, state.applied]).to_vec();
+    for part in state.rows.iter().flat_map(|(key, value)| [key, value]) {
+        rows.extend_from_slice(&(part.len() as u64).to_le_bytes());
+        rows.extend_from_slice(part);
+    }
+    let mut chunks = vec![rows.into()];
+    let mut collect = |chunk| {
+        chunks.push(chunk);
+        Ok(())
+    };
+    Box::new(View::of(state)).write_to(&mut collect).expect("nothing fails");
+    chunks
+}
+
+fn decode_rows(mut bytes: Bytes) -> Vec<(Bytes, Bytes)> {
+    let mut part = || {
+        let length = number(&bytes, 0)? as usize;
+        Some(bytes.split_to(8 + length).slice(8..))
+    };
+    std::iter::from_fn(|| part().zip(part())).collect()
 }
 
 /// The state machine.
@@ -142,6 +172,16 @@ impl Lists {
         let state = if durable { disk.clone() } else { State::default() };
         let index = state.applied.into();
         (Self { state, durable, uses_time, version_max, index, now: Duration::ZERO, probe: Arc::clone(&probe) }, probe)
+    }
+
+    fn record_commit(&self) {
+        let mut probe = self.probe();
+        if self.durable {
+            probe.committed = Some(self.state.clone());
+        }
+        if probe.copies_late {
+            probe.latest = self.state.clone();
+        }
     }
 
     fn probe(&self) -> std::sync::MutexGuard<'_, MachineProbe> {
@@ -223,10 +263,7 @@ impl StateMachine for Lists {
                 None => self.state.rows.remove(key),
             };
         }
-        if self.durable {
-            let state = self.state.clone();
-            self.probe().committed = Some(state);
-        }
+        self.record_commit();
         Ok(())
     }
 
@@ -251,14 +288,12 @@ impl StateMachine for Lists {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
-        Ok(Box::new(View(
-            self.state.lists.clone(),
-            self.state.accounts,
-            self.state.leases.clone(),
-            self.state.upgrades,
-            self.state.side,
-            self.state.is_faulty,
-        )))
+        let mut probe = self.probe();
+        if probe.copies_late {
+            probe.latest = self.state.clone();
+            return Ok(Box::new(View::of(&State::default())));
+        }
+        Ok(Box::new(View::of(&self.state)))
     }
 
     fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
@@ -270,6 +305,7 @@ impl StateMachine for Lists {
             upgrades: 0,
             side: 0,
             is_faulty: false,
+            own: None,
         }))
     }
 
@@ -283,6 +319,12 @@ fn bytes_of(numbers: &[u64]) -> Bytes {
 }
 
 struct View(BTreeMap<u64, Vec<u64>>, Accounts, Leases, u64, u64, bool);
+
+impl View {
+    fn of(state: &State) -> Self {
+        Self(state.lists.clone(), state.accounts, state.leases.clone(), state.upgrades, state.side, state.is_faulty)
+    }
+}
 
 // Values per chunk. It is small, so that a snapshot has many chunks, and those of a list's unchanged part stay the
 // same.
@@ -324,6 +366,8 @@ struct Incoming<'a> {
     upgrades: u64,
     side: u64,
     is_faulty: bool,
+    /// The index and the rows of a late copy.
+    own: Option<Recovered>,
 }
 
 impl Restore for Incoming<'_> {
@@ -331,6 +375,10 @@ impl Restore for Incoming<'_> {
         let (Some(key), Some(from)) = (number(&chunk, 0), number(&chunk, 8)) else {
             return Err(MachineError::new("chunk cut short"));
         };
+        if key == ROWS {
+            self.own = Some(Recovered { applied: from, rows: decode_rows(chunk.slice(16..)) });
+            return Ok(());
+        }
         if key == UPGRADES {
             self.upgrades = from;
             return Ok(());
@@ -377,10 +425,15 @@ impl Restore for Incoming<'_> {
             rows,
         };
         machine.index.set(applied);
-        if machine.durable {
-            let state = machine.state.clone();
-            machine.probe().committed = Some(state);
-        }
+        machine.record_commit();
         Ok(())
+    }
+
+    fn finish_choosing(
+        mut self: Box<Self>,
+        choose: &mut (dyn FnMut(Option<Recovered>) -> Result<Recovered, MachineError> + '_),
+    ) -> Result<(), MachineError> {
+        let Recovered { applied, rows } = choose(self.own.take())?;
+        self.finish(applied, &rows)
     }
 }

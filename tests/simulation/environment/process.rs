@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bequest::replica::event::{Config, Effect, Event, GroupNumber, Incarnation, NodeId, Token};
-use bequest::replica::input::{GroupInput, Input};
+use bequest::replica::input::{GroupInput, Input, MachineReport};
 use bequest::replica::output::{GroupDetails, Output};
 use bequest::replica::status::{GroupStatus, Role};
 use bequest::replica::{Core, Options};
@@ -272,6 +272,9 @@ impl World {
             Event::Join { group: number(group), name: bootstrap::name(group), local: local.map(Box::new), applied },
         );
         self.report_versions(pid, group);
+        if !self.mix.is_legacy && !self.mix.uses_released_calls {
+            self.report_machine(pid, group, MachineReport::Flushed(applied));
+        }
         self.find_report_file(pid, group);
         if self.mix.uses_time {
             self.send_group_input(pid, group, GroupInput::UseTime);
@@ -338,6 +341,7 @@ impl World {
             process.core.handle(now, inputs.chain((!self.mix.is_legacy).then_some(Input::ForgetPeers)))
         };
         process.meter.record(self.now, &output);
+        let flushes = bequest::unstable::flushes(&output);
         let Output { effects, store_calls, groups, rebuilds, wake_at, forgotten_peers, .. } = output;
         let detailed = Vec::from_iter(groups.keys().copied());
         for (group, details) in groups {
@@ -382,6 +386,7 @@ impl World {
             }
             self.carry_out(pid, effect);
         }
+        flushes.into_iter().for_each(|group| self.push_machine(pid, group, Job::Flush));
         forgotten_peers.into_iter().for_each(|peer| self.cancel_link_order(pid, peer));
         rebuilds.into_iter().for_each(|(token, result)| self.rebuild_ended(pid, token, result));
         self.send_store_calls(pid, store_calls, killed.then_some(&mut rng));

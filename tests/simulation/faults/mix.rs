@@ -8,7 +8,7 @@ use bequest::replica::Options;
 
 pub use fault::Fault;
 use kinds::{CAPS, EXTENSIONS, SITES, STORES, SURGES};
-pub use kinds::{COPIES, FAST_TIMEOUT, MIXES, OPERATED, QUIET, SPREADS};
+pub use kinds::{COPIES, ENGINES, FAST_TIMEOUT, MIXES, OPERATED, QUIET, SPREADS};
 
 /// Microseconds of simulated time.
 pub type Micros = u64;
@@ -194,6 +194,8 @@ pub struct Mix {
     pub store: Option<StoreMix>,
     /// If set, each chunk of a copy takes this long, so that a whole copy outlasts the time between faults.
     pub copy_step: Option<Delay>,
+    /// The state machine acts like RocksDB without its WAL: it flushes only when asked, and takes its copies late.
+    pub is_engine: bool,
     /// A client's pause between two operations.
     pub think_time: Delay,
     /// From a node to ZooKeeper, one way, including the server's work.
@@ -263,7 +265,10 @@ pub fn named(name: &str) -> Option<&'static Mix> {
     if let Some(base) = name.strip_prefix("legacy-") {
         return Some(Box::leak(Box::new(Mix { name: name.to_owned().leak(), ..named(base)?.legacy() })));
     }
-    [MIXES, EXTENSIONS, STORES, SITES, CAPS, SURGES, SPREADS, COPIES].into_iter().flatten().find(|mix| mix.name == name)
+    [MIXES, EXTENSIONS, STORES, SITES, CAPS, SURGES, SPREADS, COPIES, ENGINES]
+        .into_iter()
+        .flatten()
+        .find(|mix| mix.name == name)
 }
 
 /// Blocks of seeds rotate through the lists of mixes. The planted bugs depend on the first block, which a new

@@ -11,7 +11,7 @@ use bequest_recovery::planted::{choose, Bug};
 
 use crate::faults::mix::{self, Mix};
 use crate::faults::shrink::Trial;
-use crate::suites::{golden, schedules};
+use crate::suites::{golden, random, schedules};
 use crate::{of_seed, panic_message, quietly, setting, THREADS};
 
 mod saved_scripts;
@@ -30,6 +30,8 @@ enum By {
     LatentFaults,
     /// By one of the first runs in which copies are slow.
     SlowCopies,
+    /// By one of the first runs with late copies.
+    Engines,
     /// By this schedule, in which an invariant breaks.
     Schedule(&'static str),
     /// By this golden script, whose transcript changes.
@@ -161,6 +163,13 @@ fn by(bug: Bug) -> By {
         InstallingIsNoProgress => By::Schedule("only_a_sound_node_replaces_a_candidate_whose_state_machine_is_slow"),
         ReportedStateOvertakes => By::Schedule("a_reported_state_waits_for_a_restoring_candidate"),
         CoveredStateNeedsNoProof => By::Schedule("an_interrupted_catch_up_is_not_continued_in_another_history"),
+        PostponedSnapshotIsNoFault => By::Schedule("a_leader_whose_copy_has_hung_yields_every_time"),
+        DivergedStateNeverOvertakes => By::Schedule("a_diverged_state_overtakes_unless_another_side_is_chosen"),
+        LateCopyIsAppliedAgain | LateCopyIsCommittedBack => By::Engines,
+        FlushIsNotAwaited => By::Schedule("a_restart_needs_no_store_although_the_state_machine_has_no_log"),
+        RestoreOutlivesItsLog | InstalledStateIsReplaced => {
+            By::Schedule("a_follower_catches_up_however_long_its_installation_takes")
+        }
         BacklogOutOfOrder => By::RunsOf("caps"),
         RefusalSpansAGap => By::Schedule("at_a_cap_each_write_waits_for_its_own_timeout"),
         _ => By::Runs,
@@ -215,7 +224,13 @@ fn searched(bug: Bug) -> (Option<&'static str>, u64) {
     match by(bug) {
         By::Runs => (None, RUNS_MAX),
         By::RunsOf(kind) => (Some(kind), RUNS_MAX),
-        By::LatentFaults | By::SlowCopies | By::Script(_) | By::Schedule(_) | By::Masked(..) | By::Mask => (None, 0),
+        By::LatentFaults
+        | By::SlowCopies
+        | By::Engines
+        | By::Script(_)
+        | By::Schedule(_)
+        | By::Masked(..)
+        | By::Mask => (None, 0),
     }
 }
 
@@ -224,6 +239,14 @@ fn failing_run(bug: Bug) -> Option<String> {
     let (kind, most) = searched(bug);
     let (trial, failure) = find_failing_run(&[bug], kind, setting("BEQUEST_SEEDS").unwrap_or(most))?;
     Some(format!("seed {} ({}): {failure}", trial.seed, trial.mix.name))
+}
+
+/// The first of these runs that fails because of the bug, and how.
+fn failing_trial(bug: Bug, trial_of: fn(u64) -> Trial) -> Option<String> {
+    (0..RUNS_MAX).map(trial_of).find_map(|trial| {
+        let failure = with(&[bug], || trial.run(false)).ok()?.failure?;
+        trial.run(false).failure.is_none().then(|| format!("seed {} ({}): {failure}", trial.seed, trial.mix.name))
+    })
 }
 
 /// Runs `check` for each selected bug in parallel, and fails with the problems that it returns.
@@ -254,11 +277,8 @@ fn every_planted_bug_is_found() {
                 let failure = with(&[bug], play).err().filter(|_| with(&[], play).is_ok())?;
                 Some(format!("seed {seed}: {failure}"))
             }),
-            By::SlowCopies => (0..RUNS_MAX).find_map(|seed| {
-                let trial = crate::suites::random::with_slow_copies(seed);
-                let failure = with(&[bug], || trial.run(false)).ok()?.failure?;
-                trial.run(false).failure.is_none().then(|| format!("seed {seed} ({}): {failure}", trial.mix.name))
-            }),
+            By::SlowCopies => failing_trial(bug, random::with_slow_copies),
+            By::Engines => failing_trial(bug, random::with_an_engine),
             By::Schedule(name) => failing_schedule(&[bug], Some(name)),
             By::Script(name) => differing_script(&[bug], Some(name)),
             By::Masked(_, masks, name) => failing_schedule(&[&[bug], masks].concat(), Some(name)),

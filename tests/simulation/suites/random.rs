@@ -15,6 +15,7 @@ const SAMPLE_INTERVAL: usize = 13;
 const SPREAD_SEEDS: u64 = 16;
 const SPREAD_STEPS: u64 = 30_000;
 const COPY_SEEDS: u64 = 36;
+const ENGINE_SEEDS: u64 = 20;
 const COPY_STEPS: u64 = 30_000;
 // The most failures that are shrunk, each of another class.
 const SHRUNK_MAX: usize = 3;
@@ -69,22 +70,37 @@ pub fn with_slow_copies(seed: u64) -> Trial {
     Trial { mix: &mix::COPIES[seed as usize % mix::COPIES.len()], steps: COPY_STEPS, ..of_seed(seed) }
 }
 
+/// The run of a seed with late copies, and with a state that is durable only after a flush.
+pub fn with_an_engine(seed: u64) -> Trial {
+    Trial { mix: &mix::ENGINES[seed as usize % mix::ENGINES.len()], steps: COPY_STEPS, ..of_seed(seed) }
+}
+
 #[test]
 fn slow_copies_delay_no_leader_and_are_not_repeated() {
+    let reached = ["restore beside a node with the state, without a leader", "download resumed after a restart"];
+    run_copies(with_slow_copies, COPY_SEEDS, &reached);
+}
+
+#[test]
+fn late_copies_and_lost_batches_keep_the_invariants() {
+    run_copies(with_an_engine, ENGINE_SEEDS, &["late copy restored"]);
+}
+
+fn run_copies(trial_of: fn(u64) -> Trial, default_seeds: u64, reached: &[&str]) {
     let first = setting("BEQUEST_FIRST_SEED").unwrap_or(0);
-    let seeds = setting("BEQUEST_SEEDS").unwrap_or(COPY_SEEDS);
+    let seeds = setting("BEQUEST_SEEDS").unwrap_or(default_seeds);
     let mut total = Counts::default();
     let mut failed = Vec::new();
-    for trial in (first..first + seeds).map(with_slow_copies) {
+    for trial in (first..first + seeds).map(trial_of) {
         let RunResult { failure, counts, .. } = trial.run(false);
         total.merge(&counts);
         let replay = format!("BEQUEST_MIX={} BEQUEST_STEPS={COPY_STEPS} BEQUEST_SEED={}", trial.mix.name, trial.seed);
         failed.extend(failure.map(|what| format!("replay one_seed with {replay}: {what}")));
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-    for what in ["restore beside a node with the state, without a leader", "download resumed after a restart"] {
+    for what in reached {
         println!("{what}: {}", total.get(what));
-        assert!(seeds < COPY_SEEDS || total.get(what) > 0, "never reached: {what}");
+        assert!(seeds < default_seeds || total.get(what) > 0, "never reached: {what}");
     }
 }
 

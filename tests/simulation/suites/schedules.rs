@@ -12,6 +12,7 @@ mod busy;
 mod cap;
 mod copies;
 mod elections;
+mod engines;
 mod forwarding;
 mod incarnations;
 mod large;
@@ -236,6 +237,11 @@ schedules! {
     copies::offloads_that_failovers_cut_short_are_reported,
     copies::a_full_catalog_recovers,
     copies::a_state_that_has_shrunk_gets_a_snapshot,
+    copies::a_diverged_state_overtakes_unless_another_side_is_chosen,
+    copies::a_sound_state_overtakes_although_its_replica_has_failed_before,
+    engines::a_leader_whose_copy_has_hung_yields_every_time,
+    engines::a_restart_needs_no_store_although_the_state_machine_has_no_log,
+    engines::a_follower_catches_up_however_long_its_installation_takes,
     store_failover::a_leader_that_alone_cannot_write_is_replaced,
     store_failover::a_general_outage_moves_no_leadership,
     store_failover::the_end_of_an_outage_moves_no_leadership,

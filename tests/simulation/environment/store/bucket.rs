@@ -70,6 +70,11 @@ impl Bucket {
         self.objects.keys().copied()
     }
 
+    /// The size of all objects that were ever sent.
+    pub fn sent_bytes(&self) -> u64 {
+        self.originals.values().map(Pack::bytes).sum()
+    }
+
     pub fn contains(&self, name: ObjectName) -> bool {
         self.objects.contains_key(&name)
     }

@@ -107,6 +107,7 @@ const TWO: Mix = Mix {
     entry_bytes_max: None,
     store: None,
     copy_step: None,
+    is_engine: false,
     think_time: delay(0, 50 * MILLI),
     zookeeper: delay(200, 2 * MILLI),
     site_distance: 0,
@@ -649,6 +650,28 @@ const COPY: Mix = Mix {
     killed_in_step: 0,
     snapshot_fails: 0,
     ..STORE
+};
+
+/// The runs with an engine that takes late copies and has no log of its own. They have a test of their own too.
+pub const ENGINES: &[Mix] = &[
+    ENGINE,
+    Mix { name: "engine-zookeeper", store: None, wal_bytes: 8 * 1024, wal_segments: 40, ..ENGINE },
+    Mix { name: "engine-time", uses_time: true, has_releases: true, ..ENGINE },
+    Mix { name: "engine-large", entry_bytes_max: Some(160), segment_bytes: 128, ..ENGINE },
+    Mix { name: "engine-limit", adjust: |_, options| options.replay_limit = Some(1_000), ..ENGINE },
+];
+
+/// Copies are slow enough to be late, and fast enough that many are restored.
+const ENGINE: Mix = Mix {
+    name: "engine",
+    is_engine: true,
+    copy_step: Some(delay(10 * MILLI, 80 * MILLI)),
+    weights: Weights { wipe: 8, power: 6, ..COPY.weights },
+    think_time: delay(0, 60 * MILLI),
+    downtime: delay(100 * MILLI, 2 * SECOND),
+    fault_duration: delay(100 * MILLI, 4 * SECOND),
+    fault_interval: delay(100 * MILLI, 4 * SECOND),
+    ..COPY
 };
 
 /// The runs with slow copies. They have a test of their own, and no block of seeds.

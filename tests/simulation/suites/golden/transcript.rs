@@ -334,7 +334,7 @@ impl Transcript {
                     answered_index(bytes).unwrap_or_default()
                 )),
                 Output::Answer(token, answer) => words.push(format!("answer {}: {answer:?}", self.token(*token))),
-                Output::Event(_) | Output::Query(_) | Output::Write(_) | Output::Restored => {}
+                Output::Event(_) | Output::Query(_) | Output::Write(_) | Output::Restored | Output::Flush(_) => {}
                 Output::Advance(_) | Output::Deadline(_) | Output::Report(_) | Output::Upgraded { .. } => {}
             }
         }

@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use bequest::replica::input::MachineReport;
-use bequest::{GroupError, ReasonCode};
+use bequest::{GroupError, ReasonCode, Role};
+use bequest_recovery::admin::accept_state;
 use bequest_recovery::catalog::Catalog;
 use bequest_recovery::store::Request;
 
 use super::store::STORED;
 use super::{stage, Stage};
+use crate::environment::admin::call::Call;
+use crate::environment::bootstrap;
 use crate::environment::store::is_probe;
 use crate::faults::crash::Termination;
-use crate::faults::mix::{delay, Mix, MILLI};
+use crate::faults::mix::{delay, Machines, Mix, MILLI};
 
 /// A restore takes over 15 s.
 const SLOW: Mix = Mix { copy_step: Some(delay(400 * MILLI, 400 * MILLI)), ..STORED };
@@ -29,6 +32,10 @@ impl Stage {
     /// Leaves n2 paused, and so far behind that it needs a slow restore.
     fn leave_follower_behind(&mut self) {
         self.start_with_snapshots();
+        self.pause_follower_for_long();
+    }
+
+    fn pause_follower_for_long(&mut self) {
         self.play("hold n2 messages; pause n2");
         self.publish(1, 40);
         self.0.held.clear();
@@ -98,6 +105,60 @@ pub fn a_reported_state_waits_for_a_restoring_candidate() {
         stage.play("start n1; pass 3s");
         assert_eq!(stage.term(), term, "a reported state has taken the ballot: {}", stage.0.describe());
         stage.play("until n2 leads");
+    });
+}
+
+/// The candidate hangs in the restore of the other node's own snapshot.
+pub fn a_diverged_state_overtakes_unless_another_side_is_chosen() {
+    const RELEASES: Mix = Mix { has_releases: true, machines: Machines::Durable, ..SLOW };
+    const RELEASES_WITHOUT_STORE: Mix = Mix { store: None, ..RELEASES };
+    for mix in [&RELEASES, &RELEASES_WITHOUT_STORE] {
+        for (chosen, overtakes) in [(None, true), (Some(1), true), (Some(2), false)] {
+            stage(mix, |stage| {
+                stage.start_with_snapshots();
+                stage.diverge(2);
+                stage.until("both know it", |stage| stage.diverged_at().iter().all(Option::is_some));
+                let accept = |stage: &mut Stage, node| {
+                    let call = Call::new(async move |zk| accept_state(zk, &bootstrap::name(0), node).await);
+                    call.complete(&mut stage.0.zoo).expect("it is a member");
+                    stage.0.deliver_responses();
+                };
+                // The last snapshots are then those of the chosen side.
+                if chosen == Some(2) {
+                    stage.play("kill n1; until n2 leads; start n1; until n1 follows");
+                    accept(stage, 2);
+                    stage.play("pass 2s; hold n1 messages; kill n2; until n1 leads; start n2; until n2 follows");
+                    stage.0.held.clear();
+                } else if chosen == Some(1) {
+                    accept(stage, 1);
+                }
+                stage.pause_follower_for_long();
+                stage.play("hold n2 machine");
+                stage.stop_and_let_seal();
+                stage.play("start n1; pass 8s");
+                assert_eq!(stage.role(1) == Role::Leader, overtakes, "I19: chosen={chosen:?} {}", stage.0.describe());
+            });
+        }
+    }
+}
+
+/// Its failure stays in the notes until it has applied the last entry, which takes a leader.
+pub fn a_sound_state_overtakes_although_its_replica_has_failed_before() {
+    const DURABLE: Mix = Mix { has_releases: true, machines: Machines::Durable, ..SLOW };
+    stage(&DURABLE, |stage| {
+        stage.start_with_snapshots();
+        // No state is verified during a divergence, so only the notes speak against this one.
+        stage.diverge(2);
+        stage.play("pass 100ms; kill n1; wipe n1; until n2 leads; start n1; until n1 follows; pass 100ms");
+        stage.play("kill n2; until n1 leads; start n2; until n2 follows");
+        stage.pause_follower_for_long();
+        stage.0.disks.get_mut(&Stage::place(1)).expect("it has run").flush_machines();
+        stage.play("propose n1; until answered; propose n1; until answered");
+        stage.fail(1);
+        assert!(stage.stored_notes().failures[&1].is_suspect);
+        stage.play("kill n1; hold n2 machine; continue n2; until n2 succeeds; pass 1s");
+        stage.play("start n1; pass 3s");
+        assert_eq!(stage.role(1), Role::Leader, "I19: {}", stage.0.describe());
     });
 }
 

@@ -4,6 +4,7 @@ mod early_snapshots;
 mod log_memory;
 mod offload;
 mod rate_cap;
+mod snapshot_costs;
 mod snapshot_speed;
 
 use bequest::Role;

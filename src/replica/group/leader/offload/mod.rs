@@ -167,24 +167,18 @@ impl Offloader {
         demand: Demand,
     ) -> bool {
         let catalog = basis(shared, archive);
-        let unpacked = |catalog: &Catalog| shared.log.engine().log().bytes_behind(catalog.end().index);
         let expected_bytes = shared.apply.reported_bytes().and_then(|bytes| self.state_size.expected_bytes(bytes));
-        let policy = policy(shared, cx);
         let has_shrunk = |old: &Catalog| expected_bytes.is_some_and(|bytes| policy::has_shrunk(old, bytes));
-        let is_due = catalog.is_none_or(|old| policy.snapshot_is_due(old, unpacked(old)) || has_shrunk(old));
+        let is_due = catalog
+            .is_none_or(|old| policy(shared, cx).snapshot_is_due(old, unpacked_bytes(shared, old)) || has_shrunk(old));
         let cause = self.needs.snapshot.or(is_due.then_some(SnapshotCause::Offload));
         if let Some(cause) = cause.filter(|_| self.snapshot.is_none() && self.may_retry_snapshot(cx.now)) {
             if !shared.acquire_pack(cx) {
                 return false;
             }
             let id = self.open_upload();
-            self.snapshot = Some(SnapshotUpload::start(
-                shared,
-                cx,
-                id,
-                cause,
-                self.background_rate(policy, catalog, cause, demand),
-            ));
+            let rate = self.background_rate(shared, cx, catalog, cause, demand);
+            self.snapshot = Some(SnapshotUpload::start(shared, cx, id, cause, rate));
         }
         let Some(catalog) = catalog else { return self.snapshot.is_some() };
         // A full catalog waits for the snapshot that will shorten it.
@@ -202,7 +196,8 @@ impl Offloader {
     /// The speed of a snapshot that starts now. The WAL does not wait for it, since the log is offloaded meanwhile.
     fn background_rate(
         &self,
-        policy: Policy,
+        shared: &Shared,
+        cx: &Context<'_>,
         catalog: Option<&Catalog>,
         cause: SnapshotCause,
         demand: Demand,
@@ -210,7 +205,9 @@ impl Offloader {
         // One that is due at this leader's first manifest may have been cut short by the failover.
         let can_wait = cause == SnapshotCause::Offload && self.attempted > 0 && !self.is_overdue;
         let Some(catalog) = catalog.filter(|_| can_wait) else { return BackgroundRate::default() };
-        let room = WalSize { bytes: policy.snapshot_room(catalog), segments: u64::MAX };
+        let policy = policy(shared, cx);
+        let room =
+            WalSize { bytes: policy.snapshot_room(catalog, unpacked_bytes(shared, catalog)), segments: u64::MAX };
         BackgroundRate::new(demand, room, Some(policy.state_bytes(catalog)))
     }
 
@@ -508,6 +505,10 @@ fn basis<'a>(shared: &Shared, archive: &'a Archive) -> Option<&'a Catalog> {
 
 fn is_readable(shared: &Shared, extent: &Extent) -> bool {
     shared.snapshots.bad_object(extent).is_none()
+}
+
+fn unpacked_bytes(shared: &Shared, catalog: &Catalog) -> u64 {
+    shared.log.engine().log().bytes_behind(catalog.end().index)
 }
 
 fn policy(shared: &Shared, cx: &Context<'_>) -> Policy {

@@ -52,9 +52,11 @@ impl Policy {
         self.is_due_after(catalog, catalog.route(catalog.snapshot()), unpacked_bytes)
     }
 
-    /// How far the log may grow during a snapshot.
-    pub(super) fn snapshot_room(self, catalog: &Catalog) -> u64 {
-        (self.interval(self.state_bytes(catalog) as f64) * UPLOAD_SHARE) as u64
+    /// How far the log may grow during a snapshot that begins now.
+    pub(super) fn snapshot_room(self, catalog: &Catalog, unpacked_bytes: u64) -> u64 {
+        let planned = self.interval(self.state_bytes(catalog) as f64) * UPLOAD_SHARE;
+        let log_bytes = log_bytes(catalog, catalog.route(catalog.snapshot()), unpacked_bytes);
+        planned.min(self.limit() - log_bytes) as u64
     }
 
     /// Whether snapshots keep being cut short, as the leader of `term` can tell from the catalog.
@@ -71,16 +73,18 @@ impl Policy {
 
     /// The log at which a snapshot begins. The replay limit must also cover what is written during its upload.
     fn interval(self, state_bytes: f64) -> f64 {
-        let limit = self.replay_limit.map_or(f64::INFINITY, |limit| limit as f64);
-        (LOG_SHARE * state_bytes).min(limit / (1.0 + UPLOAD_SHARE))
+        (LOG_SHARE * state_bytes).min(self.limit() / (1.0 + UPLOAD_SHARE))
+    }
+
+    fn limit(self) -> f64 {
+        self.replay_limit.map_or(f64::INFINITY, |limit| limit as f64)
     }
 
     /// Whether a snapshot was due after these first extents of the log that follows the newest one.
     fn is_due_after(self, catalog: &Catalog, logs: &[Extent], unpacked_bytes: u64) -> bool {
         // The first snapshot has no fallback.
         let [older, newer] = catalog.snapshots[..] else { return true };
-        let entries = logs.last().map_or(0, |last| last.end.index - newer.end.index);
-        let log_bytes = total_bytes(logs) as f64 + entries as f64 * ENTRY_OVERHEAD as f64 + unpacked_bytes as f64;
+        let log_bytes = log_bytes(catalog, logs, unpacked_bytes);
         // A reported size can be far above that of a snapshot, as for data that compresses. So it counts only as far as
         // the snapshots themselves have been growing.
         let between = total_bytes(catalog.route(&older).iter().filter(|log| log.after < newer.end.index));
@@ -91,6 +95,12 @@ impl Policy {
             || logs.len() >= LOGS_PER_SNAPSHOT_MAX
             || packs >= LOGS_PER_SNAPSHOT_MAX.max(PACK_RATIO_MAX * newer.packs as usize)
     }
+}
+
+/// The size of these first extents after the newest snapshot, and of the log after them, as the WAL limit counts it.
+fn log_bytes(catalog: &Catalog, logs: &[Extent], unpacked_bytes: u64) -> f64 {
+    let entries = logs.last().map_or(0, |last| last.end.index - catalog.snapshot().end.index);
+    total_bytes(logs) as f64 + entries as f64 * ENTRY_OVERHEAD as f64 + unpacked_bytes as f64
 }
 
 #[cfg(test)]
