@@ -5,6 +5,7 @@ mod barrier;
 mod cluster;
 mod conformance;
 mod durable;
+mod engine;
 mod executors;
 mod faulty;
 mod files;

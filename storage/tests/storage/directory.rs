@@ -434,3 +434,22 @@ fn a_directory_removed_while_in_use_is_noticed() {
     assert!(matches!(error, StorageError::Vanished { .. }), "{error}");
     assert!(matches!(store.sync(), Err(StorageError::Poisoned { .. })), "it is stopped");
 }
+
+#[test]
+fn an_operators_files_in_the_directory_are_neither_read_nor_deleted() {
+    let (_scratch, data) = scratch();
+    let (store, _) = open(&data).expect("opens");
+    store.write(&[batch(1..10)], true).expect("writes");
+    let machine = store.machine_dir(GROUP, "orders").expect("creates");
+    drop(store);
+    let copies = ["bak", "old", "2026"].map(|suffix| machine.with_extension(format!("orders.{suffix}")));
+    copies.iter().for_each(|copy| fs::create_dir(copy).expect("writable"));
+    let log = machine.ancestors().nth(2).expect("the database's directory").join("raft");
+    let files = ["2026", "spare-1"].map(|name| log.join(name));
+    files.iter().for_each(|file| fs::write(file, "notes").expect("writable"));
+
+    let (store, opened) = open(&data).expect("opens");
+    assert_eq!(opened, Opened::Existing);
+    store.forget(GROUP).expect("forgets");
+    assert!(!machine.exists() && copies.iter().chain(&files).all(|path| path.exists()));
+}

@@ -1,6 +1,7 @@
 //! Groups whose snapshots and older log are in an object store: SeaweedFS's S3 server, or else a directory.
 
 mod repair;
+mod replay_limit;
 
 use std::collections::BTreeSet;
 

@@ -122,9 +122,11 @@ fn a_staged_file_that_a_crash_left_is_removed_and_never_overwritten() {
     let ingested = rocks.live_files().expect("lists").into_iter().find(|file| file.level == 6).expect("a file");
     let staged = rocks.path().join("staged-0");
     std::fs::hard_link(rocks.path().join(ingested.name.trim_start_matches('/')), &staged).expect("links");
+    let foreign = rocks.path().join("staged-for-upload");
+    std::fs::write(&foreign, "an operator's file").expect("writable");
 
     let (store, machine) = reopened(&dir, store, machine);
-    assert!(!staged.exists());
+    assert!(!staged.exists() && foreign.exists());
     let mut other = KvMachine::open(&store, [8; 16], KvOptions::default()).expect("opens");
     restore(&mut other, &snapshot);
     assert_eq!([chunks(&machine), chunks(&other)], [snapshot.clone(), snapshot]);

@@ -47,7 +47,7 @@ impl HeldLog {
 
 /// Returns the extents of `all` that precede `kept` and have entries after `index`. `kept` is a suffix of `all`.
 ///
-/// A follower needs all of them, so there are none if one is unreadable, or if the catalog has no room for them.
+/// A follower needs all of them, so there are none if one is gone or unreadable, or if the catalog has no room.
 pub(super) fn held_extents<'a>(
     all: &'a [Extent],
     kept: &[Extent],
@@ -57,7 +57,8 @@ pub(super) fn held_extents<'a>(
 ) -> &'a [Extent] {
     let dropped = &all[..all.len() - kept.len()];
     let held = &dropped[dropped.partition_point(|log| log.end.index <= index)..];
-    if held.len() + kept.len() > logs_max || !held.iter().all(is_readable) {
+    let has_gap = held.first().is_some_and(|first| first.after > index);
+    if has_gap || held.len() + kept.len() > logs_max || !held.iter().all(is_readable) {
         return &[];
     }
     held
@@ -81,5 +82,6 @@ mod tests {
             |index, logs_max, unreadable| held_extents(&all, &all[3..], index, logs_max, |it| it.after != unreadable);
         assert_eq!([held(10, 3, 0), held(19, 3, 0)], [&all[1..3]; 2]);
         assert_eq!([held(30, 3, 0), held(10, 2, 0), held(10, 3, 20)], [&[]; 3]);
+        assert_eq!(held_extents(&all[1..], &all[3..], 9, 4, |_| true), []);
     }
 }

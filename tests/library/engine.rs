@@ -1,0 +1,380 @@
+//! A durable state machine that acts like RocksDB without its WAL: it copies late, and writes its file only in a flush.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{channel, Sender};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bequest::apply::Applier;
+use bequest::backup::{BackupJob, RestoreJob};
+use bequest::durable::{self, CopyJob, CouldNotCheck, Durable, DurableClient, DurableStateMachine, FlushJob, Received};
+use bequest::limits::default_limits;
+use bequest::replica::event::Apply;
+use bequest::testkit::{check_state_machine, Cluster, Rule};
+use bequest::{Limits, ReasonCode, RowChange, Stamp, StateMachine};
+use bequest_recovery::entry::Entry;
+use serde::{Deserialize, Serialize};
+
+use crate::wait::{eventually, require};
+use crate::TestResult;
+
+/// A copy waits this long for two later commands.
+const COPY_WAIT: Duration = Duration::from_millis(200);
+const LATER_COMMANDS: u64 = 2;
+const COMMAND_BYTES: usize = 1_000;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Contents {
+    /// The number of commands. It shows one that is skipped or applied twice.
+    count: u64,
+    version: u32,
+    /// `verify_copy` has no `self`, so the copy tells it to fail.
+    is_uncheckable: bool,
+    rows: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+/// What a test changes and observes on all nodes.
+#[derive(Default)]
+struct Host {
+    copies_the_file: AtomicBool,
+    cannot_check: AtomicBool,
+    flush_fails: AtomicBool,
+    /// The count in the last copy that was later than its snapshot.
+    late_count: AtomicU64,
+}
+
+struct Engine {
+    path: PathBuf,
+    host: Arc<Host>,
+    contents: Contents,
+    /// The job of a snapshot, and the count that it waits for.
+    waiting_copy: Option<(Sender<Contents>, u64)>,
+    /// A copy is written when it is closed. The state itself is not, as after a kill.
+    is_copy: bool,
+}
+
+type Machine = Durable<Engine>;
+
+fn read(path: &Path) -> durable::Result<Contents> {
+    match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Contents::default()),
+        bytes => Ok(rmp_serde::from_slice(&bytes?)?),
+    }
+}
+
+fn write(path: &Path, contents: &Contents) -> durable::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(path.parent().ok_or("no parent")?)?;
+    rmp_serde::encode::write(&mut file, contents)?;
+    file.persist(path)?;
+    Ok(())
+}
+
+impl Engine {
+    fn open(path: &Path, host: &Arc<Host>, is_copy: bool) -> durable::Result<Self> {
+        Ok(Self { path: path.to_owned(), host: host.clone(), contents: read(path)?, waiting_copy: None, is_copy })
+    }
+}
+
+impl DurableStateMachine for Engine {
+    type Command = String;
+    type Answer = u64;
+    type Query = ();
+    type QueryAnswer = (u64, u32);
+
+    fn apply(&mut self, _index: u64, _padding: String, _stamp: Stamp) -> durable::Result<u64> {
+        self.contents.count += 1;
+        Ok(self.contents.count)
+    }
+
+    fn commit(&mut self, rows: &[RowChange]) -> durable::Result<()> {
+        for (key, value) in rows {
+            match value {
+                Some(value) => self.contents.rows.insert(key.to_vec(), value.to_vec()),
+                None => self.contents.rows.remove(&key[..]),
+            };
+        }
+        if let Some((job, _)) = self.waiting_copy.take_if(|(_, count)| self.contents.count >= *count) {
+            if job.send(self.contents.clone()).is_ok() {
+                self.host.late_count.store(self.contents.count, Ordering::Relaxed);
+            }
+        }
+        if self.is_copy {
+            write(&self.path, &self.contents)?;
+        }
+        Ok(())
+    }
+
+    fn begin_flush(&mut self) -> Option<FlushJob> {
+        if self.host.flush_fails.swap(false, Ordering::Relaxed) {
+            return Some(Box::new(|| Err("the disk is full".into())));
+        }
+        let path = self.path.clone();
+        let contents = self.contents.clone();
+        Some(Box::new(move || write(&path, &contents)))
+    }
+
+    fn rows(&self) -> durable::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        Ok(self.contents.rows.clone().into_iter().collect())
+    }
+
+    fn has_data(&self) -> durable::Result<Option<bool>> {
+        Ok(Some(self.contents.count > 0))
+    }
+
+    fn query(&self, (): ()) -> durable::Result<(u64, u32)> {
+        Ok((self.contents.count, self.contents.version))
+    }
+
+    fn snapshot(&mut self, to: PathBuf) -> durable::Result<CopyJob> {
+        if self.host.copies_the_file.load(Ordering::Relaxed) {
+            fs::copy(&self.path, to)?;
+            return Ok(Box::new(|| Ok(())));
+        }
+        let is_uncheckable = self.host.cannot_check.load(Ordering::Relaxed);
+        let view = self.contents.clone();
+        let (job, later) = channel();
+        self.waiting_copy = Some((job, view.count + LATER_COMMANDS));
+        Ok(Box::new(move || {
+            let copy = later.recv_timeout(COPY_WAIT).unwrap_or(view);
+            drop(later);
+            write(&to, &Contents { is_uncheckable, ..copy })
+        }))
+    }
+
+    fn verify_copy(path: &Path) -> durable::Result<()> {
+        if read(path)?.is_uncheckable {
+            return Err(CouldNotCheck::new("IO error: the lock is held").into());
+        }
+        Ok(())
+    }
+
+    fn open_copy(&self, path: &Path) -> durable::Result<Self> {
+        Self::open(path, &self.host, true)
+    }
+
+    fn restore(&mut self, copy: Received) -> durable::Result<()> {
+        copy.move_to(&self.path)?;
+        *self = Self::open(&self.path, &self.host, false)?;
+        Ok(())
+    }
+
+    fn supported_versions(&self) -> RangeInclusive<u32> {
+        1..=2
+    }
+
+    fn upgrade_to(&mut self, _version: u32) -> durable::Result<()> {
+        self.contents.version += 1;
+        Ok(())
+    }
+
+    fn state_digest(&self, _index: u64) -> Option<u64> {
+        Some(self.contents.count)
+    }
+}
+
+fn open(dir: &Path, host: &Arc<Host>) -> Machine {
+    Durable::new(Engine::open(&dir.join("state"), host, false).expect("a readable state"), dir)
+}
+
+async fn start(host: &Arc<Host>) -> Cluster<Machine> {
+    let host = host.clone();
+    let builder = Cluster::builder(move |_, dir| open(dir, &host));
+    builder.limits(Limits { wal_bytes: 64 << 10, ..default_limits() }).start().await.expect("it starts")
+}
+
+async fn client(cluster: &Cluster<Machine>, node: u64) -> DurableClient<Engine> {
+    let client = cluster.client(node).expect("a running node").with_timeout(Duration::from_secs(120));
+    DurableClient::new(client).await.expect("the same state machine")
+}
+
+async fn add(client: &DurableClient<Engine>) -> u64 {
+    client.propose("x".repeat(COMMAND_BYTES)).await.expect("no error").answer
+}
+
+/// Writes in a session until the newest snapshot is a late copy. Returns the index of each command.
+async fn write_until_late(cluster: &Cluster<Machine>, host: &Host) -> Vec<u64> {
+    let leader = client(cluster, cluster.leader().await.expect("a leader")).await;
+    let session = leader.open_session().await.expect("a session");
+    let mut indexes = Vec::new();
+    loop {
+        let request = session.request("x".repeat(COMMAND_BYTES)).expect("it encodes");
+        indexes.push(request.send().await.expect("no error").index);
+        if indexes.len() > 100 && host.late_count.load(Ordering::Relaxed) == indexes.len() as u64 {
+            return indexes;
+        }
+    }
+}
+
+async fn wipe_all(cluster: &mut Cluster<Machine>) -> TestResult {
+    cluster.wipe(1).await?;
+    Ok(cluster.wipe(2).await?)
+}
+
+#[test]
+fn a_late_copy_conforms_and_a_copy_without_the_last_batches_does_not() -> TestResult {
+    let commands = ["a", "b", "c"].map(|padding| Machine::encode_command(&padding.to_owned()).expect("encodes"));
+    let queries = [Machine::encode_query(&())?];
+    let host = Arc::<Host>::default();
+    assert!(check_state_machine(|dir| open(dir, &host), &commands, &queries)?.is_durable);
+    host.copies_the_file.store(true, Ordering::Relaxed);
+    let violation = check_state_machine(|dir| open(dir, &host), &commands, &queries).expect_err("a stale copy");
+    assert_eq!(violation.rule, Rule::Snapshot, "{violation}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn late_copies_apply_no_command_twice_after_rebirths_and_restarts() -> TestResult {
+    let host = Arc::default();
+    let mut cluster = start(&host).await;
+    let mut count = write_until_late(&cluster, &host).await.len() as u64;
+    for is_wiped in [true, false, true] {
+        let session = client(&cluster, 1).await.open_session().await?;
+        let request = session.request("once".to_owned())?;
+        count += 1;
+        assert_eq!(request.send().await?.answer, count);
+        if is_wiped {
+            wipe_all(&mut cluster).await?;
+        }
+        for node in [1, 2] {
+            cluster.restart(node).await?;
+            let client = client(&cluster, node).await;
+            assert_eq!(client.propose_in_session(request.numbers(), "once".to_owned()).await?.answer, count);
+            assert_eq!(client.read(()).await?, (count, 1));
+        }
+        for _ in 0..40 {
+            count += 1;
+            assert_eq!(add(&client(&cluster, 2).await).await, count);
+        }
+    }
+    assert_eq!(cluster.client(1)?.status().divergence, None);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_backup_with_a_late_copy_is_restored_unless_it_is_cut_before_that_copy() -> TestResult {
+    let host = Arc::default();
+    let mut cluster = start(&host).await;
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("backup");
+    let admin = cluster.admin();
+    let name = cluster.group_name().to_owned();
+    let indexes = write_until_late(&cluster, &host).await;
+    let leader = cluster.client(cluster.leader().await?)?;
+    let is_newest = |index| index + 2 * LATER_COMMANDS >= indexes[indexes.len() - 1];
+    eventually("the last copy is published", async || require(leader.status(), |it| is_newest(it.snapshot_index)))
+        .await;
+    let snapshot = leader.status().snapshot_index;
+    let mut uuid = BackupJob::new(&name, &file).run(&admin).await?.uuid;
+
+    wipe_all(&mut cluster).await?;
+    admin.delete_group(&name, uuid).await?;
+    RestoreJob::new(&file, 1).run(&admin).await?;
+    for _ in 0..2 {
+        cluster.restart(1).await?;
+        assert_eq!(client(&cluster, 1).await.read(()).await?, (indexes.len() as u64, 1));
+    }
+
+    uuid = BackupJob::new(&name, dir.path().join("second")).run(&admin).await?.uuid;
+    wipe_all(&mut cluster).await?;
+    admin.delete_group(&name, uuid).await?;
+    let cut = indexes[indexes.len() - 1] - 1;
+    RestoreJob::new(&file, 2).up_to(cut).run(&admin).await?;
+    let error = match cluster.restart(1).await {
+        Ok(()) => cluster.client(1)?.ended().await.ok_or("no cause")?.to_string(),
+        Err(error) => error.to_string(),
+    };
+    assert!(error.contains("ends before its snapshot's copy"), "snapshot={snapshot} cut={cut}: {error}");
+    Ok(())
+}
+
+#[test]
+fn a_copy_that_lacks_commands_of_its_snapshot_is_refused() -> TestResult {
+    let host = Arc::<Host>::default();
+    let dir = tempfile::tempdir()?;
+    let mut machine = open(dir.path(), &host);
+    machine.commit(1, &[])?;
+    machine.begin_flush().ok_or("no job")?().map_err(|error| error.to_string())?;
+    let mut source = Applier::recover(Box::new(machine))?;
+    source.apply(vec![Apply { entry: Entry { index: 2, ..Entry::default() }, token: None }])?;
+    host.copies_the_file.store(true, Ordering::Relaxed);
+
+    let other = tempfile::tempdir()?;
+    let mut target = Applier::recover(Box::new(open(other.path(), &host)))?;
+    let mut restoring = target.restore()?;
+    source.snapshot()?.write_to(&mut |chunk| restoring.write(chunk))?;
+    let error = restoring.finish(2).expect_err("an older copy").to_string();
+    assert!(error.contains("lacks commands of its snapshot: copy=1 snapshot=2"), "{error}");
+    assert_eq!(target.applied(), 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_copy_that_could_not_be_checked_makes_no_state_corrupt() -> TestResult {
+    let host = Arc::<Host>::default();
+    let cluster = start(&host).await;
+    let leader = cluster.client(cluster.leader().await?)?;
+    let writer = client(&cluster, 1).await;
+    host.cannot_check.store(true, Ordering::Relaxed);
+    for _ in 0..25 {
+        add(&writer).await;
+    }
+    let is_failing = |status: &bequest::Status| status.reason.contains("could not check the copy: IO error");
+    let status = eventually("a failed snapshot", async || require(leader.status(), is_failing)).await;
+    assert_eq!(status.reason_code, ReasonCode::SnapshotFailing, "{status:?}");
+    host.cannot_check.store(false, Ordering::Relaxed);
+    for count in 26..=100 {
+        assert_eq!(add(&writer).await, count);
+    }
+    Ok(())
+}
+
+#[cfg(feature = "object-store")]
+#[tokio::test]
+async fn a_restart_needs_no_store_although_only_flushes_are_durable() -> TestResult {
+    let host = Arc::default();
+    let mut cluster = start(&host).await;
+    let dir = tempfile::tempdir()?;
+    let store = dir.path().join("store");
+    fs::create_dir(&store)?;
+    cluster.admin().move_to_store(cluster.group_name(), &format!("file://{}", store.display())).await?;
+    let leader = cluster.leader().await?;
+    let writer = client(&cluster, leader).await;
+    for _ in 0..200 {
+        add(&writer).await;
+    }
+    let leader = cluster.leader().await?;
+    cluster.kill(leader).await;
+    cluster.kill(3 - leader).await;
+    fs::rename(&store, dir.path().join("away"))?;
+    cluster.restart(leader).await?;
+    assert_eq!(client(&cluster, leader).await.read(()).await?, (200, 1));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failed_flush_stops_its_replica_and_the_other_one_serves() -> TestResult {
+    let host = Arc::<Host>::default();
+    let cluster = start(&host).await;
+    let clients = [client(&cluster, 1).await, client(&cluster, 2).await];
+    host.flush_fails.store(true, Ordering::Relaxed);
+    let write = async {
+        loop {
+            drop(clients[0].propose("x".repeat(COMMAND_BYTES)).await);
+            tokio::task::yield_now().await;
+        }
+    };
+    let (cause, survivor) = tokio::select! {
+        cause = clients[0].client().ended() => (cause, &clients[1]),
+        cause = clients[1].client().ended() => (cause, &clients[0]),
+        never = write => never,
+    };
+    let cause = cause.ok_or("no cause")?.to_string();
+    assert!(cause.contains("cannot flush up to index=") && cause.contains("the disk is full"), "{cause}");
+    add(survivor).await;
+    Ok(())
+}
