@@ -53,12 +53,12 @@ impl Stage {
         self.process(node).replicas[0].machine.applied()
     }
 
-    /// Stops n2 while it replays the log that it has missed. Returns the index of its state.
-    fn interrupt_catch_up(&mut self, is_empty: bool) -> u64 {
+    /// Stops n2 once it has replayed this many of the entries that it has missed. Returns the index of its state.
+    fn interrupt_catch_up(&mut self, is_empty: bool, entries: u64) -> u64 {
         self.0.copies.are_fast = false;
         self.play(if is_empty { "wipe n2; start n2" } else { "start n2" });
         let first = self.state_index(2).max(self.catalog().snapshot().end.index);
-        self.until("it has applied some packs", |stage| stage.state_index(2) > first + 10);
+        self.until("it has applied some packs", |stage| stage.state_index(2) > first + entries);
         self.play("pass 5ms");
         let reached = self.state_index(2);
         assert!(reached < self.catalog().end().index, "the catch-up has already ended");
@@ -205,7 +205,7 @@ pub fn an_interrupted_catch_up_continues_from_its_state() {
     for is_empty in [false, true] {
         stage(&SLOW, |stage| {
             stage.miss_much_log();
-            stage.interrupt_catch_up(is_empty);
+            stage.interrupt_catch_up(is_empty, 10);
             let restores = stage.count("restore finished");
             stage.0.copies.are_fast = true;
             stage.publish(1, 3);
@@ -219,7 +219,8 @@ pub fn an_interrupted_catch_up_continues_from_its_state() {
 
 /// ZooKeeper is rolled back behind the state that n2 has reached, and n1 writes another history far beyond it.
 pub fn an_interrupted_catch_up_is_not_continued_in_another_history() {
-    for filler in 0..3 {
+    // The state must stop far from the end of an extent, whose position it has recorded.
+    for (filler, entries) in [(0, 10), (1, 10), (2, 10), (0, 20), (1, 30), (2, 40)] {
         stage(&SLOW, |stage| {
             stage.start_with_snapshots();
             stage.kill_follower_with_verified_state();
@@ -228,7 +229,7 @@ pub fn an_interrupted_catch_up_is_not_continued_in_another_history() {
             let backup = stage.0.zoo.backup();
             let forked = stage.end();
             stage.publish(1, 40);
-            let reached = stage.interrupt_catch_up(false);
+            let reached = stage.interrupt_catch_up(false, entries);
             assert!(reached > forked, "n2 has applied nothing that is lost");
             let known = stage.end();
             stage.0.copies.are_fast = true;

@@ -76,8 +76,10 @@ pub fn a_restart_needs_no_store_although_the_state_machine_has_no_log() {
 
 /// Each installation outlasts several snapshots, and the leader may restart meanwhile.
 pub fn a_follower_catches_up_however_long_its_installation_takes() {
+    // The leader's own log covers half of this for a follower.
+    const SMALL_WAL: Mix = Mix { wal_bytes: 2 << 10, ..DURABLE };
     for restarts in [false, true] {
-        stage(&DURABLE, |stage| {
+        stage(&SMALL_WAL, |stage| {
             stage.start_with_store();
             stage.play("kill n2; wipe n2; start n2");
             let installs =
