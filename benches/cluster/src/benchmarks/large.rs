@@ -1,25 +1,28 @@
 //! `large`: takes a large state through an import, rebirths, a failover, a backup and a restore, beside a plain copy.
 
+mod copy;
 mod etcd;
+mod group;
+mod servers;
 mod service;
 mod sqlite;
 mod steps;
 mod trial;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use anyhow::{ensure, Result};
-use bequest_harness::{Etcd, StoreKind, TestStore};
+use anyhow::Result;
+use bequest_harness::Etcd;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::deployment::{warm_up, Deployment};
-use crate::machine::free_bytes;
 use crate::options::{name, selects, size_in_words, sized, Common, Program};
 use crate::report::{Bound, Report};
 use crate::run::Run;
 use etcd::EtcdApi;
+use group::Group;
+use servers::Servers;
 use service::{Records, Service};
 use sqlite::Sqlite;
 use steps::{Step, Steps};
@@ -27,10 +30,6 @@ use trial::{Trial, COPY, IMPORT, REBIRTH, REBUILD, STANDBY};
 
 const GIB: f64 = (1 << 30) as f64;
 const QUICK_STATE_BYTES: u64 = 32 << 20;
-/// A rebuild has the states of two nodes, a temporary copy, and up to three snapshots in the store.
-const COPIES_OF_STATE: u64 = 7;
-/// Added to a timeout for each MiB of state.
-const TIMEOUT_PER_MIB: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Kind {
@@ -104,17 +103,8 @@ async fn measure<S: Service>(
 ) -> Result<()> {
     let Deployment { run, dir, .. } = deployment;
     let state = options.state.unwrap_or(run.quick_or(QUICK_STATE_BYTES, S::STATE_BYTES));
-    let free = free_bytes(dir)?;
-    ensure!(
-        free >= COPIES_OF_STATE * state,
-        "too little disk space: free={} needed={}; lower --state, or use another --dir",
-        size_in_words(free),
-        size_in_words(COPIES_OF_STATE * state)
-    );
-    let ensemble = deployment.zookeeper(1, warm_up::LIMIT).await?;
-    let store = TestStore::start_in(StoreKind::File, &dir.join("objects")).await?;
-    let mut nodes = deployment.nodes("large", &ensemble, &options.program.find()?)?;
-    nodes.timeout += TIMEOUT_PER_MIB * (state >> 20) as u32;
+    let servers = Servers::start(deployment, state, warm_up::LIMIT).await?;
+    let nodes = servers.nodes(deployment, &options.program.find()?)?;
     let records = Records::new(state, nodes.values.clone());
 
     let file = dir.join("source");
@@ -122,7 +112,7 @@ async fn measure<S: Service>(
     measured.file_bytes = file.metadata()?.len();
     println!("file: {}", size_in_words(measured.file_bytes));
     let steps = Steps { dir, done: &mut measured.steps };
-    Box::pin(Trial { service, nodes, store_url: store.url(), records }.run(&file, steps)).await
+    Box::pin(Trial { group: Group { service, nodes }, store_url: servers.store.url(), records }.run(&file, steps)).await
 }
 
 fn describe(report: &mut Report) {
