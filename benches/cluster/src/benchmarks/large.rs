@@ -1,5 +1,7 @@
 //! `large`: takes a large state through an import, rebirths, a failover, a backup and a restore, beside a plain copy.
+//! It also measures the worst rebirth of an [`aged`] group.
 
+mod aged;
 mod copy;
 mod etcd;
 mod group;
@@ -28,8 +30,8 @@ use sqlite::Sqlite;
 use steps::{Step, Steps};
 use trial::{Trial, COPY, IMPORT, REBIRTH, REBUILD, STANDBY};
 
-const GIB: f64 = (1 << 30) as f64;
 const QUICK_STATE_BYTES: u64 = 32 << 20;
+const SERVICES: [Kind; 2] = [Kind::Sqlite, Kind::Etcd];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Kind {
@@ -37,18 +39,23 @@ enum Kind {
     Sqlite,
     /// etcd's API, beside etcd's own `snapshot restore`. It needs `etcd` and `etcdctl`.
     Etcd,
+    /// The best and the worst rebirth of a group with etcd's API and small values, with and without a replay limit.
+    Aged,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     pub(super) common: Common,
-    /// Only these services, separated by commas.
+    /// Only these parts, separated by commas.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     only: Vec<Kind>,
     /// Size of the values in the state; by default 8GiB for SQLite and 2GiB for etcd's API. It needs seven times that as disk.
+    /// For `aged`, it is the least size of the snapshot; by default 1GiB.
     #[arg(long, value_name = "BYTES", value_parser = sized(1 << 20, 100 << 30))]
     state: Option<u64>,
+    #[command(flatten)]
+    worst: aged::Worst,
     #[command(flatten)]
     program: Program,
     /// The `bequest-sqlite` executable. Defaults to the one next to `bequest`.
@@ -65,24 +72,32 @@ struct Measured {
     steps: Vec<Step>,
 }
 
-/// Measures every service, each with its own ZooKeeper, store and nodes.
+/// Measures every part, each with its own ZooKeeper, store and nodes.
 pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Result<()> {
-    describe(report);
+    describe(options, report);
+    measure_services(options, run, report).await?;
+    if selects(&options.only, &Kind::Aged) {
+        aged::run(options, run, report).await?;
+    }
+    Ok(())
+}
+
+async fn measure_services(options: &Options, run: &Run, report: &mut Report) -> Result<()> {
     let mut all = Vec::new();
     let mut ended = Ok(());
-    for kind in [Kind::Sqlite, Kind::Etcd].into_iter().filter(|kind| selects(&options.only, kind)) {
+    for kind in SERVICES.into_iter().filter(|kind| selects(&options.only, kind)) {
         if kind == Kind::Etcd && run.common.etcd.is_none() && !Etcd::is_installed() {
             report.skip("etcd's API", "etcd is not installed");
             continue;
         }
         let mut measured = Measured { service: name(kind), ..Measured::default() };
-        let part = async |deployment: Deployment<'_>| match kind {
-            Kind::Sqlite => {
-                let beside = options.program.find()?.with_file_name("bequest-sqlite");
-                let service = Sqlite::new(options.sqlite_program.clone().unwrap_or(beside))?;
-                measure(service, options, &deployment, &mut measured).await
+        let part = async |deployment: Deployment<'_>| {
+            if kind == Kind::Etcd {
+                return measure(EtcdApi { run }, options, &deployment, &mut measured).await;
             }
-            Kind::Etcd => measure(EtcdApi { run }, options, &deployment, &mut measured).await,
+            let beside = options.program.find()?.with_file_name("bequest-sqlite");
+            let service = Sqlite::new(options.sqlite_program.clone().unwrap_or(beside))?;
+            measure(service, options, &deployment, &mut measured).await
         };
         ended = Deployment::part(run, &name(kind), part).await;
         record(&measured, report);
@@ -115,9 +130,12 @@ async fn measure<S: Service>(
     Box::pin(Trial { group: Group { service, nodes }, store_url: servers.store.url(), records }.run(&file, steps)).await
 }
 
-fn describe(report: &mut Report) {
+fn describe(options: &Options, report: &mut Report) {
     report
         .about("one ZooKeeper server, both nodes and a directory store share the disk; the page cache is not dropped");
+    if !SERVICES.iter().any(|kind| selects(&options.only, kind)) {
+        return;
+    }
     report.about("copy: reads the imported file, writes it, and syncs it once");
     report.about("rebirth: from the start of a node without a disk to the first acknowledged write");
     report.about(
@@ -135,9 +153,7 @@ fn record(measured: &Measured, report: &mut Report) {
     let table = format!("{service}, a file of {}", size_in_words(*file_bytes));
     for step in steps {
         let mut row = report.row(&table, step.name, "");
-        row.value("time", "s", step.seconds);
-        row.value("time per GiB", "s", step.seconds / file * GIB);
-        row.value("copies", "", step.seconds / copy.seconds);
+        step.record_time(copy, file, &mut row);
         row.value("disk", "", step.disk_bytes as f64 / file);
         row.value("longest pause of writes", "ms", step.pause_ms);
     }

@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bequest_harness::DEFAULT_GROUP;
-use bequest_recovery::catalog::open_manifest;
+use bequest_recovery::catalog::{open_manifest, Catalog};
 use bequest_recovery::pack::ObjectName;
 use bequest_recovery::path::{number, GroupPaths, WalName};
 use bequest_recovery::record::{self, Pointer, Uuid};
-use zookeeper_client::{Client, MultiReadResult};
+use zookeeper_client::{Client, Error, MultiReadResult};
 
 use super::parallel;
+use crate::wait::{poll, SETTLE_TIMEOUT};
 
 /// As in a recovering node.
 const IN_FLIGHT: usize = 32;
@@ -28,6 +29,8 @@ pub(crate) struct Fetched {
     pub(crate) has_snapshot: bool,
     /// What the manifest names in an object store. These were not fetched.
     pub(crate) objects: Vec<ObjectName>,
+    /// The manifest's catalog, if the group has a store.
+    pub(crate) catalog: Option<Catalog>,
 }
 
 /// Fetches the newest snapshot of the group at `place` and the log after it, with `together` znodes per request.
@@ -36,8 +39,7 @@ pub(crate) async fn fetch(place: &str, together: usize) -> Result<Fetched> {
     let client = Client::connect(place).await.context("no session with ZooKeeper")?;
     let paths = GroupPaths::new(DEFAULT_GROUP);
     let mut fetched = Fetched::default();
-    let (pointer, _) = client.get_data(&paths.pointer()).await?;
-    let pointer: Pointer = record::open(&pointer.into(), None)?;
+    let pointer = pointer(&client, &paths).await?;
     let mut wanted = Vec::new();
     let mut covered = 0;
     if let Some(newest) = pointer.newest {
@@ -49,6 +51,7 @@ pub(crate) async fn fetch(place: &str, together: usize) -> Result<Fetched> {
             let group = Uuid(manifest.uuid[..].try_into().context("the manifest has no UUID")?);
             let extents = [catalog.snapshot()].into_iter().chain(catalog.route(catalog.snapshot()));
             fetched.objects = extents.flat_map(|extent| extent.objects(group)).collect();
+            fetched.catalog = Some(catalog);
         }
         covered = newest.index;
         fetched.has_snapshot = true;
@@ -63,6 +66,27 @@ pub(crate) async fn fetch(place: &str, together: usize) -> Result<Fetched> {
     fetched.bytes += lengths.iter().sum::<usize>() as u64;
     fetched.took = began.elapsed();
     Ok(fetched)
+}
+
+/// Reads only the newest catalog. Unlike [`fetch`], it is not upset by a leader that trims the WAL meanwhile.
+pub(crate) async fn catalog(place: &str) -> Result<Option<Catalog>> {
+    let client = Client::connect(place).await.context("no session with ZooKeeper")?;
+    let paths = GroupPaths::new(DEFAULT_GROUP);
+    let read = async || {
+        let newest = pointer(&client, &paths).await?.newest.context("the group has no manifest")?;
+        match client.get_data(&paths.manifest(newest.index, newest.term)).await {
+            // The pointer has moved on.
+            Err(Error::NoNode) => Ok(None),
+            read => Ok(Some(read?.0)),
+        }
+    };
+    let manifest = poll("the newest manifest", SETTLE_TIMEOUT, read).await?;
+    Ok(open_manifest(&manifest.into(), None)?.1)
+}
+
+async fn pointer(client: &Client, paths: &GroupPaths) -> Result<Pointer> {
+    let (bytes, _) = client.get_data(&paths.pointer()).await?;
+    Ok(record::open(&bytes.into(), None)?)
 }
 
 /// Every segment that holds anything above `covered`.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest::etcd::proto::{PutRequest, RangeRequest};
+use bequest::etcd::proto::{KeyValue, PutRequest, RangeRequest};
 use bequest_harness::{Etcd, Node, Process, ProcessBuilder};
 use bytes::Bytes;
 
@@ -85,17 +85,24 @@ impl Service for EtcdApi<'_> {
     }
 
     async fn count(&self, node: SocketAddr, _: &Records) -> Result<u64> {
-        let request = RangeRequest { key: key(0), range_end: key(u64::MAX), count_only: true, ..Default::default() };
-        Ok(Connection::open(node).await?.ask(&request).await?.count.try_into()?)
+        count_records(node).await
     }
 
     async fn read(&self, node: SocketAddr, number: u64) -> Result<Vec<u8>> {
-        let response =
-            Connection::open(node).await?.ask(&RangeRequest { key: key(number), ..Default::default() }).await?;
-        Ok(response.kvs.first().with_context(|| format!("record {number} is missing"))?.value.to_vec())
+        Ok(read_record(node, number).await?.value.to_vec())
     }
 }
 
-fn key(number: u64) -> Bytes {
+pub(super) async fn count_records(node: SocketAddr) -> Result<u64> {
+    let request = RangeRequest { key: key(0), range_end: key(u64::MAX), count_only: true, ..Default::default() };
+    Ok(Connection::open(node).await?.ask(&request).await?.count.try_into()?)
+}
+
+pub(super) async fn read_record(node: SocketAddr, number: u64) -> Result<KeyValue> {
+    let response = Connection::open(node).await?.ask(&RangeRequest { key: key(number), ..Default::default() }).await?;
+    response.kvs.into_iter().next().with_context(|| format!("record {number} is missing"))
+}
+
+pub(super) fn key(number: u64) -> Bytes {
     format!("records/{number:016x}").into()
 }

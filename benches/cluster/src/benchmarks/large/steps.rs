@@ -9,7 +9,9 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 
 use crate::machine::free_bytes;
+use crate::report::Row;
 
+const GIB: f64 = (1 << 30) as f64;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Serialize)]
@@ -20,6 +22,15 @@ pub(super) struct Step {
     pub(super) disk_bytes: u64,
     /// The longest time between two acknowledged writes, if the group served meanwhile.
     pub(super) pause_ms: Option<f64>,
+}
+
+impl Step {
+    /// Records the time for a state of `bytes`, beside that of its `copy`.
+    pub(super) fn record_time(&self, copy: &Self, bytes: f64, row: &mut Row<'_>) {
+        row.value("time", "s", self.seconds);
+        row.value("time per GiB", "s", self.seconds / bytes * GIB);
+        row.value("copies", "", self.seconds / copy.seconds);
+    }
 }
 
 pub(super) struct Steps<'a> {
