@@ -337,6 +337,53 @@ async fn a_large_state_goes_through_every_step_beside_a_plain_copy() {
     assert_eq!(json["ratios"].as_array().map(Vec::len), Some(5 * services.len()), "{output}");
 }
 
+/// Runs the part `aged`, and checks its rows. Returns what it printed, and its JSON.
+///
+/// Whether a kill beats the publication of a small snapshot depends on timing, so a worst rebirth may be missing.
+async fn aged(more: &[&str], worst: &[&str]) -> (String, Value) {
+    let (output, json) = bench(&[&["large", "--only", "aged", "--program", &node_program()], more].concat()).await;
+    let list = |name: &str| json["aged"][name].as_array().expect(name);
+    let rebirth = |name: &str| list("rebirths").iter().find(|rebirth| rebirth["name"] == name);
+    let records = json["records"].as_array().expect("records");
+    let has_row = |name: &str| records.iter().any(|record| record["case"] == name && record["measure"] == "copies");
+    assert!(has_row("copy") && has_row("best rebirth"), "{output}");
+    let best = rebirth("best rebirth").expect("the best rebirth");
+    assert!(best["log_bytes"].as_f64() < best["snapshot_bytes"].as_f64().map(|bytes| bytes / 100.0), "{best}");
+    assert_eq!(list("rebirths").len() + list("missed").len(), 1 + worst.len(), "{output}");
+    for name in worst {
+        let is_missed = list("missed").contains(&(*name).into());
+        assert_eq!(output.contains(&format!("skipped: {name}: ")), is_missed, "{output}");
+        assert_eq!(output.contains(&format!("aged: {name} / best rebirth")), !is_missed, "{output}");
+        assert_eq!(has_row(name), !is_missed, "{output}");
+        let Some(rebirth) = rebirth(name) else { continue };
+        assert!(rebirth["log_bytes"].as_u64() > best["log_bytes"].as_u64(), "{rebirth}");
+        assert!(rebirth["verified_overwrites"].as_u64() > Some(0), "{rebirth}");
+        let next_bytes = rebirth["interval"]["next_snapshot_bytes"].as_u64();
+        assert!(next_bytes > best["snapshot_bytes"].as_u64().map(|bytes| bytes / 3), "{rebirth}");
+    }
+    (output, json)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_aged_group_is_reborn_after_a_snapshot_and_just_before_the_next() {
+    let (output, json) = aged(&["--state", "2MiB", "--worst", "limit"], &["worst rebirth with a replay limit"]).await;
+    let rebirths = json["aged"]["rebirths"].as_array().expect("rebirths");
+    assert!(rebirths[0]["snapshot_bytes"].as_u64() >= Some(2 << 20), "{output}");
+    assert!(rebirths[1..].iter().all(|worst| worst["replay_limit"] == 1 << 20), "{output}");
+    assert!(json["ratios"].as_array().expect("ratios").iter().all(|goal| goal["bound"]["at_most"] == 1.5), "{json}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: a benchmark run"]
+async fn the_worst_rebirth_is_measured_with_the_defaults_and_with_a_given_limit() {
+    let (output, json) =
+        aged(&["--replay-limit", "6MiB"], &["worst rebirth", "worst rebirth with a replay limit"]).await;
+    for worst in &json["aged"]["rebirths"].as_array().expect("rebirths")[1..] {
+        let limit = (worst["name"] != "worst rebirth").then_some(6 << 20);
+        assert_eq!(worst["replay_limit"].as_u64(), limit, "{output}");
+    }
+}
+
 #[tokio::test]
 #[ignore = "starts three ZooKeeper servers and three members of etcd"]
 async fn the_etcd_api_is_measured_on_both_systems_with_one_client() {
@@ -399,6 +446,7 @@ async fn bad_arguments_are_refused_with_the_value_and_what_is_expected() {
         (&["store", "--states", "0.5KiB"], "expected 1 KiB to 500 GiB"),
         (&["store", "--value-bytes", "1.2.3"], "expected a number of bytes"),
         (&["store", "--store", "ftp"], "ftp"),
+        (&["large", "--replay-limit", "1KiB"], "expected 1 MiB to 100 GiB"),
         (&["all", "--only", "mysql"], "mysql"),
         (&["failover", "--kinds", "keeper", "--servers", "1"], "no fault is selected: check --kinds"),
     ] {
