@@ -27,9 +27,7 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// Returns the route with the least doubt, and of those the shortest, unless this catch-up has installed a
-    /// snapshot already. It avoids the objects that are known to be
-    /// unreadable. If no route does, the error names one.
+    /// Returns the best route that avoids the objects that are known to be unreadable. If none does, the error names one.
     pub(crate) fn choose(shared: &Shared, cx: &Context<'_>, catalog: &Catalog, tail: &Tail) -> Result<Self, BadObject> {
         if let Some(route) = Self::for_rebuild(shared, catalog).filter(|_| !planted!(RebuildKeepsTheState)) {
             return Ok(route);
@@ -106,6 +104,7 @@ impl Route {
 
 /// Puts the best route first, for a state that has the doubt `own` and has reached the index `applied`.
 fn sort(routes: &mut [Route], own: Doubt, applied: u64, prefers_state: bool, doubt_of: impl Fn(&Extent) -> Doubt) {
+    let newest = routes.iter().filter_map(Route::snapshot).map(|snapshot| snapshot.end.index).max();
     // The sort is stable, so a tie keeps the state.
     routes.sort_by_key(|route| {
         let doubt = match route.snapshot() {
@@ -114,11 +113,11 @@ fn sort(routes: &mut [Route], own: Doubt, applied: u64, prefers_state: bool, dou
             // I5: less doubt is no reason to take the state back to an earlier index.
             Some(snapshot) => doubt_of(snapshot).max(own),
         };
-        (
-            doubt,
-            prefers_state && route.snapshot().is_some(),
-            total_bytes(route.snapshot().into_iter().chain(&route.logs)),
-        )
+        // The older snapshot of a growing state can have the shorter route, but log takes far longer to apply.
+        let is_fallback = route.snapshot().is_some_and(|snapshot| Some(snapshot.end.index) < newest);
+        let is_avoided = prefers_state && route.snapshot().is_some();
+        let bytes = total_bytes(route.snapshot().into_iter().chain(&route.logs));
+        (doubt, is_fallback, is_avoided, bytes)
     });
 }
 
@@ -153,6 +152,17 @@ mod tests {
     fn a_sound_snapshot_is_worth_a_longer_route() {
         assert_eq!(chosen(Doubt::NONE, 0), Some(SOUND_INDEX));
         assert_eq!(chosen(REPORTED, SOUND_INDEX - 1), Some(SOUND_INDEX));
+    }
+
+    #[test]
+    fn the_newest_snapshot_is_restored_although_the_older_one_and_its_log_are_smaller() {
+        let newest = Extent { bytes: 3000, ..extent(0, 300) };
+        let mut routes = [
+            Route { origin: Origin::Snapshot(extent(0, 100)), logs: vec![extent(100, 300)] },
+            Route { origin: Origin::Snapshot(newest), logs: Vec::new() },
+        ];
+        sort(&mut routes, Doubt::NONE, 0, false, |_| Doubt::NONE);
+        assert_eq!(routes[0].snapshot(), Some(&newest));
     }
 
     /// After a power loss, the old state would pass for the restored one, because it has reached that snapshot's index.

@@ -41,13 +41,9 @@ impl Stored {
         Ok(Self { catalog, zookeeper_bytes: fetched.bytes, listing: Listing::of(store).await? })
     }
 
-    /// What a rebirth reads. It begins at the older snapshot if that takes fewer bytes, as after a fill.
-    pub(super) fn shortest_route(&self) -> Route {
-        let routes = self.catalog.snapshots.iter().rev().map(|snapshot| self.route(snapshot));
-        routes.min_by_key(|route| route.snapshot_bytes + route.log_bytes).expect("a catalog has a snapshot")
-    }
-
-    fn route(&self, snapshot: &Extent) -> Route {
+    /// What a rebirth reads.
+    pub(super) fn route(&self) -> Route {
+        let snapshot = self.catalog.snapshot();
         let log_bytes = total_bytes(self.catalog.route(snapshot)) + self.zookeeper_bytes;
         Route { snapshot_bytes: snapshot.bytes, log_bytes }
     }
@@ -106,8 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_route_begins_at_the_older_snapshot_only_if_that_is_shorter() {
-        assert_eq!(stored([(1, 100), (5, 100)], 6).shortest_route(), Route { snapshot_bytes: 100, log_bytes: 13 });
-        assert_eq!(stored([(1, 50), (5, 100)], 6).shortest_route(), Route { snapshot_bytes: 50, log_bytes: 53 });
+    fn the_route_has_the_newest_snapshot_and_the_log_after_it_in_both_places() {
+        assert_eq!(stored([(1, 50), (5, 100)], 6).route(), Route { snapshot_bytes: 100, log_bytes: 13 });
     }
 }

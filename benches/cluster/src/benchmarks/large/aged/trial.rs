@@ -46,12 +46,9 @@ pub(super) struct Trial<'a> {
 impl Trial<'_> {
     /// Creates the group, and measures the copy and a rebirth without log. Returns the snapshot's size.
     pub(super) async fn best_rebirth(&mut self, state_bytes_min: u64) -> Result<u64> {
-        self.fill_and_take_snapshots().await?;
-        let Route { snapshot_bytes: state_bytes, log_bytes } = self.stored().await?.shortest_route();
-        ensure!(
-            log_bytes < BEST_LOG_BYTES_MAX,
-            "the rebuilds have left log: bytes={log_bytes} max={BEST_LOG_BYTES_MAX}"
-        );
+        self.fill_and_take_snapshot().await?;
+        let Route { snapshot_bytes: state_bytes, log_bytes } = self.stored().await?.route();
+        ensure!(log_bytes < BEST_LOG_BYTES_MAX, "the rebuild has left log: bytes={log_bytes} max={BEST_LOG_BYTES_MAX}");
         ensure!(state_bytes >= state_bytes_min, "the snapshot is too small: bytes={state_bytes} min={state_bytes_min}");
         println!("snapshot: {}", size_in_words(state_bytes));
         self.copy(state_bytes).await?;
@@ -79,13 +76,11 @@ impl Trial<'_> {
     }
 
     /// Leaves the nodes stopped and without disks.
-    async fn fill_and_take_snapshots(&mut self) -> Result<()> {
+    async fn fill_and_take_snapshot(&mut self) -> Result<()> {
         self.group.nodes.cluster.init(&["--api", "etcd", "--snapshot-store", &self.store.url()]).await?;
         self.group.start_alone().await?;
         self.keys.fill(self.address()).await?;
         self.group.add_standby().await?;
-        self.group.rebuild_standby().await?;
-        // The fallback is still a snapshot from the fill. With its log it has fewer bytes, so a rebirth would take it.
         self.group.rebuild_standby().await?;
         self.group.nodes.destroy().await
     }
@@ -137,13 +132,7 @@ impl Trial<'_> {
         ensure!(restored == expected, "{name}: another manifest was restored: index={restored} expected={expected}");
         let verified_overwrites = self.keys.verify(self.address()).await.context(name)?;
         println!("{name}: verified the keys and {verified_overwrites} overwrites");
-        self.rebirths.push(Rebirth {
-            name,
-            replay_limit,
-            route: stored.shortest_route(),
-            verified_overwrites,
-            interval,
-        });
+        self.rebirths.push(Rebirth { name, replay_limit, route: stored.route(), verified_overwrites, interval });
         Ok(())
     }
 
