@@ -42,7 +42,7 @@ impl Flusher {
         match thread::Builder::new().name("bequest-flush".into()).spawn(flush) {
             Ok(thread) => self.thread = Some(thread),
             Err(error) => {
-                tracing::warn!(%error, "cannot start a thread to flush the state; a restart may need a snapshot")
+                tracing::warn!(%error, "cannot start a thread to flush the state; a restart may need a snapshot");
             }
         }
     }

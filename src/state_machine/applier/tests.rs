@@ -9,7 +9,7 @@ use bequest_recovery::entry::Entry;
 
 use super::*;
 use crate::state_machine::preamble::PIECE_BYTES_MAX;
-use crate::state_machine::traits::{Recovered, RowChange};
+use crate::state_machine::traits::{Recovered, Restore, RowChange};
 
 /// What survives a crash of [`Journal`].
 #[derive(Clone, Debug, Default)]
