@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use bequest_harness::TestStore;
-use bequest_recovery::catalog::{total_bytes, Catalog, Extent};
+use bequest_recovery::catalog::{total_bytes, Catalog};
 use bequest_recovery::pack::UploadId;
 use serde::Serialize;
 
@@ -66,7 +66,7 @@ impl Interval {
     pub(super) fn between(began: &Stored, killed: &Stored, next: UploadId, puts_per_second: f64) -> Option<Self> {
         let snapshot = began.catalog.snapshot();
         (killed.catalog.snapshot() == snapshot).then(|| Self {
-            log_bytes: killed.route(snapshot).log_bytes.saturating_sub(began.route(snapshot).log_bytes),
+            log_bytes: killed.route().log_bytes.saturating_sub(began.route().log_bytes),
             uploaded_bytes: killed.listing.bytes_since(&began.listing),
             next_snapshot_bytes: killed.listing.bytes_of(next),
             puts_per_second,
@@ -76,6 +76,7 @@ impl Interval {
 
 #[cfg(test)]
 mod tests {
+    use bequest_recovery::catalog::Extent;
     use bequest_recovery::entry::Position;
 
     use super::*;
