@@ -20,6 +20,8 @@ use super::error::Fault;
 const FORMAT: u64 = 1;
 const POINTER: &str = "GENERATION";
 const CORRUPT: &str = "corrupt";
+/// Each restore takes the next number, so one that is further ahead is no generation. It may be an operator's dated copy.
+const GENERATIONS_AHEAD_MAX: u64 = 1_000;
 
 pub(super) struct Directory {
     path: PathBuf,
@@ -112,7 +114,9 @@ impl Directory {
     }
 
     fn remove_unused(&self) -> io::Result<()> {
-        for generation in self.generations()?.into_iter().filter(|generation| *generation != self.newest) {
+        let is_unused =
+            |generation: &u64| *generation != self.newest && *generation <= self.newest + GENERATIONS_AHEAD_MAX;
+        for generation in self.generations()?.into_iter().filter(is_unused) {
             unless_missing(fs::remove_dir_all(self.path_of(generation)))?;
         }
         Ok(())

@@ -194,3 +194,13 @@ fn a_quiet_store_becomes_durable_by_itself() {
     });
     assert!(flushed);
 }
+
+#[test]
+fn a_start_deletes_an_unfinished_generation_but_not_an_operators_dated_copy() {
+    let dir = Replica::new(AMPLE).close();
+    for name in ["2", "20261231"] {
+        fs::create_dir(dir.path().join(name)).expect("writable");
+    }
+    let dir = Replica::open(dir, AMPLE).close();
+    assert_eq!(files_in(dir.path()), ["1", "20261231", "GENERATION"]);
+}

@@ -12,8 +12,12 @@ use tempfile::TempDir;
 
 use super::COPY_NAME;
 
-/// The random letters and digits that follow the prefix of a temporary directory.
-const RANDOM_CHARS: usize = 6;
+/// Follows the prefix of a temporary directory, so that nobody picks such a name by accident.
+const MARK: &str = "bequest-";
+/// The random letters and digits after it.
+const RANDOM_CHARS: usize = 12;
+/// Up to release 0.1.7, this many followed the prefix directly.
+const UNMARKED_RANDOM_CHARS: usize = 6;
 
 /// What a temporary directory is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,38 +38,49 @@ impl Purpose {
     }
 
     pub(super) fn create_in(self, dir: &Path) -> io::Result<TempDir> {
-        tempfile::Builder::new().prefix(self.prefix()).rand_bytes(RANDOM_CHARS).tempdir_in(dir)
+        let prefix = format!("{}{MARK}", self.prefix());
+        tempfile::Builder::new().prefix(&prefix).rand_bytes(RANDOM_CHARS).tempdir_in(dir)
     }
 
-    /// Returns `None` unless [`create_in`](Self::create_in) could have chosen this name.
-    fn of(path: &Path) -> Option<Self> {
+    /// Also returns the rest of the name.
+    fn of(path: &Path) -> Option<(Self, &str)> {
         let name = path.file_name()?.to_str()?;
-        let is_random = |rest: &str| rest.len() == RANDOM_CHARS && rest.bytes().all(|it| it.is_ascii_alphanumeric());
         let all = [Self::Snapshot, Self::Restore, Self::Deletion];
-        all.into_iter().find(|purpose| name.strip_prefix(purpose.prefix()).is_some_and(is_random))
+        all.into_iter().find_map(|purpose| Some((purpose, name.strip_prefix(purpose.prefix())?)))
     }
 }
 
 /// Lists our temporary directories in `dir`.
 fn find(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_linked = dir.is_symlink();
     let mut paths = list(dir)?;
-    paths.retain(|path| is_ours(path));
+    paths.retain(|path| path.is_dir() && !path.is_symlink());
+    paths.retain(|path| is_marked(path) || (!is_linked && is_of_older_release(path)));
     Ok(paths)
 }
 
-/// A name such as `snapshot-backup` looks like ours, so the contents must fit too.
-fn is_ours(path: &Path) -> bool {
-    let Some(purpose) = Purpose::of(path) else { return false };
-    if path.is_symlink() {
+fn is_marked(path: &Path) -> bool {
+    let random = Purpose::of(path).and_then(|(_, rest)| rest.strip_prefix(MARK));
+    random.is_some_and(|random| is_random(random, RANDOM_CHARS))
+}
+
+/// A name such as `snapshot-backup` looks like one of those, so the contents must fit too.
+fn is_of_older_release(path: &Path) -> bool {
+    let Some((purpose, rest)) = Purpose::of(path) else { return false };
+    let Ok(contents) = list(path) else { return false };
+    if !is_random(rest, UNMARKED_RANDOM_CHARS) {
         return false;
     }
-    let Ok(contents) = list(path) else { return false };
     if purpose == Purpose::Deletion {
-        return contents.iter().all(|inner| is_ours(inner));
+        return contents.iter().all(|inner| is_of_older_release(inner));
     }
-    // Engines name their journals and unfinished checkpoints after the copy.
-    let is_copy = |inner: &PathBuf| inner.file_name().is_some_and(|name| name.to_string_lossy().starts_with(COPY_NAME));
-    contents.is_empty() || contents.iter().any(is_copy)
+    // RocksDB builds a checkpoint under the second name.
+    let copies = [path.join(COPY_NAME), path.join(COPY_NAME).with_extension("tmp")];
+    contents.is_empty() || contents.iter().any(|inner| copies.contains(inner))
+}
+
+fn is_random(text: &str, chars: usize) -> bool {
+    text.len() == chars && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
 fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
@@ -123,7 +138,12 @@ mod tests {
     use super::super::{Staging, STAGING_NAME};
     use super::*;
 
-    const OURS: [&str; 3] =
+    const OURS: [&str; 3] = [
+        "snapshot-bequest-a1B2c3d4E5f6/partial",
+        "restore-bequest-000000000000",
+        "deleted-bequest-cccccccccccc/snapshot-dddddd",
+    ];
+    const OF_OLDER_RELEASES: [&str; 3] =
         ["snapshot-a1B2c3/state", "restore-000000/state.tmp", "deleted-cccccc/snapshot-dddddd/state"];
 
     fn fill(dir: &Path, files: usize) {
@@ -135,7 +155,7 @@ mod tests {
     fn a_copy_begins_only_after_the_leftovers_of_any_number_of_crashes_are_gone() {
         let parent = TempDir::new().expect("a directory");
         let dir = parent.path().join(STAGING_NAME);
-        OURS.iter().for_each(|name| fill(&dir.join(name), 300));
+        OURS.iter().chain(&OF_OLDER_RELEASES).for_each(|name| fill(&dir.join(name), 300));
         let staging = Staging::open_without_waiting(parent.path()).expect("writable");
         let listed = dir.clone();
         let job = move |to| {
@@ -149,7 +169,7 @@ mod tests {
 
     #[test]
     fn an_operators_files_stay_whether_the_directory_is_linked_or_not() {
-        let foreign = ["lost+found", "snapshot-backup", "snapshot-2026/state", "deleted-eeeeee/nightly"];
+        let foreign = ["lost+found", "snapshot-backup/state.db", "snapshot-2026/state", "deleted-eeeeee/nightly"];
         for open in [Staging::open, Staging::open_without_waiting] {
             for is_linked in [false, true] {
                 let parent = TempDir::new().expect("a directory");
@@ -159,11 +179,13 @@ mod tests {
                 fs::write(dir.join("restore-script"), "x").expect("writable");
                 symlink("snapshot-2026", dir.join("snapshot-latest")).expect("a link");
                 if is_linked {
+                    fill(&dir.join("snapshot-202612/state"), 1);
                     symlink(&dir, &staging).expect("a link");
                 }
                 drop(open(parent.path()).expect("writable"));
                 assert!(foreign.iter().all(|name| dir.join(name).join("0").exists()));
-                assert_eq!(list(&dir).expect("readable").len(), foreign.len() + 2, "{:?}", list(&dir));
+                let left = list(&dir).expect("readable");
+                assert_eq!(left.len(), foreign.len() + 2 + usize::from(is_linked), "{left:?}");
                 assert_eq!(staging.is_symlink(), is_linked);
             }
         }
