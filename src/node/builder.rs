@@ -317,7 +317,7 @@ impl NodeBuilder {
     /// the size of the state.
     ///
     /// A snapshot begins at two thirds of the limit, so each byte written costs up to `1 + 1.5 * state / limit` bytes of
-    /// uploads. Writes never wait for it: the log exceeds the limit if they add more than the last third during an upload
+    /// uploads. Writes are not slowed down: the log exceeds the limit if they add more than the last third during an upload
     /// at full speed.
     ///
     /// It applies to the groups with a snapshot store that this node leads, so set it on every node. In other groups, the

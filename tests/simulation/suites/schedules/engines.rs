@@ -21,6 +21,17 @@ impl Stage {
         }
         panic!("I8: n{leader} takes no snapshot, and still leads: {}", self.0.describe());
     }
+
+    /// Has n1 take these snapshots, with commands that leave the state's size as it is.
+    fn take_snapshots(&mut self, count: usize) {
+        for _ in 0..count {
+            let snapshot = *self.catalog().snapshot();
+            while *self.catalog().snapshot() == snapshot {
+                self.0.propose_transfer(0, self.pid(1), 100);
+                self.play("pass 10ms");
+            }
+        }
+    }
 }
 
 /// The second time, the snapshot waits for the first one's copy, and never begins.
@@ -74,31 +85,34 @@ pub fn a_restart_needs_no_store_although_the_state_machine_has_no_log() {
     });
 }
 
-/// Each installation outlasts several snapshots, and the leader may restart meanwhile.
+/// Each installation outlasts several snapshots, and the leader may restart meanwhile. After very many, the follower tries
+/// one more installation, because it may only have been paused.
 pub fn a_follower_catches_up_however_long_its_installation_takes() {
     // The leader's own log covers half of this for a follower.
     const SMALL_WAL: Mix = Mix { wal_bytes: 2 << 10, ..DURABLE };
-    for restarts in [false, true] {
+    for (snapshots, restarts, installations) in [(4, false, 1), (4, true, 1), (60, false, 2)] {
         stage(&SMALL_WAL, |stage| {
             stage.start_with_store();
             stage.play("kill n2; wipe n2; start n2");
+            let has_caught_up = |stage: &Stage| stage.role(2) == Role::Follower && stage.has_caught_up(2);
             let installs =
                 |stage: &Stage| matches!(stage.process(2).replicas[0].machine.next_job(), Some(Job::Finish { .. }));
-            stage.until("it installs", installs);
-            let restores = stage.count("restore finished");
-            stage.play("hold n2 machine");
-            for round in 0..8 {
-                let snapshot = *stage.catalog().snapshot();
-                stage.write_until(1, "a snapshot is published", |stage| *stage.catalog().snapshot() != snapshot);
-                stage.play("pass 40s");
-                if restarts && round == 4 {
+            for _ in 0..installations {
+                stage.until("it installs", installs);
+                stage.play("hold n2 machine");
+                stage.take_snapshots(snapshots / 2);
+                stage.play("pass 150s");
+                if restarts {
                     stage.0.disks.get_mut(&Stage::place(1)).expect("it has run").flush_machines();
                     stage.play("kill n1; start n1; until n1 leads");
                 }
+                stage.take_snapshots(snapshots / 2);
+                stage.play("release n2 machine");
+                stage.until("the installation ends", |stage| !installs(stage));
             }
-            stage.play("release n2 machine");
-            stage.write_until(1, "it has caught up", |stage| stage.role(2) == Role::Follower && stage.has_caught_up(2));
-            assert_eq!(stage.count("restore finished"), restores + 1, "it has restored another snapshot");
+            let restores = stage.count("restore finished");
+            stage.write_until(1, "it has caught up", has_caught_up);
+            assert_eq!(stage.count("restore finished"), restores, "it has restored another snapshot");
             stage.publish(1, 3);
             let catalog = stage.catalog();
             assert_eq!(catalog.logs, catalog.route(&catalog.snapshots[0]), "the log is still held");

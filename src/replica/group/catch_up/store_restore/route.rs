@@ -45,11 +45,8 @@ impl Route {
         let notes = shared.notes.get();
         let own = notes.state_doubt(cx.config.node.0);
         let applied = shared.apply.applied().max(shared.apply.baseline());
-        // Bytes do not show how long an installation takes. If newer snapshots have appeared during the last one, they
-        // would during the next one too.
-        let has_just_installed = shared.apply.last_restored().index > 0 && shared.apply.replayed().is_some();
-        let prefers_state = has_just_installed && !planted!(InstalledStateIsReplaced);
-        sort(&mut routes, own, applied, prefers_state, |snapshot| notes.snapshot_doubt(snapshot_at(snapshot.end)));
+        let discount = state_discount(shared.apply.installations());
+        sort(&mut routes, own, applied, discount, |snapshot| notes.snapshot_doubt(snapshot_at(snapshot.end)));
         let defect = |route: &Self| route.extents().find_map(|extent| shared.snapshots.bad_object(extent)).cloned();
         let mut first_defect = None;
         for route in routes {
@@ -102,8 +99,21 @@ impl Route {
     }
 }
 
+/// How many times as long as a snapshot's route the log after the replica's own state may be, and still be preferred.
+///
+/// Bytes do not show how long an installation takes. If newer snapshots have appeared during one, the replica may only
+/// have been paused. If that has happened twice, they would appear during every further one too.
+fn state_discount(installations: u32) -> u64 {
+    match installations {
+        _ if planted!(InstalledStateIsReplaced) => 1,
+        0 => 1,
+        1 => 8,
+        _ => u64::MAX,
+    }
+}
+
 /// Puts the best route first, for a state that has the doubt `own` and has reached the index `applied`.
-fn sort(routes: &mut [Route], own: Doubt, applied: u64, prefers_state: bool, doubt_of: impl Fn(&Extent) -> Doubt) {
+fn sort(routes: &mut [Route], own: Doubt, applied: u64, state_discount: u64, doubt_of: impl Fn(&Extent) -> Doubt) {
     let newest = routes.iter().filter_map(Route::snapshot).map(|snapshot| snapshot.end.index).max();
     // The sort is stable, so a tie keeps the state.
     routes.sort_by_key(|route| {
@@ -115,9 +125,9 @@ fn sort(routes: &mut [Route], own: Doubt, applied: u64, prefers_state: bool, dou
         };
         // The older snapshot of a growing state can have the shorter route, but log takes far longer to apply.
         let is_fallback = route.snapshot().is_some_and(|snapshot| Some(snapshot.end.index) < newest);
-        let is_avoided = prefers_state && route.snapshot().is_some();
         let bytes = total_bytes(route.snapshot().into_iter().chain(&route.logs));
-        (doubt, is_fallback, is_avoided, bytes)
+        let cost = if route.snapshot().is_none() { bytes / state_discount } else { bytes };
+        (doubt, is_fallback, cost)
     });
 }
 
@@ -144,7 +154,7 @@ mod tests {
             Route { origin: Origin::Snapshot(extent(0, REPORTED_INDEX)), logs: Vec::new() },
         ];
         let doubt_of = |snapshot: &Extent| if snapshot.end.index == SOUND_INDEX { Doubt::NONE } else { REPORTED };
-        sort(&mut routes, own, applied, false, doubt_of);
+        sort(&mut routes, own, applied, 1, doubt_of);
         routes[0].snapshot().map(|snapshot| snapshot.end.index)
     }
 
@@ -161,7 +171,7 @@ mod tests {
             Route { origin: Origin::Snapshot(extent(0, 100)), logs: vec![extent(100, 300)] },
             Route { origin: Origin::Snapshot(newest), logs: Vec::new() },
         ];
-        sort(&mut routes, Doubt::NONE, 0, false, |_| Doubt::NONE);
+        sort(&mut routes, Doubt::NONE, 0, 1, |_| Doubt::NONE);
         assert_eq!(routes[0].snapshot(), Some(&newest));
     }
 

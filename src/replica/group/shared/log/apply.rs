@@ -23,6 +23,8 @@ pub(crate) struct ApplyProgress {
     version: u32,
     /// The last restored snapshot, or one at index 0.
     last_restored: SnapshotName,
+    /// It replaced a snapshot from the store, before the replica had caught up with that one.
+    was_restore_repeated: bool,
     /// The state was not empty at the join.
     was_recovered: bool,
     /// The end of the log that the last catch-up has read.
@@ -45,6 +47,7 @@ impl ApplyProgress {
             supported_versions: FIRST_VERSION..=FIRST_VERSION,
             version: FIRST_VERSION,
             last_restored: SnapshotName::default(),
+            was_restore_repeated: false,
             was_recovered: recovered > 0,
             replay_end: 0,
             work: Duration::ZERO,
@@ -172,7 +175,16 @@ impl ApplyProgress {
         self.replayed.filter(|position| position.index == self.baseline)
     }
 
+    /// How many snapshots from the store have been installed in the current catch-up. It counts no further than two.
+    pub(crate) fn installations(&self) -> u32 {
+        if self.last_restored.index == 0 || self.replayed().is_none() {
+            return 0;
+        }
+        1 + u32::from(self.was_restore_repeated)
+    }
+
     pub(crate) fn restored(&mut self, snapshot: SnapshotName) {
+        self.was_restore_repeated = self.installations() > 0;
         self.baseline = snapshot.index;
         self.applied = snapshot.index;
         self.last_restored = snapshot;
