@@ -210,6 +210,7 @@ pub mod unstable {
     pub use crate::replica::safeguard::Safeguard;
     pub use crate::replica::status::service::{BalancerCheck, Service};
     pub use crate::state_machine::applier::without_panic_text;
+    pub use crate::state_machine::traits::CopyIndex;
     #[cfg(feature = "node-lite")]
     pub use crate::{node::listen, ops::monitor::doctor::members::add_missing_links};
 

@@ -402,8 +402,42 @@ pub trait Snapshot: Send {
 /// Returns a number that changes while a snapshot makes progress, and `None` once it has ended. It may be slow.
 pub(crate) type ProgressProbe = Box<dyn Fn() -> Option<u64> + Send>;
 
-/// Takes the index and the rows that a received copy has stored, if any. Returns those to install it with.
-pub(crate) type ChooseRows<'a> = dyn FnMut(Option<Recovered>) -> Result<Recovered, MachineError> + 'a;
+/// What a received copy says about its own index.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum CopyIndex {
+    /// It has none, or its rows say nothing about its data.
+    Unknown,
+    /// Its rows have this index, which should be the snapshot's.
+    Exact(u64),
+    /// It has this index and these rows, which may be later than the snapshot's.
+    Late(Recovered),
+}
+
+impl CopyIndex {
+    /// Returns the copy's index and rows if they are later than its `snapshot`, and must be used instead.
+    ///
+    /// Undeclared, a differing index is ambiguous: the data may match either the rows or the snapshot.
+    pub(crate) fn check(self, snapshot: u64) -> Result<Option<Recovered>, MachineError> {
+        let (copy, remedy) = match self {
+            Self::Late(own) if own.applied > snapshot => return Ok(Some(own)),
+            Self::Exact(copy) if copy > snapshot => {
+                (copy, "return `CopyKind::Late` from `copy_kind` if the job copies the data and the rows together")
+            }
+            Self::Exact(copy) | Self::Late(Recovered { applied: copy, .. }) if copy < snapshot => {
+                (copy, "make `snapshot` copy every committed batch, for example by a checkpoint")
+            }
+            _ => return Ok(None),
+        };
+        Err(MachineError::new(format!(
+            "the copy's rows are not of its snapshot's index: copy={copy} snapshot={snapshot}; {remedy}, or return \
+             `CopyKind::DataOnly` if its data is exactly as of the call of `snapshot`"
+        )))
+    }
+}
+
+/// Returns the index and the rows with which a received copy is installed.
+pub(crate) type ChooseRows<'a> = dyn FnMut(CopyIndex) -> Result<Recovered, MachineError> + 'a;
 
 /// Rebuilds a state machine's state from the chunks of a snapshot.
 pub trait Restore {
@@ -424,7 +458,7 @@ pub trait Restore {
     /// Like [`finish`](Self::finish), for a copy that can tell its own index. The library calls only this method.
     #[doc(hidden)]
     fn finish_choosing(self: Box<Self>, choose: &mut ChooseRows<'_>) -> Result<(), MachineError> {
-        let Recovered { applied, rows } = choose(None)?;
+        let Recovered { applied, rows } = choose(CopyIndex::Unknown)?;
         self.finish(applied, &rows)
     }
 }

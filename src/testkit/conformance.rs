@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use self::step::{Effect, Step};
 use crate::limits::CHUNK_BYTES_MAX;
+use crate::state_machine::traits::CopyIndex;
 use crate::state_machine::version::FIRST_VERSION;
 use crate::{Recovered, RowChange, StateMachine};
 
@@ -40,8 +41,8 @@ pub enum Rule {
     Recover,
     /// `recover` returns the library's rows as `commit` and `Restore::finish` left them at that index.
     Rows,
-    /// A snapshot has valid chunks, and does not change when later commands are applied. The copy of a
-    /// `DurableStateMachine` may have those commands, if it has their rows too.
+    /// A snapshot has valid chunks, and does not change when later commands are applied. A copy that is
+    /// declared as late may have those commands, if it has their rows too.
     Snapshot,
     /// A restore replaces the whole state and the applied index, and only when it is finished.
     Restore,
@@ -271,10 +272,10 @@ impl<M: StateMachine> Check<'_, M> {
         let mut target = self.empty()?;
         let mut restore = target.machine.restore().map_err(|error| rule.broken(error))?;
         chunks.into_iter().try_for_each(|chunk| restore.write(chunk)).map_err(|error| rule.broken(error))?;
-        // A copy that tells its own index may be of a later commit.
+        // The later commands were one batch, so a late copy has all of them.
         let mut copied = done;
-        let mut choose = |own: Option<Recovered>| {
-            if own.is_some_and(|own| own.applied == index(self.steps.len())) {
+        let mut choose = |own: CopyIndex| {
+            if own.check(index(done))?.is_some() {
                 copied = self.steps.len();
             }
             Ok(Recovered { applied: index(copied), rows: Vec::from_iter(rows(copied)) })

@@ -7,17 +7,17 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{channel, Sender};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bequest::apply::Applier;
 use bequest::backup::{BackupJob, RestoreJob};
-use bequest::durable::{self, CopyJob, CouldNotCheck, Durable, DurableClient, DurableStateMachine, FlushJob, Received};
+use bequest::durable::{
+    self, CopyJob, CopyKind, CouldNotCheck, Durable, DurableClient, DurableStateMachine, FlushJob, Received,
+};
 use bequest::limits::default_limits;
-use bequest::replica::event::Apply;
 use bequest::testkit::{check_state_machine, Cluster, Rule};
 use bequest::{Limits, ReasonCode, RowChange, Stamp, StateMachine};
-use bequest_recovery::entry::Entry;
 use serde::{Deserialize, Serialize};
 
 use crate::wait::{eventually, require};
@@ -43,6 +43,8 @@ struct Contents {
 struct Host {
     copies_the_file: AtomicBool,
     cannot_check: AtomicBool,
+    /// `Late` unless it is set.
+    copy_kind: OnceLock<CopyKind>,
     flush_fails: AtomicBool,
     /// The count in the last copy that was later than its snapshot.
     late_count: AtomicU64,
@@ -146,6 +148,10 @@ impl DurableStateMachine for Engine {
         }))
     }
 
+    fn copy_kind(&self) -> CopyKind {
+        self.host.copy_kind.get().copied().unwrap_or(CopyKind::Late)
+    }
+
     fn verify_copy(path: &Path) -> durable::Result<()> {
         if read(path)?.is_uncheckable {
             return Err(CouldNotCheck::new("IO error: the lock is held").into());
@@ -179,6 +185,10 @@ impl DurableStateMachine for Engine {
 
 fn open(dir: &Path, host: &Arc<Host>) -> Machine {
     Durable::new(Engine::open(&dir.join("state"), host, false).expect("a readable state"), dir)
+}
+
+fn host_with(kind: CopyKind) -> Arc<Host> {
+    Arc::new(Host { copy_kind: kind.into(), ..Host::default() })
 }
 
 async fn start(host: &Arc<Host>) -> Cluster<Machine> {
@@ -216,7 +226,7 @@ async fn wipe_all(cluster: &mut Cluster<Machine>) -> TestResult {
 }
 
 #[test]
-fn a_late_copy_conforms_and_a_copy_without_the_last_batches_does_not() -> TestResult {
+fn a_late_copy_conforms_only_if_it_is_declared_and_has_the_last_batches() -> TestResult {
     let commands = ["a", "b", "c"].map(|padding| Machine::encode_command(&padding.to_owned()).expect("encodes"));
     let queries = [Machine::encode_query(&())?];
     let host = Arc::<Host>::default();
@@ -224,6 +234,9 @@ fn a_late_copy_conforms_and_a_copy_without_the_last_batches_does_not() -> TestRe
     host.copies_the_file.store(true, Ordering::Relaxed);
     let violation = check_state_machine(|dir| open(dir, &host), &commands, &queries).expect_err("a stale copy");
     assert_eq!(violation.rule, Rule::Snapshot, "{violation}");
+    let host = host_with(CopyKind::View);
+    let violation = check_state_machine(|dir| open(dir, &host), &commands, &queries).expect_err("it is undeclared");
+    assert!(violation.detail.contains("return `CopyKind::Late`"), "{violation}");
     Ok(())
 }
 
@@ -292,24 +305,38 @@ async fn a_backup_with_a_late_copy_is_restored_unless_it_is_cut_before_that_copy
     Ok(())
 }
 
-#[test]
-fn a_copy_that_lacks_commands_of_its_snapshot_is_refused() -> TestResult {
-    let host = Arc::<Host>::default();
+/// Restores the snapshot of index 2 from a copy whose rows have the index `copy`. Returns the state's index.
+fn restore_copy_at(copy: u64, kind: CopyKind) -> Result<u64, Box<dyn std::error::Error>> {
+    let host = host_with(kind);
+    host.copies_the_file.store(true, Ordering::Relaxed);
     let dir = tempfile::tempdir()?;
     let mut machine = open(dir.path(), &host);
-    machine.commit(1, &[])?;
+    machine.commit(copy, &[])?;
     machine.begin_flush().ok_or("no job")?().map_err(|error| error.to_string())?;
+    machine.commit(2, &[])?;
     let mut source = Applier::recover(Box::new(machine))?;
-    source.apply(vec![Apply { entry: Entry { index: 2, ..Entry::default() }, token: None }])?;
-    host.copies_the_file.store(true, Ordering::Relaxed);
 
     let other = tempfile::tempdir()?;
     let mut target = Applier::recover(Box::new(open(other.path(), &host)))?;
     let mut restoring = target.restore()?;
     source.snapshot()?.write_to(&mut |chunk| restoring.write(chunk))?;
-    let error = restoring.finish(2).expect_err("an older copy").to_string();
-    assert!(error.contains("lacks commands of its snapshot: copy=1 snapshot=2"), "{error}");
-    assert_eq!(target.applied(), 0);
+    restoring.finish(2)?;
+    drop(target);
+    Ok(open(other.path(), &host).recover()?.applied)
+}
+
+#[test]
+fn a_copy_of_another_index_than_its_snapshot_is_refused_unless_its_kind_explains_that() -> TestResult {
+    use CopyKind::{DataOnly, Late, View};
+    for (copy, kind, restored) in [(2, View, 2), (2, Late, 2), (3, Late, 3), (1, DataOnly, 2), (3, DataOnly, 2)] {
+        assert_eq!(restore_copy_at(copy, kind)?, restored, "copy={copy} {kind:?}");
+    }
+    for (copy, kind, remedy) in
+        [(3, View, "CopyKind::Late"), (1, View, "every committed"), (1, Late, "every committed")]
+    {
+        let error = restore_copy_at(copy, kind).expect_err("another index").to_string();
+        assert!(error.contains(&format!("copy={copy} snapshot=2")) && error.contains(remedy), "{error}");
+    }
     Ok(())
 }
 

@@ -1,13 +1,11 @@
-//! Makes RocksDB a durable state machine.
-//!
-//! RocksDB's WAL is off, because the node's local log has the same writes. A crash therefore loses the memtables. The
-//! rows that survive hold the index of the last flush, and the library applies the later commands again.
+//! Makes RocksDB a durable state machine. Its WAL is off, because the node's local log has the same writes.
+//! A crash loses the memtables, and the library applies the commands after the last flush again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
-use bequest::durable::{CopyJob, DurableStateMachine, FlushJob, Received, Result};
+use bequest::durable::{CopyJob, CopyKind, DurableStateMachine, FlushJob, Received, Result};
 use bequest::{RowChange, Stamp};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::{CUR_SIZE_ALL_MEM_TABLES, LIVE_SST_FILES_SIZE};
@@ -147,10 +145,8 @@ impl DurableStateMachine for Store {
     }
 
     fn has_data(&self) -> Result<Option<bool>> {
-        self.database.with(|db| {
-            let first = db.iterator_cf(family(db, DATA), IteratorMode::Start).next().transpose()?;
-            Ok(Some(first.is_some()))
-        })
+        let first = |db: &DB| Ok(db.iterator_cf(family(db, DATA), IteratorMode::Start).next().transpose()?);
+        Ok(Some(self.database.with(first)?.is_some()))
     }
 
     fn query(&self, key: String) -> Result<Option<ByteBuf>> {
@@ -158,9 +154,13 @@ impl DurableStateMachine for Store {
     }
 
     fn snapshot(&mut self, to: PathBuf) -> Result<CopyJob> {
-        // A checkpoint waits for a flush, so it belongs in the job. It may then have later batches, with their rows.
         let database = self.database.clone();
         Ok(Box::new(move || database.with(|db| Ok(Checkpoint::new(db)?.create_checkpoint(to)?))))
+    }
+
+    /// A checkpoint waits for a flush, so it belongs in the job. It may then have later batches, with their rows.
+    fn copy_kind(&self) -> CopyKind {
+        CopyKind::Late
     }
 
     fn verify_copy(path: &Path) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Replaces an applier's state with a snapshot.
 //!
-//! A state machine may take its copy after the snapshot's index, while later commands are applied. Such a *late copy* is
+//! A state machine may declare that it takes its copy after the snapshot's index, while later commands are applied. Such a *late copy* is
 //! installed with its own index and rows. The core still continues from the snapshot's index, and the applier skips the
 //! entries that the copy already has.
 
@@ -18,7 +18,7 @@ use crate::state_machine::row::Row;
 use crate::state_machine::run::Run;
 use crate::state_machine::sessions::SessionTable;
 use crate::state_machine::time::{GroupTime, TIME_ROW};
-use crate::state_machine::traits::{MachineError, Recovered, Restore};
+use crate::state_machine::traits::{CopyIndex, MachineError, Recovered, Restore};
 use crate::state_machine::version::{GroupVersion, VERSION_ROW};
 
 /// A restore in progress. Dropping it keeps the old state.
@@ -77,10 +77,10 @@ impl<'a> Restoring<'a> {
             return Err(MachineError::new(format!("snapshot of another index: found={found} expected={applied}")));
         }
         let mut library = LibraryState::of_snapshot(header, rows)?;
-        let mut choose = |own: Option<Recovered>| {
-            if let Some(own) = own.filter(|own| own.applied != applied) {
-                check_copy_index(own.applied, applied, last)?;
-                library = LibraryState::of_copy(own, self.version)?;
+        let mut choose = |own: CopyIndex| {
+            if let Some(late) = own.check(applied)? {
+                check_within_backup(late.applied, last)?;
+                library = LibraryState::of_copy(late, self.version)?;
             }
             Ok(library.to_install(self.bind_to))
         };
@@ -100,13 +100,7 @@ impl<'a> Restoring<'a> {
     }
 }
 
-fn check_copy_index(copy: u64, snapshot: u64, last: u64) -> Result<(), MachineError> {
-    if copy < snapshot {
-        return Err(MachineError::new(format!(
-            "the copy lacks commands of its snapshot: copy={copy} snapshot={snapshot}; `snapshot` must copy every \
-             committed batch, so flush the engine first, or take a checkpoint"
-        )));
-    }
+fn check_within_backup(copy: u64, last: u64) -> Result<(), MachineError> {
     if copy > last {
         return Err(MachineError::new(format!(
             "the restored backup ends before its snapshot's copy: end={last} copy={copy}; restore it up to index \

@@ -16,6 +16,19 @@ use super::traits::FlushJob;
 use crate::StateMachine;
 use crate::{RowChange, Stamp};
 
+/// The moment of which [`DurableStateMachine::snapshot`] makes its copy. A restore checks that by the copy's rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CopyKind {
+    /// The data and the rows are as of the call. A copy whose rows have another index is refused.
+    View,
+    /// The data and the rows are as of one commit: the last one before the call, or any later one. That allows an
+    /// atomic checkpoint in the job. A restore continues from that commit, so the copy must include the rows.
+    Late,
+    /// The data is as of the call, but the rows may be of any other time. They are ignored, so nothing is checked.
+    DataOnly,
+}
+
 /// A deterministic state machine with typed commands, whose state is a file or a directory.
 ///
 /// The state includes the library's *rows*: opaque keys and values that hold the applied index and the client sessions.
@@ -93,16 +106,13 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// The caller receives [`ReadError::Unreadable`](crate::ReadError::Unreadable).
     fn query(&self, query: Self::Query) -> Result<Self::QueryAnswer>;
 
-    /// Returns a job that copies the state, with its rows.
+    /// Takes a cheap view of the state, such as a read transaction, and returns a job that copies it.
+    ///
+    /// If taking a view is slow, as for a checkpoint that flushes, see [`copy_kind`](Self::copy_kind).
     ///
     /// The job runs on another thread while commands are applied. It must leave a closed copy at `to`, as described by
     /// [`Staging::snapshot`](crate::durable::Staging::snapshot). Write large files through a
     /// [`SyncingWriter`](crate::durable::SyncingWriter).
-    ///
-    /// The copy must be the state as of one [`commit`](Self::commit): the last one before this call, or any later one.
-    /// Either take a cheap view now, such as a read transaction, or let the job take an atomic checkpoint. A restore
-    /// continues from the index in the copy's rows, and refuses a copy that is older than this call. A copy without rows
-    /// must be of a view that was taken now.
     ///
     /// A restore can also run beside the job. Unchanged blocks of the copy are stored only once in ZooKeeper, but a
     /// snapshot store always receives full snapshots.
@@ -110,6 +120,12 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// # Errors
     /// The snapshot is tried again later.
     fn snapshot(&mut self, to: PathBuf) -> Result<CopyJob>;
+
+    /// Returns the kind of copy that [`snapshot`](Self::snapshot) makes. It is asked when a copy is restored, so it must
+    /// also be true of those that earlier releases of your service have stored.
+    fn copy_kind(&self) -> CopyKind {
+        CopyKind::View
+    }
 
     /// Checks a closed copy for corruption, such as by the engine's integrity check, and leaves its contents as they were.
     ///

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::DurableStateMachine;
+use super::{CopyKind, DurableStateMachine};
 use crate::state_machine::files::{Error, Result};
+use crate::state_machine::traits::CopyIndex;
 use crate::{Recovered, RowChange};
 
 const KEY: &[u8] = b"index";
@@ -27,13 +28,17 @@ pub(super) fn recover(machine: &impl DurableStateMachine) -> Result<Recovered> {
     decode(stored(machine)?)
 }
 
-/// Returns `None` for a copy without an index, such as an imported one.
-pub(super) fn of_copy(copy: &impl DurableStateMachine) -> Result<Option<Recovered>> {
+pub(super) fn of_copy(copy: &impl DurableStateMachine) -> Result<CopyIndex> {
     let rows = stored(copy)?;
+    // An imported state has no index.
     if !rows.contains_key(KEY) {
-        return Ok(None);
+        return Ok(CopyIndex::Unknown);
     }
-    decode(rows).map(Some)
+    Ok(match copy.copy_kind() {
+        CopyKind::View => CopyIndex::Exact(decode(rows)?.applied),
+        CopyKind::Late => CopyIndex::Late(decode(rows)?),
+        CopyKind::DataOnly => CopyIndex::Unknown,
+    })
 }
 
 fn decode(mut rows: Rows) -> Result<Recovered> {

@@ -29,7 +29,7 @@ use tempfile::TempDir;
 use self::leftovers::{Leftovers, Purpose};
 use self::unpack::Unpacker;
 pub use self::verdict::CouldNotCheck;
-use super::traits::{ChooseRows, MachineError, ProgressProbe, Recovered, Restore, Snapshot};
+use super::traits::{ChooseRows, CopyIndex, MachineError, ProgressProbe, Recovered, Restore, Snapshot};
 
 const MAGIC: &[u8] = b"bqfiles";
 const FORMAT: u8 = 1;
@@ -124,7 +124,7 @@ impl Staging {
         install: impl FnOnce(Received, u64, &[(Bytes, Bytes)]) -> Result<()> + 'a,
     ) -> Result<Box<dyn Restore + 'a>, MachineError> {
         self.restore_choosing(|copy, choose| {
-            let Recovered { applied, rows } = choose(None)?;
+            let Recovered { applied, rows } = choose(CopyIndex::Unknown)?;
             install(copy, applied, &rows)
         })
     }
@@ -259,13 +259,14 @@ impl<F: FnOnce(Received, &mut ChooseRows<'_>) -> Result<()>> Restore for FileRes
     }
 
     fn finish(self: Box<Self>, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
+        // Only a wrapper around the adapter gets here, and its caller would apply the later commands again.
         self.finish_choosing(&mut |own| match own {
-            // Only a wrapper around the adapter gets here, and its caller would apply those commands again.
-            Some(own) if own.applied > applied => Err(MachineError::new(format!(
-                "the copy has later commands than its snapshot: copy={} snapshot={applied}; take the view in \
-                 `snapshot` and not in its job, or return the adapter's `Restore` without a wrapper",
-                own.applied
-            ))),
+            CopyIndex::Exact(copy) | CopyIndex::Late(Recovered { applied: copy, .. }) if copy > applied => {
+                Err(MachineError::new(format!(
+                    "the copy has later commands than its snapshot: copy={copy} snapshot={applied}; take the view in \
+                     `snapshot` and not in its job, or return the adapter's `Restore` without a wrapper"
+                )))
+            }
             _ => Ok(Recovered { applied, rows: rows.to_vec() }),
         })
     }

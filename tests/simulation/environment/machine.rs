@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bequest::unstable::CopyIndex;
 use bequest::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 use bytes::Bytes;
 
@@ -431,9 +432,9 @@ impl Restore for Incoming<'_> {
 
     fn finish_choosing(
         mut self: Box<Self>,
-        choose: &mut (dyn FnMut(Option<Recovered>) -> Result<Recovered, MachineError> + '_),
+        choose: &mut (dyn FnMut(CopyIndex) -> Result<Recovered, MachineError> + '_),
     ) -> Result<(), MachineError> {
-        let Recovered { applied, rows } = choose(self.own.take())?;
+        let Recovered { applied, rows } = choose(self.own.take().map_or(CopyIndex::Unknown, CopyIndex::Late))?;
         self.finish(applied, &rows)
     }
 }
