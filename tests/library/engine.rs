@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{channel, Sender};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bequest::apply::Applier;
@@ -44,7 +44,7 @@ struct Host {
     copies_the_file: AtomicBool,
     cannot_check: AtomicBool,
     /// `Late` unless it is set.
-    copy_kind: OnceLock<CopyKind>,
+    copy_kind: Mutex<Option<CopyKind>>,
     flush_fails: AtomicBool,
     /// The count in the last copy that was later than its snapshot.
     late_count: AtomicU64,
@@ -149,7 +149,7 @@ impl DurableStateMachine for Engine {
     }
 
     fn copy_kind(&self) -> CopyKind {
-        self.host.copy_kind.get().copied().unwrap_or(CopyKind::Late)
+        self.host.copy_kind.lock().expect("no panic").unwrap_or(CopyKind::Late)
     }
 
     fn verify_copy(path: &Path) -> durable::Result<()> {
@@ -188,7 +188,7 @@ fn open(dir: &Path, host: &Arc<Host>) -> Machine {
 }
 
 fn host_with(kind: CopyKind) -> Arc<Host> {
-    Arc::new(Host { copy_kind: kind.into(), ..Host::default() })
+    Arc::new(Host { copy_kind: Some(kind).into(), ..Host::default() })
 }
 
 async fn start(host: &Arc<Host>) -> Cluster<Machine> {
@@ -268,6 +268,43 @@ async fn late_copies_apply_no_command_twice_after_rebirths_and_restarts() -> Tes
     Ok(())
 }
 
+/// Writes until the group's newest snapshot is a late copy, and stays so. Returns the index of each command.
+async fn publish_late_copy(cluster: &Cluster<Machine>, host: &Host) -> Vec<u64> {
+    let indexes = write_until_late(cluster, host).await;
+    let leader = cluster.client(cluster.leader().await.expect("a leader")).expect("it runs");
+    let is_newest = |status: &bequest::Status| status.snapshot_index + 2 * LATER_COMMANDS >= indexes[indexes.len() - 1];
+    eventually("the last copy is published", async || require(leader.status(), is_newest)).await;
+    indexes
+}
+
+/// Restarts a node that cannot restore its snapshot, and returns the cause.
+async fn fail_to_restart(cluster: &mut Cluster<Machine>, node: u64) -> String {
+    match cluster.restart(node).await {
+        Ok(()) => cluster.client(node).expect("it runs").ended().await.expect("a cause").to_string(),
+        Err(error) => error.to_string(),
+    }
+}
+
+#[tokio::test]
+async fn a_stored_late_copy_is_refused_until_it_is_declared() -> TestResult {
+    let host = host_with(CopyKind::View);
+    let mut cluster = start(&host).await;
+    cluster.kill(2).await;
+    let count = publish_late_copy(&cluster, &host).await.len() as u64;
+    wipe_all(&mut cluster).await?;
+    for node in [1, 2] {
+        let error = fail_to_restart(&mut cluster, node).await;
+        assert!(error.contains("return `CopyKind::Late`"), "{error}");
+        cluster.kill(node).await;
+    }
+    *host.copy_kind.lock().expect("no panic") = Some(CopyKind::Late);
+    for node in [1, 2] {
+        cluster.restart(node).await?;
+        assert_eq!(client(&cluster, node).await.read(()).await?.0, count);
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_backup_with_a_late_copy_is_restored_unless_it_is_cut_before_that_copy() -> TestResult {
     let host = Arc::default();
@@ -276,12 +313,7 @@ async fn a_backup_with_a_late_copy_is_restored_unless_it_is_cut_before_that_copy
     let file = dir.path().join("backup");
     let admin = cluster.admin();
     let name = cluster.group_name().to_owned();
-    let indexes = write_until_late(&cluster, &host).await;
-    let leader = cluster.client(cluster.leader().await?)?;
-    let is_newest = |index| index + 2 * LATER_COMMANDS >= indexes[indexes.len() - 1];
-    eventually("the last copy is published", async || require(leader.status(), |it| is_newest(it.snapshot_index)))
-        .await;
-    let snapshot = leader.status().snapshot_index;
+    let indexes = publish_late_copy(&cluster, &host).await;
     let mut uuid = BackupJob::new(&name, &file).run(&admin).await?.uuid;
 
     wipe_all(&mut cluster).await?;
@@ -297,11 +329,8 @@ async fn a_backup_with_a_late_copy_is_restored_unless_it_is_cut_before_that_copy
     admin.delete_group(&name, uuid).await?;
     let cut = indexes[indexes.len() - 1] - 1;
     RestoreJob::new(&file, 2).up_to(cut).run(&admin).await?;
-    let error = match cluster.restart(1).await {
-        Ok(()) => cluster.client(1)?.ended().await.ok_or("no cause")?.to_string(),
-        Err(error) => error.to_string(),
-    };
-    assert!(error.contains("ends before its snapshot's copy"), "snapshot={snapshot} cut={cut}: {error}");
+    let error = fail_to_restart(&mut cluster, 1).await;
+    assert!(error.contains("ends before its snapshot's copy"), "cut={cut}: {error}");
     Ok(())
 }
 
