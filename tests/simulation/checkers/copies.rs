@@ -74,9 +74,18 @@ impl World {
     pub fn note_torn_disk(&mut self, pid: Pid, termination: Termination) {
         let process = &self.processes[&pid];
         let has_pending_work = !process.inbox.is_empty() || !process.replicas[0].writes.is_empty();
-        if termination == Termination::Power || has_pending_work {
+        if termination == Termination::Power || has_pending_work || self.has_unrecorded_late_copy(process) {
             self.copies.torn.insert(process.place);
         }
+    }
+
+    /// Whether the state is still the late copy that was installed, and its index exceeds every position on the disk.
+    fn has_unrecorded_late_copy(&self, process: &Process) -> bool {
+        let machine = &process.replicas[0].machine;
+        let files = self.disks.get(&process.place).and_then(|disk| disk.written.groups.get(&0));
+        let log = files.and_then(|files| files.log.as_ref());
+        let recorded = log.map_or(0, |log| log.entries.last().index.max(log.known.position.index));
+        machine.state_index() > machine.applied().max(recorded)
     }
 
     /// I20: a restore reads no extent that its state has already applied in full.
