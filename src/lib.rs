@@ -205,14 +205,14 @@ pub mod unstable {
     #[cfg(feature = "node-lite")]
     pub use crate::ops::monitor::doctor::gateway::{add_foreign_node, add_gateway, Destination};
     #[cfg(feature = "http")]
-    pub use crate::port::announce_shutdown;
+    pub use crate::port::follow_leadership;
     pub use crate::replica::report_custody::{FiledReport, ReportCustody};
     pub use crate::replica::safeguard::Safeguard;
     pub use crate::replica::status::service::{BalancerCheck, Service};
     pub use crate::state_machine::applier::without_panic_text;
     pub use crate::state_machine::traits::CopyIndex;
     #[cfg(feature = "node-lite")]
-    pub use crate::{node::listen, ops::monitor::doctor::members::add_missing_links};
+    pub use crate::{node::listen, node::standby::hand_over, ops::monitor::doctor::members::add_missing_links};
 
     /// The state machines to flush, behind the effects of this output.
     pub fn flushes(output: &crate::replica::output::Output) -> Vec<crate::replica::event::GroupNumber> {

@@ -1,7 +1,7 @@
 //! The server of a client port: its accept loop, its limits and its lifecycle.
 //!
 //! Each connection passes through `socket` (timeouts), TLS, `preface` (the start of HTTP/2) and `connection` (requests).
-//! `admission` limits the connections, and `unread` the responses that wait for their clients.
+//! `admission` limits the connections, and `unread` the responses that wait for their clients. `reconnect` moves clients.
 //!
 //! TLS handshakes may take half of the limit on connections, but at most 1,024 places, for 5 s each.
 
@@ -11,6 +11,7 @@ mod connection;
 mod etcd;
 mod overload;
 pub(crate) mod preface;
+mod reconnect;
 mod request_body;
 mod socket;
 #[cfg(all(test, feature = "etcd"))]
@@ -19,6 +20,7 @@ mod unread;
 
 use std::fmt;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -41,6 +43,8 @@ use tokio::time::{sleep, timeout, Instant};
 
 use self::admission::Admission;
 use self::overload::{Overload, Overloads};
+use crate::client::group::Group;
+use crate::driver::monitor::status::{ReplicaRole, Status};
 use crate::driver::sync::lock;
 use crate::security::{guard, ClientPort};
 
@@ -49,7 +53,7 @@ const IDLE_MAX: Duration = Duration::from_secs(120);
 /// Time for clients to learn of a shutdown, so that they reopen their streams on another node.
 #[cfg(feature = "etcd")]
 const GOAWAY_TIME: Duration = Duration::from_millis(250);
-/// Time for load balancers to learn of a shutdown: several of their checks.
+/// Time for load balancers to learn of a shutdown or a new leader: several of their checks.
 const NOTICE_TIME: Duration = Duration::from_millis(250);
 /// A load balancer that has not checked for this long is gone, or too slow to cut a drain short.
 const BALANCER_SILENCE: Duration = Duration::from_secs(5);
@@ -65,6 +69,7 @@ struct Shared {
     idle_max: Duration,
     phase: watch::Sender<Phase>,
     admission: Arc<Admission>,
+    connections: reconnect::Connections,
     unread_bytes: Arc<AtomicUsize>,
     overloads: Overloads,
     /// The time of the last check by a load balancer.
@@ -75,7 +80,7 @@ struct Shared {
 enum Phase {
     Starting,
     Ready,
-    /// It still serves, but tells load balancers to send no new connections.
+    /// It still serves, but tells load balancers to send no new connections, and HTTP/1.1 clients to reconnect.
     Leaving,
     Closing,
     Closed,
@@ -100,6 +105,7 @@ impl PortServer {
             idle_max,
             phase,
             admission,
+            connections: Default::default(),
             unread_bytes: Default::default(),
             overloads: Default::default(),
             checked_at: Default::default(),
@@ -115,6 +121,11 @@ impl PortServer {
     pub(crate) fn tells_balancer_to_drain(&self) -> bool {
         *lock(&self.0.checked_at) = Some(Instant::now());
         *self.0.phase.borrow() >= Phase::Leaving
+    }
+
+    /// Asks the open connections from `host` to reconnect.
+    pub(crate) fn ask_host_to_reconnect(&self, host: IpAddr) {
+        self.0.connections.ask_host(host);
     }
 
     /// Stops accepting, asks clients to send no further requests, and waits up to `limit` for the connections to end.
@@ -207,11 +218,28 @@ async fn only_checks(request: Request, next: Next) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, "shutting_down\n").into_response()
 }
 
-/// Gives the port's load balancers, if it has any, time to send new connections elsewhere.
-pub async fn announce_shutdown(PortServer(shared): &PortServer) {
-    if shared.has_balancer() && *shared.phase.borrow() == Phase::Ready {
+/// Gives load balancers time to send new connections elsewhere, and busy clients time to leave between two requests.
+async fn announce_shutdown(PortServer(shared): &PortServer) {
+    let is_in_use = shared.has_balancer() || shared.admission.has_admitted();
+    if is_in_use && *shared.phase.borrow() == Phase::Ready {
         shared.advance(Phase::Leaving);
         sleep(NOTICE_TIME).await;
+    }
+}
+
+/// Each time that another node has taken over from this one, asks the open HTTP/1.1 connections once to reconnect.
+///
+/// Otherwise the clients of a load balancer would depend on both nodes for good. Returns when the replica has ended.
+pub async fn follow_leadership(PortServer(shared): &PortServer, group: &Group) {
+    let client = group.client();
+    let leads = |status: &Status| status.role == ReplicaRole::Leader;
+    let follows = |status: &Status| status.role == ReplicaRole::Follower && status.serving_leader().is_some();
+    while client.wait_for_status(leads).await.is_some() && client.wait_for_status(follows).await.is_some() {
+        // A load balancer that still prefers this node would send them back.
+        sleep(NOTICE_TIME).await;
+        if !leads(&client.status()) {
+            shared.connections.ask_http1();
+        }
     }
 }
 

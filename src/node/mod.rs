@@ -14,5 +14,5 @@ mod open;
 mod replicas;
 pub(crate) mod running;
 pub(crate) mod settings;
-mod standby;
+pub(crate) mod standby;
 mod threads;

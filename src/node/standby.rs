@@ -1,15 +1,19 @@
-//! Before a leader stops, it gives a lagging standby time to catch up.
+//! Before a leader stops, it gives a lagging standby time to catch up, and transfers its leadership.
 
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use crate::client::group::Group;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::runtime;
 use crate::replica::status::{Need, Readiness};
+use crate::replica::MemberLink;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// A transfer that takes longer continues while the node stops.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A stop cannot be refused, so this only warns after the timeout. The leadership returns once this node is back.
@@ -27,6 +31,25 @@ pub(super) async fn wait_for_all(groups: Vec<(String, watch::Receiver<Observatio
                 "stopping although the standby lags; writes wait for it or for this node"
             );
         }
+    }
+}
+
+/// Transfers the leadership if this node has it and a standby is ready, so that a slow client of the stopping node
+/// cannot delay the others. If that fails, the node's shutdown still gives the leadership up.
+pub async fn hand_over(group: &Group) {
+    let status = group.client().status();
+    let Some(own) = status.leader.filter(|_| status.role == ReplicaRole::Leader) else { return };
+    let election = group.client().election();
+    let transfer = async {
+        let links = election.links().await?;
+        let is_ready = |link: &MemberLink| link.readiness().is_some_and(|peer| peer.meets(Need::Transfer));
+        match links.iter().find(|link| link.node != own.node && is_ready(link)) {
+            Some(standby) => election.transfer_to(standby.node.0).await,
+            None => Ok(()),
+        }
+    };
+    if let Ok(Err(error)) = runtime::timeout(TRANSFER_TIMEOUT, transfer).await {
+        tracing::warn!(group = group.name(), %error, "cannot transfer the leadership before the client port closes");
     }
 }
 

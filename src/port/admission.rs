@@ -83,6 +83,10 @@ impl Admission {
         Some(address)
     }
 
+    pub(super) fn has_admitted(&self) -> bool {
+        lock(&self.table).admitted > 0
+    }
+
     pub(super) fn counts(&self) -> [(&'static str, usize); 2] {
         let table = lock(&self.table);
         [("admitted", table.admitted), ("provisional", table.provisional)]

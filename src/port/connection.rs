@@ -23,6 +23,7 @@ use super::admission::Place;
 use super::batching::Streams;
 use super::overload::Overload;
 use super::preface::Scanned;
+use super::reconnect::Registration;
 use super::request_body::RequestBody;
 use super::socket::{IdleExemption, Socket};
 use super::unread::{Limit, Unread, STREAM_BYTES};
@@ -53,6 +54,7 @@ struct Connection {
     router: Router,
     caller: Caller,
     place: Place,
+    reconnect: Registration,
     etcd: etcd::Connection,
     unread: Arc<Unread>,
     exemption: IdleExemption,
@@ -78,6 +80,8 @@ async fn run(
     etcd: etcd::Connection,
     streams: Streams,
 ) {
+    let number = Flow::unique_number();
+    let reconnect = port.connections.register(number, from.ip());
     let exemption = IdleExemption::default();
     let unread = Unread::new(port.unread_bytes.clone());
     let socket = Socket::new(stream, port.idle_max, exemption.clone(), unread.clone(), streams.clone());
@@ -101,16 +105,15 @@ async fn run(
         .max_pending_accept_reset_streams(CANCELLED_STREAMS_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    let state =
-        Arc::new(Connection { port: port.clone(), router, caller: accepted.caller, place, etcd, unread, exemption });
-    let number = Flow::unique_number();
-    let service = service_fn(move |request| Flow::serve_request(number, state.clone().respond(request)));
+    let caller = accepted.caller;
+    let state = Arc::new(Connection { port, router, caller, place, reconnect, etcd, unread, exemption });
+    let service = service_fn(|request| Flow::serve_request(number, state.clone().respond(request)));
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
     let outcome = tokio::select! {
         // A request that has already arrived is still served.
         biased;
         outcome = connection.as_mut() => outcome,
-        () = port.reached(Phase::Closing) => {
+        () = state.must_close() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
@@ -121,12 +124,26 @@ async fn run(
 }
 
 impl Connection {
+    async fn must_close(&self) {
+        tokio::select! {
+            () = self.port.reached(Phase::Closing) => {}
+            () = self.reconnect.go_away() => {}
+        }
+    }
+
+    fn should_reconnect(&self) -> bool {
+        self.reconnect.is_asked() || *self.port.phase.borrow() >= Phase::Leaving
+    }
+
     async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response, Infallible> {
         let mut request = RequestBody::wrap(request, self.unread.clone());
         request.extensions_mut().insert(self.caller);
         request.extensions_mut().insert(self.etcd.clone());
         let api = Api::of(&request);
         let is_http2 = request.version() == Version::HTTP_2;
+        if is_http2 {
+            self.reconnect.record_http2();
+        }
         let is_read = request.method().is_safe();
         let checked = self.check(&request, api);
         // The gateway's watches and locks, and a rebuild, may be silent for any length of time. HTTP/1.1 has no pings.
@@ -144,7 +161,11 @@ impl Connection {
         if is_large && had_no_effect && api == Api::Http && !self.unread.has_room(size.unwrap_or(0), self.limit()) {
             response = self.refuse(Overload::UnreadResponses, api);
         }
-        let (head, body) = response.into_parts();
+        let (mut head, body) = response.into_parts();
+        // Monitoring is meant for this very node. Python's clients cannot cancel a stream that has this header.
+        if !is_http2 && api != Api::Operator && size.is_some() && self.should_reconnect() {
+            head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
         let body = match size {
             // etcd's server has its own budget for its results.
             Some(_) if is_large && matches!(api, Api::Grpc | Api::Gateway) => body,

@@ -3,11 +3,14 @@
 //! A task per node polls its status (`poll`, `report`). After each poll, `identity` says whether the node belongs to
 //! the group, `decision` where new connections go and whose connections are closed, and `coverage` which members have
 //! no endpoint. A task per client dials a node (`router`, `target`, `address`) and copies bytes (`relay`).
+//! `listener` and `drain` keep a restart from failing the clients' calls.
 
 mod address;
 mod coverage;
 mod decision;
+mod drain;
 mod identity;
+mod listener;
 mod poll;
 mod relay;
 mod report;
@@ -16,19 +19,18 @@ mod target;
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure, Context, Result};
 use bequest::etcd::client::parse_endpoint;
-use bequest::unstable::listen;
 use rustix::process::{getrlimit, Resource};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, Semaphore};
 use tokio::time::{sleep, timeout, Instant};
 
 use self::address::Address;
+use self::drain::Drain;
 use self::poll::{Poller, Requests};
 use self::router::Router;
 use self::target::Target;
@@ -57,6 +59,7 @@ pub(crate) fn gateway(options: Gateway) -> Result<()> {
 }
 
 async fn run(options: Gateway) -> Result<()> {
+    let inherited = listener::inherit();
     let (credentials, tls) = options.security.load_with_tls()?;
     let endpoints = addresses("--endpoints", &options.endpoints)?;
     if let Some(endpoint) = options.endpoints.iter().find(|it| parse_endpoint(it).is_ok_and(|(is_tls, _)| is_tls)) {
@@ -68,27 +71,38 @@ async fn run(options: Gateway) -> Result<()> {
         ensure!(given == needed, "--targets needs one address for each endpoint: given={given} needed={needed}");
     }
     let shutdown = signals::shutdown()?;
-    let listener = bind(&options.listen).await?;
+    let listener = listener::open(&options.listen, inherited).await?;
     let own = listener.local_addr().context("cannot listen for clients")?;
     let resolve = |all: Vec<&str>| all.into_iter().map(|it| Address::new(it, own)).collect::<Result<Vec<_>>>();
     let endpoints = resolve(endpoints)?;
     let addresses = targets.map_or_else(|| Ok(endpoints.clone()), resolve)?;
 
     let (reports, received) = mpsc::channel(endpoints.len());
+    let poller = |endpoint, requests| {
+        Poller::new(endpoint, requests, options.group.as_deref(), credentials.clone(), tls.clone())
+    };
+    let nodes = endpoints.iter().map(|endpoint| poller(endpoint.clone(), Requests::default())).collect();
     let mut targets = Vec::new();
     for (node, (endpoint, address)) in endpoints.into_iter().zip(addresses).enumerate() {
         let requests = Requests::default();
         targets.push(Target::new(endpoint.clone(), address, requests.clone()));
-        let poller = Poller::new(endpoint, requests, options.group.as_deref(), credentials.clone(), tls.clone());
-        tokio::spawn(poller.run(node, reports.clone()));
+        tokio::spawn(poller(endpoint, requests).run(node, reports.clone()));
     }
     let router = Arc::new(Router::new(targets));
     let connections_max = connections_max(options.connections);
     tracing::info!(address = %own, connections_max, "listening");
+    let serve = async {
+        let drain = Arc::<Drain>::default();
+        tokio::select! {
+            never = accept(&listener, &router, &drain, connections_max) => match never {},
+            () = shutdown => tracing::info!("shutting down"),
+        }
+        listener::release(listener);
+        drain.run(nodes).await;
+    };
     tokio::select! {
         () = router.follow(received) => Err(anyhow!("defect: the status polls have ended")),
-        never = accept(listener, &router, connections_max) => match never {},
-        () = shutdown => Ok(()),
+        () = serve => Ok(()),
     }
 }
 
@@ -102,18 +116,6 @@ fn addresses<'a>(flag: &str, list: &'a [String]) -> Result<Vec<&'a str>> {
         addresses.push(address);
     }
     Ok(addresses)
-}
-
-async fn bind(listen: &str) -> Result<TcpListener> {
-    let unresolved = || format!("cannot resolve --listen {listen}; use a name or address of this host");
-    let addresses = tokio::net::lookup_host(listen).await.with_context(unresolved)?;
-    let address = addresses.min_by_key(SocketAddr::is_ipv6).with_context(unresolved)?;
-    let listener = listen::bind(address).await.map_err(|error| {
-        anyhow!("cannot listen for clients: address={address} cause={error}; {} (--listen)", listen::remedy(&error))
-    })?;
-    // All clients reconnect at once after a failover. The kernel reduces this backlog to its own limit.
-    let _ = socket2::SockRef::from(&listener).listen(i32::MAX);
-    Ok(listener)
 }
 
 /// Clients must not take the descriptors that the status connections need.
@@ -131,7 +133,12 @@ fn connections_max(wanted: u64) -> usize {
     wanted.min(possible) as usize
 }
 
-async fn accept(listener: TcpListener, router: &Arc<Router>, connections_max: usize) -> Infallible {
+async fn accept(
+    listener: &TcpListener,
+    router: &Arc<Router>,
+    drain: &Arc<Drain>,
+    connections_max: usize,
+) -> Infallible {
     router.polled_all().await;
     let _ = timeout(STARTUP_WAIT, router.found_leader()).await;
     let places = Arc::new(Semaphore::new(connections_max));
@@ -151,9 +158,14 @@ async fn accept(listener: TcpListener, router: &Arc<Router>, connections_max: us
                     continue;
                 };
                 let router = Arc::clone(router);
+                let drain = Arc::clone(drain);
+                let open = drain.open();
                 tokio::spawn(async move {
-                    match router.connect().await {
-                        Some(upstream) => relay::relay(client, upstream).await,
+                    let dialling = drain.dialling().await;
+                    let upstream = router.connect().await;
+                    drop(dialling);
+                    match upstream {
+                        Some(upstream) => relay::relay(client, upstream, open).await,
                         None => relay::reset(client),
                     }
                     drop(place);

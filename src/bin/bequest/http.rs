@@ -55,7 +55,7 @@ pub(crate) struct Service {
     node: u64,
     name: String,
     /// Whether requests are forwarded to the leader instead of being redirected.
-    forward: bool,
+    forward: AtomicBool,
     /// Whether a request that this node cannot answer is redirected to the leader instead of being refused.
     redirect: bool,
     group: SetOnce<Group>,
@@ -76,7 +76,7 @@ impl Service {
         Self {
             node,
             name,
-            forward: false,
+            forward: AtomicBool::new(false),
             redirect: true,
             group: SetOnce::new(),
             join_timeout: Duration::ZERO,
@@ -89,7 +89,7 @@ impl Service {
     }
 
     pub(crate) fn with_forwarding(self, forward: bool) -> Self {
-        Self { forward, ..self }
+        Self { forward: forward.into(), ..self }
     }
 
     pub(crate) fn with_redirects(self, redirect: bool) -> Self {
@@ -113,6 +113,15 @@ impl Service {
 
     pub(crate) fn caught_up(&self) {
         self.has_caught_up.store(true, Ordering::Relaxed);
+    }
+
+    /// A stopping node gives up its leadership before its clients have left, and they must not notice that.
+    pub(crate) fn stopping(&self) {
+        self.forward.store(true, Ordering::Relaxed);
+    }
+
+    fn forwards(&self) -> bool {
+        self.forward.load(Ordering::Relaxed)
     }
 
     pub(crate) fn etcd(&self) -> Option<&Etcd> {

@@ -10,7 +10,7 @@ use anyhow::{anyhow, ensure, Context, Result};
 use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
-use bequest::unstable::{announce_shutdown, listen};
+use bequest::unstable::{follow_leadership, hand_over, listen};
 use bequest::{Group, GroupError, JoinError, Node, Operator, PortServer};
 use tokio::net::TcpListener;
 use tokio::time::{timeout_at, Instant};
@@ -25,7 +25,7 @@ use super::signals;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time to send the responses that are in flight when the node has stopped.
 const RESPONSES_TIMEOUT: Duration = Duration::from_millis(500);
-/// The part of the shutdown in which etcd's calls in flight may complete.
+/// The part of the shutdown in which the requests in flight may complete.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs a node until SIGTERM or SIGINT.
@@ -59,10 +59,10 @@ pub(crate) async fn serve(options: Serve, log_lines_dropped: Arc<AtomicU64>) -> 
     };
     tracing::info!(node = options.node, group = options.place.group, %http, "serving");
     let outcome = tokio::select! {
-        never = announce_readiness(&service, &port) => match never {},
-        () = &mut shutdown => shut_down(node, &service, &port).await,
+        never = direct_clients(&service, &port, &group) => match never {},
+        () = &mut shutdown => shut_down(node, &group, &service, &port).await,
         Some(error) = must_exit(&group, service.etcd().is_some()) => {
-            if let Err(error) = shut_down(node, &service, &port).await {
+            if let Err(error) = shut_down(node, &group, &service, &port).await {
                 tracing::warn!(%error, "graceful shutdown failed");
             }
             Err(error)
@@ -197,25 +197,25 @@ fn etcd_config(options: &Serve) -> etcd::ServerConfig {
     }
 }
 
-/// Admits gRPC clients once their calls would succeed, and never returns.
-async fn announce_readiness(service: &Service, port: &PortServer) -> Infallible {
+/// Admits gRPC clients once their calls would succeed, and then sends clients after the leadership. Never returns.
+async fn direct_clients(service: &Service, port: &PortServer, group: &Group) -> Infallible {
     if let Some(etcd) = service.etcd() {
         etcd.server().ready().await;
     }
     service.caught_up();
     port.set_ready();
+    follow_leadership(port, group).await;
     std::future::pending().await
 }
 
-async fn shut_down(node: Node, service: &Service, port: &PortServer) -> Result<()> {
+async fn shut_down(node: Node, group: &Group, service: &Service, port: &PortServer) -> Result<()> {
     tracing::info!("shutting down");
     node.wait_for_standbys().await;
+    service.stopping();
+    hand_over(group).await;
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-    announce_shutdown(port).await;
-    // gRPC clients do not repeat a failed write, so they must have moved to another node before this one stops.
-    if let Some(etcd) = service.etcd() {
-        port.drain(Some(etcd.server()), DRAIN_TIMEOUT).await;
-    }
+    // Most clients do not repeat a failed write, so they must have moved to another node before this one stops.
+    port.drain(service.etcd().map(Etcd::server), DRAIN_TIMEOUT).await;
     match timeout_at(deadline, node.shutdown()).await {
         Ok(outcome) => outcome?,
         Err(_) => tracing::warn!(limit = ?SHUTDOWN_TIMEOUT, "graceful shutdown timed out, exiting"),

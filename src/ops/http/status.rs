@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use axum::Json;
+use axum::{Extension, Json};
 use serde_json::{json, Value};
 
 use super::balancer;
@@ -21,12 +21,23 @@ use crate::ops::monitor::advice::HELD_BACK_REMEDY;
 use crate::ops::monitor::overview::GroupOverview;
 use crate::ops::monitor::status_fields::{micros, mode, role};
 use crate::replica::status::ReasonCode;
+use crate::security::Caller;
 
 /// Time in which a leader must confirm its leadership to pass `/leader`.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `GET /status`
-pub(super) async fn status(State(operator): State<Arc<Operator>>, uri: Uri) -> Result<Json<Value>, Refusal> {
+pub(super) async fn status(
+    State(operator): State<Arc<Operator>>,
+    caller: Option<Extension<Caller>>,
+    uri: Uri,
+) -> Result<Json<Value>, Refusal> {
+    // A gateway that stops asks for this. A route of its own could collide with one of an embedding service.
+    if !parameter(&uri, "reconnect").is_empty() {
+        if let (Some(port), Some(Extension(caller))) = (operator.port.get(), caller) {
+            port.ask_host_to_reconnect(caller.address.ip());
+        }
+    }
     let replicas = operator.select(&uri)?;
     let mut body = if operator.sole.is_none() && parameter(&uri, "group").is_empty() {
         let hosted = replicas.iter().filter(|replica| replica.overview.is_some());

@@ -67,6 +67,7 @@ pub(super) struct Poller {
     searched_at: Instant,
     status_path: String,
     check_path: String,
+    reconnect_path: String,
     /// When the node last passed its check, unless it has failed since.
     passed_at: Option<Instant>,
     /// When `/status` was last unusable, and why.
@@ -128,6 +129,7 @@ impl Poller {
             searched_at: Instant::now(),
             status_path: format!("/status{}", with('?')),
             check_path: format!("/health?balancer{}", with('&')),
+            reconnect_path: format!("/status?reconnect{}", with('&')),
             passed_at: None,
             refusal: None,
             refused_on: None,
@@ -168,6 +170,13 @@ impl Poller {
                 return;
             }
             let _ = timeout_at(due, tickets.changed()).await;
+        }
+    }
+
+    /// Asks the node to end this host's connections between their requests. Release 0.1.7 and earlier ignore that.
+    pub(super) async fn ask_to_reconnect(mut self) {
+        if let Err(error) = self.port.get(&self.reconnect_path).await {
+            tracing::debug!(node = %self.port.address, %error, "cannot ask a node to end the connections");
         }
     }
 

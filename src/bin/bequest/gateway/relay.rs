@@ -12,6 +12,8 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, Instant};
 
+use super::drain::{Open, Traffic};
+
 /// For each direction. A side that does not read therefore stops the other's writes.
 const BUFFER_BYTES: usize = 16 << 10;
 /// Frees the place of an idle connection whose other end has vanished.
@@ -47,25 +49,46 @@ enum Phase {
     Done,
 }
 
-/// Runs until both sides have closed, one fails, or the gateway closes the node's connections.
-pub(super) async fn relay(mut client: TcpStream, upstream: Upstream) {
+/// What both directions are doing.
+#[derive(Clone, Copy)]
+struct Phases {
+    requests: Phase,
+    responses: Phase,
+}
+
+impl Phases {
+    fn traffic(self) -> Traffic {
+        match (self.requests, self.responses) {
+            (Phase::Writing, _) | (_, Phase::Writing) => Traffic::Copying,
+            (Phase::Reading(asked), Phase::Reading(answered)) if asked >= answered => Traffic::FromClient(asked),
+            (_, Phase::Reading(at)) | (Phase::Reading(at), Phase::Done) => Traffic::FromNode(at),
+            (Phase::Done, Phase::Done) => Traffic::Copying,
+        }
+    }
+}
+
+/// Runs until both sides have closed, one fails, the gateway closes the node's connections, or the gateway stops.
+pub(super) async fn relay(mut client: TcpStream, upstream: Upstream, mut open: Open) {
     let Upstream { mut node, closing, has_sent } = upstream;
     for stream in [&client, &node] {
         // These fail only on a broken connection, which the first read reports.
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
     }
-    let responses = Mutex::new(Phase::Reading(Instant::now()));
-    let phase = || responses.lock().unwrap_or_else(PoisonError::into_inner);
-    let entered = |next| {
-        *phase() = next;
+    let start = Phase::Reading(Instant::now());
+    let shared = Mutex::new(Phases { requests: start, responses: start });
+    let phases = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+    let on_requests = |next| phases().requests = next;
+    let on_responses = |next| {
+        phases().responses = next;
         if matches!(next, Phase::Writing) {
             has_sent.store(true, Ordering::Relaxed);
         }
     };
     let is_complete = tokio::select! {
-        is_complete = copy_both(&mut client, &mut node, entered) => is_complete,
-        is_complete = closed_by_gateway(closing, || *phase()) => is_complete,
+        is_complete = copy_both(&mut client, &mut node, on_requests, on_responses) => is_complete,
+        is_complete = closed_by_gateway(closing, || phases().responses) => is_complete,
+        is_idle = open.closing(|| phases().traffic()) => is_idle,
     };
     if !is_complete {
         reset(client);
@@ -94,12 +117,17 @@ pub(super) fn reset(stream: TcpStream) {
     let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
 }
 
-/// Returns whether both directions ended in order. `entered` follows the responses.
-async fn copy_both(client: &mut TcpStream, node: &mut TcpStream, entered: impl Fn(Phase)) -> bool {
+/// Returns whether both directions ended in order. The callbacks learn of each phase.
+async fn copy_both(
+    client: &mut TcpStream,
+    node: &mut TcpStream,
+    on_requests: impl Fn(Phase),
+    on_responses: impl Fn(Phase),
+) -> bool {
     let (mut from_client, mut to_client) = client.split();
     let (mut from_node, mut to_node) = node.split();
     let mut requests = pin!(async {
-        let end = copy(&mut from_client, &mut to_node, |_| {}).await;
+        let end = copy(&mut from_client, &mut to_node, on_requests).await;
         if end == End::Closed {
             let _ = to_node.shutdown().await;
         }
@@ -107,7 +135,7 @@ async fn copy_both(client: &mut TcpStream, node: &mut TcpStream, entered: impl F
     });
     let mut requests_end = None;
     {
-        let mut responses = pin!(copy(&mut from_node, &mut to_client, &entered));
+        let mut responses = pin!(copy(&mut from_node, &mut to_client, &on_responses));
         loop {
             tokio::select! {
                 end = &mut requests, if requests_end.is_none() => match end {
@@ -123,7 +151,7 @@ async fn copy_both(client: &mut TcpStream, node: &mut TcpStream, entered: impl F
             }
         }
     }
-    entered(Phase::Done);
+    on_responses(Phase::Done);
     let _ = to_client.shutdown().await;
     requests_end.is_some() || requests.await == End::Closed
 }

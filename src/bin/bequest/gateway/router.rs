@@ -1,5 +1,6 @@
 //! Carries out the decisions: dials the nodes in their order, and closes the connections of a failed or foreign one.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -14,7 +15,8 @@ use super::relay::Upstream;
 use super::report::{Check, Report};
 use super::target::Target;
 
-/// How long a node is dialled alone, before the next one is dialled too.
+/// How long a node is dialled alone, before the next one is dialled too. The wait for its poll does not count, because
+/// a brief stall would leave the client on a follower.
 const HEAD_START: Duration = Duration::from_millis(500);
 
 pub(super) struct Router {
@@ -125,25 +127,45 @@ impl Router {
     }
 
     pub(super) async fn found_leader(&self) {
-        let leads = |(_, standing): &(usize, Standing)| *standing == Standing::Leads;
-        drop(self.routes.subscribe().wait_for(|routes| routes.iter().flatten().any(leads)).await);
+        self.found_other_leader(&[]).await;
     }
 
     /// Connects to the best node that accepts. No byte has been sent yet, so trying another is safe.
     pub(super) async fn connect(&self) -> Option<Upstream> {
         let mut tried = Vec::new();
+        let has_connected = Vec::from_iter(self.targets.iter().map(|_| AtomicBool::new(false)));
         let mut dials = FuturesUnordered::new();
         loop {
             let next = self.routes.borrow().iter().flatten().map(|(node, _)| *node).find(|node| !tried.contains(node));
             tried.extend(next);
-            dials.extend(next.map(|node| self.targets[node].dial()));
+            dials.extend(next.map(|node| self.dial(node, &has_connected[node])));
+            let head_start = async {
+                sleep(HEAD_START).await;
+                if has_connected.iter().any(|flag| flag.load(Ordering::Relaxed)) {
+                    std::future::pending::<()>().await;
+                }
+            };
             tokio::select! {
                 ended = dials.next() => if let Some(connected) = ended? {
                     return Some(connected);
                 },
-                () = sleep(HEAD_START) => {}
+                () = head_start => {}
+                () = self.found_other_leader(&tried) => {}
             }
         }
+    }
+
+    /// Sets `has_connected` for as long as the connection waits for its poll.
+    async fn dial(&self, node: usize, has_connected: &AtomicBool) -> Option<Upstream> {
+        let dialled = self.targets[node].dial(|| has_connected.store(true, Ordering::Relaxed)).await;
+        has_connected.store(false, Ordering::Relaxed);
+        dialled
+    }
+
+    /// Waits until the best node leads, and is none of `tried`.
+    async fn found_other_leader(&self, tried: &[usize]) {
+        let is_other = |(node, standing): &(usize, Standing)| *standing == Standing::Leads && !tried.contains(node);
+        drop(self.routes.subscribe().wait_for(|routes| routes.iter().flatten().next().is_some_and(is_other)).await);
     }
 }
 

@@ -92,13 +92,14 @@ impl Target {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) async fn dial(&self) -> Option<Upstream> {
+    /// Calls `connected` when the node has accepted, and only the poll remains.
+    pub(super) async fn dial(&self, connected: impl FnOnce()) -> Option<Upstream> {
         let closing = self.connections().subscribe();
         let mut watched = closing.clone();
         let dialled = tokio::select! {
             biased;
             _ = watched.wait_for(|()| false) => return None,
-            dialled = timeout(DIAL_TIMEOUT, self.connect_checked()) => dialled,
+            dialled = timeout(DIAL_TIMEOUT, self.connect_checked(connected)) => dialled,
         };
         match dialled.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(node) => Some(Upstream { node, closing, has_sent: Arc::clone(&self.has_sent) }),
@@ -109,7 +110,7 @@ impl Target {
         }
     }
 
-    async fn connect_checked(&self) -> io::Result<TcpStream> {
+    async fn connect_checked(&self, connected: impl FnOnce()) -> io::Result<TcpStream> {
         // A target on another host has no address that a poll could check.
         let is_polled_host = self.address.host().eq_ignore_ascii_case(self.endpoint.host());
         let polled = self.checked.borrow().source;
@@ -122,6 +123,7 @@ impl Target {
             }
             _ => self.address.connect(None).await?,
         };
+        connected();
         let ticket = self.requests.ask_for_poll();
         let mut checks = self.checked.subscribe();
         let checked = *checks.wait_for(|checked| checked.ticket >= ticket).await.map_err(io::Error::other)?;

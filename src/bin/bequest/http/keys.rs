@@ -229,7 +229,7 @@ fn store<'a>(service: &'a Service, uri: &'a Uri) -> Result<Store<'a>, Refusal> {
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
     Ok(Store {
         group: service.group()?,
-        forward: service.forward,
+        forward: service.forwards(),
         redirect: service.redirect,
         node: service.node,
         target,

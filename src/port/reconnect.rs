@@ -1,0 +1,78 @@
+//! Asks open connections to reconnect, so that a proxy can send their clients to another node.
+//!
+//! On HTTP/1.1 the request is `Connection: close` on the next response. Closing an idle connection instead could cross
+//! a request, which its client could not safely repeat.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Notify;
+
+use crate::driver::sync::lock;
+
+/// The open connections of a port, by number.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Connections(Arc<Mutex<HashMap<u64, Arc<Signal>>>>);
+
+#[derive(Debug)]
+struct Signal {
+    from: IpAddr,
+    is_asked: AtomicBool,
+    is_http2: AtomicBool,
+    go_away: Notify,
+}
+
+/// One connection's entry, which is removed when this is dropped.
+pub(super) struct Registration {
+    connections: Connections,
+    number: u64,
+    signal: Arc<Signal>,
+}
+
+impl Connections {
+    pub(super) fn register(&self, number: u64, from: IpAddr) -> Registration {
+        let signal = Arc::new(Signal { from, is_asked: false.into(), is_http2: false.into(), go_away: Notify::new() });
+        lock(&self.0).insert(number, signal.clone());
+        Registration { connections: self.clone(), number, signal }
+    }
+
+    /// Leaves HTTP/2 alone, because clients that are built on hyper fail the calls that cross a GOAWAY.
+    pub(super) fn ask_http1(&self) {
+        for signal in lock(&self.0).values() {
+            signal.is_asked.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Includes HTTP/2, because the proxy on that host is about to cut its connections.
+    pub(super) fn ask_host(&self, host: IpAddr) {
+        for signal in lock(&self.0).values().filter(|signal| signal.from == host) {
+            signal.is_asked.store(true, Ordering::Relaxed);
+            if signal.is_http2.load(Ordering::Relaxed) {
+                signal.go_away.notify_one();
+            }
+        }
+    }
+}
+
+impl Registration {
+    pub(super) fn record_http2(&self) {
+        self.signal.is_http2.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_asked(&self) -> bool {
+        self.signal.is_asked.load(Ordering::Relaxed)
+    }
+
+    /// Completes when the connection must send a GOAWAY.
+    pub(super) async fn go_away(&self) {
+        self.signal.go_away.notified().await;
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        lock(&self.connections.0).remove(&self.number);
+    }
+}
