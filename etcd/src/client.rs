@@ -79,12 +79,12 @@ impl Client {
         self.rotation.replace(endpoints)
     }
 
-    /// Makes a call. Reads and lease renewals are retried until the timeout; other calls only until they are sent.
+    /// Makes a call. Reads and lease renewals are retried until the timeout; other calls only while no server can have begun them.
     ///
     /// # Errors
     /// After [`Error::Unknown`], or if the future is dropped, a write may still take effect.
     pub async fn call<C: Call>(&self, request: C) -> Result<C::Response, Error> {
-        self.unary(request, if C::IS_REPEATABLE { Retry::Read } else { Retry::Never }).await
+        self.unary(request, if C::IS_REPEATABLE { Retry::Read } else { Retry::Unprocessed }).await
     }
 
     /// Makes a call that is harmless if it takes effect twice, and retries it until the timeout. An earlier attempt

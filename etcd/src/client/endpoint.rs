@@ -198,9 +198,26 @@ impl Connection {
     }
 }
 
+/// The server has not begun a call, because it was closing the connection.
+#[derive(Debug, thiserror::Error)]
+#[error("the connection was closing")]
+pub(super) struct Unprocessed;
+
+/// hyper cancels only requests that it has not sent. An orderly GOAWAY fails only the streams that the server ignores.
+fn mark_unprocessed(error: hyper::Error) -> tower::BoxError {
+    let is_ignored =
+        |cause: &h2::Error| cause.is_go_away() && cause.is_remote() && cause.reason() == Some(h2::Reason::NO_ERROR);
+    let cause = std::error::Error::source(&error).and_then(|cause| cause.downcast_ref());
+    if error.is_canceled() || cause.is_some_and(is_ignored) {
+        Unprocessed.into()
+    } else {
+        error.into()
+    }
+}
+
 /// A proxy or another API answers in plain HTTP, whose body tonic would report as a corrupt message.
 fn check_http_status<B>(result: hyper::Result<http::Response<B>>) -> Result<http::Response<B>, tower::BoxError> {
-    let response = result?;
+    let response = result.map_err(mark_unprocessed)?;
     let code = match response.status() {
         StatusCode::OK => return Ok(response),
         StatusCode::UNAUTHORIZED => Code::Unauthenticated,

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout, Instant};
 use tonic::{Code, Status};
 
-use super::endpoint::{Connection, Dialer, Endpoint};
+use super::endpoint::{Connection, Dialer, Endpoint, Unprocessed};
 use super::error::Error;
 
 /// The pause after every endpoint has failed. It doubles with each round.
@@ -27,6 +27,8 @@ pub(super) struct Timeouts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retry {
     Never,
+    /// Only if the server is known not to have begun it.
+    Unprocessed,
     Read,
     Write,
 }
@@ -78,6 +80,7 @@ impl Rotation {
         let mut pause = PAUSE_MIN;
         let mut causes = BTreeMap::new();
         let mut was_sent = false;
+        let is_repeatable = matches!(retry, Retry::Read | Retry::Write);
         for failures in 1.. {
             let endpoint = self.endpoints.borrow()[0].clone();
             let cause = match timeout(attempt.min(left()), endpoint.connect()).await {
@@ -85,7 +88,7 @@ impl Rotation {
                 Ok(Err(error)) => error.to_string(),
                 Ok(Ok(connection)) => {
                     let was_sent_before = std::mem::replace(&mut was_sent, true);
-                    let limit = if retry == Retry::Never { left() } else { attempt.min(left()) };
+                    let limit = if is_repeatable { attempt.min(left()) } else { left() };
                     match timeout(limit, send(connection)).await {
                         Ok(Ok(response)) => {
                             self.has_succeeded.store(true, Ordering::Relaxed);
@@ -95,6 +98,10 @@ impl Rotation {
                             // A refused request has no effect.
                             was_sent = was_sent_before;
                             "the token is no longer accepted; update it here or on that node".to_owned()
+                        }
+                        Ok(Err(status)) if retry != Retry::Never && is_unprocessed(&status) => {
+                            was_sent = was_sent_before;
+                            describe(&status)
                         }
                         Ok(Err(status)) => Error::refusal(&status).map_or_else(|| Ok(describe(&status)), Err)?,
                         Err(_) => "timed out".to_owned(),
@@ -106,7 +113,7 @@ impl Rotation {
             if !left().is_zero() || !causes.contains_key(&endpoint.address) {
                 causes.insert(endpoint.address.clone(), cause);
             }
-            if was_sent && retry == Retry::Never {
+            if was_sent && !is_repeatable {
                 break;
             }
             if failures % self.len() == 0 {
@@ -147,6 +154,10 @@ impl Rotation {
     fn len(&self) -> usize {
         self.endpoints.borrow().len()
     }
+}
+
+fn is_unprocessed(status: &Status) -> bool {
+    std::error::Error::source(status).is_some_and(|cause| cause.is::<Unprocessed>())
 }
 
 /// Returns the innermost cause, because hyper's own text is only "http2 error".
