@@ -1,6 +1,7 @@
 //! `bequest gateway` in front of real nodes.
 
 mod identity;
+mod maintenance;
 mod names;
 mod relay;
 
@@ -12,7 +13,7 @@ use bequest_harness::{Framing, Process, ProcessBuilder, Proxy};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::http::{get_until, put, send};
+use crate::support::http::{get_until, put, send, Answer};
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{address, bequest, check, command, no_defect};
 use crate::support::wait::{eventually, require, TIMEOUT};
@@ -67,6 +68,10 @@ impl Gateway {
 /// Asks on this very connection, because the gateway sends the next one elsewhere if the node stalls.
 async fn status_on(stream: &mut TcpStream) -> TestResult<serde_json::Value> {
     stream.write_all(b"GET /status HTTP/1.1\r\nHost: node\r\n\r\n").await?;
+    Ok(serde_json::from_slice(&response_on(stream).await?.body)?)
+}
+
+async fn response_on(stream: &mut TcpStream) -> TestResult<Answer> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         head.push(stream.read_u8().await?.to_ascii_lowercase().into());
@@ -74,7 +79,8 @@ async fn status_on(stream: &mut TcpStream) -> TestResult<serde_json::Value> {
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).ok_or("no length")?;
     let mut body = vec![0; length.parse()?];
     stream.read_exact(&mut body).await?;
-    Ok(serde_json::from_slice(&body)?)
+    let status = head.split(' ').nth(1).ok_or("no status")?.parse()?;
+    Ok(Answer { status, head, body })
 }
 
 async fn assert_is_open(stream: &mut TcpStream) {
