@@ -137,7 +137,7 @@ async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts(
     let (output, json) =
         bench(&["failover", "--fast-failover", "--only", &contenders.join(","), "--program", &node_program()]).await;
     let rows = measured(&json, ["death", "contender"]);
-    for death in ["kill", "stop", "hand-over", "keeper"] {
+    for death in ["kill", "stop", "hand-over", "transfer", "keeper"] {
         assert!(rows.contains(&[death.to_owned(), "bequest".to_owned()]), "{death}: {rows:?}");
     }
     // Where the system permits no networks, that is said.
@@ -155,12 +155,17 @@ async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts(
         let is_balanced = row["contender"] != "zookeeper" && !output.contains("HAProxy is missing");
         assert_eq!(row["haproxy_downtimes_ms"][0].is_number(), is_balanced, "{row}");
         assert_eq!(row["gateway_downtimes_ms"][0].is_number(), row["contender"] == "bequest", "{row}");
+        if row["contender"] == "bequest" && (row["death"] == "hand-over" || row["death"] == "transfer") {
+            assert_eq!(row["gateway_failed_calls"][0], 0, "{row}");
+        }
         let told = row["parts_ms"].as_array().expect("parts").iter().any(|parts| parts.is_array());
         assert!(!told || row["contender"] == "bequest", "{row}");
     }
     // Each of them dies in every way in which our leader does.
     for rival in contenders.iter().filter(|name| name.starts_with("etcd")) {
-        for death in ["kill", "link", "stop", "hand-over"].into_iter().filter(|death| links || *death != "link") {
+        for death in
+            ["kill", "link", "stop", "hand-over", "transfer"].into_iter().filter(|death| links || *death != "link")
+        {
             assert!(rows.contains(&[death.to_owned(), (*rival).to_owned()]), "{death} of {rival}: {rows:?}");
         }
     }

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::deployment::describe_tls;
 use crate::deployment::warm_up::{self, Compilers};
-use crate::load::balanced::{self, Balancer};
+use crate::load::balanced::{self, Balancer, Impact};
 use crate::load::writers::WRITERS;
 use crate::options::{chosen, name, seconds, selects, within, Common, Program};
 use crate::report::Report;
@@ -92,6 +92,8 @@ enum Fault {
     Stop,
     /// The leader's process shuts down gracefully and transfers leadership.
     HandOver,
+    /// The leader transfers leadership on request, and keeps running.
+    Transfer,
     /// The leader's host is lost with ZooKeeper's leader: the packets of both are dropped silently.
     Host,
     /// The leader of the ZooKeeper ensemble is killed.
@@ -121,6 +123,7 @@ impl Fault {
             Self::Link => "the leader's host loses its network",
             Self::Stop => "SIGSTOP of the leader",
             Self::HandOver => "graceful shutdown of the leader",
+            Self::Transfer => "transfer of the leadership",
             Self::Host => "loss of the leaders' host",
             Self::Keeper => "kill -9 of ZooKeeper's leader",
         }
@@ -272,10 +275,15 @@ async fn take_balanced_turns(
         for turn in run.turns(all.len(), round) {
             let Series { fault, contender, balanced, .. } = &mut *all[turn];
             let what = format!("{} ({})", fault.title(), name(*contender));
-            let downtimes = systems.measure(*fault, *contender).await.map(|outage| outage.balanced);
-            for (proxy, downtime) in downtimes.with_context(|| format!("{what} behind proxies, round {}", round + 1))? {
-                println!("{what} {}, round {}: {downtime:.1} ms", proxy.measure(), round + 1);
-                balanced.push((proxy, downtime));
+            let impacts = systems.measure(*fault, *contender).await.map(|outage| outage.balanced);
+            for impact in impacts.with_context(|| format!("{what} behind proxies, round {}", round + 1))? {
+                let Impact { proxy, downtime, failed_calls } = impact;
+                println!(
+                    "{what} {}, round {}: {downtime:.1} ms, {failed_calls} failed calls",
+                    proxy.measure(),
+                    round + 1
+                );
+                balanced.push(impact);
             }
         }
     }

@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{ensure, Context, Result};
 use bequest::Limits;
 use bequest_harness::client::{Client, Status};
 use bequest_harness::{Cluster, Node};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::gateway;
 use crate::load::balanced::{Balanced, Balancer};
@@ -66,6 +67,20 @@ impl Nodes {
     pub(crate) async fn status(&self, node: usize) -> Result<Status> {
         let status = self.client(STATUS_TIMEOUT).status(self.cluster.nodes[node].http).await;
         status.with_context(|| format!("no status from node {}", node + 1))
+    }
+
+    /// Returns once the other node has taken over from the one at position `leader`.
+    pub(crate) async fn transfer(&self, leader: usize) -> Result<()> {
+        const BODY: &str = r#"{"group":"kv"}"#;
+        let node = &self.cluster.nodes[leader];
+        let mut stream = node.credentials.connect(&node.http.to_string(), b"http/1.1").await?;
+        let head =
+            "POST /leader/transfer HTTP/1.1\r\nHost: node\r\nConnection: close\r\nContent-Type: application/json";
+        stream.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{BODY}", BODY.len()).as_bytes()).await?;
+        let mut response = String::new();
+        tokio::time::timeout(self.timeout, stream.read_to_string(&mut response)).await??;
+        ensure!(response.starts_with("HTTP/1.1 200"), "the transfer was refused: {response}");
+        Ok(())
     }
 
     pub(crate) async fn leader_status(&self) -> Result<Status> {

@@ -40,6 +40,11 @@ impl Proxy {
             Self::Haproxy => "behind HAProxy",
         }
     }
+
+    /// The name of the number of its clients' failed calls.
+    pub(crate) fn failures_measure(self) -> String {
+        format!("failed calls {}", self.measure())
+    }
 }
 
 #[derive(Debug, Args)]
@@ -64,8 +69,8 @@ impl Options {
             report.skip("the downtime behind HAProxy", "HAProxy is missing; run `apt-get install haproxy`");
         }
         report.about(format!(
-            "behind the gateway, behind HAProxy: the downtime of the worst-off client; each has one connection, and \
-             replaces it if it is closed or a write takes {:?}",
+            "behind the gateway, behind HAProxy: the downtime and the failed calls of the worst-off client; each has one \
+             connection, and replaces it if it is closed or a write takes {:?}",
             self.client_timeout
         ));
         report.about("the gateway serves only bequest 0.1.6 or later; HAProxy checks the servers every 40 ms");
@@ -154,24 +159,34 @@ struct Front {
     _process: Process,
 }
 
+/// What the clients of one proxy saw of a fault.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Impact {
+    pub(crate) proxy: Proxy,
+    /// The longest of any one client, in milliseconds, because the writes of those on a healthy server would hide it.
+    pub(crate) downtime: f64,
+    /// The most of any one client, because the proxies have different numbers of them.
+    pub(crate) failed_calls: usize,
+}
+
 /// The proxies in front of one system. Their clients see the same fault.
 pub(crate) struct Balanced(Vec<Front>);
 
 impl Balanced {
-    /// Waits until every client has recovered, and for `watch` longer. Returns, for each proxy, the longest downtime of
-    /// any one client, because the writes of those on a healthy server would hide it.
-    pub(crate) async fn downtimes(&self, mut window: Window, watch: Duration) -> Result<Vec<(Proxy, f64)>> {
+    /// Waits until every client has recovered, and for `watch` longer.
+    pub(crate) async fn impacts(&self, mut window: Window, watch: Duration) -> Result<Vec<Impact>> {
         for client in self.0.iter().flat_map(|front| &front.clients) {
             window.extend(client, watch).await?;
         }
-        let mut downtimes = Vec::new();
+        let mut impacts = Vec::new();
         for front in &self.0 {
-            let mut longest = 0.0;
+            let mut worst = Impact { proxy: front.proxy, downtime: 0.0, failed_calls: 0 };
             for client in &front.clients {
-                longest = client.downtime(window).await?.max(longest);
+                worst.downtime = client.downtime(window).await?.max(worst.downtime);
+                worst.failed_calls = client.failed_calls(window).max(worst.failed_calls);
             }
-            downtimes.push((front.proxy, longest));
+            impacts.push(worst);
         }
-        Ok(downtimes)
+        Ok(impacts)
     }
 }

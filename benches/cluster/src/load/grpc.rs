@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure, Context, Result};
 use bequest::etcd::client::Call;
-use bequest::etcd::proto::{CompactionRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse};
+use bequest::etcd::proto::{
+    CompactionRequest, MoveLeaderRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
+};
 use http::uri::{PathAndQuery, Uri};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -156,6 +158,13 @@ pub(crate) async fn leader(servers: &[SocketAddr]) -> Result<usize> {
         Ok(statuses.iter().position(|(id, _)| statuses.iter().all(|(_, leader)| leader == id)))
     };
     poll("a leader that all servers know", SETTLE_TIMEOUT, agreed).await
+}
+
+/// Returns once `successor` leads.
+pub(crate) async fn move_leader(leader: SocketAddr, successor: SocketAddr) -> Result<()> {
+    let request = MoveLeaderRequest { target_id: status(successor).await?.header.unwrap_or_default().member_id };
+    let moved = Connection::open(leader).await?.ask_within(request, SETTLE_TIMEOUT).await;
+    moved.map(drop).context("cannot move the leadership")
 }
 
 /// Discards the history up to the current revision. With `physical`, it also waits for the deletion.

@@ -35,6 +35,8 @@ pub(crate) struct Ack {
 struct Log {
     /// In the order in which they ended.
     acks: Mutex<Vec<Ack>>,
+    /// When attempts failed or timed out.
+    failures: Mutex<Vec<Instant>>,
     last_error: Mutex<String>,
 }
 
@@ -45,7 +47,10 @@ impl Log {
         let result = target.write(route, next_number(), SMALL_BYTES).await;
         match &result {
             Ok(()) => lock(&self.acks).push(Ack { began, ended: Instant::now() }),
-            Err(error) => *lock(&self.last_error) = format!("{error:#}"),
+            Err(error) => {
+                lock(&self.failures).push(Instant::now());
+                *lock(&self.last_error) = format!("{error:#}");
+            }
         }
         result.is_ok()
     }
@@ -113,6 +118,7 @@ impl Writers {
                 while tokio::time::timeout(request_timeout, shared.attempt(&*target, 0)).await.is_ok() {
                     sleep(SEQUENTIAL_PAUSE).await;
                 }
+                lock(&shared.failures).push(Instant::now());
             }
         });
         Self { log, _tasks: tasks, timeout }
@@ -120,6 +126,11 @@ impl Writers {
 
     pub(crate) fn acknowledged(&self) -> usize {
         lock(&self.log.acks).len()
+    }
+
+    /// The attempts that have failed since the fault.
+    pub(crate) fn failed_calls(&self, window: Window) -> usize {
+        lock(&self.log.failures).iter().filter(|at| **at >= window.from).count()
     }
 
     /// Returns the first acknowledgement that `matches`, and waits for it if necessary.
@@ -220,9 +231,11 @@ mod tests {
         let connections = Arc::new(AtomicUsize::new(0));
         let count = connections.clone();
         let connect = move || Arc::new(Three { leader: usize::from(count.fetch_add(1, Relaxed) == 0).into() });
+        let window = Window::open(async { Ok(()) }).await?;
         let writer = Writers::sequential(connect, Duration::from_millis(10), Duration::from_secs(60));
         writer.run_for(Duration::from_millis(50)).await?;
         assert_eq!(connections.load(Relaxed), 2);
+        assert_eq!(writer.failed_calls(window), 1);
         Ok(())
     }
 

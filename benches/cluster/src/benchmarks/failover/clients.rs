@@ -26,7 +26,7 @@ impl Clients {
                 window.extend(&writers, WATCH).await?;
                 (outage.downtime, outage.before) = (writers.downtime(window).await?, writers.baseline(window, WATCH));
             }
-            Self::Balanced(clients) => outage.balanced = clients.downtimes(window, WATCH).await?,
+            Self::Balanced(clients) => outage.balanced = clients.impacts(window, WATCH).await?,
         }
         Ok(outage)
     }

@@ -7,7 +7,7 @@ use bequest_harness::stats::percentile;
 use serde_json::{json, Value};
 
 use super::{Contender, Fault};
-use crate::load::balanced::Proxy;
+use crate::load::balanced::{Impact, Proxy};
 use crate::options::name;
 use crate::report::Bound::{AtLeast, AtMost};
 use crate::report::{median, quotients, Axis, Report};
@@ -23,8 +23,8 @@ const PHASES_IN_JSON: [&str; 6] = ["detect", "seal", "read", "replay", "stand, c
 pub(super) struct Outage {
     /// The downtime of direct clients, or NaN if they were not served again.
     pub(super) downtime: f64,
-    /// The downtime behind each proxy, if the clients used proxies instead.
-    pub(super) balanced: Vec<(Proxy, f64)>,
+    /// The effect behind each proxy, if the clients used proxies instead.
+    pub(super) balanced: Vec<Impact>,
     /// The downtime just before the fault.
     pub(super) before: f64,
     /// The failover, as bequest's new leader reports it.
@@ -68,8 +68,8 @@ pub(super) struct Series {
     pub(super) fault: Fault,
     pub(super) contender: Contender,
     pub(super) outages: Vec<Outage>,
-    /// The downtimes of further faults, as clients behind the proxies saw them.
-    pub(super) balanced: Vec<(Proxy, f64)>,
+    /// The effects of further faults, as clients behind the proxies saw them.
+    pub(super) balanced: Vec<Impact>,
 }
 
 impl Series {
@@ -95,7 +95,21 @@ impl Series {
     }
 
     fn behind(&self, proxy: Proxy) -> Vec<f64> {
-        self.balanced.iter().filter(|(used, _)| *used == proxy).map(|(_, downtime)| *downtime).collect()
+        self.balanced.iter().filter(|impact| impact.proxy == proxy).map(|impact| impact.downtime).collect()
+    }
+
+    fn failed_calls(&self, proxy: Proxy) -> Vec<usize> {
+        self.balanced.iter().filter(|impact| impact.proxy == proxy).map(|impact| impact.failed_calls).collect()
+    }
+
+    fn record_failed_calls(&self, report: &mut Report) {
+        for proxy in Proxy::ALL {
+            let counts = self.failed_calls(proxy);
+            if !counts.is_empty() {
+                let mut row = report.row("Failed calls, over all rounds", self.fault.title(), name(self.contender));
+                row.value(&proxy.failures_measure(), "", counts.iter().sum::<usize>() as f64);
+            }
+        }
     }
 
     fn json(&self) -> Value {
@@ -109,6 +123,8 @@ impl Series {
             "downtimes_ms": self.downtimes(),
             "gateway_downtimes_ms": self.behind(Proxy::Gateway),
             "haproxy_downtimes_ms": self.behind(Proxy::Haproxy),
+            "gateway_failed_calls": self.failed_calls(Proxy::Gateway),
+            "haproxy_failed_calls": self.failed_calls(Proxy::Haproxy),
             "before_ms": self.each(|outage| outage.before),
             "lost_keys": self.each(|outage| outage.lost_keys),
             "parts": PHASES_IN_JSON,
@@ -128,6 +144,7 @@ pub(super) fn record(all: &[Series], fast_failover: bool, report: &mut Report) {
             row.samples(proxy.measure(), "ms", series.behind(proxy));
         }
         row.samples("before", "ms", series.each(|outage| outage.before));
+        series.record_failed_calls(report);
         if series.fault.kills_all() {
             series.record_survival(report);
         }
@@ -155,14 +172,16 @@ fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Repo
     let goal = match ours.fault {
         Fault::Kill => Some(15.0),
         Fault::Link | Fault::Stop => Some(if is_fast { 80.0 } else { 350.0 }),
-        Fault::HandOver => Some(10.0),
+        Fault::HandOver | Fault::Transfer => Some(10.0),
         Fault::Host | Fault::Keeper | Fault::Alone | Fault::All | Fault::Disks => None,
     };
     // Programs identify ratios by name, so names do not follow the titles.
     let fault = if ours.fault == Fault::HandOver { "clean end of the leader" } else { ours.fault.title() };
     report.ratio(format!("{fault}: bequest, ms"), ours.downtimes(), goal.map(AtMost));
     for proxy in Proxy::ALL {
-        report.ratio(format!("{fault}: bequest {}, ms", proxy.measure()), ours.behind(proxy), None);
+        let is_planned = matches!(ours.fault, Fault::HandOver | Fault::Transfer);
+        let goal = (is_planned && proxy == Proxy::Gateway).then_some(AtMost(20.0));
+        report.ratio(format!("{fault}: bequest {}, ms", proxy.measure()), ours.behind(proxy), goal);
     }
     if is_kill {
         report.ratio(format!("{fault}: bequest, p99 in ms"), percentile(ours.downtimes(), 0.99), Some(AtMost(60.0)));

@@ -1,13 +1,14 @@
 //! Injects faults into the systems, and repairs them. All systems run at once, but only one at a time is under load.
 
 use std::collections::BTreeMap;
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{bail, ensure, Context, Result};
 use bequest::limits::default_limits;
 use bequest_harness::{network, Ensemble, Etcd, Process};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::clients::Clients;
 use super::results::{Outage, Series};
@@ -22,6 +23,8 @@ use crate::load::zookeeper::Updates;
 use crate::load::Target;
 use crate::options::name;
 use crate::run::Run;
+
+const RECONNECTION_TIME: Duration = Duration::from_millis(300);
 
 pub(super) struct Systems<'a> {
     // The nodes are dropped before their servers.
@@ -105,6 +108,13 @@ async fn pause(etcd: &Etcd) -> Result<()> {
     Ok(())
 }
 
+/// A transfer lasts until the clients that were asked to reconnect have done so.
+async fn and_reconnections(transfer: impl Future<Output = Result<()>>) -> Result<()> {
+    transfer.await?;
+    sleep(RECONNECTION_TIME).await;
+    Ok(())
+}
+
 /// The procedure of one measurement.
 struct Trial<'a> {
     options: &'a Options,
@@ -126,6 +136,12 @@ impl Trial<'_> {
         }
         // Leadership may have moved under load, and a fault on the follower would show no downtime.
         let leader = nodes.leader().await?;
+        if fault == Fault::Transfer {
+            let outage = clients.observe(and_reconnections(nodes.transfer(leader))).await?;
+            let successor = nodes.status(1 - leader).await?;
+            ensure!(successor.role == "leader", "the leadership has not moved");
+            return Ok(Outage { succession: Some(successor.succession), ..outage });
+        }
         let mut cables = vec![cable("bequest", leader)];
         if fault == Fault::Host {
             // It is cut first. In the other order, a failover could begin while ZooKeeper still serves.
@@ -161,6 +177,10 @@ impl Trial<'_> {
             return all_dead::etcd(fault, etcd, clients).await;
         }
         let leader = grpc::leader(&members).await?;
+        if fault == Fault::Transfer {
+            let successor = members[(leader + 1) % members.len()];
+            return clients.observe(and_reconnections(grpc::move_leader(members[leader], successor))).await;
+        }
         let victim = Victim { fault, process: etcd.members()[leader].process(), cables: vec![cable(name, leader)] };
         let outage = clients.observe(victim.strike(self.options.patience)).await?;
         if victim.release()? {
@@ -199,6 +219,7 @@ impl Victim<'_> {
     async fn strike(&self, limit: Duration) -> Result<()> {
         match self.fault {
             Fault::Kill | Fault::Keeper | Fault::Alone | Fault::All | Fault::Disks => drop(self.process.kill().await?),
+            Fault::Transfer => bail!("a transfer is no fault of a process"),
             Fault::Stop => self.process.pause().await?,
             Fault::Link | Fault::Host => {
                 self.cables.iter().try_for_each(|cable| network::cut(cable)).map_err(anyhow::Error::msg)?;
@@ -217,6 +238,7 @@ impl Victim<'_> {
             Fault::Kill | Fault::Keeper | Fault::HandOver | Fault::Alone | Fault::All | Fault::Disks => {
                 return Ok(true)
             }
+            Fault::Transfer => {}
             Fault::Stop => self.process.resume()?,
             Fault::Link | Fault::Host => {
                 self.cables.iter().try_for_each(|cable| network::join(cable)).map_err(anyhow::Error::msg)?;

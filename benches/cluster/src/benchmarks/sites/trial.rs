@@ -159,8 +159,8 @@ impl Trial {
         }
         figures.push((Figure::Failover, f64::from(self.term(fault).await? > term)));
         if let Some(balanced) = &self.balanced {
-            let downtimes = balanced.downtimes(window, WATCH).await?;
-            figures.extend(downtimes.into_iter().map(|(proxy, downtime)| (Figure::behind(proxy), downtime)));
+            let impacts = balanced.impacts(window, WATCH).await?;
+            figures.extend(impacts.into_iter().map(|impact| (Figure::behind(impact.proxy), impact.downtime)));
         }
         fault.end()?;
         Ok(figures)
