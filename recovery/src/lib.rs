@@ -73,7 +73,7 @@ pub use zk::{address, bundle, keeper, model, queue};
 pub mod unstable {
     pub use crate::admin::creation::{members_read_compressed, NewGroup};
     pub use crate::format::compression::{compress, compress_from, open_chunk, plain_len, plain_record};
-    pub use crate::format::level::abilities::encode_own_registration;
+    pub use crate::format::level::abilities::{encode_own_registration, encode_registration_of};
     pub use crate::format::notes::trust::{Doubt, Trust};
     #[cfg(feature = "zookeeper")]
     pub use crate::zk::client::relay::accepts_request;

@@ -109,6 +109,8 @@ pub struct MemberInfo {
     pub is_leader: bool,
     /// What it reports about its replica. `None` if it is not live, or its report is incomplete or unreadable.
     pub replica: Option<ReplicaReport>,
+    /// The release of bequest that it was last started with, such as `0.1.8`. Earlier releases do not record it.
+    pub release: Option<String>,
 }
 
 impl MemberInfo {
@@ -250,8 +252,9 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
         let is_leader = view.holder() == Some(node);
         let report = live.zip(registered.as_ref());
         let replica = report.and_then(|((data, _), found)| replicas::decode(&data, found.incarnation, name).ok()?);
+        let release = registered.as_ref().and_then(|found| found.abilities.release());
         let (level, addresses) = registered.map(|found| (found.level, found.addresses)).unzip();
-        members.push(MemberInfo { node, addresses: addresses.flatten(), level, is_live, is_leader, replica });
+        members.push(MemberInfo { node, addresses: addresses.flatten(), level, is_live, is_leader, replica, release });
     }
     add_stops_seen_by_peers(&mut members);
     Ok(members)

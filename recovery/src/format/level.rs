@@ -215,7 +215,7 @@ pub fn encode_registration(registration: &Registration) -> Bytes {
 
 /// Like [`encode_registration`], and also advertises whether the node can use a snapshot store.
 pub fn encode_registration_with(registration: &Registration, has_store_client: bool) -> Bytes {
-    record::seal_extended(registration, &Abilities { level: LEVEL_MAX, has_store_client, reads_compressed: false })
+    record::seal_extended(registration, &Abilities { level: LEVEL_MAX, has_store_client, ..Abilities::default() })
 }
 
 /// Encodes the registration that an administrator creates for a node that has never been started.

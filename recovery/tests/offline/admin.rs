@@ -1,6 +1,7 @@
 //! Level-2 formats, and administration under lost replies, races and crashes, on the ZooKeeper model.
 
 mod compression;
+mod release;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -107,7 +107,7 @@ impl Report {
             ("version_hold", version_hold.into()),
             ("compressed", group.is_compressed.into()),
         ]);
-        let members = members.into_iter().map(member::row);
+        let members = members.into_iter().map(member_row);
         let snapshots = snapshots.iter().map(snapshot);
         Self { group, members: members.collect(), wal: Some(wal), snapshots: snapshots.collect(), problems }
     }
@@ -134,6 +134,13 @@ impl Report {
         lines.extend(self.problems.iter().map(|problem| format!("  problem  {problem}")));
         lines.join("\n")
     }
+}
+
+fn member_row(member: MemberInfo) -> Row {
+    let release = member.release.as_deref().unwrap_or("unknown").into();
+    let mut row = member::row(member);
+    row.0.push(("release", release));
+    row
 }
 
 fn snapshot(snapshot: &SnapshotInfo) -> Row {

@@ -6,7 +6,7 @@ use bequest_recovery::reader::Place;
 use bequest_recovery::record::ChunkName;
 use bequest_recovery::segment::{self, Body};
 use bequest_recovery::unstable::{
-    compress, encode_own_registration, members_read_compressed, open_chunk, plain_record,
+    compress, encode_own_registration, encode_registration_of, members_read_compressed, open_chunk, plain_record,
 };
 use bequest_recovery::writer::Writer;
 
@@ -67,7 +67,7 @@ fn ballots_and_registrations_match_their_fixtures() {
         let refusal = RecordError::Field { kind: "ballot", field: "is_compressed" };
         assert_eq!(StoredBallot::decode(&ballot.encode(), None), Err(refusal));
     }
-    assert_eq!(encode_own_registration(&registration(), true), fixture("compression registration"));
+    assert_eq!(encode_registration_of(&registration(), true, ""), fixture("compression registration"));
     assert_eq!(decode_registration(&fixture("compression registration")), Ok((registration(), 2)));
     assert!(has_store_client(&fixture("compression registration")));
 }

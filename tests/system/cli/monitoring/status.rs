@@ -19,6 +19,9 @@ async fn status_describes_groups_with_and_without_nodes() {
         (&json!(1), &json!(single.http()))
     );
 
+    let members = &running["groups"][0]["members"];
+    assert_eq!([&members[0]["release"], &members[1]["release"]], [env!("CARGO_PKG_VERSION"), "unknown"]);
+
     let admin = bequest::admin::Admin::connect(zk).await.expect("a valid address");
     let inspected = tokio::spawn(async move { bequest::monitor::inspect(&admin, "kv").await }).await;
     assert_eq!(inspected.expect("no panic").map(|group| group.leader()), Ok(Some(1)));
