@@ -76,5 +76,5 @@ pub mod unstable {
     pub use crate::format::level::abilities::{encode_own_registration, encode_registration_of};
     pub use crate::format::notes::trust::{Doubt, Trust};
     #[cfg(feature = "zookeeper")]
-    pub use crate::zk::client::relay::accepts_request;
+    pub use crate::zk::client::{relay::accepts_request, security::uses_sasl_password};
 }

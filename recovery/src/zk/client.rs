@@ -33,7 +33,7 @@ pub(crate) mod relay;
 mod request;
 mod search;
 mod secure;
-mod security;
+pub(crate) mod security;
 mod session;
 mod siblings;
 mod survey;

@@ -153,6 +153,11 @@ impl Changes {
     }
 }
 
+/// Returns whether sessions with these settings authenticate with SASL DIGEST-MD5.
+pub fn uses_sasl_password(security: &Security) -> bool {
+    security.credentials.as_ref().is_some_and(|file| file.get().sasl.is_some())
+}
+
 fn table() -> MutexGuard<'static, Table> {
     TABLE.lock().unwrap_or_else(PoisonError::into_inner)
 }

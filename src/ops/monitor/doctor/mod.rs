@@ -13,6 +13,7 @@ mod owner;
 mod peers;
 mod placement;
 mod rebirth;
+mod release;
 mod report;
 mod rules;
 mod server;
@@ -25,7 +26,8 @@ use std::time::Duration;
 
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, GroupView};
-use tokio::sync::{oneshot, watch};
+use bequest_recovery::unstable::uses_sasl_password;
+use tokio::sync::oneshot;
 
 use crate::driver::runtime;
 use crate::limits::heap::foreign_heap_bytes;
@@ -101,6 +103,9 @@ async fn examine(
         let named: Vec<_> = servers.iter().map(|reached| (reached.server.to_string(), &reached.answers)).collect();
         let tick_max = servers.iter().filter_map(|server| server.answers.conf.number("tickTime")).max().unwrap_or(0);
         findings.extend(named.iter().flat_map(|(name, answers)| rules::server(name, answers, demands, tick_max)));
+        if uses_sasl_password(&credentials.for_zookeeper(&parsed)) {
+            findings.extend(named.iter().map(|(name, answers)| release::sasl(name, answers)));
+        }
         findings.push(placement::zookeeper_leader(&named));
         findings.extend(peers::check(&named));
         let answers: Vec<_> = servers.iter().map(|server| &server.answers).collect();

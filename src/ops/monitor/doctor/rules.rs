@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::facts::Version;
+use super::release::version;
 use super::report::{no_setting, not_allowed, Check, Finding};
 use super::server::Answers;
 use super::timers::{elections, timers};
 
-const OLDEST: Version = Version([3, 6, 0]);
-/// The first release without the known bugs that lose committed transactions.
-const RECOMMENDED: Version = Version([3, 9, 4]);
 const DEFAULT_SESSION_TIMEOUT_MS: u64 = 6000;
 const FSYNC_MS_MAX: u64 = 1000;
 
@@ -35,18 +33,6 @@ pub(super) fn server(name: &str, answers: &Answers, demands: Demands, tick_max: 
     findings.extend(elections(&check("elections"), answers));
     findings.extend(counters(&check("counters"), answers));
     findings
-}
-
-fn version(check: &Check, answers: &Answers) -> Finding {
-    let remedy = format!("upgrade ZooKeeper to {RECOMMENDED} or later, after upgrading every bequest program");
-    match answers.srvr.version() {
-        None => not_allowed(check, "the version", "srvr"),
-        Some(version) if version < OLDEST => check.error(format!("{version} is older than {OLDEST}"), remedy),
-        Some(version) if version < RECOMMENDED => {
-            check.warning(format!("{version} has known bugs that can lose committed transactions"), remedy)
-        }
-        Some(version) => check.ok(version),
-    }
 }
 
 fn heap(check: &Check, answers: &Answers, demands: Demands) -> Finding {
@@ -249,7 +235,7 @@ mod tests {
             Vec::from_iter(server("s", &Answers::of(text), demands, 500).iter().map(|found| found.severity))
         };
         assert_eq!(severities(""), [Severity::Unchecked; 6]);
-        let good = "Zookeeper version: 3.9.4\nos.memory.max=966MB\nmaxSessionTimeout=6000\nzk_server_state\tleader\n\
+        let good = "Zookeeper version: 3.9.7\nos.memory.max=966MB\nmaxSessionTimeout=6000\nzk_server_state\tleader\n\
             tickTime=500\nsyncLimit=4\ninitLimit=20\nminSessionTimeout=6000\nzk_looking_count\t1\nzk_uptime\t1\n\
             dataDir=/a\ndataLogDir=/b\nzk_digest_mismatches_count\t0\nzk_max_fsynctime\t0";
         assert_eq!(severities(good), [Severity::Ok; 6]);

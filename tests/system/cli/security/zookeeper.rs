@@ -22,6 +22,10 @@ const SASL: &str = "sasl bequest:sasl-s3cr3t\n";
 const DIGEST: &str = "digest bequest:digest-s3cr3t\n";
 
 fn with_sasl(dir: &Path) -> ZooKeeperServerBuilder {
+    with_sasl_and_defaults(dir).setting("fips-mode", false)
+}
+
+fn with_sasl_and_defaults(dir: &Path) -> ZooKeeperServerBuilder {
     let jaas = dir.join("jaas.conf");
     let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
     std::fs::write(&jaas, format!("Server {{ {module} required user_bequest=\"sasl-s3cr3t\"; }};\n"))
@@ -61,6 +65,36 @@ async fn acls(client: &Client) -> Vec<(String, Vec<Acl>)> {
 async fn nodes_commands_and_the_library_use_tls_and_sasl_and_report_each_rejection() {
     for installation in Installation::every().expect("ZooKeeper is installed") {
         Box::pin(tls_and_sasl(installation)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fips_mode_is_named_before_an_upgrade_and_after_it() {
+    for installation in Installation::every().expect("ZooKeeper is installed") {
+        let release = installation.version().await.expect("a version");
+        let numbers = Vec::from_iter(release.split('.').map(|number| number.parse::<u32>().expect(&release)));
+        let dir = tempfile::tempdir().expect("a directory");
+        let server = with_sasl_and_defaults(dir.path()).installation(installation);
+        let mut zookeeper = ZooKeeper::configured(server).await;
+        let zk = zookeeper.url();
+        let with_credentials = |line: &str, credentials: &str| {
+            let file = dir.path().join("credentials");
+            std::fs::write(&file, credentials).expect("a writable directory");
+            command(&zk, line).arg("--zk-credentials").arg(file)
+        };
+        let finding = if numbers < vec![3, 9, 6] {
+            "warning   sasl"
+        } else {
+            check(with_credentials("init --voters 1,2", SASL), 1, "fips-mode=false").await;
+            let server = zookeeper.server_mut();
+            server.kill().await.expect("a signal");
+            server.add_setting("fips-mode", false).expect("a writable file");
+            server.restart().await.expect("it starts");
+            "ok        sasl"
+        };
+        check(with_credentials("init --voters 1,2", SASL), 0, "created").await;
+        check(with_credentials("doctor", SASL), 0, finding).await;
+        check(with_credentials("status", "sasl bequest:wrong\n"), 1, "check the password").await;
     }
 }
 

@@ -20,6 +20,9 @@ const XID: i32 = -33;
 /// Positions in a reply, after the xid and the zxid.
 const ERROR_OFFSET: usize = 12;
 const TOKEN_OFFSET: usize = 20;
+/// A server's refusal does not say which of these is the cause.
+const REFUSAL_REMEDY: &str = "check the password, that the server has fips-mode=false, without which ZooKeeper 3.9.6 \
+    and later refuse DIGEST-MD5, and its JAAS configuration, which may require Kerberos";
 
 struct Secrets(Credentials);
 
@@ -43,7 +46,7 @@ pub(super) async fn authenticate(reader: &mut Reader, writer: &mut Writer, crede
     loop {
         let reply = exchange(reader, writer, &std::mem::take(&mut token)).await?;
         let Some(challenge) = reply.filter(|challenge| !challenge.is_empty()) else {
-            return Err(failed(&"check the password, and the server's JAAS configuration, which may require Kerberos"));
+            return Err(failed(&REFUSAL_REMEDY));
         };
         if let State::Finished(_) = session.step(Some(&challenge), &mut token).map_err(|error| failed(&error))? {
             return Ok(());
