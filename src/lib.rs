@@ -204,6 +204,8 @@ pub use {
 pub mod unstable {
     #[cfg(feature = "node-lite")]
     pub use crate::ops::monitor::doctor::gateway::{add_foreign_node, add_gateway, Destination};
+    #[cfg(feature = "node-lite")]
+    pub use crate::ops::monitor::{doctor::quorum::Ensemble, drill::transfer_obstacle};
     #[cfg(feature = "http")]
     pub use crate::port::follow_leadership;
     pub use crate::replica::report_custody::{FiledReport, ReportCustody};

@@ -119,8 +119,11 @@ fn is_host_only(advertised: &str, addresses: &[SocketAddr], bound: SocketAddr) -
     is_loopback(&bound) || (is_same_everywhere && addresses.iter().any(is_loopback))
 }
 
-fn is_local(ip: IpAddr) -> bool {
-    ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
+/// Returns whether `ip` is an address of this host. Nothing is sent.
+pub fn is_local(ip: IpAddr) -> bool {
+    // With `ip_nonlocal_bind`, any address can be bound, but only an own one has a route.
+    let has_route = |socket: UdpSocket| socket.connect(socket.local_addr()?);
+    ip.is_loopback() || UdpSocket::bind((ip, 0)).and_then(has_route).is_ok()
 }
 
 /// Returns the host of a `host:port`, if it is a name and not an IP address.

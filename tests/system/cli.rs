@@ -18,6 +18,7 @@ mod hosts;
 mod interface;
 mod leader;
 mod logging;
+mod maintenance;
 mod monitoring;
 mod placement;
 mod quota;

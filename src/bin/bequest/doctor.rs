@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::Result;
 use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::{self, Diagnosis, Finding, Severity};
 use bequest::security::Credentials;
@@ -13,12 +13,11 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde_json::{json, Value};
 
-use crate::drill::{parse, NoRoutes, Nodes, Refused};
 use crate::logging::print;
+use crate::nodes::{parse, NoRoutes, Nodes, Refused, STATUS_TIMEOUT};
 use crate::options::{ClientSecurity, Doctor, Inspect};
 
 const HAS_WARNINGS: u8 = 3;
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 const SEVERITIES: [Severity; 4] = [Severity::Error, Severity::Warning, Severity::Unchecked, Severity::Ok];
 
 pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
@@ -101,17 +100,7 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
 }
 
 async fn status(group: &str, member: &MemberInfo, security: &ClientSecurity) -> Result<Value> {
-    ensure!(member.is_live, "it is not running");
-    let nodes = Nodes { group, credentials: security.load()? };
-    let status =
-        nodes.send(member, Method::GET, &format!("/status?group={group}"), Bytes::new(), STATUS_TIMEOUT).await?;
-    let status: Value = parse(&status)?;
-    ensure!(
-        status["node"].is_u64() && status["group"].is_string(),
-        NoRoutes("unexpected response to /status".to_owned())
-    );
-    ensure!(status["group"] == group && status["node"] == member.node, "its address serves another node");
-    Ok(status)
+    Nodes { group, credentials: security.load()? }.status(member).await
 }
 
 /// Asks where a gateway and its endpoints lead.

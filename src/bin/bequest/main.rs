@@ -3,6 +3,7 @@
 
 mod all_groups;
 mod backup;
+mod can_stop;
 mod completions;
 mod dev;
 mod doctor;
@@ -17,8 +18,10 @@ mod limits;
 mod logging;
 mod member;
 mod missing_group;
+mod nodes;
 mod options;
 mod output;
+mod placement;
 mod rebuild;
 mod recipes;
 mod secure;
@@ -27,6 +30,7 @@ mod serve;
 mod signals;
 mod status;
 mod store;
+mod transfer;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -108,6 +112,8 @@ fn execute(command: Command, log: &Log) -> Result<ExitCode> {
         Command::Status(options) => return runtime.block_on(status::status(options)),
         Command::Doctor(options) => return runtime.block_on(doctor::doctor(options)),
         Command::Drill(options) => runtime.block_on(drill::drill(options)),
+        Command::Transfer(options) => runtime.block_on(transfer::transfer(options)),
+        Command::CanStop(options) => return runtime.block_on(can_stop::can_stop(options)),
         Command::Rebuild(options) => runtime.block_on(rebuild::rebuild(options)),
         Command::Member(command) => runtime.block_on(member::member(command)),
         Command::Group(command) => runtime.block_on(group::group(command)),

@@ -6,6 +6,7 @@ mod cap;
 mod environment;
 mod errors;
 mod gateway;
+mod maintenance;
 mod monitor;
 mod place;
 pub(crate) mod recipes;
@@ -23,6 +24,7 @@ use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 pub(crate) use admin::{Api, Delete, Format, Group, Init, Leader, Level, LimitOptions, Member, MemberChange, Store};
 pub(crate) use backup::{Backup, Entries, Restore};
 pub(crate) use gateway::Gateway;
+pub(crate) use maintenance::{CanStop, Part, Transfer};
 pub(crate) use monitor::{Doctor, Drill, Inspect, Rebuild};
 pub(crate) use place::{Cluster, Place};
 pub(crate) use security::ClientSecurity;
@@ -86,6 +88,11 @@ pub(crate) enum Command {
     Doctor(Doctor),
     /// Transfer leadership to a healthy follower and back, and print the downtime.
     Drill(Drill),
+    /// Move the leadership to another node, and wait until that node serves.
+    Transfer(Transfer),
+    /// Check that a host's ZooKeeper server and nodes can be stopped now without loss of service. Changes nothing. Exits
+    /// with status 1 if they cannot, or if that is unknown.
+    CanStop(CanStop),
     /// Discard a running node's state, and replace it with a new snapshot of another node's. Use it after replicas have
     /// diverged.
     Rebuild(Rebuild),

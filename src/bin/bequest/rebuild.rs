@@ -10,8 +10,8 @@ use hyper::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::drill::{parse, Nodes};
 use crate::logging::{print, print_progress};
+use crate::nodes::{parse, Nodes};
 use crate::options::{MemberChange, Rebuild};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

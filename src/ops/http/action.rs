@@ -49,7 +49,7 @@ fn refuse_browsers(headers: &HeaderMap) -> Option<(StatusCode, &'static str)> {
     if headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site") {
         return Some((
             StatusCode::FORBIDDEN,
-            "browsers may not use this route; use `bequest drill` or `bequest rebuild`",
+            "browsers may not use this route; use `bequest transfer` or `bequest rebuild`",
         ));
     }
     let media_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());

@@ -1,4 +1,4 @@
-//! `POST /leader/transfer`: one half of `bequest drill`.
+//! `POST /leader/transfer`: the request of `bequest transfer` and `bequest drill`.
 
 use std::sync::Arc;
 

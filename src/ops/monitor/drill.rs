@@ -10,7 +10,7 @@ use crate::client::health::Health;
 use crate::command::Command;
 use crate::driver::runtime;
 use crate::error::ProposeError;
-use crate::replica::status::Need;
+use crate::replica::status::{Need, Readiness};
 use crate::replica::status::{ReasonCode, Role};
 
 /// The time in which a follower must acknowledge a new entry to count as healthy.
@@ -109,6 +109,11 @@ pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillErro
             return Ok(Transfer { from, to, downtime, baseline });
         }
     }
+}
+
+/// Returns why a follower that needs this long to apply the log is too far behind for a planned change of leader.
+pub fn transfer_obstacle(takeover_time: Duration) -> Option<String> {
+    Readiness { unready: None, takeover_time }.obstacle(Need::Transfer)
 }
 
 /// A forwarded write is answered by its own node's state machine, so it shows nothing about the new leader's.

@@ -9,6 +9,7 @@ mod etcd;
 mod failover;
 mod metrics;
 mod page;
+mod quorum_tls;
 mod replicas;
 mod status;
 mod store;

@@ -61,6 +61,9 @@ impl EnsembleBuilder {
         let mut members = Vec::new();
         for id in 1..=self.size {
             let (ip, prefix, [client, quorum, election]) = match self.hosts.get(id as usize - 1) {
+                Some((ip, prefix)) if ip.is_loopback() && prefix.is_empty() => {
+                    (*ip, Vec::new(), [free_port(*ip)?, free_port(*ip)?, free_port(*ip)?])
+                }
                 // On its own host, every port is free.
                 Some((ip, prefix)) => (*ip, prefix.clone(), HOST_PORTS),
                 None => {

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use bequest::config::{StoreLocation, StoreLocationError};
 use bequest::endpoint::clean;
 
-pub(crate) use address::{http_advertised, http_listen, peer_address};
+pub(crate) use address::{host, http_advertised, http_listen, peer_address};
 pub(crate) use log::{log_filter, log_format, LogFilter, LogFormat};
 pub(crate) use number::{count, first_port, format_size, node_id, node_ids, size, NodeIds};
 

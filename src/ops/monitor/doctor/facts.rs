@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 
 /// A ZooKeeper release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,10 +63,40 @@ impl Facts {
         servers.map(|(id, spec)| (id, spec.split_once(';').map_or(spec.as_str(), |(quorum, _)| quorum))).collect()
     }
 
+    /// From `conf` or `/zookeeper/config`: whether the servers are divided into groups.
+    pub(crate) fn has_groups(&self) -> bool {
+        self.0.keys().any(|name| name.starts_with("group."))
+    }
+
     /// From `/zookeeper/config`: the number of servers, and how many of them vote.
     pub(crate) fn members(&self) -> (usize, usize) {
         let servers = self.0.iter().filter(|(name, _)| name.starts_with("server."));
         (servers.clone().count(), servers.filter(|(_, spec)| !spec.contains(":observer")).count())
+    }
+}
+
+/// One of [`Facts::servers`]: `HOST:PORT:PORT[|HOST:PORT:PORT...][:ROLE]`.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Listing<'a> {
+    /// Each host, without brackets, and its ports.
+    pub(crate) addresses: Vec<(&'a str, &'a str)>,
+    pub(crate) votes: bool,
+}
+
+impl<'a> Listing<'a> {
+    pub(crate) fn parse(entry: &'a str) -> Self {
+        let split = |address: &'a str| match address.strip_prefix('[') {
+            Some(rest) => rest.split_once("]:").unwrap_or((rest, "")),
+            None => address.split_once(':').unwrap_or((address, "")),
+        };
+        let addresses = entry.trim_end_matches(":participant").trim_end_matches(":observer");
+        Self { addresses: addresses.split('|').map(split).collect(), votes: !entry.ends_with(":observer") }
+    }
+
+    /// Omits the wildcard address, with which a server often lists itself.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &'a str> + '_ {
+        let hosts = self.addresses.iter().map(|(host, _)| *host);
+        hosts.filter(|host| !host.is_empty() && !host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()))
     }
 }
 
@@ -92,6 +123,18 @@ mod tests {
     }
 
     #[test]
+    fn a_listing_gives_its_hosts_and_its_vote() {
+        for (entry, hosts, votes) in [
+            ("a:1:2", &["a"][..], true),
+            ("a:1:2|[fd00::1]:3:4:observer", &["a", "fd00::1"], false),
+            ("[0:0:0:0:0:0:0:0]:1:2:participant", &[], true),
+        ] {
+            let listing = Listing::parse(entry);
+            assert_eq!((&Vec::from_iter(listing.hosts())[..], listing.votes), (hosts, votes), "{entry}");
+        }
+    }
+
+    #[test]
     fn any_text_gives_printable_values_and_versions_that_parse_again() {
         for seed in 0..2000 {
             let mut random = StdRng::seed_from_u64(seed);
@@ -103,6 +146,8 @@ mod tests {
             let facts = Facts::parse(&String::from_utf8_lossy(&bytes));
             assert!(facts.0.values().all(|value| !value.contains(char::is_control)), "seed={seed}");
             assert!(facts.servers().len() <= facts.members().0, "seed={seed}");
+            let is_quoted = |entry: &&str| Listing::parse(entry).hosts().all(|host| entry.contains(host));
+            assert!(facts.servers().values().all(is_quoted), "seed={seed}");
             assert!(facts.version().is_none_or(|version| Version::parse(&version.to_string()) == Some(version)));
             assert!(facts.heap_bytes().is_none_or(|bytes| bytes.is_multiple_of(1 << 20)), "seed={seed}");
         }

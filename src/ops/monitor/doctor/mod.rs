@@ -9,9 +9,11 @@ mod data;
 mod facts;
 pub(crate) mod gateway;
 pub(crate) mod members;
+mod names;
 mod owner;
 mod peers;
 mod placement;
+pub(crate) mod quorum;
 mod rebirth;
 mod release;
 mod report;
@@ -21,8 +23,6 @@ mod state;
 mod store;
 mod timers;
 mod versions;
-
-use std::time::Duration;
 
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, GroupView};
@@ -41,8 +41,6 @@ use server::Reached;
 
 /// How much [`doctor`] reads from a group's snapshot store.
 pub const STORE_READ_BYTES: u64 = 2 << 30;
-/// How long a server may stay silent after another one has committed a transaction.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Checks the ensemble at `zk://[user:password@]host:port,host:port/path`, and that its groups can be recovered.
 ///
@@ -118,16 +116,8 @@ async fn examine(
 
 /// Returns the servers that answer.
 async fn reach(address: &Address, credentials: &Credentials, findings: &mut Vec<Finding>) -> Vec<Reached> {
-    let any_serves = &watch::Sender::new(false);
-    let overdue = || async {
-        drop(any_serves.subscribe().wait_for(|serves| *serves).await);
-        tokio::time::sleep(SILENCE_MAX).await;
-    };
-    let attempts = address.servers.iter().map(|server| async {
-        Reached::connect(address, server, credentials, overdue()).await.inspect(|_| _ = any_serves.send_replace(true))
-    });
     let mut reached = Vec::new();
-    for (server, attempt) in address.servers.iter().zip(futures::future::join_all(attempts).await) {
+    for (server, attempt) in address.servers.iter().zip(server::connect_all(address, credentials).await) {
         let check = Check::new("server").server(server);
         match attempt {
             Ok(server) => {

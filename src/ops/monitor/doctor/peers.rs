@@ -3,52 +3,98 @@
 //! A server can follow the present leader although the others have a wrong address for it, or cannot reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use super::report::{Check, Finding};
+use super::facts::Listing;
+use super::report::{Check, Finding, Severity};
 use super::server::Answers;
 
 /// The names of the servers that hold each opinion.
 type Opinions<'a> = BTreeMap<String, Vec<&'a str>>;
 
 pub(super) fn check(servers: &[(String, &Answers)]) -> Vec<Finding> {
-    let lists = servers.iter().map(|(name, answers)| (name.as_str(), members(answers)));
-    let lists: Vec<_> = lists.filter(|(_, list)| !list.is_empty()).collect();
-    let ids: BTreeSet<u64> = lists.iter().flat_map(|(_, list)| list.keys().copied()).collect();
-    let mut findings = Vec::from_iter(ids.iter().filter_map(|id| different_entries(&lists, *id)));
+    let ids = servers.iter().flat_map(|(_, answers)| answers.members().into_keys()).collect();
+    judge(servers, &ids)
+}
+
+/// Returns what could keep these servers, whose IDs are `ids`, from following each other.
+pub(super) fn among(servers: &[(String, &Answers)], ids: &BTreeSet<u64>) -> Vec<Finding> {
+    let mut findings = judge(servers, ids);
+    findings.retain(|finding| finding.severity >= Severity::Warning || finding.check == "ensemble");
+    findings
+}
+
+fn judge(servers: &[(String, &Answers)], ids: &BTreeSet<u64>) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(ids.iter().filter_map(|id| different_entries(servers, *id)));
     // Different entries lead to different addresses, and their remedy comes first.
     if findings.is_empty() && ids.len() > 1 {
-        findings = routes(servers, &ids);
+        findings = routes(servers, ids);
     }
     findings
 }
 
-/// Without `reconfig`, each server has its own version of `/zookeeper/config` too.
-fn members(answers: &Answers) -> BTreeMap<u64, &str> {
-    let listed = answers.conf.servers();
-    match &answers.config {
-        Some(config) if listed.is_empty() => config.servers(),
-        _ => listed,
+fn different_entries(servers: &[(String, &Answers)], id: u64) -> Option<Finding> {
+    let lists = servers.iter().map(|(name, answers)| (name.as_str(), *answers, answers.members()));
+    let lists = lists.filter(|(_, _, list)| !list.is_empty());
+    let mut entries = Vec::from_iter(lists.map(|(name, answers, list)| (name, answers, list.get(&id).copied())));
+    // A server often lists itself with the wildcard address.
+    entries.retain(|(_, _, entry)| entry.is_none_or(|entry| Listing::parse(entry).hosts().next().is_some()));
+    let listings = Vec::from_iter(entries.iter().filter_map(|(_, _, entry)| entry.map(Listing::parse)));
+    let hosts = listings.iter().flat_map(Listing::hosts);
+    let listed = Vec::from_iter(hosts.filter_map(|host| host.parse::<IpAddr>().ok()));
+    let opinions = |is_trusting: bool| {
+        let mut opinions = Opinions::new();
+        for (name, answers, entry) in &entries {
+            let identify = |host: &str| listed_address(host, answers, id, &listed, is_trusting);
+            let opinion = entry.map_or("missing".to_owned(), |entry| spell(&Listing::parse(entry), identify));
+            opinions.entry(opinion).or_default().push(name);
+        }
+        opinions
+    };
+    let check = Check::new("ensemble");
+    let found = opinions(false);
+    if found.len() < 2 {
+        return None;
     }
+    if opinions(true).len() < 2 {
+        return Some(check.unchecked(
+            format!(
+                "cannot resolve a name, so cannot see whether the servers agree: server.{id} is {}",
+                describe(&found)
+            ),
+            "run this on the host of a server that lists the name",
+        ));
+    }
+    Some(check.warning(
+        format!("the servers list different members: server.{id} is {}", describe(&found)),
+        "give every zoo.cfg the same server lines, and restart one server at a time; see \
+         docs/guides/three-hosts.md#change-a-hosts-address",
+    ))
 }
 
-fn different_entries(lists: &[(&str, BTreeMap<u64, &str>)], id: u64) -> Option<Finding> {
-    let mut opinions = Opinions::new();
-    for (name, list) in lists {
-        let entry = list.get(&id).map_or("missing", |entry| entry.trim_end_matches(":participant"));
-        // That is how a server often lists itself.
-        let is_wildcard = ["0.0.0.0:", "[::]:", "[0:0:0:0:0:0:0:0]:"].iter().any(|host| entry.starts_with(host));
-        if !is_wildcard {
-            opinions.entry(entry.to_lowercase()).or_default().push(name);
-        }
+/// Returns the address among `listed` that `host` stands for. If `is_trusting`, a name that does not resolve stands for
+/// the first.
+fn listed_address(host: &str, answers: &Answers, id: u64, listed: &[IpAddr], is_trusting: bool) -> Option<IpAddr> {
+    if let Ok(ip) = host.parse() {
+        return Some(ip);
     }
-    (opinions.len() > 1).then(|| {
-        Check::new("ensemble").warning(
-            format!("the servers list different members: server.{id} is {}", describe(&opinions)),
-            "give every zoo.cfg the same server lines, and restart one server at a time; see \
-             docs/guides/three-hosts.md#change-a-hosts-address",
-        )
-    })
+    let mut known = answers.resolved.get(host).cloned().unwrap_or_default();
+    known.extend(address(answers, id).map(IpAddr::from));
+    if known.is_empty() && is_trusting {
+        return listed.first().copied();
+    }
+    known.into_iter().find(|ip| listed.contains(ip))
+}
+
+/// Writes a listing in a form that is the same for equal ones.
+fn spell(listing: &Listing<'_>, identify: impl Fn(&str) -> Option<IpAddr>) -> String {
+    let addresses = listing.addresses.iter().map(|(host, ports)| match identify(host) {
+        Some(IpAddr::V4(ip)) => format!("{ip}:{ports}"),
+        Some(IpAddr::V6(ip)) => format!("[{ip}]:{ports}"),
+        None => format!("{}:{ports}", host.to_lowercase()),
+    });
+    let role = if listing.votes { "" } else { ":observer" };
+    Vec::from_iter(BTreeSet::from_iter(addresses)).join("|") + role
 }
 
 /// Judges the gauges that `deploy/FastFailover.java` adds to `mntr`.
@@ -66,7 +112,7 @@ fn routes(servers: &[(String, &Answers)], ids: &BTreeSet<u64>) -> Vec<Finding> {
             match answers.mntr.number(&format!("zk_server_{id}_reachable")) {
                 Some(0) => findings.push(unreachable(name, *id, address)),
                 Some(_) => {}
-                None if members(answers).get(id).is_some_and(|entry| entry.ends_with(":observer")) => {}
+                None if answers.members().get(id).is_some_and(|entry| entry.ends_with(":observer")) => {}
                 None => _ = unknown.insert(name.as_str()),
             }
         }
@@ -149,6 +195,28 @@ mod tests {
         ] {
             let found = found(&Answers::of(&GOOD.replace(from, to)));
             assert!(found.len() == 1 && found[0].contains(expected), "{to}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn a_name_is_the_member_at_an_address_only_if_it_resolves_to_that_address() {
+        for (first, second, resolved, expected) in [
+            ("10.0.0.2:1:2", "b:1:2", "10.0.0.2", ""),
+            ("[fd00:0:0:0:0:0:0:2]:1:2", "b:1:2", "fd00::2", ""),
+            ("10.0.0.2:1:2|10.1.0.2:1:2", "10.1.0.2:1:2|b:1:2", "10.0.0.2", ""),
+            ("10.0.0.2:1:2", "b:1:2\nzk_server_2_ipv4\t167772162", "", ""),
+            ("10.0.0.2:1:2", "b:1:2", "10.0.0.9", "warning"),
+            ("10.0.0.2:1:2", "b:1:2\nzk_server_2_ipv4\t167772169", "", "warning"),
+            ("10.0.0.2:1:2", "b:1:9", "10.0.0.2", "warning"),
+            ("10.0.0.2:1:2", "b:1:2:observer", "10.0.0.2", "warning"),
+            ("10.0.0.2:1:2", "10.0.0.9:1:2", "", "warning"),
+            ("10.0.0.2:1:2", "b:1:9", "", "warning"),
+            ("10.0.0.2:1:2", "b:1:2", "", "unchecked"),
+        ] {
+            let [one, mut other] = [first, second].map(|entry| Answers::of(&format!("server.2={entry}")));
+            other.resolved.insert("b".to_owned(), Vec::from_iter(resolved.parse().ok()));
+            let finding = different_entries(&[("a".to_owned(), &one), ("b".to_owned(), &other)], 2);
+            assert_eq!(finding.map_or("", |found| found.severity.as_str()), expected, "{second} {resolved}");
         }
     }
 

@@ -138,11 +138,16 @@ pub(super) fn ensemble(servers: &[&Answers], listed: usize, demands: Demands) ->
     findings
 }
 
+/// Returns whether these cannot be the servers of one ensemble.
+pub(super) fn are_independent(servers: &[&Answers]) -> bool {
+    let has_mode = |mode| servers.iter().filter(|answers| answers.mode() == Some(mode)).count();
+    has_mode("leader") > 1 || (has_mode("standalone") > 0 && servers.len() > 1)
+}
+
 fn membership(servers: &[&Answers], listed: usize) -> Vec<Finding> {
     let check = Check::new("ensemble");
     let mut findings = Vec::new();
-    let has_mode = |mode| servers.iter().filter(|answers| answers.mode() == Some(mode)).count();
-    if has_mode("leader") > 1 || (has_mode("standalone") > 0 && servers.len() > 1) {
+    if are_independent(servers) {
         let message = "the address lists independent servers, or one server twice";
         findings.push(check.error(message, "list each server of one ensemble once, and check their server.N lines"));
     } else if servers.len() > 1 && servers.iter().any(|answers| answers.mode().is_none()) {

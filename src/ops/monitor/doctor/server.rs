@@ -1,7 +1,9 @@
 //! Connects to one ZooKeeper server, asks it about itself, and measures its latency and request size limit.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -11,9 +13,11 @@ use bequest_recovery::segment::ENTRY_BYTES_MAX;
 use bequest_recovery::unstable::accepts_request;
 use bequest_recovery::zookeeper::{four_letter_word_with, Fault, Security, FRAME_BYTES_MAX};
 use bytes::Bytes;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::facts::Facts;
+use super::names;
 use super::report::{not_allowed, Check, Finding};
 use crate::ops::admin::AdminError;
 use crate::ops::connection::Connection;
@@ -21,6 +25,8 @@ use crate::security::Credentials;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const DOWN: [ErrorKind; 3] = [ErrorKind::ConnectionRefused, ErrorKind::HostUnreachable, ErrorKind::NetworkUnreachable];
+/// How long a server may stay silent after another one has committed a transaction.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 const LATENCY_SAMPLES: usize = 11;
 /// The election timeout is at least four write latencies, so from here on it exceeds its default.
 const LATENCY_MAX: Duration = Duration::from_millis(40);
@@ -44,12 +50,28 @@ pub(super) struct Answers {
     pub(super) mntr: Facts,
     pub(super) envi: Facts,
     pub(super) config: Option<Facts>,
+    /// What this host resolves the names of those members to that another server lists by address.
+    pub(super) resolved: BTreeMap<String, Vec<IpAddr>>,
 }
 
 impl Answers {
     /// The server's role, such as `leader`.
     pub(super) fn mode(&self) -> Option<&str> {
         self.srvr.text("Mode").or(self.mntr.text("zk_server_state"))
+    }
+
+    /// How the server lists each member. Without `reconfig`, it has its own version of `/zookeeper/config` too.
+    pub(super) fn members(&self) -> BTreeMap<u64, &str> {
+        let listed = self.conf.servers();
+        match &self.config {
+            Some(config) if listed.is_empty() => config.servers(),
+            _ => listed,
+        }
+    }
+
+    /// Whether a quorum is a majority of weighted groups, and not one of the voters.
+    pub(super) fn has_quorum_groups(&self) -> bool {
+        self.conf.has_groups() || self.config.as_ref().is_some_and(Facts::has_groups)
     }
 
     /// Whether `mntr` was answered.
@@ -70,13 +92,28 @@ impl Answers {
     #[cfg(test)]
     pub(super) fn of(text: &str) -> Self {
         let [srvr, conf, mntr, envi, config] = [text; 5].map(Facts::parse);
-        Self { srvr, conf, mntr, envi, config: Some(config) }
+        Self { srvr, conf, mntr, envi, config: Some(config), resolved: BTreeMap::new() }
     }
+}
+
+/// Connects to each server in the address, and returns the results in that order.
+pub(super) async fn connect_all(address: &Address, credentials: &Credentials) -> Vec<Result<Reached, String>> {
+    let any_serves = &watch::Sender::new(false);
+    let overdue = || async {
+        drop(any_serves.subscribe().wait_for(|serves| *serves).await);
+        tokio::time::sleep(SILENCE_MAX).await;
+    };
+    let attempts = address.servers.iter().map(|server| async {
+        Reached::connect(address, server, credentials, overdue()).await.inspect(|_| _ = any_serves.send_replace(true))
+    });
+    let mut attempts = futures::future::join_all(attempts).await;
+    names::resolve(&mut Vec::from_iter(attempts.iter_mut().flatten().map(|reached| &mut reached.answers))).await;
+    attempts
 }
 
 impl Reached {
     /// Returns the cause if the server cannot be used, or has not responded at all when `overdue` completes.
-    pub(super) async fn connect(
+    async fn connect(
         address: &Address,
         server: &Server,
         credentials: &Credentials,
@@ -91,7 +128,7 @@ impl Reached {
         let ask = |command| ask(server, command, &security);
         let (srvr, conf, mntr, envi) = tokio::join!(ask("srvr"), ask("conf"), ask("mntr"), ask("envi"));
         let config = reached.get("/zookeeper/config").await.map(|data| Facts::parse(&String::from_utf8_lossy(&data)));
-        reached.answers = Answers { srvr, conf, mntr, envi, config };
+        reached.answers = Answers { srvr, conf, mntr, envi, config, resolved: BTreeMap::new() };
         Ok(reached)
     }
 

@@ -1,6 +1,6 @@
 //! Listen addresses and advertised addresses. Nothing here resolves a name.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 
 use bequest::config::ConfigError;
 use bequest::endpoint;
@@ -28,6 +28,20 @@ pub(crate) fn http_advertised(text: &str) -> Result<String, String> {
         return Err("expected host:port; write an IPv6 address in brackets and without a zone".to_owned());
     }
     Ok(address.to_owned())
+}
+
+/// Parses the name or the IP address of one host. The result has no brackets.
+pub(crate) fn host(text: &str) -> Result<String, String> {
+    let text = super::text(text)?;
+    let unbracketed = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(&text);
+    let (host, address) = match unbracketed.parse::<Ipv6Addr>() {
+        Ok(_) => (unbracketed, format!("[{unbracketed}]:1")),
+        Err(_) => (text.as_str(), format!("{text}:1")),
+    };
+    if text.contains('%') || endpoint::advertised("host", &address).is_err() {
+        return Err("expected the name or the IP address of one host, without a port".to_owned());
+    }
+    Ok(host.to_owned())
 }
 
 /// Removes the port's own `scheme`, and expands `:PORT` and `*:PORT` to the wildcard address.
@@ -70,6 +84,16 @@ mod tests {
             malformed.into_iter().chain([":8101", "0.0.0.0:8101", "[::]:8101", "224.0.0.1:80", "https://kv1:443"])
         {
             assert_eq!(http_advertised(bad).ok(), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_host_is_one_name_or_address() {
+        for (text, expected) in [("zoo2", "zoo2"), ("'10.0.0.2'\r", "10.0.0.2"), ("[::1]", "::1"), ("::1", "::1")] {
+            assert_eq!(host(text).as_deref(), Ok(expected));
+        }
+        for bad in ["", "2", "10.0.2", "010.0.0.2", "0.0.0.0", "::", "zoo2:2181", "zoo2,zoo3", "a b", "[zoo2]", "a@b"] {
+            assert_eq!(host(bad).ok(), None, "{bad}");
         }
     }
 

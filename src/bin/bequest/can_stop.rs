@@ -1,0 +1,127 @@
+//! `bequest can-stop`: checks that the cluster keeps serving without one host. Whatever it cannot see is an obstacle.
+
+mod group;
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure, Context, Result};
+use bequest::admin::Admin;
+use bequest::monitor::{inspect_all, Inspection};
+use bequest::security::ClientCredentials;
+use bequest::unstable::Ensemble;
+use futures::{stream, StreamExt};
+
+use crate::logging::print;
+use crate::nodes::Nodes;
+use crate::options::{CanStop, Part};
+use crate::placement::{hosts_of, Placement, Side};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const GROUPS_AT_ONCE: usize = 16;
+
+struct Verdict {
+    /// What would be stopped, so that the operator can see whether the host was understood.
+    parts: Vec<String>,
+    obstacles: Vec<String>,
+}
+
+pub(crate) async fn can_stop(options: CanStop) -> Result<ExitCode> {
+    let credentials = options.security.load()?;
+    // Waiting cannot correct the address.
+    drop(options.cluster.zk.parse::<bequest::config::Address>()?);
+    let host = &options.host;
+    let began = Instant::now();
+    let mut logged = Vec::new();
+    loop {
+        let verdict = Box::pin(judge(&options, &credentials)).await;
+        let Verdict { parts, obstacles } =
+            verdict.unwrap_or_else(|error| Verdict { parts: Vec::new(), obstacles: vec![format!("{error:#}")] });
+        if obstacles.is_empty() {
+            let parts = if parts.is_empty() { "it has no such part".to_owned() } else { parts.join(", ") };
+            print(&format!("{host} can be stopped: {parts}"));
+            return Ok(ExitCode::SUCCESS);
+        }
+        let time_left = options.wait.unwrap_or_default().saturating_sub(began.elapsed());
+        if time_left.is_zero() {
+            print(&format!("{host} cannot be stopped:\n  {}", obstacles.join("\n  ")));
+            return Ok(ExitCode::FAILURE);
+        }
+        for obstacle in obstacles.iter().filter(|obstacle| !logged.contains(*obstacle)) {
+            tracing::info!("waiting: {obstacle}");
+        }
+        logged = obstacles;
+        tokio::time::sleep(POLL_INTERVAL.min(time_left)).await;
+    }
+}
+
+async fn judge(CanStop { host, cluster, only, .. }: &CanStop, credentials: &ClientCredentials) -> Result<Verdict> {
+    let ensemble = Ensemble::ask(&cluster.zk).await?;
+    if let Some(outage) = ensemble.outage() {
+        bail!(outage);
+    }
+    let servers = ensemble.hosts();
+    let has_server = |placement: &Placement| servers.iter().any(|part| placement.side(part) == Side::OnHost);
+    let mut placement = Placement::resolve(host, &servers).await?;
+    let mut groups = Vec::new();
+    // Without a server on the host, only a node can show that the host belongs to the cluster.
+    if *only != Some(Part::Zookeeper) || !has_server(&placement) {
+        groups = read_groups(&cluster.zk, *only).await?;
+        let nodes = groups.iter().flat_map(|group| &group.members).map(hosts_of);
+        let parts = Vec::from_iter(servers.iter().cloned().chain(nodes));
+        placement = Placement::resolve(host, &parts).await?;
+        if parts.iter().all(|part| placement.side(part) != Side::OnHost) {
+            let known = Vec::from_iter(BTreeSet::from_iter(parts.into_iter().flatten())).join(", ");
+            bail!("no ZooKeeper server and no node of the cluster is on {host}; name one of its hosts: {known}");
+        }
+    }
+    let mut verdict = Verdict { parts: Vec::new(), obstacles: Vec::new() };
+    if *only != Some(Part::Node) {
+        verdict.parts.extend(has_server(&placement).then(|| "ZooKeeper".to_owned()));
+        verdict.obstacles = ensemble.obstacles(|part| placement.side(part) != Side::Elsewhere);
+    }
+    if *only != Some(Part::Zookeeper) {
+        judge_groups(&groups, &placement, credentials, &mut verdict).await;
+    }
+    Ok(verdict)
+}
+
+async fn read_groups(zk: &str, only: Option<Part>) -> Result<Vec<Inspection>> {
+    let found = inspect_all(&Admin::connect(zk).await?).await;
+    if only == Some(Part::Zookeeper) {
+        // These only help to recognise the host, which is refused otherwise.
+        return Ok(found.into_iter().flatten().filter_map(|(_, group)| group.ok()).collect());
+    }
+    let groups = found?;
+    ensure!(!groups.is_empty(), "the cluster has no groups; check the ZooKeeper path, or pass --only zookeeper");
+    groups.into_iter().map(|(name, group)| group.with_context(|| format!("cannot read group {name}"))).collect()
+}
+
+async fn judge_groups(
+    groups: &[Inspection],
+    placement: &Placement,
+    credentials: &ClientCredentials,
+    verdict: &mut Verdict,
+) {
+    let mut checks = Vec::new();
+    for found in groups {
+        let started = found.members.iter().filter(|member| member.addresses.is_some());
+        let stopping = started.filter(|member| placement.side(&hosts_of(member)) != Side::Elsewhere);
+        let stopping = Vec::from_iter(stopping.map(|member| member.node));
+        if stopping.is_empty() {
+            continue;
+        }
+        let name = &found.group.name;
+        for node in &stopping {
+            let role = if found.leader() == Some(*node) { " (its leader)" } else { "" };
+            verdict.parts.push(format!("node {node} of group {name}{role}"));
+        }
+        checks.push(async move {
+            let nodes = Nodes { group: name, credentials: credentials.clone() };
+            let obstacles = group::obstacles(&nodes, found, &stopping).await;
+            Vec::from_iter(obstacles.iter().map(|obstacle| format!("group {name}: {obstacle}")))
+        });
+    }
+    verdict.obstacles.extend(stream::iter(checks).buffered(GROUPS_AT_ONCE).concat().await);
+}

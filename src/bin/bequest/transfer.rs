@@ -1,0 +1,116 @@
+//! `bequest transfer`: moves the leadership of groups.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, Context, Result};
+use bequest::admin::{Admin, MemberInfo};
+use bequest::security::ClientCredentials;
+
+use crate::all_groups;
+use crate::drill::{self, leader_of};
+use crate::logging::print;
+use crate::nodes::Nodes;
+use crate::options::Transfer;
+use crate::output::Row;
+use crate::placement::{hosts_of, Placement, Side};
+
+/// A node that has just died holds the ballot until another takes over, so the command waits this long for a failover.
+const LEADER_WAIT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const REFUSED: &str = "transfer refused, nothing was changed";
+
+enum Outcome {
+    /// The leader, if there is one, is where it should be.
+    Unchanged(Option<u64>),
+    Moved(drill::Transfer),
+}
+
+/// Where the leadership should go.
+struct Goal {
+    to: Option<u64>,
+    from: Option<String>,
+    credentials: ClientCredentials,
+}
+
+pub(crate) async fn transfer(Transfer { place, all_groups, to, from, format, security }: Transfer) -> Result<()> {
+    let goal = Goal { to, from, credentials: security.load()? };
+    let admin = Admin::connect(&place.cluster.zk).await?;
+    if all_groups {
+        let report = async |group: &str| Ok(row(group, &goal.reach(&admin, group).await?));
+        return all_groups::run(&all_groups::names(&admin).await?, "finished", format.json, report).await;
+    }
+    let outcome = goal.reach(&admin, &place.group).await?;
+    print(&if format.json { row(&place.group, &outcome).json().to_string() } else { goal.describe(&outcome) });
+    Ok(())
+}
+
+impl Goal {
+    async fn reach(&self, admin: &Admin, group: &str) -> Result<Outcome> {
+        let nodes = Nodes { group, credentials: self.credentials.clone() };
+        let deadline = Instant::now() + LEADER_WAIT;
+        let (members, leaving) = loop {
+            let members = admin.members(group).await?;
+            let leaving = self.nodes_to_leave(&members).await?;
+            let leader = leader_of(&members).map(|leader| leader.node);
+            if self.from.is_some() && leader.is_none_or(|leader| !leaving.contains(&leader)) {
+                return Ok(Outcome::Unchanged(leader));
+            }
+            match nodes.ready_leader(&members).await.map(drop) {
+                Ok(()) => break (members, leaving),
+                Err(error) if Instant::now() >= deadline => return Err(error.context(REFUSED)),
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        };
+        let leader = leader_of(&members).expect("it is ready");
+        if self.to == Some(leader.node) {
+            return Ok(Outcome::Unchanged(self.to));
+        }
+        let mut targets = members.clone();
+        targets.retain(|member| !leaving.contains(&member.node));
+        if let Some(host) = self.from.as_ref().filter(|_| targets.is_empty()) {
+            bail!("{REFUSED}: every node of the group is on {host}; add a member on another host");
+        }
+        let target = nodes.ready_follower(&targets, self.to).await.context(REFUSED)?;
+        let moved = nodes.transfer(leader, target).await;
+        let failure = || format!("cannot transfer leadership from node {} to node {}", leader.node, target.node);
+        Ok(Outcome::Moved(moved.with_context(failure)?))
+    }
+
+    /// Returns the nodes that are, or may be, on the host of `--from`.
+    async fn nodes_to_leave(&self, members: &[MemberInfo]) -> Result<Vec<u64>> {
+        let Some(host) = &self.from else { return Ok(Vec::new()) };
+        let parts = Vec::from_iter(members.iter().map(hosts_of));
+        let placement = Placement::resolve(host, &parts).await?;
+        let placed = members.iter().zip(&parts);
+        let leaving = placed.filter(|(_, part)| !part.is_empty() && placement.side(part) != Side::Elsewhere);
+        Ok(leaving.map(|(member, _)| member.node).collect())
+    }
+
+    fn describe(&self, outcome: &Outcome) -> String {
+        match (outcome, &self.from) {
+            (Outcome::Moved(drill::Transfer { from, to, downtime_us, .. }), _) => {
+                let downtime = Duration::from_micros(*downtime_us);
+                format!("node {to} leads in place of node {from}; downtime {downtime:.1?}")
+            }
+            (Outcome::Unchanged(Some(node)), Some(host)) => {
+                format!("node {node} leads, and is not on {host}; nothing changed")
+            }
+            (Outcome::Unchanged(Some(node)), None) => format!("node {node} leads already; nothing changed"),
+            (Outcome::Unchanged(None), _) => "no node leads; nothing changed".to_owned(),
+        }
+    }
+}
+
+fn row(group: &str, outcome: &Outcome) -> Row {
+    let (leader, moved) = match outcome {
+        Outcome::Unchanged(leader) => (*leader, None),
+        Outcome::Moved(moved) => (Some(moved.to), Some(moved)),
+    };
+    Row(vec![
+        ("name", group.into()),
+        ("changed", moved.is_some().into()),
+        ("leader", leader.into()),
+        ("previous", moved.map(|moved| moved.from).into()),
+        ("downtime_us", moved.map(|moved| moved.downtime_us).into()),
+    ])
+}
