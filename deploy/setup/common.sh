@@ -5,6 +5,10 @@ say() {
     printf '%s\n' "$*"
 }
 
+warn() {
+    say "bequest-setup: warning: $*" >&2
+}
+
 fail() {
     say "bequest-setup: $*" >&2
     exit 1

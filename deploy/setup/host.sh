@@ -7,7 +7,7 @@ check_system() {
     [[ -d /run/systemd/system ]] || fail "systemd is not running; see \"Other systems\" in $guide"
     [[ -f $deploy/zoo.cfg ]] || fail "cannot find $deploy; run the bequest-setup that the package has installed"
     for name in ${has_group:+bequest} ${has_gateway:+bequest-gateway}; do
-        [[ $(property "$name" LoadState) == loaded ]] ||
+        [[ $is_upgrade || $(property "$name" LoadState) == loaded ]] ||
             fail "systemd cannot load $name.service; install it as docs/guides/operations.md#installing shows"
     done
     # An unmounted disk looks like an empty one.

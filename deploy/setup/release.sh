@@ -1,16 +1,24 @@
 # shellcheck shell=bash
 # Verifies, unpacks and copies a release of ZooKeeper.
 
-# Leaves the directory of the release in $source.
+# Chooses the release for an installation: the one that is installed, or else the given one.
 check_zookeeper() {
-    local given=$source version jars
     [[ ! $source || -e $source ]] || fail "--zookeeper ${source@Q} does not exist; download it as $guide shows"
     if [[ -e $home ]]; then
-        [[ ! $source ]] || say "keeping $home, and not using $source"
-        given=$home source=$home
+        [[ ! $source ]] || say "keeping $home, and not using $source; --upgrade-zookeeper replaces it"
+        source=$home
     elif [[ ! $source ]]; then
         fail "$home does not exist; pass Apache's binary archive with --zookeeper"
-    elif [[ ! -d $source ]]; then
+    fi
+    open_release
+    check_java
+    say "host $number of 3: ${hosts[number]} at ${addresses[number]}, with ZooKeeper $version"
+}
+
+# Leaves the directory of the release in $source, and its number in $version.
+open_release() {
+    local given=$source
+    if [[ ! -d $source ]]; then
         # Nobody else can replace the copy after its check.
         cat -- "$source" >"$work/archive"
         check_checksum
@@ -20,22 +28,32 @@ check_zookeeper() {
         source=$work/release
     fi
     source="$(realpath -- "$source")"
-    jars=("$source"/lib/zookeeper-[0-9]*.jar)
-    [[ ${#jars[@]} == 1 && -f ${jars[0]} ]] ||
+    version="$(version_in "$source")" ||
         fail "${given@Q} needs exactly one lib/zookeeper-VERSION.jar; use the archive whose name ends in -bin.tar.gz"
-    version="$(basename "${jars[0]}" .jar)" version=${version#zookeeper-}
     [[ $version =~ ^3\.9\.([4-9]|[1-9][0-9]+)$ ]] ||
         fail "${given@Q} is ZooKeeper $version; use 3.9.4 or a later 3.9. See docs/reference/zookeeper.md#version"
-    check_java
-    say "host $number of 3: ${hosts[number]} at ${addresses[number]}, with ZooKeeper $version"
+}
+
+# version_in DIRECTORY
+version_in() {
+    local jars=("$1"/lib/zookeeper-[0-9]*.jar) name
+    [[ ${#jars[@]} == 1 && -f ${jars[0]} ]] || return 1
+    name="$(basename "${jars[0]}" .jar)"
+    say "${name#zookeeper-}"
+}
+
+# is_older VERSION VERSION
+is_older() {
+    ! printf '%s\n' "$2" "$1" | sort --version-sort --check=quiet
 }
 
 # Compares the copy of the archive with Apache's checksum, before any of its code runs as root.
 check_checksum() {
     local file=$source.sha512 found published
     if [[ ! -e $file && ! -L $file ]]; then
-        say "bequest-setup: warning: ${source@Q} is not verified, because ${file@Q} does not exist; download both as" \
-            "$guide shows" >&2
+        [[ ! $is_upgrade ]] || fail "cannot verify ${source@Q}, because ${file@Q} does not exist; download both as" \
+            "$maintenance shows, or pass a directory that you trust"
+        warn "${source@Q} is not verified, because ${file@Q} does not exist; download both as $guide shows"
         return
     fi
     found="$(sha512sum <"$work/archive")" found=${found%% *}
@@ -43,13 +61,6 @@ check_checksum() {
     [[ ${published,,} == *"$found"* ]] ||
         fail "${source@Q} has the SHA-512 $found, which is not the one in ${file@Q}; download both again"
     say "verified the SHA-512 of $source"
-}
-
-check_java() {
-    local output remedy="install Java 11 or later with its compiler module, such as Debian's default-jre-headless"
-    [[ -x /usr/bin/java ]] || fail "/usr/bin/java does not exist; $remedy"
-    output="$(env -C "$source" /usr/bin/java -cp 'lib/*' "$deploy/FastFailover.java" --check 2>&1)" ||
-        fail "/usr/bin/java cannot run ZooKeeper's launcher; $remedy. It printed: $output"
 }
 
 copy_release() {

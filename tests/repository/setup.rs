@@ -1,5 +1,7 @@
 //! The decisions of `bequest-setup`, with mocks for the network. `scripts/checks/systemd` runs it on hosts.
 
+mod upgrade;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -36,6 +38,10 @@ fn bad_options_are_usage_errors_that_name_the_remedy() {
         ("--hosts a,b,c --api etdc", "unknown API 'etdc'"),
         ("--hosts a,b,c --wait 08", "bad --wait '08'"),
         ("--hosts a,b,c --no-group --api kv", "--no-group excludes"),
+        ("--upgrade-zookeeper", "--upgrade-zookeeper needs a value"),
+        ("--upgrade-zookeeper=", "--upgrade-zookeeper needs a value"),
+        ("--upgrade-zookeeper a --zookeeper b", "--upgrade-zookeeper excludes --zookeeper"),
+        ("--new --upgrade-zookeeper a", "--upgrade-zookeeper excludes --new"),
     ] {
         let (status, output) = parse(&line.split(' ').collect::<Vec<_>>());
         assert!(status == 2 && output.contains(message), "{line}: {output}");
@@ -160,6 +166,7 @@ fn an_archive_that_differs_from_its_checksum_is_neither_unpacked_nor_run() {
         ("sha512sum z.tgz >z.tgz.sha512", 0, "verified"),
         ("sha512sum <z.tgz | tr a-f A-F | fold -w 40 | sed 's/$/\\r/' >z.tgz.sha512", 0, "verified"),
         (":", 0, "warning: 'z.tgz' is not verified"),
+        ("is_upgrade=yes", 1, "cannot verify 'z.tgz'"),
         ("sha512sum z.tgz >z.tgz.sha512; echo >>z.tgz", 1, "download both again"),
         ("sha256sum z.tgz >z.tgz.sha512", 1, "download both again"),
         ("touch z.tgz.sha512", 1, "download both again"),

@@ -1,6 +1,7 @@
 //! ZooKeeper survives a group when it is sized and configured as documented.
 
 mod heap;
+mod launcher_check;
 mod snapshots;
 mod timeouts;
 mod zoo_cfg;
