@@ -31,20 +31,22 @@ jobs:
       # For the prebuilt RocksDB and the linters.
       - uses: mamba-org/setup-micromamba@v3
       - run: rustup component add clippy rustfmt
-      # Debian 12 has only 3.8.0, which is not fit for production.
+      # Debian 12 has only 3.8.0, which is not fit for production. scripts/checks/systemd upgrades from the older release.
       - name: Install ZooKeeper
         shell: bash
-        env:
-          URL: https://archive.apache.org/dist/zookeeper/zookeeper-3.9.5/apache-zookeeper-3.9.5-bin.tar.gz
         run: |
           cd "$RUNNER_TEMP"
-          curl -fsSL --retry 5 -o zookeeper.tar.gz "$URL"
-          curl -fsSL --retry 5 -o zookeeper.sha512 "$URL.sha512"
-          sum="$(grep -Eiom1 '[0-9a-f]{128}' zookeeper.sha512)"
-          sha512sum --check --strict <<<"$sum  zookeeper.tar.gz"
-          mkdir zookeeper
-          tar -xf zookeeper.tar.gz -C zookeeper --strip-components 1
-          echo "ZOOKEEPER_HOME=$PWD/zookeeper" >>"$GITHUB_ENV"
+          for pair in ZOOKEEPER_HOME=3.9.6 ZOOKEEPER_OLD_HOME=3.9.5; do
+            name="zookeeper-${pair#*=}"
+            url="https://archive.apache.org/dist/zookeeper/$name/apache-$name-bin.tar.gz"
+            curl -fsSL --retry 5 -o zookeeper.tar.gz "$url"
+            curl -fsSL --retry 5 -o zookeeper.sha512 "$url.sha512"
+            sum="$(grep -Eiom1 '[0-9a-f]{128}' zookeeper.sha512)"
+            sha512sum --check --strict <<<"$sum  zookeeper.tar.gz"
+            mkdir "$name"
+            tar -xf zookeeper.tar.gz -C "$name" --strip-components 1
+            echo "${pair%=*}=$PWD/$name" >>"$GITHUB_ENV"
+          done
       - if: github.event_name != 'schedule'
         run: .ci/run
       - if: github.event_name == 'schedule'
