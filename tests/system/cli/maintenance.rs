@@ -25,7 +25,6 @@ pub(crate) fn move_to_own_hosts(nodes: &mut [Member; 2]) {
     for (node, host) in nodes.iter_mut().zip(HOSTS) {
         node.set_http(address_on(host));
         node.listen = address_on(host);
-        node.options.extend(PATIENT.map(str::to_owned));
     }
 }
 
@@ -33,6 +32,7 @@ pub(crate) fn move_to_own_hosts(nodes: &mut [Member; 2]) {
 async fn two_hosts() -> ProcessCluster {
     let mut cluster = ProcessCluster::prepare(&[]).await;
     move_to_own_hosts(&mut cluster.nodes);
+    cluster.add_options(&PATIENT);
     cluster.start_nodes().await;
     cluster
 }

@@ -71,7 +71,9 @@ impl Ensemble {
         let needed = voters / 2 + 1;
         if left.len() < needed {
             let left = left.len();
-            obstacles.push(format!("ZooKeeper would lose its quorum: voters={voters} needed={needed} left={left}"));
+            let remedy = if others.len() < needed { "; too few voters are known to be on other hosts" } else { "" };
+            obstacles
+                .push(format!("ZooKeeper would lose its quorum: voters={voters} needed={needed} left={left}{remedy}"));
         }
         obstacles.extend(self.lag(&left));
         let risks = peers::among(&left, &others.keys().map(|id| **id).collect());

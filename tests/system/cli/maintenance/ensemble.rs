@@ -2,7 +2,7 @@
 
 use bequest_harness::{Ensemble, ZooKeeperServer};
 
-use super::{can_stop, move_to_own_hosts};
+use super::{can_stop, move_to_own_hosts, PATIENT};
 use crate::support::processes::{settled, Member};
 use crate::support::program::{check, init};
 
@@ -21,7 +21,10 @@ async fn a_zookeeper_server_can_stop_only_while_the_others_serve() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes = [1, 2].map(|id| Member::new(id, zk, dir.path()));
     move_to_own_hosts(&mut nodes);
-    nodes.iter_mut().for_each(Member::start);
+    for node in &mut nodes {
+        node.options = PATIENT.map(str::to_owned).to_vec();
+        node.start();
+    }
     settled(&nodes).await;
     check(can_stop(zk, "127.0.0.1 --wait 50s"), 0, "can be stopped: ZooKeeper").await;
     check(can_stop(zk, "127.0.0.2 --wait 50s"), 0, "can be stopped: ZooKeeper, node 1 of group kv").await;

@@ -304,7 +304,10 @@ async fn each_server_of_an_ensemble_is_examined_on_its_own() {
     let findings = Findings::of(zk, 0).await;
     findings.has("ok", "ensemble", &["3 voting"]).has("ok", "acl", &[]);
     findings.has(if versions[0] == versions[1] { "ok" } else { "warning" }, "mixed_versions", &[]);
-    for name in &names {
+    for (name, version) in names.iter().zip(&versions) {
+        if ["3.8.0", "3.9.5", "3.9.6"].contains(&version.as_str()) {
+            findings.has("warning", "version", &[name, "CVE-2026-100300", "upgrade ZooKeeper to 3.9.7"]);
+        }
         findings.has("ok", "rebirth", &[name]).has("warning", "heap", &[name, "-Xmx5602m"]).has(
             "ok",
             "settings",

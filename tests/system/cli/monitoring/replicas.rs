@@ -293,6 +293,7 @@ async fn a_divergence_is_shown_with_its_index_until_the_wrong_replica_is_rebuilt
     assert!(page.contains(&format!("first at index {index}.")) && page.contains("bequest rebuild"), "{page}");
     output_until(zk, "status", |output| output.contains(&format!("diverged: first index={index};"))).await;
     assert!(check(command(zk, "doctor"), 1, &format!("first index={index}\n")).await.contains("bequest rebuild"));
+    check(command(zk, "can-stop 127.0.0.1 --only node"), 1, &format!("have diverged: first index={index};")).await;
 
     let body = &format!(r#"{{"group":"kv","node":{id}}}"#)[..];
     for (node, headers, body, status, reason) in [
