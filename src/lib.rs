@@ -208,6 +208,7 @@ pub mod unstable {
     pub use crate::ops::monitor::{doctor::quorum::Ensemble, drill::transfer_obstacle};
     #[cfg(feature = "http")]
     pub use crate::port::follow_leadership;
+    pub use crate::replica::link_setup::LinkProgress;
     pub use crate::replica::report_custody::{FiledReport, ReportCustody};
     pub use crate::replica::safeguard::Safeguard;
     pub use crate::replica::status::service::{BalancerCheck, Service};

@@ -159,6 +159,7 @@ mod chosen {
         StoreHidesRollback: "the history in the store is not compared with the local log",
         RestoringHolderIsAwaited: "a replica with the whole state waits for a candidate that is still copying it",
         FirstRefusalIsDeath: "a starting node takes a refused connection for proof that the leader is dead",
+        LinkSetupIsNotAwaited: "a follower replaces a distant leader while its link to that leader is being set up",
         ReturnedLeaderIsMissing: "a follower that slept through an election of ZooKeeper ignores that the leader has reconnected",
         InstallingIsNoProgress: "a candidate counts as stuck while its state machine installs a snapshot",
         ReportedStateOvertakes: "a reported replica takes the ballot from a sound candidate that is still copying",

@@ -6,7 +6,7 @@
 //! - ZooKeeper yields one outcome per request, one event per watch and a few per session. The core bounds its requests.
 //! - The disk and state machines yield one response per effect. The core bounds entries and snapshot chunks in flight.
 //! - Snapshot stores yield one reply per request. The core bounds the packs in flight.
-//! - Links yield two events per handshake, and there is one link per peer.
+//! - Links yield a few events per attempt to connect, which backs off, and there is one link per peer.
 //!
 //! The event loop handles these events before client calls, so load does not make a leader look dead.
 
@@ -18,6 +18,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::error::{GroupError, NodeError};
 use crate::replica::event::{Event, GroupNumber, MachineEvent, NodeId};
 use crate::replica::input::MachineReport;
+use crate::replica::link_setup::LinkProgress;
 
 /// A report to the event loop.
 pub(crate) enum Input {
@@ -25,6 +26,8 @@ pub(crate) enum Input {
     Event(Event),
     /// A peer's message. The link's permit is released once the core has processed it.
     Message { peer: NodeId, message: bytes::Bytes, permit: OwnedSemaphorePermit },
+    /// A step towards a link.
+    LinkProgress(NodeId, LinkProgress),
     /// The typed cause of a state machine failure. The core receives only its text.
     MachineFailed(GroupNumber, GroupError),
     /// A state machine has applied the first entry of a term that this node led.

@@ -8,6 +8,7 @@ use bequest_recovery::store;
 use bytes::Bytes;
 
 use super::event::{Event, GroupNumber, NodeId, Token};
+use super::link_setup::LinkProgress;
 pub use crate::state_machine::digest::Digests;
 
 /// The longest interval between two ticks of the group time while the state machine has a deadline.
@@ -38,6 +39,9 @@ pub enum Input {
     Release(GroupNumber),
     /// Forgets the peers that have no link and are members of no hosted group, and outdated reports. It visits every group.
     ForgetPeers,
+    /// A step towards a link to this peer. A leader whose link is being set up gets more time to answer a challenge.
+    #[doc(hidden)]
+    LinkProgress(NodeId, LinkProgress),
 }
 
 /// What the core needs to know of a state machine in order to raise versions and compare replicas.

@@ -108,6 +108,7 @@ pub mod event;
 pub(crate) mod fuzzing;
 mod group;
 pub mod input;
+pub(crate) mod link_setup;
 mod liveness;
 mod message;
 mod node;

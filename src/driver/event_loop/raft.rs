@@ -273,6 +273,7 @@ impl EventLoop<'_> {
                 self.permits.push(permit);
                 self.push(Event::Link(peer, LinkEvent::Message(message)));
             }
+            Input::LinkProgress(peer, progress) => self.inputs.push(CoreInput::LinkProgress(peer, progress)),
             Input::MachineFailed(group, error) => self.groups.machine_failed(group, error),
             Input::CaughtUp { group, term, first_index } => self.groups.caught_up(group, term, first_index),
             Input::Deadline(group, remaining) => {

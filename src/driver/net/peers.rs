@@ -8,6 +8,8 @@
 //! show that the process is dead while the link still seems alive. The link is then closed, and the core receives the
 //! same event. It also receives one if the peer's address refuses connections before their first link.
 //!
+//! The core also learns how far an attempt to connect has got, so that it can wait for a distant leader's link.
+//!
 //! Each peer's events are delivered in order: up, messages, down. All are sent under the table's lock, so no message
 //! can follow the end of its link.
 
@@ -33,6 +35,7 @@ use super::reconnect::{connect, was_reset, CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD
 use super::stream::Stream;
 use crate::driver::inbox::{Inbox, Input};
 use crate::replica::event::{Event, Incarnation, LinkEvent, NodeId};
+use crate::replica::link_setup::LinkProgress;
 use crate::wire::frame::{FrameError, FRAME_BYTES_MAX};
 use crate::wire::handshake::{HandshakeError, Hello, Identity, Lifeline, ONLY_HIGHER_DIALS};
 
@@ -165,7 +168,7 @@ impl Peers {
     pub(crate) fn probe(&self, address: String) {
         let peers = self.clone();
         self.shared.runtime.spawn(async move {
-            let nonce = peers.ask(&address, None).await.ok();
+            let nonce = peers.ask(&address, None, || ()).await.ok();
             peers.shared.inbox.event(Event::Probed { nonce });
         });
     }
@@ -173,14 +176,28 @@ impl Peers {
     /// Asks the process at the address for its nonce.
     ///
     /// Probes never use TLS, so that a duplicate process is found whatever its certificate. The nonce is no secret.
-    async fn ask(&self, address: &str, linked_ip: Option<IpAddr>) -> Result<u64, HandshakeError> {
+    async fn ask(
+        &self,
+        address: &str,
+        linked_ip: Option<IpAddr>,
+        on_accepted: impl FnOnce(),
+    ) -> Result<u64, HandshakeError> {
         let found = look_up(address).await?;
         let asked = async {
             let mut stream = connect(found, linked_ip).await.map_err(FrameError::Ended)?;
+            on_accepted();
             greet(&mut stream, &Hello::probe(self.shared.me, self.shared.nonce)).await
         };
         let welcome = timeout(PROBE_LIMIT, asked).await.map_err(|_| HandshakeError::Deadline)??;
         Ok(welcome.nonce())
+    }
+
+    /// Finds out whether a process runs at the address of a peer with a higher ID, which would then dial this node.
+    async fn ask_peer(&self, peer: NodeId, target: &DialTarget) -> Result<(), HandshakeError> {
+        let on_accepted = || self.report_progress(peer, LinkProgress::Accepted);
+        let asked = self.ask(&target.address, self.linked_ip(peer), on_accepted).await;
+        self.report_progress(peer, if asked.is_ok() { LinkProgress::Answered } else { LinkProgress::Failed });
+        asked.map(drop)
     }
 
     async fn keep_dialling(self, peer: NodeId, mut targets: watch::Receiver<Option<DialTarget>>) {
@@ -218,6 +235,7 @@ impl Peers {
                     }
                 }
                 Err(error) => {
+                    self.report_progress(peer, LinkProgress::Failed);
                     if is_refused(&error) && !is_lower {
                         self.table().get_mut(&peer).into_iter().for_each(|entry| self.report_refused(peer, entry));
                     }
@@ -260,6 +278,7 @@ impl Peers {
         }
         let connecting = timeout(CONNECT_LIMIT, connect(found, self.linked_ip(peer)));
         let stream = connecting.await.map_err(|_| HandshakeError::Deadline)?.map_err(FrameError::Ended)?;
+        self.report_progress(peer, LinkProgress::Accepted);
         stream.set_nodelay(true).map_err(FrameError::Ended)?;
         let hello = Hello::link(self.shared.me, self.shared.nonce, identity, peer).with_lifeline(self.shared.lifeline);
         let greeted = timeout(HANDSHAKE_LIMIT, Stream::greet(stream, self.shared.tls.as_ref(), peer, &hello));
@@ -353,7 +372,7 @@ impl Peers {
         if !self.table().get(&peer).is_some_and(is_new) {
             return;
         }
-        if self.ask(&target.address, None).await.is_err_and(|error| is_refused(&error)) {
+        if self.ask_peer(peer, &target).await.is_err_and(|error| is_refused(&error)) {
             if let Some(entry) = self.table().get_mut(&peer).filter(|entry| is_new(entry)) {
                 self.report_refused(peer, entry);
             }
@@ -366,7 +385,7 @@ impl Peers {
         let mut pause = BACK_OFF.min;
         let mut fast_retries = FAST_RETRIES_MAX;
         while began.elapsed() < SUSPICION_LIMIT {
-            match self.ask(&target.address, self.linked_ip(peer)).await {
+            match self.ask_peer(peer, &target).await {
                 Err(error) if is_refused(&error) => {
                     let mut table = self.table();
                     let Some(entry) = table.get_mut(&peer) else { return };
@@ -376,7 +395,7 @@ impl Peers {
                     }
                     return;
                 }
-                Ok(_) => return,
+                Ok(()) => return,
                 Err(error) if fast_retries > 0 && is_reset(&error) => {
                     fast_retries -= 1;
                     continue;
@@ -409,6 +428,10 @@ impl Peers {
 
     fn report(&self, peer: NodeId, event: LinkEvent) {
         self.shared.inbox.event(Event::Link(peer, event));
+    }
+
+    fn report_progress(&self, peer: NodeId, progress: LinkProgress) {
+        self.shared.inbox.put(Input::LinkProgress(peer, progress));
     }
 
     fn table(&self) -> MutexGuard<'_, HashMap<NodeId, Peer>> {

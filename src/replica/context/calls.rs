@@ -67,6 +67,8 @@ pub(crate) enum ChallengeCall {
     Read(NodeId),
     /// Reads the peer's answer after the timeout.
     LastLook { peer: NodeId, nonce: u64 },
+    /// Checks that a peer still has a session, before its link is waited for.
+    Live(NodeId),
     /// A transaction without effect, which waits for ZooKeeper's disk as the answer does.
     Probe,
     /// Deletes a former peer's challenge and its answer.

@@ -14,6 +14,7 @@ use super::sizes::Sizes;
 use super::store::StoreSettings;
 use super::unjoined::Unjoined;
 use crate::replica::event::{Config, GroupNumber, Incarnation, NodeId, Now};
+use crate::replica::link_setup::LinkSetup;
 
 /// The time that each of the node's groups adds to the poll interval.
 const POLL_EACH: Duration = Duration::from_millis(20);
@@ -47,6 +48,7 @@ pub(crate) struct Peer {
     /// Whether a refused connection counts as evidence of a crash. It does so once per completed handshake.
     pub(crate) armed: bool,
     pub(crate) first_contact: FirstContact,
+    pub(crate) setup: LinkSetup,
     /// The last epoch in which it has connected to ZooKeeper, as read on this node's current connection.
     pub(crate) epoch: Option<u32>,
     /// The addresses in its registration.
@@ -65,6 +67,7 @@ impl Peer {
         if newer {
             self.known = Some(incarnation);
             self.echo = Echo::default();
+            self.setup = LinkSetup::default();
             // The refusals were for the former process.
             if self.first_contact == FirstContact::Refused {
                 self.first_contact = FirstContact::Pending;
@@ -211,6 +214,14 @@ impl Facts {
     /// Whether the peer's host has refused connections, and this process has never had a link to it.
     pub(crate) fn has_only_refused(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.first_contact == FirstContact::Refused)
+    }
+
+    /// Until when to wait for a link to the peer that is being set up.
+    pub(crate) fn link_awaited_until(&self, now: Now, peer: NodeId) -> Option<Now> {
+        if planted!(LinkSetupIsNotAwaited) {
+            return None;
+        }
+        self.peers.get(&peer)?.setup.awaited_until(now)
     }
 
     pub(crate) fn heartbeat_interval(&self, config: &Config) -> Duration {

@@ -15,6 +15,7 @@ use super::replicas::Replicas;
 use crate::replica::context::{Environment, FirstContact};
 use crate::replica::event::{Effect, Incarnation, LinkEvent, NodeId};
 use crate::replica::group::{HolderNews, Replica};
+use crate::replica::link_setup::LinkSetup;
 use crate::replica::message::{Body, Envelope, Forward, GroupVersion, Heartbeat};
 
 /// Dials a peer if its registration shows a new incarnation.
@@ -55,6 +56,7 @@ pub(super) fn event(
         }
         LinkEvent::Refused => {
             state.link = None;
+            state.setup.give_up();
             if state.first_contact == FirstContact::Pending {
                 state.first_contact = FirstContact::Refused;
                 return replicas.each(env, Replica::check_leader);
@@ -109,6 +111,7 @@ fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarna
     state.echo.relinked(env.facts.heartbeat_number);
     state.armed = true;
     state.first_contact = FirstContact::Linked;
+    state.setup.linked(env.now);
     state.features = Default::default();
     state.unjoined = Default::default();
     env.facts.fast.relinked(peer);
@@ -134,6 +137,7 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
             replicas.with_uuid(env, &group, |replica, cx| replica.forward_message(cx, peer, body));
         }
         Some(Body::Heartbeat(beat)) => {
+            state.setup = LinkSetup::default();
             state.fast_timeout = beat.fast_timeout_micros.map(Duration::from_micros);
             state.echo.receive(env.facts.heartbeat_number, beat.number, beat.echo);
             state.jitter.beat(env.now, interval, env.config.election_timeout);

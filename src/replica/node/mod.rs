@@ -93,6 +93,11 @@ impl Core {
                 }
                 Input::Release(group) => self.replicas.release(group),
                 Input::ForgetPeers => forgets_peers = true,
+                Input::LinkProgress(peer, progress) => {
+                    if let Some(peer) = self.env.facts.peers.get_mut(&peer) {
+                        peer.setup.progressed(now, progress);
+                    }
+                }
                 Input::Store { id, reply } => {
                     if let Some(owner) = self.env.calls.store.answered(id) {
                         self.replicas
@@ -290,6 +295,11 @@ impl Core {
             Owner::Challenge(ChallengeCall::Epoch(node)) => {
                 if let Some(peer) = env.facts.peers.get_mut(&node) {
                     peer.epoch = epoch_of_mark(&outcome);
+                }
+            }
+            Owner::Challenge(ChallengeCall::Live(node)) => {
+                if let (Some(peer), Outcome::Ok(Reply::Stat(None))) = (env.facts.peers.get_mut(&node), outcome) {
+                    peer.setup.give_up();
                 }
             }
             Owner::Challenge(call) => {

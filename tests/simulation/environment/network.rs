@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bequest::replica::event::{Event, Incarnation, LinkEvent, NodeId};
+use bequest::unstable::LinkProgress;
 use bytes::Bytes;
 use rand::Rng;
 
@@ -51,6 +52,8 @@ pub struct Network {
     pub without_features: BTreeSet<u64>,
     /// Every message is lost, while the links stay up.
     pub loses_everything: bool,
+    /// The time that each direction between two nodes takes, beyond the mix's latency.
+    pub distance: Micros,
 }
 
 /// One process's ends of its links.
@@ -150,10 +153,22 @@ impl World {
                 !process.paused && process.incarnation.is_some_and(|incarnation| incarnation >= order.incarnation)
             })
         });
+        let round_trip = 2 * self.network.distance;
+        // The kernel accepts connections for a paused process.
+        let is_paused = there.and_then(|there| self.processes.get(&there)).is_some_and(|process| process.paused);
+        if is_paused && to.is_none() && back.is_none() && !self.mix.is_legacy {
+            self.after(1 + round_trip, SimEvent::LinkProgress(pid, peer, LinkProgress::Accepted));
+        }
         if let Some(there) = handshake {
+            if round_trip > 0 {
+                // One node dials, and the other probes.
+                self.after(round_trip, SimEvent::LinkProgress(pid, peer, LinkProgress::Accepted));
+                self.after(round_trip, SimEvent::LinkProgress(there, NodeId(node), LinkProgress::Accepted));
+            }
             let link = self.next_serial();
-            let first = self.draw_link_latency(pid, peer);
-            let second = self.draw_link_latency(there, NodeId(node));
+            // TCP, TLS and the hello take a round trip each.
+            let first = 3 * round_trip + self.draw_link_latency(pid, peer);
+            let second = 3 * round_trip + self.draw_link_latency(there, NodeId(node));
             self.note(("link", pid.0, there.0), || format!("{pid:?} ({own:?}) links to {there:?}"));
             let end = LinkEnd { link, peer: there, arrive_at: 0 };
             self.replace_end(pid, peer, end);
@@ -227,7 +242,7 @@ impl World {
         }
         let Some(mut rng) = self.rng_of(pid, Component::Link(peer.0)) else { return };
         self.counts.one("message");
-        let delay = self.draw_latency(&mut rng, self.mix.network);
+        let delay = self.network.distance + self.draw_latency(&mut rng, self.mix.network);
         let dropped = self.draw_hit(pid, &mut rng, FaultHit::MessageDropped, self.mix.dropped);
         let reordered = self.draw_hit(pid, &mut rng, FaultHit::MessageLate, self.mix.reordered);
         let duplicated = self.draw_hit(pid, &mut rng, FaultHit::MessageTwice, self.mix.duplicated);

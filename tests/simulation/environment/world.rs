@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use bequest::replica::event::{Event, GroupNumber, NodeId, Token};
-use bequest::replica::input::GroupInput;
+use bequest::replica::input::{GroupInput, Input};
+use bequest::unstable::LinkProgress;
 use bequest_recovery::keeper::{Request, RequestId};
 use bequest_recovery::model::{Delivery, SessionId, ZooModel};
 use bequest_recovery::store;
@@ -109,6 +110,8 @@ pub enum SimEvent {
     Dial(Pid, NodeId, u64),
     /// A handshake completes on one side.
     LinkUp(Pid, NodeId, u64),
+    /// A process learns how far its attempt to connect has got.
+    LinkProgress(Pid, NodeId, LinkProgress),
     /// One side notices that its link has ended.
     LinkDown(Pid, NodeId, u64),
     /// A message arrives.
@@ -362,6 +365,7 @@ impl World {
             SimEvent::Advance(server) => self.advance(server),
             SimEvent::Late => self.serve_late(),
             SimEvent::Dial(pid, peer, serial) => self.dial(pid, peer, serial),
+            SimEvent::LinkProgress(pid, peer, progress) => self.enqueue(pid, Input::LinkProgress(peer, progress)),
             SimEvent::LinkUp(pid, peer, link) => self.link_up(pid, peer, link),
             SimEvent::LinkDown(pid, peer, link) => self.link_down(pid, peer, link),
             SimEvent::Message { to, from, link, bytes } => self.message(to, from, link, bytes),

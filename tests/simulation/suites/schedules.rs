@@ -115,6 +115,8 @@ schedules! {
     elections::fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link,
     elections::an_outage_with_a_silent_link_replaces_only_a_dead_leader,
     elections::a_node_that_returns_alone_waits_for_one_probe_only,
+    elections::a_link_that_is_being_set_up_deposes_no_distant_leader,
+    elections::a_starting_node_replaces_a_silent_or_frozen_leader_in_bounded_time,
     elections::a_node_that_restarts_behind_a_rejecting_firewall_deposes_no_leader,
     elections::a_leader_that_is_lost_with_zookeepers_is_replaced_without_a_probe,
     elections::a_leader_that_never_dates_its_connections_is_probed_after_an_election,

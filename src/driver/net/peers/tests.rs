@@ -61,9 +61,18 @@ impl Linked {
         self.peers.dial(NodeId(peer), Incarnation(incarnation), to.address.to_string());
     }
 
-    /// A summary of the next event, or `None` if none arrives within `wait`.
+    /// The next input, which must be a step towards a link.
+    fn next_progress(&self) -> LinkProgress {
+        let Some(Input::LinkProgress(_, progress)) = self.inputs.recv_timeout(LIMIT) else { panic!("no progress") };
+        progress
+    }
+
+    /// A summary of the next event other than progress, or `None` if none arrives within `wait`.
     fn next_within(&self, wait: Duration) -> Option<String> {
-        match self.inputs.recv_timeout(wait)? {
+        let deadline = Instant::now() + wait;
+        let mut inputs =
+            std::iter::from_fn(|| self.inputs.recv_timeout(deadline.saturating_duration_since(Instant::now())));
+        match inputs.find(|input| !matches!(input, Input::LinkProgress(..)))? {
             Input::Event(Event::Link(peer, LinkEvent::Up { incarnation })) => {
                 Some(format!("{} up {}", peer.0, incarnation.0))
             }
@@ -229,6 +238,25 @@ fn one_reachable_node_suffices_for_a_link_that_stays_when_the_other_becomes_reac
         hidden.die();
         assert_eq!((other.next(), other.next()), (format!("{hidden_id} down"), format!("{hidden_id} refused")));
     }
+}
+
+#[test]
+fn either_id_reports_an_accepted_connection_before_any_answer_and_then_its_failure() {
+    for (own, peer) in [(1, 2), (2, 1)] {
+        let node = Linked::registered(own, 1, None);
+        let mute = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        node.peers.dial(NodeId(peer), Incarnation(1), mute.local_addr().expect("bound").to_string());
+        assert_eq!(node.next_progress(), LinkProgress::Accepted);
+        drop(mute);
+        assert_eq!(node.next_progress(), LinkProgress::Failed);
+    }
+}
+
+#[test]
+fn the_lower_id_reports_the_answer_of_a_peer_that_has_yet_to_dial() {
+    let (low, high) = (Linked::registered(1, 1, None), Linked::registered(2, 1, None));
+    low.dial(2, 1, &high);
+    assert_eq!([low.next_progress(), low.next_progress()], [LinkProgress::Accepted, LinkProgress::Answered]);
 }
 
 #[test]

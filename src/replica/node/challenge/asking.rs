@@ -91,6 +91,9 @@ impl Asking {
                     let check = Op::Check { path: path::node(cx.config.node.0), version: own.version };
                     send(cx, Call::Probe, Request::Multi(vec![check]));
                 }
+                if cx.facts.link_awaited_until(cx.now, *peer).is_some() {
+                    send(cx, Call::Live(*peer), Request::Exists { path: path::live(peer.0), watch: false });
+                }
                 let read = Request::Get { path: path::answer(peer.0, cx.config.node.0), watch: true };
                 send(cx, Call::LastLook { peer: *peer, nonce: running.nonce }, read);
             }
@@ -154,8 +157,14 @@ impl Asking {
             return Vec::new();
         };
         let answer = running.answer_in(data);
-        if answer.is_none() && !running.wait.is_over(cx.now) {
-            return Vec::new();
+        if answer.is_none() {
+            if !running.wait.is_over(cx.now) {
+                return Vec::new();
+            }
+            if let Some(until) = cx.facts.link_awaited_until(cx.now, peer) {
+                running.wait.extend(cx.now, until);
+                return Vec::new();
+            }
         }
         suspected.judge(cx, answer.as_ref())
     }

@@ -87,7 +87,7 @@ impl Challenges {
             Call::Question(peer) => return (Vec::new(), self.answering.question(peer, outcome)),
             Call::Answer { peer, replace } => self.answering.write_ended(cx, peer, replace, &outcome),
             Call::Mark { replace } => epoch::mark_ended(cx, replace, &outcome),
-            Call::Watch(_) | Call::Probe | Call::Cleanup | Call::Epoch(_) => {}
+            Call::Watch(_) | Call::Live(_) | Call::Probe | Call::Cleanup | Call::Epoch(_) => {}
         }
         (Vec::new(), None)
     }

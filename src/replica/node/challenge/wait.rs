@@ -101,6 +101,11 @@ impl Wait {
         true
     }
 
+    /// Looks again after one more timeout, or at `until` if that is sooner. A late answer still counts meanwhile.
+    pub(super) fn extend(&mut self, now: Now, until: Now) {
+        self.stage = Stage::Waiting(until.min(now + self.timeout));
+    }
+
     /// This is bounded, so that a dead leader is still replaced after a long stall.
     fn time_to_answer(&self, request: Duration) -> Duration {
         request.min(self.timeout) * REQUESTS_PER_ANSWER

@@ -6,7 +6,7 @@ use bequest::Role;
 
 use super::{stage, Stage};
 use crate::environment::network::Block;
-use crate::faults::mix::{Forwarding, Micros, Mix, MILLI};
+use crate::faults::mix::{Forwarding, Micros, Mix, MILLI, SECOND};
 use crate::suites::golden::stage::CALM;
 
 const THREE: Mix = Mix { nodes: 3, forwarding: Forwarding::MustSucceed, ..CALM };
@@ -102,6 +102,45 @@ pub fn a_node_that_returns_alone_waits_for_one_probe_only() {
             stage.play("kill n1; until n2 leads; propose n2; pass 100ms; kill n2; start n1; until n1 follows");
             let took = stage.time_until_leading(1);
             assert!((timeout..timeout + 25 * MILLI).contains(&took), "{took} us");
+            stage.must_recover();
+        });
+    }
+}
+
+pub fn a_link_that_is_being_set_up_deposes_no_distant_leader() {
+    for mix in [&FAST, &CALM] {
+        for round_trip in [100, 150, 250].map(|millis| millis * MILLI) {
+            stage(mix, |stage| {
+                stage.0.network.distance = round_trip / 2;
+                stage.0.ensemble.distances.insert(1, round_trip / 2);
+                stage.play("start n1; until n1 leads; pass 3s");
+                for _ in 0..3 {
+                    stage.play("start n2; until n2 follows; pass 3s");
+                    assert_eq!(stage.term(), 1, "a start at {round_trip} us");
+                    // Two fast timeouts are over before the leader's host can accept a connection.
+                    if mix.fast_timeout.is_none() {
+                        stage.0.unlink(1, 2);
+                        stage.play("pass 3s");
+                        assert_eq!(stage.term(), 1, "a broken link at {round_trip} us");
+                    }
+                    stage.play("kill n2; pass 1s");
+                }
+            });
+        }
+    }
+}
+
+/// Only a frozen leader that still has its session can be taken for a distant one.
+pub fn a_starting_node_replaces_a_silent_or_frozen_leader_in_bounded_time() {
+    let usual = 325 * MILLI;
+    for (fault, limit) in
+        [("cut n1 n2; pause n1", usual), ("pause n1; until n1 expired", usual), ("pause n1", SECOND + 25 * MILLI)]
+    {
+        stage(&CALM, |stage| {
+            stage.play(&format!("{START_FAST}; kill n2; {fault}; start n2; until n2 follows"));
+            let took = stage.time_until_leading(2);
+            assert!(took < limit, "{fault}: {took} us");
+            stage.play("continue n1");
             stage.must_recover();
         });
     }
