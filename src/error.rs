@@ -332,6 +332,13 @@ pub enum RebuildError {
     /// No other member is running, linked to this node and free of a corruption report. The call had no effect.
     #[error("no other working member to rebuild from; start one, wait until it is healthy, and try again")]
     NoPeer,
+    /// The other member runs, but has not caught up in time. The call had no effect.
+    #[error("node {node} is still catching up; wait until it is healthy, and try again")]
+    #[non_exhaustive]
+    PeerCatchingUp {
+        /// That member.
+        node: u64,
+    },
     /// The replica is not a settled leader or follower. The call had no effect.
     #[error("the replica is starting, leaving, changing its role or already rebuilding; try again later")]
     Busy,

@@ -18,9 +18,11 @@ use crate::replica::status::{Need, Unready};
 use crate::replica::MemberLink;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a transfer waits for its target to become ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a transfer or a rebuild waits for a peer that runs to become ready.
+pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long they wait for a peer that does not seem to run. It may have just started, with its link or report still to come.
+pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A member counts as alive for at least this long after its last message.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
 
@@ -194,7 +196,7 @@ impl Election {
     /// # Errors
     /// See [`ElectionError`]. A target that is no candidate gives `NotElected`.
     pub async fn transfer_to(&self, node: u64) -> Result<(), ElectionError> {
-        let members = self.members().await?;
+        let members = self.members_once_running(node).await?;
         let Some(target) = members.iter().find(|member| member.node.0 == node) else {
             return Err(ElectionError::NotAMember {
                 node,
@@ -252,6 +254,19 @@ impl Election {
             return Err(self.why_stopped());
         }
         with_timeout(self.wait_for(|seen| (seen.role() != ReplicaRole::Leader).then_some(()))).await
+    }
+
+    /// Lists the members. If this node leads, it first gives `node` a moment to show that it runs.
+    async fn members_once_running(&self, node: u64) -> Result<Vec<Member>, ElectionError> {
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        loop {
+            let members = self.members().await?;
+            let is_missing = members.iter().any(|member| member.node.0 == node && !member.is_alive);
+            if !is_missing || self.status().role != ReplicaRole::Leader || Instant::now() >= deadline {
+                return Ok(members);
+            }
+            runtime::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Fails if this node still leads in `term` and would ignore a request to transfer to `target`.

@@ -10,6 +10,7 @@ use tokio::sync::oneshot::{self, error::RecvError};
 use tokio::sync::{watch, Notify, Semaphore};
 
 use super::admission::{Admission, Flow, Refusal, Request, Waiting};
+use super::election::{POLL_INTERVAL, READY_TIMEOUT, REPORT_TIMEOUT};
 use super::gate::Gate;
 use super::quota::Quota;
 use super::replica_calls::ReplicaCalls;
@@ -20,6 +21,7 @@ use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::ReplicaRole;
+use crate::driver::runtime;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
 use crate::replica::event::GroupNumber;
@@ -104,7 +106,24 @@ impl Group {
         self.stopped()
     }
 
+    /// The core refuses by the peer's last report, without any effect. That report may be about to change.
     pub(super) async fn rebuild(&self) -> Result<u64, RebuildError> {
+        let began = Instant::now();
+        loop {
+            let result = self.try_rebuild().await;
+            let timeout = match result {
+                Err(RebuildError::PeerCatchingUp { .. }) => READY_TIMEOUT,
+                Err(RebuildError::NoPeer) => REPORT_TIMEOUT,
+                _ => return result,
+            };
+            if began.elapsed() >= timeout {
+                return result;
+            }
+            runtime::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn try_rebuild(&self) -> Result<u64, RebuildError> {
         let stopped = || self.stopped().map_or(RebuildError::ShuttingDown, RebuildError::Stopped);
         let (answer, answered) = oneshot::channel();
         // A failed send drops `answer`.

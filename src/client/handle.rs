@@ -234,7 +234,8 @@ impl Client {
     /// A leader first transfers its leadership. Calls on this node wait until the state is restored, and writes that it
     /// has in flight end as `Unknown`. Returns the snapshot's index once the replica follows again.
     ///
-    /// The client's timeout does not apply, because a large snapshot takes long. Dropping the future cancels nothing.
+    /// The client's timeout does not apply, because a large snapshot takes long. The call first waits up to 5 s for a
+    /// member that is catching up. Once the rebuild has begun, dropping the future cancels nothing.
     ///
     /// # Errors
     /// See [`RebuildError`]. The rebuild gives up if this node has to take over, or after 10 s without a working leader

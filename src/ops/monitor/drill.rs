@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use crate::client::election::ElectionError;
+use crate::client::election::{ElectionError, REPORT_TIMEOUT};
 use crate::client::forward;
 use crate::client::group::Group;
 use crate::client::health::Health;
@@ -141,7 +141,7 @@ async fn write(group: &Group) -> Result<(u64, Duration), ProposeError> {
 /// Waits for a connected follower that has acknowledged `index`, and could serve at once.
 async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u64) -> Result<u64, DrillError> {
     let election = group.client().election();
-    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    let began = Instant::now();
     loop {
         // Read first, so that a later lag can only understate what a follower has.
         let commit = group.client().status().commit_index;
@@ -165,7 +165,9 @@ async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u
                 wanted.map_or("the group has one member".to_owned(), |node| format!("node {node} is no follower")),
             );
         }
-        if followers.iter().all(|link| link.readiness().is_none()) || Instant::now() >= deadline {
+        let has_running = followers.iter().any(|link| link.readiness().is_some());
+        let timeout = if has_running { CATCH_UP_TIMEOUT } else { REPORT_TIMEOUT };
+        if followers.is_empty() || began.elapsed() >= timeout {
             return Err(DrillError::NoHealthyFollower { found: found.join(", ") });
         }
         runtime::sleep(POLL_INTERVAL).await;

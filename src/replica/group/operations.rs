@@ -95,22 +95,31 @@ fn source(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Result<Nod
     if shared.rebuild.is_running() || shared.is_leaving || !role.is_steady() {
         return Err(RebuildError::Busy);
     }
-    let engine = shared.log.engine();
-    let peers = || shared.peers_for(cx, Need::Rebuild);
-    let repairs = |peer: &NodeId| shared.notes.get().is_repaired_by(cx.config.node.0, peer.0);
-    let source = match role.kind() {
-        Role::Leader => {
-            // A peer that shares this node's state is a source only if no member is known to have another.
-            let is_any = !shared.info.peers(cx.config.node).any(|peer| repairs(&peer));
-            let best = engine
-                .most_caught_up(peers().filter(|peer| trust::is_source(shared, *peer) && (is_any || repairs(peer))));
-            best.filter(|(_, sent)| *sent > 0).map(|(peer, _)| peer)
-        }
-        Role::Follower if trust::leader_is_reported(shared, cx) => None,
+    match role.kind() {
+        Role::Leader => next_leader(shared, cx),
+        Role::Follower if trust::leader_is_reported(shared, cx) => Err(RebuildError::NoPeer),
         Role::Follower => {
-            shared.ballot.other_leader(cx).and_then(|it| shared.running_peers(cx).find(|peer| *peer == it.node))
+            let leader = shared.ballot.other_leader(cx).ok_or(RebuildError::NoPeer)?;
+            shared.running_peers(cx).find(|peer| *peer == leader.node).ok_or(RebuildError::NoPeer)
         }
-        _ => return Err(RebuildError::Busy),
-    };
-    source.ok_or(RebuildError::NoPeer)
+        _ => Err(RebuildError::Busy),
+    }
+}
+
+/// The peer that is to lead while this leader is rebuilt.
+fn next_leader(shared: &Shared, cx: &Context<'_>) -> Result<NodeId, RebuildError> {
+    let repairs = |peer: &NodeId| shared.notes.get().is_repaired_by(cx.config.node.0, peer.0);
+    // A peer that shares this node's state is a source only if no member is known to have another.
+    let is_any = !shared.info.peers(cx.config.node).any(|peer| repairs(&peer));
+    let is_source = |peer: &NodeId| trust::is_source(shared, *peer) && (is_any || repairs(peer));
+    let best = shared.log.engine().most_caught_up(shared.peers_for(cx, Need::Rebuild).filter(is_source));
+    if let Some((peer, 1..)) = best {
+        return Ok(peer);
+    }
+    // A node without a report may never join the group.
+    let has_joined = |peer: &NodeId| shared.reports.has_reported(cx.facts, *peer);
+    match shared.peers_for(cx, Need::RebuildLater).filter(has_joined).find(is_source) {
+        Some(peer) => Err(RebuildError::PeerCatchingUp { node: peer.0 }),
+        None => Err(RebuildError::NoPeer),
+    }
 }

@@ -64,6 +64,8 @@ pub(crate) enum Need {
     Standby,
     /// To lead while the leader is rebuilt.
     Rebuild,
+    /// The same, once it has caught up.
+    RebuildLater,
     /// To be waited for by writers, under a takeover bound.
     Pacing,
     /// To replace a leader that cannot go on.
@@ -85,6 +87,7 @@ impl Readiness {
             Need::Transfer => (PLANNED, &[Diverged]),
             Need::Standby => (Duration::MAX, &[]),
             Need::Rebuild => (Duration::MAX, &[Diverged]),
+            Need::RebuildLater => (Duration::MAX, &[Diverged, Lagging, Recovering]),
             Need::Pacing => (Duration::MAX, &[Diverged, Lagging]),
             Need::LastResort => (Duration::MAX, &[Diverged, Lagging, Recovering, Corrupt, Disconnected, Stalled]),
             Need::Working => (Duration::MAX, &[Diverged, Declining, Withdrawn, NoCandidate]),

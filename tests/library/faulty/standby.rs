@@ -1,6 +1,5 @@
 //! Nodes that run, but could not serve.
 
-use bequest::admin::RebuildError;
 use bequest::durable::Result;
 use bequest::election::ElectionError;
 use bequest::monitor::{drill, DrillError};
@@ -99,6 +98,25 @@ async fn a_slow_leader_yields() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_request_waits_for_a_peer_that_has_just_been_rebuilt_or_restarted() -> Result<()> {
+    let mut pair = Pair::start().await?;
+    for (leader, follower) in [(1, 2), (2, 1)] {
+        pair.push(leader, leader).await?;
+        pair.client(follower).client().rebuild().await?;
+        pair.client(leader).client().rebuild().await?;
+        pair.client(follower).client().election().transfer_to(leader).await?;
+        pair.cluster.restart(follower).await?;
+        pair.client(leader).client().election().transfer_to(follower).await?;
+        pair.client(follower).client().election().leadership().await?;
+        pair.cluster.restart(leader).await?;
+        assert_eq!(drill(&pair.cluster.group(follower)?, None).await?.to, leader);
+        pair.cluster.restart(follower).await?;
+        pair.client(leader).client().rebuild().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn an_operators_actions_are_counted_by_cause() -> Result<()> {
     let pair = Pair::start().await?;
     pair.diverge(2, 7).await?;
@@ -106,13 +124,7 @@ async fn an_operators_actions_are_counted_by_cause() -> Result<()> {
     pair.counts("snapshots", "rebuild").await;
     pair.counts("snapshots", "outdated").await;
     pair.codes_become([ReasonCode::Ok; 2]).await;
-    // Just after its own rebuild, node 2 may not count as a source yet. The refusal says to try again.
-    let is_rebuilt = async || match pair.client(1).client().rebuild().await {
-        Ok(_) => true,
-        Err(RebuildError::NoPeer) => false,
-        Err(error) => panic!("{error}"),
-    };
-    pair.until("node 1 is rebuilt", is_rebuilt).await;
+    pair.client(1).client().rebuild().await?;
     pair.counts("step_downs", "rebuild").await;
 
     let pair = Pair::start().await?;

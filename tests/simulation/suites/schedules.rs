@@ -110,6 +110,7 @@ schedules! {
     lifecycle::an_old_answer_completes_no_rebuild,
     lifecycle::a_rebuild_makes_way_whenever_the_leader_dies,
     lifecycle::a_rebuild_gives_up_without_a_peer_or_a_store,
+    lifecycle::a_leader_tells_a_peer_that_catches_up_from_a_missing_one,
     elections::a_transfer_reaches_the_chosen_node_without_failing_a_call,
     elections::a_group_without_candidates_waits_for_one,
     elections::fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link,

@@ -161,6 +161,23 @@ pub fn a_rebuild_gives_up_without_a_peer_or_a_store() {
     });
 }
 
+pub fn a_leader_tells_a_peer_that_catches_up_from_a_missing_one() {
+    stage(&PLAIN, |stage| {
+        stage.play(&format!("{START}; hold n2 machine"));
+        stage.start_rebuild(2);
+        stage.play("pass 100ms");
+        stage.start_rebuild(1);
+        let refusal = stage.await_rebuild(1);
+        assert!(matches!(refusal, Err(RebuildError::PeerCatchingUp { node: 2, .. })), "{refusal:?}");
+        stage.play("release n2 machine");
+        stage.await_rebuild(2).expect("the leader works");
+        stage.play("pass 100ms");
+        stage.start_rebuild(1);
+        stage.await_rebuild(1).expect("the peer has caught up");
+        stage.must_recover();
+    });
+}
+
 const DURABLE: Mix = Mix { machines: Machines::Durable, ..PLAIN };
 
 /// Node 3 is absent, so the divergence lasts.

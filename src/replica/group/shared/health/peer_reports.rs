@@ -238,6 +238,10 @@ impl PeerReports {
         self.peers.get(&node)?.report.as_ref()
     }
 
+    pub(crate) fn has_reported(&self, facts: &Facts, node: NodeId) -> bool {
+        self.report(facts, node).is_some()
+    }
+
     /// The readiness of a linked peer that has not stopped. An older release always seems ready.
     pub(crate) fn readiness(&self, facts: &Facts, notes: &NotesView, node: NodeId) -> Option<Readiness> {
         if !facts.is_linked(node) || self.stopped(facts, node).is_some() {
