@@ -160,6 +160,7 @@ mod chosen {
         RestoringHolderIsAwaited: "a replica with the whole state waits for a candidate that is still copying it",
         FirstRefusalIsDeath: "a starting node takes a refused connection for proof that the leader is dead",
         LinkSetupIsNotAwaited: "a follower replaces a distant leader while its link to that leader is being set up",
+        DeletionIsDamage: "a replica reports missing data without looking for its group's tombstone",
         ReturnedLeaderIsMissing: "a follower that slept through an election of ZooKeeper ignores that the leader has reconnected",
         InstallingIsNoProgress: "a candidate counts as stuck while its state machine installs a snapshot",
         ReportedStateOvertakes: "a reported replica takes the ballot from a sound candidate that is still copying",

@@ -49,7 +49,7 @@ impl Guard {
             path: paths.anchor(self.uuid),
             index: 0,
             what:
-                "the group was deleted or re-created; if this error returns after a restart, replace this znode with \
+                "the group was deleted or re-created by hand; if this error returns after a restart, replace this znode with \
                    an empty one"
                     .to_owned(),
         })

@@ -154,6 +154,8 @@ pub(crate) enum RoleCall {
     /// Confirms the pointer before objects are deleted from the snapshot store.
     Collect,
     Vacate,
+    /// Looks for the group's tombstone, in a transaction and then a read.
+    Tombstone,
 }
 
 /// The requests in flight, and the node-wide limits on appends, snapshots and memory.

@@ -48,7 +48,7 @@ impl RoleState for Failing {
 
     fn flush(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         if shared.notes.are_stored() || !cx.facts.usable() || cx.now >= self.deadline {
-            return Break(Transition::Stop(self.error.clone()));
+            return Break(Transition::Halt(self.error.clone()));
         }
         STAY
     }

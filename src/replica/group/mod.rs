@@ -8,6 +8,7 @@ mod awaiting_repair;
 mod calls;
 mod candidate;
 mod catch_up;
+mod checking_deletion;
 mod divergence;
 mod failing;
 mod failover;

@@ -70,8 +70,10 @@ pub(super) enum Transition {
     AwaitRepair(GroupError),
     /// Vacate the ballot if this node holds it, then stop.
     Fail(GroupError),
-    /// Stop immediately.
+    /// Stop without vacating the ballot. If a deletion of the group could explain the error, look for that first.
     Stop(GroupError),
+    /// Stop for this cause, which is final.
+    Halt(GroupError),
 }
 
 /// When a role needs its next tick.

@@ -15,7 +15,7 @@
 //! In a cold start, `Starting` can seal directly. A role that holds no ballot stops without resigning. If stored
 //! data is unreadable, `Starting` and `Candidate` go to `AwaitingRepair`, which returns to `Starting` or stops. During
 //! a rebuild, `Rebuilding` takes the place of `Follower`, and leads to `Starting`. `Failing` precedes `Stopped` while
-//! the cause is stored.
+//! the cause is stored, and `CheckingDeletion` precedes both if a deletion of the group could be that cause.
 //!
 //! These transitions are rarer:
 //!
@@ -33,6 +33,7 @@ use bequest_recovery::planted;
 
 use super::awaiting_repair::AwaitingRepair;
 use super::candidate::Candidate;
+use super::checking_deletion::{suspected_group, CheckingDeletion};
 use super::failing::Failing;
 use super::follower::Follower;
 use super::leader::Leader;
@@ -114,9 +115,18 @@ impl CurrentRole {
             }
             Transition::Fail(error) if self.absorb_failure(&error) => {}
             Transition::Fail(error) if self.held_ballot().is_some() => {
-                self.resign(shared, cx, Condition::Failed(error.clone()), Some(Transition::Stop(error)));
+                let why = match suspected_group(shared, cx, &error) {
+                    Some(_) => Condition::CheckingDeletion,
+                    None => Condition::Failed(error.clone()),
+                };
+                self.resign(shared, cx, why, Some(Transition::Stop(error)));
             }
             Transition::Fail(error) | Transition::Stop(error) => {
+                let Some(uuid) = suspected_group(shared, cx, &error) else { return Break(Transition::Halt(error)) };
+                shared.reject_batch(cx);
+                self.enter(CheckingDeletion::new(cx, uuid, error), shared, cx);
+            }
+            Transition::Halt(error) => {
                 shared.reject_batch(cx);
                 if self_repair::note_stop(shared, cx, &error) {
                     self.enter(Failing::new(cx, error), shared, cx);

@@ -10,7 +10,6 @@ use bequest::GroupError;
 use bequest_recovery::admin::{self, AdminError, Change};
 use bequest_recovery::keeper::{Outcome, Request};
 use bequest_recovery::model::SessionId;
-use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{Limits, Uuid};
 use rand::Rng;
 
@@ -164,12 +163,6 @@ impl World {
         !mirror.is_deleted && mirror.configurations.current().members.contains(&node)
     }
 
-    /// Whether `message` is about the old group's anchor, and an administrator has removed that by reusing the name.
-    pub fn reports_replaced_anchor(&self, message: &str) -> bool {
-        let anchor = GroupPaths::new(&bootstrap::name(0)).anchor(bootstrap::uuid(0));
-        self.groups[0].mirror.is_reused && message.contains(&format!("damaged in zookeeper: path={anchor} "))
-    }
-
     /// Ends a process if an administrator has given it a reason for this error. A supervisor restarts it.
     pub fn exit_if_excluded(&mut self, pid: Pid, error: &GroupError) -> bool {
         let (process, mirror) = (&self.processes[&pid], &self.groups[0].mirror);
@@ -182,10 +175,6 @@ impl World {
             GroupError::Removed { .. } if was_excluded => "stopped: removed",
             GroupError::NotAVoter { .. } if was_excluded || mirror.is_reused => "stopped: not a member",
             GroupError::Deleted { .. } if mirror.is_deleted => "stopped: deleted",
-            GroupError::OtherGroup { .. } if mirror.is_reused => "stopped: name reused",
-            GroupError::Damaged { .. } if self.reports_replaced_anchor(&error.to_string()) => {
-                "stopped: anchor replaced"
-            }
             _ => return false,
         };
         self.counts.one(reason);

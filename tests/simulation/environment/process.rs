@@ -575,7 +575,7 @@ impl World {
 
     fn status(&mut self, pid: Pid, group: usize, status: Box<GroupStatus>) {
         self.check_no_divergence(pid, group);
-        let expects_damage = self.expects_stops || self.reports_replaced_anchor(&status.reason);
+        let expects_damage = self.expects_stops;
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let replica = &mut process.replicas[group];
         // Such a replica waits for a repair instead of stopping, which would hide a false finding.

@@ -125,12 +125,14 @@ pub(super) async fn anchor(server: &Reached, view: &GroupView) -> Option<Finding
     let paths = GroupPaths::new(&view.name);
     let parent = paths.anchor_parent();
     let anchor = paths.anchor(view.uuid);
-    let checks = [&parent, &anchor].map(|path| Op::Check { path: path.clone(), version: 0 });
+    // A reuse of the group's name removes its anchor too, and changes the ballot.
+    let versions = [(paths.ballot(), view.version), (parent.clone(), 0), (anchor.clone(), 0)];
+    let checks = versions.map(|(path, version)| Op::Check { path, version });
     let checked = timeout(TIMEOUT, server.connection.multi(server.connection.below_root(checks.into()))).await;
     let Ok(checked) = checked else {
         return Some(Check::new("rebirth").group(&view.name).unchecked("timed out checking the anchor", RETRY));
     };
-    (checked == Err(Refusal { op: 1, reason: Reason::NoNode })).then(|| {
+    (checked == Err(Refusal { op: 2, reason: Reason::NoNode })).then(|| {
         let message = format!("nodes cannot join: {anchor} is missing");
         let remedy = format!("delete {parent} too");
         Check::new("rebirth").group(&view.name).error(message, format!("{remedy}, and restart the nodes"))

@@ -99,24 +99,38 @@ pub fn a_delayed_vacate_does_not_change_a_group_that_reuses_the_name() {
     });
 }
 
-/// The node's pin can be refused for lack of the anchor before the node has read the tombstone.
+/// The node's pin can be refused for lack of the anchor before the node has read the tombstone. A node with a disk can
+/// also find the next group's genesis first.
 pub fn a_starting_node_stops_when_the_name_is_reused() {
     const SHORT_WAL: Mix = Mix { wal_segments: 9, ..FOUR };
-    let mut stops_at_anchor = 0;
-    for millis in 1..60 {
-        stage(&SHORT_WAL, |stage| {
-            stage.change(Change::Upgrade);
-            stage.play("start n1; until n1 leads");
-            stage.publish(1, 4);
-            stage.play(&format!("start n2; pass {millis}ms"));
-            stage.change(Change::Delete(bootstrap::uuid(0)));
-            let before = stage.znodes();
-            stage.until("both nodes exit", |stage| stage.0.processes.is_empty());
-            assert!(stage.znodes() == before, "I2: the deleted group wrote to the new one");
-            stops_at_anchor += stage.count("stopped: anchor replaced");
-        });
+    for has_disk in [false, true] {
+        let mut checks = 0;
+        for millis in 1..60 {
+            stage(&SHORT_WAL, |stage| {
+                stage.change(Change::Upgrade);
+                stage.play("start n1; until n1 leads");
+                if has_disk {
+                    stage.play("start n2; until n2 follows; pass 1s; shut down n2; until n2 ends");
+                }
+                stage.publish(1, 4);
+                stage.play(&format!("start n2; pass {millis}ms"));
+                stage.change(Change::Delete(bootstrap::uuid(0)));
+                let before = stage.znodes();
+                let is_checking = |stage: &Stage| {
+                    let mut statuses = stage.0.processes.values().filter_map(|it| it.replicas[0].status.as_ref());
+                    statuses.any(|status| status.reason.contains("whether the group was deleted"))
+                };
+                stage.until("a node checks", |stage| stage.0.processes.is_empty() || is_checking(stage));
+                checks += u32::from(is_checking(stage));
+                stage.until("both nodes exit", |stage| stage.0.processes.is_empty());
+                assert!(stage.znodes() == before, "I2: the deleted group wrote to the new one");
+                // An empty node that comes too late never learns of the old group.
+                let strangers = if has_disk { 0 } else { stage.count("stopped: not a member") };
+                assert_eq!(stage.count("stopped: deleted") + strangers, 2, "after {millis} ms");
+            });
+        }
+        assert!(checks > 0, "every node saw the tombstone first: has_disk={has_disk}");
     }
-    assert!(stops_at_anchor > 0, "no node was stopped by the anchor's check");
 }
 
 /// Release 0.1.0 seals any ballot that it can decode, and drops the fields that it does not know.

@@ -78,6 +78,8 @@ pub(crate) enum Condition {
     AwaitingRepair(String),
     #[error("rebuilding the state from a snapshot of the leader")]
     Rebuilding,
+    #[error("stopping, and checking whether the group was deleted")]
+    CheckingDeletion,
     #[error(transparent)]
     TakingOver(Cause),
     #[error("seal refused by zookeeper: path={path} reason={reason:?}")]
@@ -116,7 +118,7 @@ impl Condition {
             Self::Stalled(Stall::StateMachine) => StepDownCause::StateMachineStalled,
             Self::SessionExpired => StepDownCause::ZooKeeperUnreachable,
             Self::AppendRefused { .. } | Self::FenceRefused(_) => StepDownCause::ZooKeeperRefused,
-            Self::Failed(_) => StepDownCause::Stopped,
+            Self::Failed(_) | Self::CheckingDeletion => StepDownCause::Stopped,
             _ => StepDownCause::Deposed,
         }
     }
