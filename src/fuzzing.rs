@@ -99,9 +99,18 @@ mod tests {
     #[cfg(feature = "etcd")]
     #[test]
     fn the_corpus_of_client_frames_is_scanned_without_a_panic() {
-        let request =
-            |block: &[u8; 4]| [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x04\x01\x04\0\0\0\x01"[..], block].concat();
-        replay("client_frames", client_frames, &[b"\x41\x02#i", b"\x41\x82\xff\xa3", b"\x41\x02hi"].map(request));
+        let request = |block: &[u8]| {
+            [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0"[..], &[block.len() as u8], b"\x01\x04\0\0\0\x01", block].concat()
+        };
+        let blocks: [&[u8]; 6] = [
+            b"\x41\x02#i",
+            b"\x41\x82\xff\xa3",
+            b"\x41\x02hi",
+            b"\x41\x08http://a",
+            b"\x41\x86\x9d\x29\xae\xe3\x0c\x0f",
+            b"\x41\x87\x9d\x29\xad\x17\x18\x60\x7f",
+        ];
+        replay("client_frames", client_frames, &blocks.map(request));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Looks at a client's bytes before hyper does, to hold gRPC clients back and to repair the requests of some.
 
+mod authority;
 pub(crate) mod scanner;
 
 use std::io;

@@ -321,6 +321,21 @@ async fn the_authority_of_etcds_go_client_350_is_accepted() {
 }
 
 #[tokio::test]
+async fn a_url_as_the_authority_is_accepted() {
+    let port = Port::ready(ClientPort::default()).await;
+    // `https://www.example.com` and `http://a` in Huffman code.
+    let https = b"\x41\x91\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
+    for url in [https, &b"\x41\x86\x9d\x29\xae\xe3\x0c\x0f"[..], b"\x41\x11http://[::1]:2379"] {
+        let mut stream = port.send(preface()).await;
+        for (id, authority) in [(1, url), (3, b"\xbe"), (5, url)] {
+            let request = frame(HEADERS, END_HEADERS | END_STREAM, id, &[&block("/health"), authority].concat());
+            stream.write_all(&request).await.expect("it is open");
+            assert_eq!(next_of(&mut stream, &[DATA, RESET]).await, Some(DATA), "stream {id} of {url:x?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn only_gateway_calls_and_rebuilds_outlast_the_idle_timeout() {
     const IDLE_MAX: Duration = Duration::from_millis(500);
     // Sends its head and its only chunk after a long silence each.

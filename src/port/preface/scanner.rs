@@ -1,10 +1,8 @@
-//! Follows the frames that an HTTP/2 client sends, and overwrites an `:authority` that starts with `#`.
-//!
-//! etcd's Go client 3.5.0 sends `#initially=[ENDPOINTS]`, for which hyper resets the stream. No route reads the authority.
-//! The replacement has the same encoded length, so no frame changes its size. It decodes to no more bytes than the
-//! original, so the server's HPACK table keeps every entry that the client's does.
+//! Follows the frames that an HTTP/2 client sends, and passes each `:authority` to its [repair](super::authority).
 //!
 //! The scan ends after the first request unless that needed the repair.
+
+use super::authority::Repair;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
@@ -13,10 +11,6 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 /// The index of `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: u8 = 1;
-/// In HPACK's Huffman code, `#` is `0xff` and then the four bits `0xa`. With this second byte, the two decode to `+a`.
-const HUFFMAN_SECOND_BYTE: u8 = 0x63;
-/// The Huffman code of `X`, which fills a byte.
-const HUFFMAN_X: u8 = 0xfc;
 
 /// What the client has sent so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,7 +106,8 @@ enum Text {
     AuthorityName,
     Value,
     Authority,
-    BadAuthority,
+    /// An authority whose first byte has been seen.
+    Repairing(Repair),
 }
 
 impl Field {
@@ -138,17 +133,15 @@ impl Field {
                 length => Self::inside(text, is_huffman, length, 0),
             },
             Self::Inside { text, is_huffman, length, at } => {
-                let (text, replacement) = match (text, is_huffman, at, *byte) {
+                let text = match text {
                     // No other pseudo-header has a name of this length.
-                    (Text::Name, false, 0, b':') if length == ":authority".len() => (Text::AuthorityName, *byte),
-                    (Text::Authority, true, 0, 0xff) => (Text::Authority, *byte),
-                    (Text::Authority, true, 1, 0xa0..=0xaf) => (Text::BadAuthority, HUFFMAN_SECOND_BYTE),
-                    (Text::Authority, false, 0, b'#') | (Text::BadAuthority, false, ..) => (Text::BadAuthority, b'X'),
-                    (Text::BadAuthority, true, ..) => (Text::BadAuthority, HUFFMAN_X),
-                    (Text::Authority, ..) => (Text::Value, *byte),
-                    _ => (text, *byte),
+                    Text::Name if !is_huffman && at == 0 && *byte == b':' && length == ":authority".len() => {
+                        Text::AuthorityName
+                    }
+                    Text::Authority => Text::Repairing(Repair::new(is_huffman).next(byte)),
+                    Text::Repairing(repair) => Text::Repairing(repair.next(byte)),
+                    _ => text,
                 };
-                *byte = replacement;
                 Self::inside(text, is_huffman, length, at + 1)
             }
         })
@@ -176,7 +169,7 @@ impl Field {
             _ if at < length => Self::Inside { text, is_huffman, length, at },
             Text::Name => Self::Length(Text::Value),
             Text::AuthorityName => Self::Length(Text::Authority),
-            Text::Value | Text::Authority | Text::BadAuthority => Self::START,
+            Text::Value | Text::Authority | Text::Repairing(_) => Self::START,
         }
     }
 }
@@ -226,7 +219,7 @@ mod tests {
     #[test]
     fn only_a_bad_authority_changes_however_the_bytes_are_split() {
         for seed in 0..200 {
-            for (sent, expected) in [(b'#', b'X'), (b'h', b'h')] {
+            for (sent, expected) in [(b'#', b'X'), (b'/', b'X'), (b'h', b'h')] {
                 let mut bytes = connection(seed, |length| vec![sent; length]);
                 let mut scanner = Scanner::default();
                 bytes.chunks_mut(1 + seed as usize).for_each(|chunk| scanner.scan(chunk));

@@ -44,7 +44,11 @@ async fn etcdctl_works_on_both_nodes_and_through_a_failover() {
         assert!(refused.status == 404 && refused.text().contains("etcd's API"), "{refused:?}");
     }
 
-    etcdctl_on(&pair.nodes[leader], &format!("move-leader {}", follower + 1), "Leadership transferred").await;
+    // For these calls, etcdctl 3.4 sends the endpoint's URL as the authority.
+    let url = format!("http://{}", pair.nodes[leader].http);
+    check(etcdctl(&url, "endpoint status --cluster"), 0, &format!("http://{}", pair.nodes[follower].http)).await;
+    check(etcdctl(&url, "defrag --cluster"), 0, "Finished defragmenting").await;
+    check(etcdctl(&url, &format!("move-leader {}", follower + 1)), 0, "Leadership transferred").await;
     assert_eq!(pair.leader().await, follower);
     watch.wait_for_log("first", TIMEOUT).await.expect("the event");
     pair.nodes[follower].kill().await;

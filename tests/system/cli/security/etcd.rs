@@ -32,6 +32,8 @@ async fn etcdctl_and_the_gateway_authenticate_by_certificate_or_token() {
     check(command(Some(&writer), "put key by-certificate"), 0, "OK").await;
     check(command(Some(&reader), "get key"), 0, "by-certificate").await;
     check(command(Some(&writer), "member list"), 0, &format!("https://{}", follower.http)).await;
+    check(command(Some(&writer), "endpoint status --cluster"), 0, &format!("https://{}", follower.http)).await;
+    check(command(Some(&writer), "defrag"), 0, "Finished defragmenting").await;
     check(command(None, &format!("--user any:{WRITER} put key by-token")), 0, "OK").await;
     check(command(None, &format!("--user any:{READER} get key")), 0, "by-token").await;
 
