@@ -15,6 +15,7 @@ mod directory;
 mod error;
 mod ignored;
 mod runtime;
+mod secrets;
 mod settings;
 mod transport;
 

@@ -13,6 +13,7 @@ use object_store::{Attribute, ObjectStore, ObjectStoreExt, RetryConfig};
 use super::activity::Activity;
 use super::backoff::Backoff;
 use super::error::{causes, Fault, LISTED_NAMES_MAX};
+use super::secrets::Secrets;
 use super::settings::Settings;
 use super::transport::Connector;
 use super::Listed;
@@ -20,13 +21,11 @@ use crate::format::pack::ObjectName;
 use crate::format::record::Uuid;
 use crate::store::DELETE_NAMES_MAX;
 
-const MESSAGE_CHARS_MAX: usize = 300;
-
 pub(super) struct Bucket {
     store: AmazonS3,
     /// Empty, or ends with a slash.
     prefix: String,
-    secrets: Vec<String>,
+    secrets: Secrets,
 }
 
 impl Bucket {
@@ -38,17 +37,14 @@ impl Bucket {
         activity: &Arc<Activity>,
         ignored: &mut Vec<String>,
     ) -> Result<Self, String> {
-        let connector = Connector::new(settings.get("AWS_CA_BUNDLE").map(Into::into), activity.clone());
+        let secrets = Secrets::of(settings);
+        let connector =
+            Connector::new(settings.get("AWS_CA_BUNDLE").map(Into::into), secrets.clone(), activity.clone());
         // The transport retries instead. `object_store` logs each attempt, which floods the log during an outage.
         let never = RetryConfig { max_retries: 0, ..RetryConfig::default() };
         let builder = options::builder(name, settings, ignored)?.with_retry(never);
         let store = builder.with_http_connector(connector).build().map_err(|error| error.to_string())?;
-        let secrets = ["AWS_SESSION_TOKEN", "AWS_SECRET_ACCESS_KEY", "AWS_ACCESS_KEY_ID"];
-        Ok(Self {
-            store,
-            prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
-            secrets: secrets.into_iter().filter_map(|name| settings.get(name)).map(str::to_owned).collect(),
-        })
+        Ok(Self { store, prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") }, secrets })
     }
 
     pub(super) async fn write(&self, name: ObjectName, bytes: Bytes) -> Result<(), Fault> {
@@ -130,11 +126,9 @@ impl Bucket {
 
     /// Returns the transport's fault. Any other error can quote the server, which can quote the request.
     fn fault(&self, error: &object_store::Error) -> Fault {
-        causes(error).find_map(|cause| cause.downcast_ref::<Fault>()).cloned().unwrap_or_else(|| {
-            let text = self.secrets.iter().fold(error.to_string(), |text, secret| text.replace(secret, "***"));
-            Fault::Transient(
-                text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MESSAGE_CHARS_MAX).collect(),
-            )
-        })
+        match causes(error).find_map(|cause| cause.downcast_ref::<Fault>()) {
+            Some(fault) => fault.clone(),
+            None => Fault::Transient(self.secrets.clean(&error.to_string())),
+        }
     }
 }

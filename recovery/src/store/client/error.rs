@@ -59,9 +59,9 @@ pub(super) enum Fault {
     TooLarge(u64),
     #[error("the group has more than {LISTED_NAMES_MAX} objects; delete those of old terms")]
     TooMany,
-    /// An error response, and S3's error code if there was one.
-    #[error("the server answered HTTP {status}{}", explain(*status, code.as_deref()))]
-    Refused { status: u16, code: Option<String> },
+    /// An error response, with S3's error code and message if it had them. The message has been cleaned.
+    #[error("the server answered HTTP {status}{}", explain(*status, code.as_deref(), message.as_deref()))]
+    Refused { status: u16, code: Option<String>, message: Option<String> },
     /// A bulk deletion has removed all but these objects.
     #[error("cannot delete {} objects: {cause}", names.len())]
     Undeleted { names: Vec<ObjectName>, cause: Box<Fault> },
@@ -80,7 +80,7 @@ impl Fault {
     /// Returns whether the store was reached, and another attempt may succeed.
     pub(super) fn is_transient(&self) -> bool {
         match self {
-            Self::Refused { status, code } => match (status, code.as_deref().unwrap_or_default()) {
+            Self::Refused { status, code, .. } => match (status, code.as_deref().unwrap_or_default()) {
                 (501, _) | (_, "AccessDenied" | "NoSuchBucket") => false,
                 (200 | 408 | 429 | 500.., _) => true,
                 (_, code) => TRANSIENT_CODES.contains(&code),
@@ -99,7 +99,7 @@ impl Fault {
 
     /// Returns whether S3 reported that the bucket exists and the object does not. A 404 alone could come from a proxy.
     pub(super) fn is_no_such_key(&self) -> bool {
-        matches!(self, Self::Refused { status: 404, code: Some(code) } if code == "NoSuchKey")
+        matches!(self, Self::Refused { status: 404, code: Some(code), .. } if code == "NoSuchKey")
     }
 }
 
@@ -114,20 +114,31 @@ pub(super) fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item
     std::iter::successors(Some(error), |&error| error.source())
 }
 
-fn explain(status: u16, code: Option<&str>) -> String {
+/// The server's message comes last, so that a limit on the whole text cuts it rather than the remedy.
+fn explain(status: u16, code: Option<&str>, message: Option<&str>) -> String {
     let remedy = match (status, code.unwrap_or_default()) {
-        (_, "NoSuchBucket") => "; create the bucket, or check the store's URL and AWS_ENDPOINT_URL",
+        (_, "NoSuchBucket" | "InvalidBucketName") => "; create the bucket, or check the store's URL and AWS_ENDPOINT_URL",
         (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch") => "; check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         (_, "ExpiredToken" | "InvalidToken") => "; renew AWS_SESSION_TOKEN and restart the process",
         (_, "RequestTimeTooSkewed") => "; correct this host's clock",
-        (300..400, _) | (_, "AuthorizationHeaderMalformed") => "; set AWS_REGION to the bucket's region",
+        (300..400, _) | (_, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" | "InvalidRegion") => "; set AWS_REGION to the bucket's region",
+        (_, "InvalidIdentityToken" | "ExpiredTokenException") => "; check AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN",
+        (_, "InvalidRequest" | "MissingContentMD5") => {
+            "; if the bucket has Object Lock, set AWS_CHECKSUM_ALGORITHM=sha256, and otherwise check the encryption settings"
+        }
+        (507, _) | (_, "QuotaExceeded") => "; free space in the store, or raise its quota",
         (_, code) if code.starts_with("KMS.") => "; check AWS_SSE_KMS_KEY_ID and the key's policy",
         (501, _) => "; check the encryption settings, or set AWS_DISABLE_BULK_DELETE=true if a deletion failed",
         (401 | 403, _) | (_, "AccessDenied") => {
             "; check the credentials, which must allow GetObject, PutObject, DeleteObject and ListBucket"
         }
         (400..=499, "") => "; check that AWS_ENDPOINT_URL names an S3 server",
+        (400, code) if !TRANSIENT_CODES.contains(&code) => {
+            "; check that AWS_REGION, AWS_CHECKSUM_ALGORITHM and the encryption settings fit the bucket"
+        }
         _ => "",
     };
-    format!("{}{remedy}", code.map(|code| format!(" {code}")).unwrap_or_default())
+    let code = code.map(|code| format!(" {code}")).unwrap_or_default();
+    let message = message.map(|message| format!("; its message: {message}")).unwrap_or_default();
+    format!("{code}{remedy}{message}")
 }

@@ -29,6 +29,7 @@ use tokio::sync::OnceCell;
 use super::activity::{Activity, Progress};
 use super::backoff::Backoff;
 use super::error::{causes, Fault};
+use super::secrets::Secrets;
 use crate::format::pack::OBJECT_BYTES_MAX;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,12 +43,13 @@ const ERROR_BYTES_MAX: u64 = 64 << 10;
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
     authorities: Option<PathBuf>,
+    secrets: Secrets,
     activity: Arc<Activity>,
 }
 
 impl Connector {
-    pub(super) fn new(authorities: Option<PathBuf>, activity: Arc<Activity>) -> Self {
-        Self { authorities, activity }
+    pub(super) fn new(authorities: Option<PathBuf>, secrets: Secrets, activity: Arc<Activity>) -> Self {
+        Self { authorities, secrets, activity }
     }
 }
 
@@ -121,6 +123,7 @@ impl Transport {
             head.headers.insert(CONTENT_LENGTH, body.len().into());
         }
         let client = self.client.get_or_try_init(|| self.build_client(&url)).await?;
+        let secrets = self.connector.secrets.with_request(&url, &head.headers);
         let request = client.request(head.method, url).headers(head.headers).body(self.upload(body, progress));
         let mut response = request.send().await.map_err(|error| self.broken(error))?;
 
@@ -131,11 +134,11 @@ impl Transport {
                 Err(fault @ Fault::Transient(_)) if status == StatusCode::NOT_FOUND => return Err(fault),
                 body => body.unwrap_or_default(),
             };
-            let code = document::error_code(&String::from_utf8_lossy(&body));
-            return Err(Fault::Refused { status: status.as_u16(), code });
+            return Err(document::refusal(status.as_u16(), &String::from_utf8_lossy(&body), &secrets));
         }
         let body = self.download(&mut response, OBJECT_BYTES_MAX, progress).await?;
-        let mut answer = HttpResponse::new(document::check(head.uri.query().unwrap_or_default(), body)?.into());
+        let mut answer =
+            HttpResponse::new(document::check(head.uri.query().unwrap_or_default(), body, &secrets)?.into());
         *answer.status_mut() = status;
         *answer.headers_mut() = std::mem::take(response.headers_mut());
         Ok(answer)

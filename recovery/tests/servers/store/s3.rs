@@ -16,6 +16,8 @@ async fn only_no_such_key_means_missing_and_no_error_quotes_a_credential() {
         (403, "AccessDenied", "ListBucket"),
         (403, "SignatureDoesNotMatch", "AWS_SECRET_ACCESS_KEY"),
         (301, "PermanentRedirect", "AWS_REGION"),
+        (400, "IllegalLocationConstraintException", "set AWS_REGION"),
+        (400, "InvalidArgument", "the encryption settings fit the bucket; its message: *** ***"),
         (503, "SlowDown", "HTTP 503 SlowDown"),
     ] {
         let client = Mock::start(move |_, _| error(status, code)).client();
@@ -24,6 +26,40 @@ async fn only_no_such_key_means_missing_and_no_error_quotes_a_credential() {
             assert!(!format!("{reply:?} {client:?}").contains("hunter2"), "{reply:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn every_kind_of_request_keeps_the_servers_message_as_one_short_line() {
+    let message = format!("The &apos;x&#39;\n\x1bheader is wrong.{}", " More.".repeat(1_000));
+    let document = format!("<Error><Code>InvalidArgument</Code><Message>{message}</Message></Error>");
+    let client = Mock::start(move |_, _| Answer::Full(400, document.clone().into())).client();
+    for reply in join_all(all_kinds().map(|request| client.execute(request))).await {
+        assert_failed(&reply, "its message: The 'x' header is wrong. More.");
+        assert!(format!("{reply:?}").len() < 700, "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_settings_that_a_bad_request_names_end_it() {
+    let server = Mock::start(|head, _| {
+        if head.starts_with("get") {
+            Answer::Full(200, bequest_recovery::pack::encode(name(1, 0), &chunks(10)))
+        } else if !head.contains("/af-south-1/s3/") {
+            error(400, "IllegalLocationConstraintException")
+        } else if !head.contains("x-amz-checksum-sha256:") {
+            error(400, "InvalidRequest")
+        } else {
+            Answer::Full(200, "".into())
+        }
+    });
+    let mut settings = server.settings();
+    for (variable, value) in [("AWS_REGION", "af-south-1"), ("AWS_CHECKSUM_ALGORITHM", "sha256")] {
+        let reply = mock::client(&settings).execute(Request::Put(name(1, 0), chunks(10))).await;
+        assert_failed(&reply, &format!("set {variable}"));
+        settings = settings.with_variable(variable, value);
+    }
+    let reply = mock::client(&settings).execute(Request::Put(name(1, 0), chunks(10))).await;
+    assert_eq!(reply, Reply::Done);
 }
 
 #[tokio::test]

@@ -6,22 +6,23 @@ use bytes::Bytes;
 
 use crate::format::pack::ObjectName;
 use crate::store::client::error::Fault;
+use crate::store::client::secrets::Secrets;
 
 /// `object_store` fails on a result without keys, and on one whose keys contain `SlowDown`. It gets this one instead.
 const ALL_DELETED: &str = "<DeleteResult><Deleted><Key>all</Key></Deleted></DeleteResult>";
 
 /// Checks the body of a successful response to a request with this query. Returns the body for `object_store`.
-pub(super) fn check(query: &str, body: Bytes) -> Result<Bytes, Fault> {
+pub(super) fn check(query: &str, body: Bytes, secrets: &Secrets) -> Result<Bytes, Fault> {
     let has = |name| query.split('&').any(|pair| pair.split('=').next() == Some(name));
     // No pack starts with this character.
     let is_xml = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii_start().starts_with(b"<");
     let text = if is_xml { String::from_utf8_lossy(&body) } else { "".into() };
     if root(&text) == Some("Error") {
-        return Err(Fault::Refused { status: 200, code: error_code(&text) });
+        return Err(refusal(200, &text, secrets));
     }
     if has("delete") {
         require_whole(&text, "DeleteResult")?;
-        return undeleted(&text).map_or(Ok(ALL_DELETED.into()), Err);
+        return undeleted(&text, secrets).map_or(Ok(ALL_DELETED.into()), Err);
     }
     if has("list-type") {
         require_whole(&text, "ListBucketResult")?;
@@ -33,8 +34,15 @@ pub(super) fn check(query: &str, body: Bytes) -> Result<Bytes, Fault> {
     Ok(body)
 }
 
+/// Returns the fault that an error document describes. Its other elements repeat the request, and are dropped.
+pub(super) fn refusal(status: u16, text: &str, secrets: &Secrets) -> Fault {
+    let message = element(text, "Message").and_then(|message| quick_xml::escape::unescape(message).ok());
+    let message = message.map(|message| secrets.clean(&message)).filter(|message| !message.is_empty());
+    Fault::Refused { status, code: error_code(text), message }
+}
+
 /// Returns the code in an error document, such as `NoSuchKey`.
-pub(super) fn error_code(text: &str) -> Option<String> {
+fn error_code(text: &str) -> Option<String> {
     let is_word = |code: &&str| code.chars().all(|c| c.is_ascii_alphanumeric() || c == '.');
     element(text, "Code").filter(|code| (1..=64).contains(&code.len())).filter(is_word).map(str::to_owned)
 }
@@ -50,9 +58,9 @@ fn require_whole(text: &str, name: &str) -> Result<(), Fault> {
 }
 
 /// Returns the failure of the keys that a `DeleteResult` reports errors for. A permanent cause takes precedence.
-fn undeleted(text: &str) -> Option<Fault> {
+fn undeleted(text: &str, secrets: &Secrets) -> Option<Fault> {
     let errors = || text.split("<Error>").skip(1).filter(|error| error_code(error).as_deref() != Some("NoSuchKey"));
-    let causes = errors().map(|error| Fault::Refused { status: 200, code: error_code(error) });
+    let causes = errors().map(|error| refusal(200, error, secrets));
     let cause = causes.min_by_key(Fault::is_transient)?;
     Some(match errors().map(|error| name_in(element(error, "Key")?)).collect() {
         Some(names) => Fault::Undeleted { names, cause: Box::new(cause) },
@@ -82,12 +90,15 @@ fn element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 pub fn fuzz_documents(input: &[u8]) {
     let body = Bytes::copy_from_slice(input);
     let text = String::from_utf8_lossy(input);
-    if let Ok(passed) = check("", body.clone()) {
+    let secrets = Secrets::default();
+    let shown = refusal(400, &text, &secrets).to_string();
+    assert!(!shown.contains(char::is_control) && shown.chars().count() < 600, "{shown}");
+    if let Ok(passed) = check("", body.clone(), &secrets) {
         assert_eq!(passed, body, "an object has changed");
     }
     for (query, name) in [("delete", "<DeleteResult"), ("list-type=2", "<ListBucketResult")] {
         let is_whole = text.contains(name) && text.trim_end().ends_with('>');
-        assert!(check(query, body.clone()).is_err() || is_whole, "{query}: {text}");
+        assert!(check(query, body.clone(), &secrets).is_err() || is_whole, "{query}: {text}");
     }
 }
 
@@ -112,12 +123,14 @@ mod tests {
                 let code = ["", "NoSuchKey", "SlowDown", "AccessDenied"][random.random_range(0..4)];
                 text += &match code {
                     "" => format!("<Deleted><Key>{prefix}{name}</Key><VersionId/></Deleted>"),
-                    _ => format!("<Error><Code>{code}</Code><Key>{prefix}{name}</Key></Error>"),
+                    _ => format!(
+                        "<Error><Code>{code}</Code><Key>{prefix}{name}</Key><Message>a&#xA;&quot;b</Message></Error>"
+                    ),
                 };
                 failed.extend((!matches!(code, "" | "NoSuchKey")).then_some(name));
             }
             let whole = Bytes::from(text.clone() + "</DeleteResult>");
-            match check("delete", whole.clone()) {
+            match check("delete", whole.clone(), &Secrets::default()) {
                 Err(Fault::Undeleted { names, cause }) => {
                     assert_eq!((names, cause.is_transient()), (failed, !text.contains("AccessDenied")), "{text}");
                 }
@@ -126,7 +139,10 @@ mod tests {
             fuzz_documents(&whole);
             for end in 0..whole.len() {
                 fuzz_documents(&whole[..end]);
-                assert!(check("delete", whole.slice(..end)).is_err_and(|fault| fault.is_transient()), "{end}: {text}");
+                assert!(
+                    check("delete", whole.slice(..end), &Secrets::default()).is_err_and(|fault| fault.is_transient()),
+                    "{end}: {text}"
+                );
             }
         }
     }
