@@ -32,7 +32,7 @@ check_sasl() {
     [[ $mode ]] || mode="$(java_property zookeeper.fips-mode)"
     [[ ${mode,,} == true || ! $mode ]] || return 0
     message="$file uses SASL's DIGEST-MD5, which ZooKeeper $version refuses; add the line fips-mode=false to $config"
-    message+=" (with TLS, first read docs/guides/security.md#zookeeper)"
+    message+=" (with TLS, first read docs/guides/security.md#sasl)"
     if [[ ${1:-} ]] && is_older "$1" 3.9.6; then
         fail "$message, and repeat this command. Nothing was changed"
     fi
