@@ -215,7 +215,9 @@ pub mod unstable {
     pub use crate::state_machine::applier::without_panic_text;
     pub use crate::state_machine::traits::CopyIndex;
     #[cfg(feature = "node-lite")]
-    pub use crate::{node::listen, node::standby::hand_over, ops::monitor::doctor::members::add_missing_links};
+    pub use crate::{
+        node::listen, node::standby::transfer_before_stop, ops::monitor::doctor::members::add_missing_links,
+    };
 
     /// The state machines to flush, behind the effects of this output.
     pub fn flushes(output: &crate::replica::output::Output) -> Vec<crate::replica::event::GroupNumber> {

@@ -36,7 +36,7 @@ pub(super) async fn wait_for_all(groups: Vec<(String, watch::Receiver<Observatio
 
 /// Transfers the leadership if this node has it and a standby is ready, so that a slow client of the stopping node
 /// cannot delay the others. If that fails, the node's shutdown still gives the leadership up.
-pub async fn hand_over(group: &Group) {
+pub async fn transfer_before_stop(group: &Group) {
     let status = group.client().status();
     let Some(own) = status.leader.filter(|_| status.role == ReplicaRole::Leader) else { return };
     let election = group.client().election();

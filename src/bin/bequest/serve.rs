@@ -10,7 +10,7 @@ use anyhow::{anyhow, ensure, Context, Result};
 use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
-use bequest::unstable::{follow_leadership, hand_over, listen};
+use bequest::unstable::{follow_leadership, listen, transfer_before_stop};
 use bequest::{Group, GroupError, JoinError, Node, Operator, PortServer};
 use tokio::net::TcpListener;
 use tokio::time::{timeout_at, Instant};
@@ -212,7 +212,7 @@ async fn shut_down(node: Node, group: &Group, service: &Service, port: &PortServ
     tracing::info!("shutting down");
     node.wait_for_standbys().await;
     service.stopping();
-    hand_over(group).await;
+    transfer_before_stop(group).await;
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
     // Most clients do not repeat a failed write, so they must have moved to another node before this one stops.
     port.drain(service.etcd().map(Etcd::server), DRAIN_TIMEOUT).await;
