@@ -123,9 +123,9 @@ impl PortServer {
         *self.0.phase.borrow() >= Phase::Leaving
     }
 
-    /// Asks the open connections from `host` to reconnect.
-    pub(crate) fn ask_host_to_reconnect(&self, host: IpAddr) {
-        self.0.connections.ask_host(host);
+    /// Asks the open connections from `host` to reconnect, and waits for their calls in flight.
+    pub(crate) async fn ask_host_to_reconnect(&self, host: IpAddr) {
+        self.0.connections.ask_host(host).await;
     }
 
     /// Stops accepting, asks clients to send no further requests, and waits up to `limit` for the connections to end.
@@ -219,7 +219,7 @@ async fn only_checks(request: Request, next: Next) -> Response {
 }
 
 /// Gives load balancers time to send new connections elsewhere, and busy clients time to leave between two requests.
-async fn announce_shutdown(PortServer(shared): &PortServer) {
+pub async fn announce_shutdown(PortServer(shared): &PortServer) {
     let is_in_use = shared.has_balancer() || shared.admission.has_admitted();
     if is_in_use && *shared.phase.borrow() == Phase::Ready {
         shared.advance(Phase::Leaving);

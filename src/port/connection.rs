@@ -151,6 +151,8 @@ impl Connection {
         let exemption = (may_be_silent && !is_http2).then(|| self.exemption.clone().hold());
         // The APIs limit only the requests of admitted connections.
         let charge = (!self.place.is_admitted()).then(|| self.unread.charge(STREAM_BYTES));
+        let is_brief = api != Api::Operator && !etcd::waits_for_others(request.uri().path());
+        let _call = is_brief.then(|| self.reconnect.begin_call());
         let mut response = match checked {
             Ok(()) => self.router.clone().oneshot(request).await?,
             Err(overload) => self.refuse(overload, api),

@@ -5,12 +5,20 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::Notify;
+use tokio::time::{sleep, Instant};
 
 use crate::driver::sync::lock;
+
+/// Time for a busy client to send its next request, and for the calls that cross a GOAWAY to arrive.
+const LEAVING_TIME: Duration = Duration::from_millis(100);
+/// Longer than a gateway waits.
+const CALLS_TIME_MAX: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The open connections of a port, by number.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +30,11 @@ struct Signal {
     is_asked: AtomicBool,
     is_http2: AtomicBool,
     go_away: Notify,
+    calls: AtomicUsize,
 }
+
+/// A call counts as in flight until this is dropped.
+pub(super) struct Call<'a>(&'a Signal);
 
 /// One connection's entry, which is removed when this is dropped.
 pub(super) struct Registration {
@@ -33,7 +45,13 @@ pub(super) struct Registration {
 
 impl Connections {
     pub(super) fn register(&self, number: u64, from: IpAddr) -> Registration {
-        let signal = Arc::new(Signal { from, is_asked: false.into(), is_http2: false.into(), go_away: Notify::new() });
+        let signal = Arc::new(Signal {
+            from,
+            is_asked: false.into(),
+            is_http2: false.into(),
+            go_away: Notify::new(),
+            calls: 0.into(),
+        });
         lock(&self.0).insert(number, signal.clone());
         Registration { connections: self.clone(), number, signal }
     }
@@ -45,13 +63,20 @@ impl Connections {
         }
     }
 
-    /// Includes HTTP/2, because the proxy on that host is about to cut its connections.
-    pub(super) fn ask_host(&self, host: IpAddr) {
-        for signal in lock(&self.0).values().filter(|signal| signal.from == host) {
+    /// Includes HTTP/2, because the proxy on that host is about to cut its connections. Returns once they have no call in
+    /// flight, so that only idle connections and streams are left to cut.
+    pub(super) async fn ask_host(&self, host: IpAddr) {
+        let asked = Vec::from_iter(lock(&self.0).values().filter(|signal| signal.from == host).cloned());
+        for signal in &asked {
             signal.is_asked.store(true, Ordering::Relaxed);
             if signal.is_http2.load(Ordering::Relaxed) {
                 signal.go_away.notify_one();
             }
+        }
+        let deadline = Instant::now() + CALLS_TIME_MAX;
+        sleep(LEAVING_TIME).await;
+        while asked.iter().any(|signal| signal.calls.load(Ordering::Relaxed) > 0) && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -61,6 +86,11 @@ impl Registration {
         self.signal.is_http2.store(true, Ordering::Relaxed);
     }
 
+    pub(super) fn begin_call(&self) -> Call<'_> {
+        self.signal.calls.fetch_add(1, Ordering::Relaxed);
+        Call(&self.signal)
+    }
+
     pub(super) fn is_asked(&self) -> bool {
         self.signal.is_asked.load(Ordering::Relaxed)
     }
@@ -68,6 +98,12 @@ impl Registration {
     /// Completes when the connection must send a GOAWAY.
     pub(super) async fn go_away(&self) {
         self.signal.go_away.notified().await;
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        self.0.calls.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

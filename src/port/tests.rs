@@ -26,6 +26,7 @@ const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
+const GOAWAY: u8 = 7;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
@@ -168,6 +169,20 @@ async fn a_drain_closes_the_port_and_waits_for_requests_in_flight() {
     soon(stream.read_to_string(&mut response)).await.expect("a clean close");
     assert!(response.contains(" 200 ") && response.ends_with("late"), "{response}");
     soon(drain).await.expect("no panic");
+}
+
+#[tokio::test]
+async fn a_host_that_asks_to_reconnect_gets_a_goaway_and_learns_when_its_calls_are_complete() {
+    let port = Port::ready(ClientPort::default()).await;
+    let mut stream = port.send([preface(), frame(HEADERS, END_HEADERS, 1, &block("/echo"))].concat()).await;
+    until(|| port.server.0.admission.has_admitted()).await;
+    let mut asked = std::pin::pin!(port.server.ask_host_to_reconnect(port.address.ip()));
+    assert!(timeout(Duration::from_millis(300), &mut asked).await.is_err());
+    assert_eq!(next_of(&mut stream, &[GOAWAY]).await, Some(GOAWAY));
+    stream.write_all(&frame(DATA, END_STREAM, 1, b"body")).await.expect("it is open");
+    assert_eq!(next_of(&mut stream, &[DATA, RESET]).await, Some(DATA));
+    soon(asked).await;
+    assert!(etcd::waits_for_others("/v3lockpb.Lock/Lock") && !etcd::waits_for_others("/kv/lock/lock"));
 }
 
 #[tokio::test]

@@ -81,7 +81,7 @@ async fn run(options: Gateway) -> Result<()> {
     let poller = |endpoint, requests| {
         Poller::new(endpoint, requests, options.group.as_deref(), credentials.clone(), tls.clone())
     };
-    let nodes = endpoints.iter().map(|endpoint| poller(endpoint.clone(), Requests::default())).collect();
+    let nodes: Vec<_> = endpoints.iter().map(|endpoint| poller(endpoint.clone(), Requests::default())).collect();
     let mut targets = Vec::new();
     for (node, (endpoint, address)) in endpoints.into_iter().zip(addresses).enumerate() {
         let requests = Requests::default();
@@ -92,7 +92,7 @@ async fn run(options: Gateway) -> Result<()> {
     let connections_max = connections_max(options.connections);
     tracing::info!(address = %own, connections_max, "listening");
     let serve = async {
-        let drain = Arc::<Drain>::default();
+        let drain = Arc::new(Drain::new(nodes.len()));
         tokio::select! {
             never = accept(&listener, &router, &drain, connections_max) => match never {},
             () = shutdown => tracing::info!("shutting down"),
@@ -165,7 +165,7 @@ async fn accept(
                     let upstream = router.connect().await;
                     drop(dialling);
                     match upstream {
-                        Some(upstream) => relay::relay(client, upstream, open).await,
+                        Some((node, upstream)) => relay::relay(client, node, upstream, open).await,
                         None => relay::reset(client),
                     }
                     drop(place);

@@ -1,35 +1,46 @@
 //! Ends the clients' connections when the gateway stops.
 //!
-//! Only a node knows where a response ends, so the gateway asks the nodes to end its connections. For an idle
-//! connection, an older node or a service's own port, it falls back on silence.
+//! Only a node can tell a call in flight from a watch or an idle connection. The gateway therefore asks each node to end
+//! its connections, and the node answers once their calls are complete. The gateway then closes what is left.
+//!
+//! An older node answers at once, and a service's own port is not asked. A connection whose client has sent the last
+//! bytes therefore stays open for its response in any case.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::{watch, RwLock, RwLockReadGuard};
-use tokio::time::{sleep_until, timeout, timeout_at, Instant};
+use tokio::time::{sleep, timeout, Instant};
 
 use super::poll::Poller;
 
 /// During a restart, new connections wait for this long at most.
 const TIME_MAX: Duration = Duration::from_secs(2);
-/// A connection that has been answered counts as idle after this silence.
-const IDLE_SILENCE: Duration = Duration::from_millis(500);
 /// How long the request to the nodes waits for the connections that are being dialled.
 const DIAL_WAIT: Duration = Duration::from_millis(100);
+/// The last responses can arrive after the node's answer, which has its own connection.
+const RESPONSE_TIME: Duration = Duration::from_millis(50);
 /// Time for the connections to be reset after [`TIME_MAX`].
 const RESET_TIME: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-#[derive(Default)]
 pub(super) struct Drain {
-    /// When the drain began. Each connection holds a receiver.
-    began: watch::Sender<Option<Instant>>,
+    /// By node. Each connection holds a receiver.
+    stages: watch::Sender<Vec<Stage>>,
     /// Each connection holds a read lock until it has reached a node.
     dials: RwLock<()>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Serving,
+    /// The node has no more calls in flight, or cannot tell.
+    Answered,
+    OutOfTime,
+}
+
 /// The drain waits until this is dropped.
-pub(super) struct Open(watch::Receiver<Option<Instant>>);
+pub(super) struct Open(watch::Receiver<Vec<Stage>>);
 
 /// The last traffic of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -37,12 +48,17 @@ pub(super) enum Traffic {
     /// One side does not take its bytes yet.
     Copying,
     FromClient(Instant),
-    FromNode(Instant),
+    /// The node has sent the last bytes, or nobody has sent any.
+    Answered,
 }
 
 impl Drain {
+    pub(super) fn new(nodes: usize) -> Self {
+        Self { stages: watch::Sender::new(vec![Stage::Serving; nodes]), dials: RwLock::default() }
+    }
+
     pub(super) fn open(&self) -> Open {
-        Open(self.began.subscribe())
+        Open(self.stages.subscribe())
     }
 
     pub(super) async fn dialling(&self) -> RwLockReadGuard<'_, ()> {
@@ -51,45 +67,47 @@ impl Drain {
 
     /// Returns when all connections have ended.
     pub(super) async fn run(&self, nodes: Vec<Poller>) {
-        let began = Instant::now();
-        self.began.send_replace(Some(began));
-        let ask = async {
+        let ask = async |(node, poller): (usize, Poller)| {
+            poller.ask_to_reconnect().await;
+            sleep(RESPONSE_TIME).await;
+            self.stages.send_modify(|stages| stages[node] = Stage::Answered);
+        };
+        let ask_all = async {
             drop(timeout(DIAL_WAIT, self.dials.write()).await);
-            join_all(nodes.into_iter().map(Poller::ask_to_reconnect)).await;
+            join_all(nodes.into_iter().enumerate().map(ask)).await;
             std::future::pending::<()>().await;
         };
         tokio::select! {
             biased;
-            _ = timeout_at(began + TIME_MAX + RESET_TIME, self.began.closed()) => {}
-            () = ask => {}
+            () = self.stages.closed() => return,
+            _ = timeout(TIME_MAX, ask_all) => {}
         }
+        self.stages.send_modify(|stages| stages.fill(Stage::OutOfTime));
+        let _ = timeout(RESET_TIME, self.stages.closed()).await;
     }
 }
 
 impl Open {
-    /// Waits until the drain must close the connection. Returns whether that is idle, or else has run out of time.
-    pub(super) async fn closing(&mut self, traffic: impl Fn() -> Traffic) -> bool {
-        let began = self.0.wait_for(Option::is_some).await.ok().and_then(|began| *began);
-        let deadline = began.unwrap_or_else(Instant::now) + TIME_MAX;
-        loop {
-            let now = Instant::now();
-            let idle_at = traffic().idle_at(now);
-            if idle_at <= now || deadline <= now {
-                return idle_at <= now;
+    /// Waits until the drain must close a connection to `node`. Returns false if that has run out of time.
+    pub(super) async fn closing(&mut self, node: usize, traffic: impl Fn() -> Traffic) -> bool {
+        drop(self.0.wait_for(|stages| stages[node] != Stage::Serving).await);
+        while self.0.borrow()[node] == Stage::Answered {
+            if !traffic().is_busy() {
+                return true;
             }
-            sleep_until(idle_at.min(deadline).min(now + IDLE_SILENCE)).await;
+            sleep(CHECK_INTERVAL).await;
         }
+        false
     }
 }
 
 impl Traffic {
-    /// When the connection counts as idle, if nothing else passes.
-    fn idle_at(self, now: Instant) -> Instant {
+    fn is_busy(self) -> bool {
         match self {
-            Self::Copying => now + IDLE_SILENCE,
+            Self::Copying => true,
             // In some protocols the client sends the last bytes of an exchange.
-            Self::FromClient(at) => at + TIME_MAX * 2,
-            Self::FromNode(at) => at + IDLE_SILENCE,
+            Self::FromClient(at) => at.elapsed() < TIME_MAX * 2,
+            Self::Answered => false,
         }
     }
 }

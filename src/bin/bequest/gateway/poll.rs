@@ -173,7 +173,7 @@ impl Poller {
         }
     }
 
-    /// Asks the node to end this host's connections between their requests. Release 0.1.7 and earlier ignore that.
+    /// Asks the node to end this host's connections between their requests, and returns once their calls are complete.
     pub(super) async fn ask_to_reconnect(mut self) {
         if let Err(error) = self.port.get(&self.reconnect_path).await {
             tracing::debug!(node = %self.port.address, %error, "cannot ask a node to end the connections");

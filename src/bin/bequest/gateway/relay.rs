@@ -60,15 +60,16 @@ impl Phases {
     fn traffic(self) -> Traffic {
         match (self.requests, self.responses) {
             (Phase::Writing, _) | (_, Phase::Writing) => Traffic::Copying,
-            (Phase::Reading(asked), Phase::Reading(answered)) if asked >= answered => Traffic::FromClient(asked),
-            (_, Phase::Reading(at)) | (Phase::Reading(at), Phase::Done) => Traffic::FromNode(at),
-            (Phase::Done, Phase::Done) => Traffic::Copying,
+            (Phase::Reading(asked), Phase::Reading(answered)) if asked > answered => Traffic::FromClient(asked),
+            _ => Traffic::Answered,
         }
     }
 }
 
 /// Runs until both sides have closed, one fails, the gateway closes the node's connections, or the gateway stops.
-pub(super) async fn relay(mut client: TcpStream, upstream: Upstream, mut open: Open) {
+///
+/// `position` is the node's in `--endpoints`.
+pub(super) async fn relay(mut client: TcpStream, position: usize, upstream: Upstream, mut open: Open) {
     let Upstream { mut node, closing, has_sent } = upstream;
     for stream in [&client, &node] {
         // These fail only on a broken connection, which the first read reports.
@@ -88,7 +89,7 @@ pub(super) async fn relay(mut client: TcpStream, upstream: Upstream, mut open: O
     let is_complete = tokio::select! {
         is_complete = copy_both(&mut client, &mut node, on_requests, on_responses) => is_complete,
         is_complete = closed_by_gateway(closing, || phases().responses) => is_complete,
-        is_idle = open.closing(|| phases().traffic()) => is_idle,
+        is_idle = open.closing(position, || phases().traffic()) => is_idle,
     };
     if !is_complete {
         reset(client);

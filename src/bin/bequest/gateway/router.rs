@@ -130,8 +130,8 @@ impl Router {
         self.found_other_leader(&[]).await;
     }
 
-    /// Connects to the best node that accepts. No byte has been sent yet, so trying another is safe.
-    pub(super) async fn connect(&self) -> Option<Upstream> {
+    /// Connects to the best node that accepts, and says which. No byte has been sent yet, so trying another is safe.
+    pub(super) async fn connect(&self) -> Option<(usize, Upstream)> {
         let mut tried = Vec::new();
         let has_connected = Vec::from_iter(self.targets.iter().map(|_| AtomicBool::new(false)));
         let mut dials = FuturesUnordered::new();
@@ -156,10 +156,10 @@ impl Router {
     }
 
     /// Sets `has_connected` for as long as the connection waits for its poll.
-    async fn dial(&self, node: usize, has_connected: &AtomicBool) -> Option<Upstream> {
+    async fn dial(&self, node: usize, has_connected: &AtomicBool) -> Option<(usize, Upstream)> {
         let dialled = self.targets[node].dial(|| has_connected.store(true, Ordering::Relaxed)).await;
         has_connected.store(false, Ordering::Relaxed);
-        dialled
+        Some((node, dialled?))
     }
 
     /// Waits until the best node leads, and is none of `tried`.

@@ -1,6 +1,6 @@
 //! What clients with kept connections notice of stops, transfers and restarts of the gateway.
 
-use std::io::{ErrorKind, IoSliceMut};
+use std::io::IoSliceMut;
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -22,6 +22,7 @@ use crate::support::http::{get_until, send, Answer};
 use crate::support::processes::ProcessCluster;
 use crate::support::program::address;
 use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::zookeeper::ZooKeeper;
 use crate::support::TestResult;
 
 /// The head of a write whose body is one byte.
@@ -172,14 +173,49 @@ async fn a_stopping_gateway_completes_a_write_and_gives_up_on_a_stalled_one() ->
     assert_is_open(&mut idle).await;
     gateway.process.terminate()?;
 
-    assert_eq!(within(idle.read(&mut [0])).await?, 0);
-    let refused = TcpStream::connect(gateway.address).await.map(drop).map_err(|error| error.kind());
-    assert_eq!(refused, Err(ErrorKind::ConnectionRefused));
+    let is_closed = async || require(TcpStream::connect(gateway.address).await.is_err(), |is_closed| *is_closed);
+    eventually("the port to close", is_closed).await;
+    // The request stays in flight for long enough to be taken for idle, if the gateway only counted time.
+    tokio::time::sleep(Duration::from_millis(700)).await;
     busy.write_all(b"1").await?;
     let response = response_on(&mut busy).await?;
     assert!(response.status == 200 && closes(&response), "{response:?}");
     assert_is_reset(&mut stalled).await;
     assert!(within(gateway.process.wait()).await.success());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_gateway_waits_for_a_slow_grpc_call_but_not_for_a_stream_or_a_silent_client() -> TestResult {
+    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &["--api", "etcd"]).await;
+    cluster.add_options(&PATIENT);
+    let at = cluster.start_at_once().await;
+    let leader = &cluster.nodes[at];
+    let gateway = gateway_to_leader(&cluster).await?;
+    let mut silent = TcpStream::connect(gateway.address).await?;
+    let mut watch = TcpStream::connect(gateway.address).await?;
+    let create = r#"{"create_request":{"key":"a2V5"}}"#;
+    let request = format!("POST /v3/watch HTTP/1.1\r\nContent-Length: {}\r\n\r\n{create}", create.len());
+    watch.write_all(request.as_bytes()).await?;
+    within(watch.read_u8()).await?;
+    let client = Client::new([gateway.address.to_string()])?.with_timeouts(TIMEOUT, TIMEOUT);
+    let put = || client.call(PutRequest { key: "key".into(), ..Default::default() });
+    put().await?;
+
+    let proposals = leader.status().await["proposals"].clone();
+    cluster.zookeeper.server().pause().await?;
+    let stop = async {
+        leader.status_until("a proposal", |status| status["proposals"] != proposals).await;
+        gateway.process.terminate()?;
+        tokio::time::sleep(Duration::from_millis(700)).await;
+        TestResult::Ok(cluster.zookeeper.server().resume()?)
+    };
+    let (written, stopped) = tokio::join!(put(), stop);
+    stopped?;
+    written?;
+    // A connection that had used up the gateway's time would be reset.
+    within(watch.read_to_end(&mut Vec::new())).await?;
+    assert_eq!(within(silent.read(&mut [0])).await?, 0);
     Ok(())
 }
 
