@@ -148,6 +148,10 @@ impl HttpServer {
         });
     }
 
+    pub(super) fn stopping(&self) {
+        self.operator.stopping();
+    }
+
     /// Stops accepting, and lets open requests complete.
     pub(super) async fn drain(&self) {
         runtime::within(self.port.close(DRAIN_TIMEOUT)).await;

@@ -541,6 +541,10 @@ impl Node {
     /// # Errors
     /// The cause, if the node had already failed.
     pub async fn shutdown(self) -> Result<(), NodeError> {
+        #[cfg(feature = "http")]
+        if let Some(server) = &self.http {
+            server.stopping();
+        }
         self.wait_for_standbys().await;
         #[cfg(feature = "http")]
         if let Some(server) = &self.http {

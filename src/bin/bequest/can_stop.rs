@@ -1,13 +1,14 @@
 //! `bequest can-stop`: checks that the cluster keeps serving without one host. Whatever it cannot see is an obstacle.
 
 mod group;
+mod servers;
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure, Context, Result};
-use bequest::admin::Admin;
+use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::{inspect_all, Inspection};
 use bequest::security::ClientCredentials;
 use bequest::unstable::Ensemble;
@@ -64,10 +65,9 @@ async fn judge(CanStop { host, cluster, only, .. }: &CanStop, credentials: &Clie
     let servers = ensemble.hosts();
     let has_server = |placement: &Placement| servers.iter().any(|part| placement.side(part) == Side::OnHost);
     let mut placement = Placement::resolve(host, &servers).await?;
-    let mut groups = Vec::new();
+    let groups = read_groups(&cluster.zk, *only).await?;
     // Without a server on the host, only a node can show that the host belongs to the cluster.
     if *only != Some(Part::Zookeeper) || !has_server(&placement) {
-        groups = read_groups(&cluster.zk, *only).await?;
         let nodes = groups.iter().flat_map(|group| &group.members).map(hosts_of);
         let parts = Vec::from_iter(servers.iter().cloned().chain(nodes));
         placement = Placement::resolve(host, &parts).await?;
@@ -81,6 +81,10 @@ async fn judge(CanStop { host, cluster, only, .. }: &CanStop, credentials: &Clie
         verdict.parts.extend(has_server(&placement).then(|| "ZooKeeper".to_owned()));
         verdict.obstacles = ensemble.obstacles(|part| placement.side(part) != Side::Elsewhere);
     }
+    if *only != Some(Part::Node) && has_server(&placement) {
+        let stays = |member: &MemberInfo| only.is_some() || placement.side(&hosts_of(member)) == Side::Elsewhere;
+        verdict.obstacles.extend(servers::obstacles(host, &groups, credentials, stays).await?);
+    }
     if *only != Some(Part::Zookeeper) {
         judge_groups(&groups, &placement, credentials, &mut verdict).await;
     }
@@ -88,9 +92,9 @@ async fn judge(CanStop { host, cluster, only, .. }: &CanStop, credentials: &Clie
 }
 
 async fn read_groups(zk: &str, only: Option<Part>) -> Result<Vec<Inspection>> {
-    let found = inspect_all(&Admin::connect(zk).await?).await;
+    let found: Result<_> = async { Ok(inspect_all(&Admin::connect(zk).await?).await?) }.await;
     if only == Some(Part::Zookeeper) {
-        // These only help to recognise the host, which is refused otherwise.
+        // An ensemble can be maintained before it has a cluster, and while a group is unreadable.
         return Ok(found.into_iter().flatten().filter_map(|(_, group)| group.ok()).collect());
     }
     let groups = found?;

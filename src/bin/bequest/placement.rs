@@ -93,8 +93,11 @@ impl Placement {
 pub(crate) fn hosts_of(member: &MemberInfo) -> Vec<String> {
     let Some(addresses) = &member.addresses else { return Vec::new() };
     // A client port that only its own host can reach does not say which host that is.
-    let is_shared = |host: &String| host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    host_of(&addresses.peer).into_iter().chain(host_of(&addresses.client).filter(is_shared)).collect()
+    host_of(&addresses.peer).into_iter().chain(host_of(&addresses.client).filter(|host| !is_loopback(host))).collect()
+}
+
+pub(crate) fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// An embedded node's client address can be any text.

@@ -10,8 +10,8 @@ use anyhow::{anyhow, ensure, Context, Result};
 use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
-use bequest::unstable::{follow_leadership, listen, transfer_before_stop};
-use bequest::{Group, GroupError, JoinError, Node, Operator, PortServer};
+use bequest::unstable::{announce_shutdown, follow_leadership, listen, transfer_before_stop};
+use bequest::{Group, GroupError, JoinError, Node, Operator, PortServer, ReplicaRole};
 use tokio::net::TcpListener;
 use tokio::time::{timeout_at, Instant};
 
@@ -60,9 +60,9 @@ pub(crate) async fn serve(options: Serve, log_lines_dropped: Arc<AtomicU64>) -> 
     tracing::info!(node = options.node, group = options.place.group, %http, "serving");
     let outcome = tokio::select! {
         never = direct_clients(&service, &port, &group) => match never {},
-        () = &mut shutdown => shut_down(node, &group, &service, &port).await,
+        () = &mut shutdown => shut_down(node, &group, &service, &operator, &port).await,
         Some(error) = must_exit(&group, service.etcd().is_some()) => {
-            if let Err(error) = shut_down(node, &group, &service, &port).await {
+            if let Err(error) = shut_down(node, &group, &service, &operator, &port).await {
                 tracing::warn!(%error, "graceful shutdown failed");
             }
             Err(error)
@@ -208,14 +208,21 @@ async fn direct_clients(service: &Service, port: &PortServer, group: &Group) -> 
     std::future::pending().await
 }
 
-async fn shut_down(node: Node, group: &Group, service: &Service, port: &PortServer) -> Result<()> {
+async fn shut_down(node: Node, group: &Group, service: &Service, operator: &Operator, port: &PortServer) -> Result<()> {
     tracing::info!("shutting down");
+    operator.stopping();
     node.wait_for_standbys().await;
     service.stopping();
     transfer_before_stop(group).await;
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-    // Most clients do not repeat a failed write, so they must have moved to another node before this one stops.
-    port.drain(service.etcd().map(Etcd::server), DRAIN_TIMEOUT).await;
+    announce_shutdown(port).await;
+    // Most clients do not repeat a failed write, so they must have moved to another node before this one stops. Without
+    // one, a slow client of `/kv` would only delay the restart for all others.
+    let status = group.client().status();
+    let another_serves = status.role == ReplicaRole::Follower && status.serving_leader().is_some();
+    if another_serves || service.etcd().is_some() {
+        port.drain(service.etcd().map(Etcd::server), DRAIN_TIMEOUT).await;
+    }
     match timeout_at(deadline, node.shutdown()).await {
         Ok(outcome) => outcome?,
         Err(_) => tracing::warn!(limit = ?SHUTDOWN_TIMEOUT, "graceful shutdown timed out, exiting"),

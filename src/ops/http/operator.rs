@@ -1,5 +1,6 @@
 //! What the operator's routes know about their node, from before it is open.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use axum::extract::Query;
@@ -14,6 +15,7 @@ use super::process::Process;
 use super::refusal::Refusal;
 use super::security::Security;
 use crate::client::group::Group;
+use crate::config::Address;
 use crate::driver::monitor::status::Status;
 use crate::ops::monitor::handle::Monitor;
 use crate::ops::monitor::metrics::encode_text;
@@ -54,6 +56,8 @@ pub struct Operator {
     pub(super) port: OnceLock<PortServer>,
     pub(super) balancer: BalancerCheck,
     zookeeper_address: String,
+    pub(super) zookeeper_hosts: Vec<String>,
+    pub(super) is_stopping: AtomicBool,
     registry: RwLock<Registry>,
     joined: Gauge,
     http_errors: Family<[(&'static str, u16); 1], Counter>,
@@ -93,6 +97,7 @@ impl Operator {
         registry.register("bequest_joined", "Whether the node has joined its group", joined.clone());
         registry.register("bequest_http_errors", "HTTP responses with a status of 400 or more", http_errors.clone());
         registry.register_collector(Box::new(Process::new()));
+        let servers = zookeeper_address.parse::<Address>().map(|address| address.servers).unwrap_or_default();
         Self {
             node,
             is_candidate: true,
@@ -101,6 +106,8 @@ impl Operator {
             port: OnceLock::new(),
             balancer: BalancerCheck::default(),
             zookeeper_address,
+            zookeeper_hosts: servers.into_iter().map(|server| server.host).collect(),
+            is_stopping: false.into(),
             registry: registry.into(),
             joined,
             http_errors,
@@ -121,6 +128,11 @@ impl Operator {
     /// Call this once, when the node is open.
     pub fn opened(&self, monitor: Monitor) {
         self.register(self.monitor.get_or_init(|| monitor).clone());
+    }
+
+    /// Call this when a shutdown begins.
+    pub fn stopping(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn count(&self, status: StatusCode) {

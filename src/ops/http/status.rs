@@ -1,5 +1,6 @@
 //! The node's status and its health checks. They respond even if the core is stuck.
 
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ pub(super) async fn status(
     // A gateway that stops asks for this. A route of its own could collide with one of an embedding service.
     if !parameter(&uri, "reconnect").is_empty() {
         if let (Some(port), Some(Extension(caller))) = (operator.port.get(), caller) {
-            port.ask_host_to_reconnect(caller.address.ip());
+            port.ask_host_to_reconnect(caller.address.ip()).await;
         }
     }
     let replicas = operator.select(&uri)?;
@@ -51,7 +52,8 @@ pub(super) async fn status(
     }
     let latency = operator.monitor.get().and_then(|monitor| monitor.zookeeper().write_latency);
     body["node"] = operator.node.into();
-    body["zookeeper"] = json!({ "transaction_us": latency.map(micros) });
+    body["zookeeper"] = json!({ "transaction_us": latency.map(micros), "hosts": operator.zookeeper_hosts });
+    body["stopping"] = operator.is_stopping.load(Ordering::Relaxed).into();
     Ok(Json(body))
 }
 

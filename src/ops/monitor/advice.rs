@@ -21,7 +21,7 @@ pub const HELD_BACK_REMEDY: &str = "run the newer state machine on those nodes, 
 /// What to do about a node whose client address does not serve the operator's routes.
 #[doc(hidden)]
 pub const NO_ROUTES_REMEDY: &str = "if the node embeds the library, open it with NodeBuilder::http (feature `http`) \
-    and keep that port as its client address. Otherwise check its release, its address and the TLS options";
+    and keep that port as its client address. Otherwise check that it runs, and its release, its address and the TLS options";
 
 /// Returns the members that keep a group at `version` although another member supports more.
 ///

@@ -98,3 +98,15 @@ async fn a_node_can_stop_only_while_its_peer_answers_and_could_take_over() {
     cluster.operator().await.set("//groups/alone/ballot", b"corrupt").await;
     check(can_stop(zk, "127.0.0.3"), 1, "cannot read group alone").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_cannot_stop_while_its_peer_shuts_down() {
+    let cluster = two_hosts().await;
+    check(can_stop(&cluster.zk, "127.0.0.3 --wait 50s"), 0, "can be stopped").await;
+    assert_eq!(cluster.nodes[0].status().await["stopping"], false);
+    // A load balancer's check makes the node serve for a moment longer.
+    assert_eq!(cluster.ask(0, "GET", "/health?balancer", b"").await.status, 200);
+    cluster.nodes[0].process().terminate().expect("a signal");
+    cluster.nodes[0].wait_for_log("shutting down", 1).await;
+    check(can_stop(&cluster.zk, "127.0.0.3"), 1, "node 1 does not serve").await;
+}

@@ -48,6 +48,7 @@ async fn serves(nodes: &Nodes<'_>, found: &Inspection, member: &MemberInfo) -> R
     let status = nodes.status(member).await?;
     let uuid = found.group.uuid.to_string();
     ensure!(status["group_uuid"].as_str().is_none_or(|own| own == uuid), "its address serves another group");
+    ensure!(status["stopping"] != true, "it is shutting down");
     let reason = status["reason"].as_str().unwrap_or_default().replace(char::is_control, " ");
     ensure!(status["healthy"] == true, "it reports: {reason}");
     // Unlike the status, this fails while the node's port does not admit clients yet.

@@ -29,6 +29,19 @@ async fn a_zookeeper_server_can_stop_only_while_the_others_serve() {
     check(can_stop(zk, "127.0.0.1 --wait 50s"), 0, "can be stopped: ZooKeeper").await;
     check(can_stop(zk, "127.0.0.2 --wait 50s"), 0, "can be stopped: ZooKeeper, node 1 of group kv").await;
 
+    nodes[1].shut_down().await.expect("a graceful stop");
+    nodes[1].zk = format!("zk://{}/test", ensemble.servers()[0].address());
+    nodes[1].start();
+    settled(&nodes).await;
+    for line in ["127.0.0.1", "127.0.0.1 --only zookeeper"] {
+        check(can_stop(zk, line), 1, "node 2 uses no ZooKeeper server on another host").await;
+    }
+    nodes[1].shut_down().await.expect("a graceful stop");
+    nodes[1].zk = zk.clone();
+    nodes[1].start();
+    settled(&nodes).await;
+    check(can_stop(zk, "127.0.0.1 --wait 50s"), 0, "can be stopped: ZooKeeper").await;
+
     ensemble.servers_mut()[0].kill().await.expect("a signal");
     check(can_stop(zk, "127.0.0.1 --wait 50s"), 0, "can be stopped").await;
     check(can_stop(zk, "127.0.0.2 --only node --wait 50s"), 0, "can be stopped: node 1").await;
