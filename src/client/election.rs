@@ -7,6 +7,7 @@ use bequest_recovery::record::Addresses;
 use tokio::sync::{oneshot, watch};
 
 use super::group::Group;
+use super::peer_wait::{POLL_INTERVAL, READY_TIMEOUT, REPORT_TIMEOUT};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::{Observations, Tenure};
 use crate::driver::monitor::status::{ReplicaRole, Status};
@@ -18,11 +19,6 @@ use crate::replica::status::{Need, Unready};
 use crate::replica::MemberLink;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a transfer or a rebuild waits for a peer that runs to become ready.
-pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long they wait for a peer that does not seem to run. It may have just started, with its link or report still to come.
-pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A member counts as alive for at least this long after its last message.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
 

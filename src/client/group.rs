@@ -10,8 +10,8 @@ use tokio::sync::oneshot::{self, error::RecvError};
 use tokio::sync::{watch, Notify, Semaphore};
 
 use super::admission::{Admission, Flow, Refusal, Request, Waiting};
-use super::election::{POLL_INTERVAL, READY_TIMEOUT, REPORT_TIMEOUT};
 use super::gate::Gate;
+use super::peer_wait::{POLL_INTERVAL, READY_TIMEOUT, REPORT_TIMEOUT};
 use super::quota::Quota;
 use super::replica_calls::ReplicaCalls;
 use super::reporter::Reporter;

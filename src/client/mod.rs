@@ -11,6 +11,7 @@ pub(crate) mod health;
 #[cfg(feature = "node")]
 pub(crate) mod kv_client;
 pub(crate) mod messages;
+pub(crate) mod peer_wait;
 pub(crate) mod quota;
 pub(crate) mod replica_calls;
 pub(crate) mod reporter;

@@ -3,10 +3,11 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use crate::client::election::{ElectionError, REPORT_TIMEOUT};
+use crate::client::election::ElectionError;
 use crate::client::forward;
 use crate::client::group::Group;
 use crate::client::health::Health;
+use crate::client::peer_wait::REPORT_TIMEOUT;
 use crate::command::Command;
 use crate::driver::runtime;
 use crate::error::ProposeError;

@@ -12,15 +12,15 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::facts::Listing;
-use super::server::Answers;
 use crate::node::listen::is_local;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sets [`Answers::resolved`]. If the servers agree, nothing is looked up.
-pub(super) async fn resolve(servers: &mut [&mut Answers]) {
+/// Returns the addresses of the names that stand beside an address for the same ID in `members`, which has the entries
+/// of all servers. If the servers agree, nothing is looked up.
+pub(super) async fn resolve(members: Vec<(u64, &str)>) -> BTreeMap<String, Vec<IpAddr>> {
     let mut hosts = BTreeMap::<u64, BTreeSet<String>>::new();
-    for (id, entry) in servers.iter().flat_map(|answers| answers.members()) {
+    for (id, entry) in members {
         hosts.entry(id).or_default().extend(Listing::parse(entry).hosts().map(str::to_owned));
     }
     let mut lookups = Vec::new();
@@ -29,11 +29,11 @@ pub(super) async fn resolve(servers: &mut [&mut Answers]) {
         let names = hosts.iter().filter(|host| !listed.is_empty() && host.parse::<IpAddr>().is_err());
         lookups.extend(names.map(|name| look_up(name, listed.clone())));
     }
+    let mut resolved = BTreeMap::<String, Vec<IpAddr>>::new();
     for (name, addresses) in join_all(lookups).await {
-        for answers in servers.iter_mut() {
-            answers.resolved.entry(name.to_owned()).or_default().extend(&addresses);
-        }
+        resolved.entry(name.to_owned()).or_default().extend(addresses);
     }
+    resolved
 }
 
 async fn look_up(name: &str, listed: Vec<IpAddr>) -> (&str, Vec<IpAddr>) {

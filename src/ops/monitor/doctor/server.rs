@@ -107,7 +107,11 @@ pub(super) async fn connect_all(address: &Address, credentials: &Credentials) ->
         Reached::connect(address, server, credentials, overdue()).await.inspect(|_| _ = any_serves.send_replace(true))
     });
     let mut attempts = futures::future::join_all(attempts).await;
-    names::resolve(&mut Vec::from_iter(attempts.iter_mut().flatten().map(|reached| &mut reached.answers))).await;
+    let members = attempts.iter().flatten().flat_map(|reached| reached.answers.members()).collect();
+    let resolved = names::resolve(members).await;
+    for reached in attempts.iter_mut().flatten() {
+        reached.answers.resolved.clone_from(&resolved);
+    }
     attempts
 }
 
