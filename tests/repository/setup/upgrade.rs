@@ -30,7 +30,7 @@ const HOST: &str = r#"
     kill() { :; }; sync() { :; }; sleep() { SECONDS=$((SECONDS + 1000)); }
     ask() { [[ -s running ]] && echo "Zookeeper version: $(<running)-1a2b Mode: follower"; }
     bequest() { [[ $* == "can-stop b --only zookeeper" && ! -e obstacle ]] || { echo "c is down"; false; }; }
-    run_check() { echo "tests ${*:2}" | sed "s|$work|WORK|; s|$deploy|SHIPPED|; s|$PWD/||g"; }
+    run_check() { echo "tests ${*:2}" | sed "s|$deploy|SHIPPED|; s|$work|WORK|; s|$PWD/||g"; }
     java=/bin/true
     # Returns the command's status without switching `set -e` off for it.
     attempt() {

@@ -53,5 +53,5 @@ async fn the_zookeeper_unit_is_valid_and_agrees_with_the_guide() {
     assert!(!output.contains("zookeeper.service"), "{output}");
     let zk = SETTINGS.lines().find_map(|line| line.strip_prefix("BEQUEST_ZK=")).expect("an address");
     assert!(GUIDE.contains(&format!("`{zk}`")));
-    assert_eq!(GUIDE.matches("```sh\n").count(), 13, "a new block needs a step in scripts/checks/systemd");
+    assert_eq!(GUIDE.matches("```sh\n").count(), 12, "a new block needs a step in scripts/checks/systemd");
 }
