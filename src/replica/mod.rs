@@ -38,23 +38,23 @@
 //! # One write
 //!
 //! 1. A `Client` sends `GroupInput::Submit`, which queues the command until a leader can take it
-//!    (`group/shared/writes/forward/writes.rs`). On the leader, it is admitted in the same step (`group/leader/forwarded.rs`).
-//!    A follower sends it there first (`group/follower/forward.rs`). The leader checks the limits, tags the command
-//!    with its origin, and adds it to a batch (`group/shared/writes/batch.rs`). With a rate cap or a takeover bound, it first
-//!    waits for its turn (`group/shared/writes/backlog.rs`).
-//! 2. At the end of the step, the leader gives the batch to raft-rs (`group/leader/proposals.rs`). The new entries go
-//!    to the local disk (`group/shared/log/local_log.rs`).
+//!    (`group/protocol/writes/forward/writes.rs`). On the leader, it is admitted in the same step (`group/protocol/leader/forwarded.rs`).
+//!    A follower sends it there first (`group/protocol/follower/forward.rs`). The leader checks the limits, tags the command
+//!    with its origin, and adds it to a batch (`group/protocol/writes/batch.rs`). With a rate cap or a takeover bound, it first
+//!    waits for its turn (`group/pacing/backlog.rs`).
+//! 2. At the end of the step, the leader gives the batch to raft-rs (`group/protocol/leader/proposals.rs`). The new entries go
+//!    to the local disk (`group/protocol/log/local_log.rs`).
 //! 3. In parallel, they go to ZooKeeper as a segment, in a transaction that also checks the ballot's version
-//!    (`group/leader/append.rs`). A deposed leader fails that check (I2).
+//!    (`group/protocol/leader/append.rs`). A deposed leader fails that check (I2).
 //! 4. When ZooKeeper confirms the transaction, the witnesses acknowledge the entries (W1), and raft-rs commits them.
 //! 5. `Effect::Apply` passes them to the state machine. Followers receive them only now
-//!    (`group/leader/replication.rs`). The origin finds its tag in the entry, and its state machine answers the caller.
+//!    (`group/protocol/leader/replication.rs`). The origin finds its tag in the entry, and its state machine answers the caller.
 //!
 //! `Event::Propose` is the leader-only path. It adds the command to the batch directly, without a queue, a tag or a retry.
 //!
 //! # One failover
 //!
-//! `group/failover.rs` has a function for each step.
+//! `group/protocol/failover.rs` has a function for each step.
 //!
 //! 1. **Detect.** A follower finds that the leader's port is closed, or that it is silent and ignores a challenge.
 //! 2. **Seal.** It becomes a candidate and takes the ballot by compare-and-set, which fences the old leader (I2).
@@ -63,7 +63,7 @@
 //! 5. **Campaign.** The witnesses vote for it, because it holds the ballot (W2).
 //! 6. **First commit.** It appends an entry of its own term, and serves once that is committed.
 //!
-//! A transfer replaces step 1 by the leader's request (`group/leader/transfer.rs`). A follower that is nearer to
+//! A transfer replaces step 1 by the leader's request (`group/protocol/leader/transfer.rs`). A follower that is nearer to
 //! ZooKeeper, or leads fewer groups, can ask for one (`node/placement.rs`).
 //!
 //! # One membership change
@@ -75,19 +75,19 @@
 //! # One offload
 //!
 //! In a group with a snapshot store, the leader uploads older entries and snapshots as packs, and publishes a manifest
-//! that names them (`group/leader/offload`). The WAL is trimmed behind it as behind any snapshot. A replica that is
-//! further behind streams the packs into its state machine (`group/catch_up/store_restore`).
+//! that names them (`group/protocol/leader/offload`). The WAL is trimmed behind it as behind any snapshot. A replica that is
+//! further behind streams the packs into its state machine (`group/protocol/catch_up/store_restore`).
 //!
 //! # One repair
 //!
-//! A replica that cannot read stored data reports it in ZooKeeper and waits (`group/awaiting_repair.rs`). The leader
-//! reads the report (`group/leader/repair.rs`), or finds the defect itself (`group/leader/offload/verifier.rs`), and
+//! A replica that cannot read stored data reports it in ZooKeeper and waits (`group/integrity/awaiting_repair.rs`). The leader
+//! reads the report (`group/integrity/repair.rs`), or finds the defect itself (`group/integrity/verifier.rs`), and
 //! takes a new snapshot.
 //!
 //! # Leaving and rebuilding
 //!
 //! `group/operations.rs` stops one replica, which the next join replaces. It also starts a rebuild, whose steps are in
-//! `group/shared/repair/rebuild.rs`.
+//! `group/integrity/rebuild.rs`.
 //!
 //! # Modules
 //!

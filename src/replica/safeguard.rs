@@ -1,4 +1,4 @@
-//! The copy that the driver makes of a replica's state before a snapshot replaces it. `group/trust.rs` chooses it.
+//! The copy that the driver makes of a replica's state before a snapshot replaces it. `group/integrity/trust.rs` chooses it.
 
 /// Why a state is saved. Each index names one file, which is never overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Group time: the sum of the ticks in the log. `replica/group/leader/clock.rs` writes them.
+//! Group time: the sum of the ticks in the log. `replica/group/protocol/leader/clock.rs` writes them.
 //!
 //! It is replicated state: a row (a format byte, then nanoseconds as a big-endian `u64`) and a field of the snapshot
 //! header. Neither exists before the first tick, so groups without time keep their older formats.

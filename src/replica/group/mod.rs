@@ -1,33 +1,22 @@
 //! One group's replica on this node.
 //!
 //! A [`Replica`] is a role plus the state that outlives roles ([`shared`]). It records each event in the shared state
-//! and passes it to the role, which may return a transition. Roles never import each other; only [`transitions`] knows
-//! them all. [`failover`] and [`catch_up`] hold the procedures that span roles.
+//! and passes it to the role, which may return a transition. Roles never import each other; only
+//! [`protocol::transitions`] knows them all.
+//!
+//! | Folder | What it decides |
+//! |---|---|
+//! | [`protocol`] | Who leads, what commits, and how a replica recovers. Read it first; it needs none of the others. |
+//! | [`integrity`] | Which states and stored copies can be trusted, and how the others are repaired |
+//! | [`health`] | Whether this replica and its peers can serve, and what the node says about that |
+//! | [`pacing`] | When background work runs, and how fast writers may go |
 
-mod awaiting_repair;
-mod calls;
-mod candidate;
-mod catch_up;
-mod checking_deletion;
-mod divergence;
-mod failing;
-mod failover;
-mod follower;
-mod invariants;
-mod leader;
-mod leader_watch;
+mod health;
+mod integrity;
 mod operations;
-mod peers;
-mod rebuilding;
-mod reported_state;
-mod resigning;
-mod role;
-mod self_repair;
+mod pacing;
+mod protocol;
 mod shared;
-mod starting;
-mod stopped;
-mod transitions;
-mod trust;
 
 use std::ops::ControlFlow::Break;
 
@@ -50,13 +39,22 @@ use super::message::{
 use super::output::{GroupDetails, MemberLink};
 use super::status::{Need, Role, StoreStatus};
 use crate::error::{GroupError, ProposeError};
-pub(crate) use role::HolderNews;
-use role::{or_fail, RoleState, Step, Transition, STAY};
-pub use shared::proposal_bytes_max;
+use health::condition::Condition;
+use health::watchdog::Fitness;
+use integrity::notes::Change;
 #[cfg(any(test, fuzzing))]
-pub(crate) use shared::RepairRequest;
-use shared::{BallotNews, Caller, Change, Condition, Fitness, Proposal, Shared, CAUGHT_UP_ENTRIES};
-use transitions::CurrentRole;
+pub(crate) use integrity::repair_request::RepairRequest;
+use integrity::{divergence, reported_state, self_repair, trust};
+use pacing::backlog::Proposal;
+use pacing::late_disk;
+pub(crate) use protocol::role::HolderNews;
+use protocol::role::{or_fail, RoleState, Step, Transition, STAY};
+use protocol::stored::ballot::BallotNews;
+use protocol::transitions::CurrentRole;
+pub use protocol::writes::batch::proposal_bytes_max;
+use protocol::writes::batch::Caller;
+use protocol::{calls, invariants, peers};
+use shared::{Shared, CAUGHT_UP_ENTRIES};
 
 #[derive(Debug)]
 pub(crate) struct Replica {
@@ -689,7 +687,7 @@ impl Replica {
         let Shared { log, status, forwarder, .. } = &self.shared;
         let has_unsent = forwarder.writes.next_size().is_some();
         // A follower's acknowledgement then lets this leader apply entries.
-        let awaits_follower = self.role.leads() && leader::late_disk::is_bypassed(&self.shared);
+        let awaits_follower = self.role.leads() && late_disk::is_bypassed(&self.shared);
         let is_idle = !has_unsent && !awaits_follower && !log.has_new_messages() && log.is_quiet();
         self.role.is_steady() && is_idle && status.due_at().is_some()
     }

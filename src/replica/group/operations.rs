@@ -6,10 +6,10 @@
 
 use std::ops::ControlFlow::Break;
 
-use super::role::{RoleState, Step, Transition, STAY};
+use super::integrity::{reported_state, self_repair, trust};
+use super::protocol::role::{RoleState, Step, Transition, STAY};
+use super::protocol::transitions::CurrentRole;
 use super::shared::Shared;
-use super::transitions::CurrentRole;
-use super::{reported_state, self_repair, trust};
 use crate::error::{GroupError, RebuildError};
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Token};

@@ -3,7 +3,7 @@
 //! A follower's copy of an entry commits nothing, and a candidate reads whatever its log lacks from ZooKeeper. A leader
 //! therefore sends entries only once ZooKeeper has them, in the message that also reports them as committed. That takes
 //! one message and one response instead of two, and none while a caller waits for ZooKeeper. A small batch waits
-//! briefly for more entries (`leader/replication.rs`).
+//! briefly for more entries (`group/protocol/leader/replication.rs`).
 
 use bequest_recovery::planted;
 use raft::eraftpb::{Message, MessageType};

@@ -1,0 +1,303 @@
+//! What replicas tell each other about their state machines: whether they run and keep up, their versions and their digests.
+//!
+//! A report holds the sender's whole condition, and is repeated, so a lost one does no harm. No report decides what is
+//! committed.
+//!
+//! A replica sends its report when it changes, when the peer asks for it, and at each poll of the ballot. When a link
+//! is replaced, the receiver discards the peer report that arrived on the old link. A node of an older release sends
+//! none, so it counts as running, and as supporting only version 1.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bequest_recovery::planted;
+
+use crate::busy::Busy;
+use crate::error::GroupError;
+use crate::replica::context::{Context, Facts};
+use crate::replica::event::{NodeId, Now};
+use crate::replica::group::integrity::comparison::{Comparison, Mismatch, Window};
+use crate::replica::group::integrity::notes::NotesView;
+use crate::replica::group::protocol::stored::info::GroupInfo;
+use crate::replica::message::{Body, EntryDigests, ReplicaReport, Standing, REPORTS};
+use crate::replica::status::{Divergence, Need, Readiness, Unready};
+use crate::state_machine::digest::{Digests, EntryDigest};
+
+/// The digests that a node retains over all groups, and the bounds for one group.
+const NODE_DIGESTS: usize = 1 << 20;
+const GROUP_DIGESTS: (usize, usize) = (256, 1 << 18);
+const MESSAGE_DIGESTS: usize = 1 << 14;
+/// How many of its own snapshots a replica names. ZooKeeper keeps two, and uploads can fail.
+const SNAPSHOTS_NAMED: usize = 4;
+pub(crate) const CAUSE_CHARS_MAX: usize = 500;
+/// The polls of the ballot after which a linked peer without a report counts as not having joined.
+const POLLS_MISSED: u32 = 3;
+
+/// What a peer without a report is said to have stopped for.
+pub(crate) const NOT_JOINED: &str = "has not joined the group";
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// Its last report on the current link.
+    report: Option<ReplicaReport>,
+    /// The commit index in its last report on any link.
+    commit: u64,
+    /// The last report to it on this link, and when that was sent.
+    sent: Option<(ReplicaReport, Now)>,
+    /// When it was first asked for a report on this link.
+    asked_at: Option<Now>,
+    /// Its release sends reports, and it has had time to send one.
+    is_overdue: bool,
+    comparison: Comparison,
+}
+
+impl Peer {
+    fn standing(&self) -> Option<Standing> {
+        self.report.as_ref()?.standing
+    }
+
+    /// Drops what cannot be compared with an older release.
+    fn comparable(&self, mut digests: Vec<u64>) -> Vec<u64> {
+        if self.standing().is_none() {
+            digests.iter_mut().for_each(|digest| *digest = EntryDigest(*digest).without_answer().0);
+        }
+        digests
+    }
+}
+
+/// This replica's side of a report.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OwnCondition<'a> {
+    pub(crate) standing: Standing,
+    pub(crate) error: Option<&'a GroupError>,
+    pub(crate) commit: u64,
+    pub(crate) applied: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PeerReports {
+    peers: BTreeMap<NodeId, Peer>,
+    digests: Window,
+    /// The snapshot that the state derives from, or 0.
+    restored: u64,
+    /// The newest snapshots taken of the state since then.
+    taken: VecDeque<u64>,
+    /// A report may have changed, or there are digests to send.
+    has_news: bool,
+    standing: Standing,
+    repeat_at: Now,
+}
+
+impl PeerReports {
+    pub(crate) fn link_up(&mut self, peer: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&peer) {
+            peer.report = None;
+            peer.sent = None;
+            peer.asked_at = None;
+            peer.is_overdue = false;
+        }
+        self.has_news = true;
+    }
+
+    pub(crate) fn received(&mut self, from: NodeId, report: ReplicaReport) {
+        let peer = self.peers.entry(from).or_default();
+        if report.wants_report {
+            peer.sent = None;
+        }
+        if report.wants_report || peer.report.is_none() {
+            peer.comparison.resend();
+        }
+        peer.comparison.add(report.diverged_at.map(|index| Mismatch { index, of_state: report.diverged_in_state }));
+        peer.commit = report.commit;
+        peer.report = Some(report);
+        self.has_news = true;
+    }
+
+    pub(crate) fn received_digests(&mut self, cx: &Context<'_>, from: NodeId, message: &EntryDigests) {
+        let peer = self.peers.entry(from).or_default();
+        let digests = peer.comparable(message.digests.clone());
+        peer.comparison.receive(&self.digests, message.first, &digests, digests_max(cx));
+        self.has_news = true;
+    }
+
+    pub(crate) fn applied(&mut self, cx: &Context<'_>, Digests { first, digests }: &Digests) {
+        let continues = self.digests.extend(*first, digests, digests_max(cx).max(digests.len()));
+        for Peer { comparison, .. } in self.peers.values_mut() {
+            if !continues {
+                comparison.resend();
+            }
+            comparison.compare(&self.digests);
+        }
+        self.has_news = true;
+    }
+
+    pub(crate) fn snapshot_taken(&mut self, index: u64) {
+        self.taken.truncate(SNAPSHOTS_NAMED - 1);
+        self.taken.push_front(index);
+        self.has_news = true;
+    }
+
+    /// The newest snapshot that this process has taken of the current state.
+    pub(crate) fn last_taken(&self) -> Option<u64> {
+        self.taken.front().copied()
+    }
+
+    pub(crate) fn progressed(&mut self) {
+        self.has_news = true;
+    }
+
+    /// Records which snapshot the state derives from.
+    pub(crate) fn set_restored(&mut self, index: u64) {
+        if std::mem::replace(&mut self.restored, index) != index {
+            self.digests = Default::default();
+            self.taken = Default::default();
+            self.has_news = true;
+        }
+    }
+
+    /// Returns a difference that has been found since the last call.
+    pub(crate) fn take_divergence(&mut self) -> Option<Divergence> {
+        self.peers.iter_mut().find_map(|(&peer, Peer { comparison, .. })| {
+            comparison.take_mismatch().map(|Mismatch { index, of_state }| Divergence { index, peer, of_state })
+        })
+    }
+
+    /// The part of a report that is the same for all peers.
+    pub(crate) fn common(&self, info: &GroupInfo, notes: &NotesView, error: Option<&GroupError>) -> ReplicaReport {
+        ReplicaReport {
+            group: info.uuid().to_bytes(),
+            stopped: error.map(|error| error.to_string().chars().take(CAUSE_CHARS_MAX).collect()),
+            // The leader may have read the notes earlier than this node, or run a release that ignores them.
+            version_max: self.standing.version_max.min(notes.get().version_hold.unwrap_or(u32::MAX)),
+            restored: self.restored,
+            taken: self.taken.clone().into(),
+            standing: Some(self.standing),
+            ..ReplicaReport::default()
+        }
+    }
+
+    /// Sends the reports that have changed or are due, and then the digests that the peers lack.
+    pub(crate) fn send(
+        &mut self,
+        cx: &mut Context<'_>,
+        info: &GroupInfo,
+        notes: &NotesView,
+        OwnCondition { standing, error, commit, applied }: OwnCondition<'_>,
+    ) {
+        self.has_news |= std::mem::replace(&mut self.standing, standing) != standing;
+        let is_due = std::mem::take(&mut self.has_news) || cx.now >= self.repeat_at || error.is_some();
+        if !is_due || !cx.facts.sends_reports || !info.is_identified() {
+            return;
+        }
+        // Every poll of the ballot ends here, so no timer is needed.
+        let poll = cx.facts.poll(cx.config.poll, info.number());
+        let interval = poll / 2;
+        self.repeat_at = cx.now + interval;
+        for node in Vec::from_iter(info.linked_peers(cx)) {
+            let common = self.common(info, notes, error);
+            let peer = self.peers.entry(node).or_default();
+            let features = cx.facts.peers.get(&node).and_then(|peer| peer.features).unwrap_or(0);
+            let waited = cx.now.since(*peer.asked_at.get_or_insert(cx.now));
+            peer.is_overdue = features & REPORTS != 0 && waited >= poll * POLLS_MISSED;
+            let divergence = notes.divergences(cx.config.node).find(|found| found.peer == node);
+            let wants_progress = peer.standing().is_some_and(|theirs| theirs.wants_progress);
+            let report = ReplicaReport {
+                wants_report: peer.report.is_none(),
+                diverged_at: divergence.map(|divergence| divergence.index),
+                diverged_in_state: divergence.is_some_and(|divergence| divergence.of_state),
+                applied: if wants_progress { applied } else { 0 },
+                ..common
+            };
+            let is_repeated = |at: Now| cx.now >= at + interval && !planted!(ReportsSentOnce);
+            if peer.sent.as_ref().is_none_or(|(sent, at)| *sent != report || is_repeated(*at)) {
+                peer.sent = Some((report.clone(), cx.now));
+                cx.send(node, Body::Report(ReplicaReport { commit, applied, ..report }));
+            }
+            while peer.report.as_ref().is_some_and(|report| report.stopped.is_none()) {
+                let Some((first, digests)) = peer.comparison.take_unsent(&self.digests, MESSAGE_DIGESTS) else { break };
+                let digests = peer.comparable(digests);
+                cx.send(node, Body::Digests(EntryDigests { group: info.uuid().to_bytes(), first, digests }));
+            }
+        }
+    }
+
+    /// Why a linked peer has no working replica.
+    pub(crate) fn stopped(&self, facts: &Facts, node: NodeId) -> Option<&str> {
+        if !facts.is_linked(node) {
+            return None;
+        }
+        let peer = self.peers.get(&node)?;
+        peer.report.as_ref().map_or(peer.is_overdue.then_some(NOT_JOINED), |report| report.stopped.as_deref())
+    }
+
+    fn report(&self, facts: &Facts, node: NodeId) -> Option<&ReplicaReport> {
+        let is_current = facts.is_linked(node) || planted!(VersionOfAnAbsentPeer);
+        if !is_current {
+            return None;
+        }
+        self.peers.get(&node)?.report.as_ref()
+    }
+
+    pub(crate) fn has_reported(&self, facts: &Facts, node: NodeId) -> bool {
+        self.report(facts, node).is_some()
+    }
+
+    /// The readiness of a linked peer that has not stopped. An older release always seems ready.
+    pub(crate) fn readiness(&self, facts: &Facts, notes: &NotesView, node: NodeId) -> Option<Readiness> {
+        if !facts.is_linked(node) || self.stopped(facts, node).is_some() {
+            return None;
+        }
+        let will_report = || facts.peers[&node].features.is_none_or(|features| features & REPORTS != 0);
+        let reported = match self.report(facts, node) {
+            None => will_report().then_some(Unready::Recovering),
+            Some(report) => report.standing.and_then(|it| Some(it.unready?.try_into().unwrap_or(Unready::Recovering))),
+        };
+        let unready = reported.filter(|_| facts.sends_reports).or(notes.distrust(node));
+        Some(Readiness { unready, takeover_time: self.takeover_time(facts, node).unwrap_or_default() })
+    }
+
+    pub(crate) fn takeover_time(&self, facts: &Facts, node: NodeId) -> Option<Duration> {
+        Some(Duration::from_millis(self.report(facts, node)?.standing?.takeover_ms))
+    }
+
+    pub(crate) fn is_answering(&self, facts: &Facts, node: NodeId) -> Option<bool> {
+        self.report(facts, node)
+            .map_or((!facts.is_linked(node)).then_some(false), |report| Some(report.standing?.is_answering))
+    }
+
+    /// The limit on writes that this replica or a linked peer reports.
+    pub(crate) fn bottleneck(&self, facts: &Facts) -> Option<Busy> {
+        let of_peer = || self.peers.keys().find_map(|node| self.report(facts, *node)?.standing?.bottleneck);
+        self.standing.bottleneck.or_else(of_peer)?.try_into().ok()
+    }
+
+    /// The applied index of a peer whose release reports it.
+    pub(crate) fn applied_by(&self, node: NodeId) -> Option<u64> {
+        let report = self.peers.get(&node)?.report.as_ref()?;
+        report.standing.map(|_| report.applied)
+    }
+
+    /// The highest commit index of a linked peer or the leader. A link that keeps breaking must not hide a lag.
+    pub(crate) fn commit(&self, facts: &Facts, leader: Option<NodeId>) -> u64 {
+        let counts = |node: NodeId| self.report(facts, node).is_some() || Some(node) == leader;
+        self.peers.iter().filter(|(node, _)| counts(**node)).map(|(_, peer)| peer.commit).max().unwrap_or(0)
+    }
+
+    /// The highest version that a peer's running process supports.
+    pub(crate) fn version_max(&self, facts: &Facts, node: NodeId) -> Option<u32> {
+        let report = self.report(facts, node)?;
+        Some(report.standing.map_or(report.version_max, |standing| standing.version_max))
+    }
+
+    /// The highest version to which a peer lets the group rise. It must first show that its release works.
+    pub(crate) fn version_allowed(&self, facts: &Facts, notes: &NotesView, node: NodeId) -> Option<u32> {
+        let report = self.report(facts, node)?;
+        let works =
+            report.stopped.is_none() && self.readiness(facts, notes, node).is_none_or(|it| it.meets(Need::Working));
+        Some(if works || planted!(VersionIgnoresStops) { report.version_max } else { 0 })
+    }
+}
+
+fn digests_max(cx: &Context<'_>) -> usize {
+    (NODE_DIGESTS / cx.facts.groups.max(1) as usize).clamp(GROUP_DIGESTS.0, GROUP_DIGESTS.1)
+}

@@ -1,0 +1,366 @@
+//! Publishes a replica's status: changes of role or health at once, counters at a limited rate.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use super::condition::{Condition, Stall};
+use super::peer_reports::{PeerReports, NOT_JOINED};
+use super::service::Obstacle;
+use crate::busy::Busy;
+use crate::error::{GroupError, Leader, ProposeError};
+use crate::replica::context::Context;
+use crate::replica::event::{Effect, NodeId, Now};
+use crate::replica::group::integrity::notes::NotesView;
+use crate::replica::group::protocol::stored::ballot::BallotView;
+use crate::replica::group::protocol::stored::info::GroupInfo;
+use crate::replica::raft::engine::Engine;
+use crate::replica::status::{
+    FailoverCause, GroupStatus, Mode, Need, Readiness, ReasonCode, Role, SuccessionReport, Unready,
+};
+
+/// The shortest interval between two statuses that differ only in counters.
+const COUNTER_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The role's part of the status.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RoleStatus<'a> {
+    pub(crate) kind: Role,
+    pub(crate) error: Option<&'a GroupError>,
+    pub(crate) wal_segments: u64,
+    pub(crate) snapshot_problem: Option<&'a str>,
+    pub(crate) store_problem: Option<&'a str>,
+    /// The stored data that the leader is replacing.
+    pub(crate) corruption: Option<&'a str>,
+    pub(crate) bottleneck: Option<Busy>,
+}
+
+impl RoleStatus<'_> {
+    pub(crate) fn new(kind: Role) -> Self {
+        Self {
+            kind,
+            error: None,
+            wal_segments: 0,
+            snapshot_problem: None,
+            store_problem: None,
+            corruption: None,
+            bottleneck: None,
+        }
+    }
+}
+
+/// Everything that the status is computed from.
+#[derive(Debug)]
+pub(crate) struct Observed<'a> {
+    pub(crate) role: RoleStatus<'a>,
+    pub(crate) info: &'a GroupInfo,
+    pub(crate) ballot: &'a BallotView,
+    pub(crate) reports: &'a PeerReports,
+    pub(crate) notes: &'a NotesView,
+    pub(crate) readiness: Readiness,
+    pub(crate) awaits_entries: bool,
+    pub(crate) engine: Option<&'a Engine>,
+    pub(crate) obstacle: Option<Obstacle>,
+    pub(crate) append_failure: Option<&'a str>,
+    pub(crate) wal_bytes: u64,
+    pub(crate) applied: u64,
+    pub(crate) snapshot: u64,
+}
+
+struct Health<'a> {
+    mode: Mode,
+    code: ReasonCode,
+    reason: Cow<'a, str>,
+}
+
+#[derive(Debug)]
+pub(crate) struct StatusPublisher {
+    condition: Condition,
+    /// The last published status, with its counters kept up to date.
+    status: GroupStatus,
+    code: Option<ReasonCode>,
+    failover_cause: Option<FailoverCause>,
+    published_at: Now,
+    counters_changed: bool,
+    due_at: Option<Now>,
+}
+
+impl Default for StatusPublisher {
+    fn default() -> Self {
+        Self {
+            condition: Default::default(),
+            status: GroupStatus::unknown(),
+            code: Default::default(),
+            failover_cause: Default::default(),
+            published_at: Default::default(),
+            counters_changed: Default::default(),
+            due_at: Default::default(),
+        }
+    }
+}
+
+impl StatusPublisher {
+    /// The reason code of the last published status.
+    pub(crate) fn code(&self) -> Option<ReasonCode> {
+        self.code
+    }
+
+    /// When changed counters are to be published.
+    pub(crate) fn due_at(&self) -> Option<Now> {
+        self.due_at
+    }
+
+    pub(crate) fn set_condition(&mut self, condition: Condition) {
+        self.condition = condition;
+    }
+
+    pub(crate) fn clear_condition(&mut self) {
+        self.condition = Condition::NoLeader;
+    }
+
+    pub(crate) fn condition(&self) -> &Condition {
+        &self.condition
+    }
+
+    pub(crate) fn count_proposal(&mut self) {
+        self.status.proposals += 1;
+        self.counters_changed = true;
+    }
+
+    pub(crate) fn count_rejection(&mut self, error: &ProposeError) {
+        if matches!(error, ProposeError::Busy { .. }) {
+            self.status.busy += 1;
+            self.counters_changed = true;
+        }
+    }
+
+    pub(crate) fn failover_cause(&self) -> Option<FailoverCause> {
+        self.failover_cause
+    }
+
+    pub(crate) fn failover_completed(&mut self, cause: FailoverCause, report: SuccessionReport) {
+        self.failover_cause = Some(cause);
+        self.status.succession = report;
+        self.status.successions += 1;
+        self.counters_changed = true;
+        self.clear_condition();
+    }
+
+    /// This runs after every step, so it does not allocate for a healthy group whose status is unchanged.
+    pub(crate) fn publish(&mut self, cx: &mut Context<'_>, observed: &Observed<'_>) {
+        self.update_counters(observed);
+        let Health { mode, code, reason } = self.health(cx, observed);
+        let status = &mut self.status;
+        let term = observed.engine.map_or(0, Engine::term);
+        let is_unchanged = self.code == Some(code)
+            && (status.role, status.term, &status.mode) == (observed.role.kind, term, &mode)
+            && status.reason == reason
+            && names_holder(status.leader.as_ref(), observed.ballot);
+        self.due_at = self.counters_changed.then(|| self.published_at + COUNTER_INTERVAL);
+        if is_unchanged && self.due_at.is_none_or(|at| at > cx.now) {
+            return;
+        }
+        status.role = observed.role.kind;
+        status.term = term;
+        status.leader = observed.ballot.leader();
+        status.mode = mode;
+        status.reason = reason.into_owned();
+        status.stopped = observed.role.error.cloned();
+        cx.push(Effect::Status(observed.info.number(), Box::new(status.clone())));
+        cx.add_details(observed.info.number(), !is_unchanged);
+        self.code = Some(code);
+        self.published_at = cx.now;
+        self.counters_changed = false;
+        self.due_at = None;
+    }
+
+    fn update_counters(&mut self, observed: &Observed<'_>) {
+        let status = &mut self.status;
+        let engine = observed.engine;
+        for (counter, value) in [
+            (&mut status.last, engine.map_or(0, Engine::last)),
+            (&mut status.commit, engine.map_or(0, Engine::commit)),
+            (&mut status.applied, observed.applied),
+            (&mut status.snapshot, observed.snapshot),
+            (&mut status.wal_bytes, observed.wal_bytes),
+            (&mut status.wal_segments, observed.role.wal_segments),
+        ] {
+            self.counters_changed |= std::mem::replace(counter, value) != value;
+        }
+    }
+
+    /// Returns the most severe condition.
+    fn health<'a>(&self, cx: &Context<'_>, observed: &Observed<'a>) -> Health<'a> {
+        let connected = cx.facts.connected;
+        let obstacle = cx.facts.obstacle.as_ref();
+        if let Some(error) = observed.role.error {
+            return Health { mode: Mode::Fenced, code: ReasonCode::Stopped, reason: error.to_string().into() };
+        }
+        let mode = if connected { Mode::Recovering } else { Mode::NoKeeper };
+        // A failing append may itself break the connection, so only a known cause of a disconnection takes precedence.
+        if let Some(cause) = observed.append_failure.filter(|_| connected || obstacle.is_none()) {
+            return Health { mode, code: ReasonCode::AppendsFailing, reason: cause.into() };
+        }
+        if !connected {
+            let reason = "no connection to zookeeper; writes wait until it is back";
+            let reason = obstacle.map_or(reason.into(), |obstacle| format!("{reason}: {obstacle}").into());
+            return Health { mode, code: ReasonCode::ZooKeeperUnavailable, reason };
+        }
+        let is_replaying = observed.readiness.unready == Some(Unready::Recovering);
+        match observed.obstacle {
+            Some(Obstacle::NoLeader) => {
+                let code = match (observed.role.kind, &self.condition) {
+                    (Role::Birth, Condition::AwaitingRepair(_)) => ReasonCode::AwaitingRepair,
+                    (Role::Birth, _) => ReasonCode::Starting,
+                    _ => ReasonCode::NoLeader,
+                };
+                Health { mode, code, reason: self.condition.to_string().into() }
+            }
+            Some(Obstacle::OutdatedBallot(NodeId(node))) => {
+                let reason = format!("node {node} has taken over, but this node has not heard that from zookeeper yet");
+                Health { mode, code: ReasonCode::NoLeader, reason: reason.into() }
+            }
+            Some(Obstacle::Stalled(_)) => health_with_leader(cx, observed),
+            _ if is_replaying => Health { mode, code: ReasonCode::Starting, reason: "replaying the log".into() },
+            _ => health_with_leader(cx, observed),
+        }
+    }
+}
+
+fn health_of_links(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static> {
+    let peers = |is_listed: &dyn Fn(NodeId) -> bool| {
+        let listed = observed.info.peers(cx.config.node).filter(|peer| is_listed(*peer));
+        Vec::from_iter(listed.map(|peer| peer.0.to_string())).join(", ")
+    };
+    let unlinked = peers(&|peer| !cx.facts.is_linked(peer));
+    let stalled = peers(&|peer| cx.facts.is_link_stalled(peer));
+    let reason = match observed.obstacle {
+        // One text for both, because a link that stalls keeps breaking, and each new text is logged.
+        Some(Obstacle::LeaderUnreachable(NodeId(node))) => format!(
+            "no link to node {node}, which leads, or the link stalls: check the network between the nodes, and its MTU"
+        ),
+        _ if !unlinked.is_empty() => format!("no link to node {unlinked}"),
+        _ if !stalled.is_empty() => format!("the link to node {stalled} stalls"),
+        // Monitoring scripts match this text.
+        _ => return Health { mode: Mode::Full, code: ReasonCode::Ok, reason: "every node is linked".into() },
+    };
+    Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
+}
+
+fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static> {
+    let mut health = health_of_links(cx, observed);
+    let lagging = match (observed.readiness.unready, observed.obstacle) {
+        (Some(Unready::Lagging), _) => Some("needs more than 5 s to apply the log"),
+        (_, Some(Obstacle::Lagging)) => Some("is not applying the log"),
+        _ => None,
+    };
+    let advice = if observed.awaits_entries {
+        "entries reach it slowly or not at all: check its network to the leader and to zookeeper, and the MTU"
+    } else {
+        "check its state machine and its disk"
+    };
+    let is_fault = |cause| !matches!(cause, Unready::Withdrawn | Unready::NoCandidate | Unready::Diverged);
+    // The reports of peers may not have passed a link that stalls.
+    let has_reports = !matches!(observed.obstacle, Some(Obstacle::LeaderUnreachable(_)));
+    let unable = [
+        (ReasonCode::PeerNotReady, unready_peers(cx, observed, is_fault).filter(|_| has_reports)),
+        (ReasonCode::Lagging, lagging.map(|lag| format!("this node {lag}; {advice}"))),
+        (ReasonCode::PeerStopped, stopped_peers(cx, observed)),
+    ];
+    for (code, reason) in unable {
+        let Some(reason) = reason else { continue };
+        let reason = if health.code == ReasonCode::Ok { reason } else { format!("{reason}; {}", health.reason) };
+        health = Health { mode: Mode::Solo, code, reason: reason.into() };
+    }
+    // A withdrawal is reported only if no standby is left.
+    let withdrawn = || unready_peers(cx, observed, |cause| cause == Unready::Withdrawn);
+    if let Some(reason) = (health.code == ReasonCode::Ok && !has_standby(cx, observed)).then(withdrawn).flatten() {
+        health.code = ReasonCode::PeerNotReady;
+        health.reason = format!("{}; {reason}", health.reason).into();
+    }
+    if let Some(divergence) = observed.notes.divergence(cx.config.node) {
+        let members = Vec::from_iter(observed.info.voters().iter().map(|node| node.0));
+        let index = divergence.index;
+        let remedy = observed.notes.get().next_step(&members);
+        health.code = ReasonCode::Diverged;
+        health.reason = format!("{}; replicas have diverged at index={index}: {remedy}", health.reason).into();
+    }
+    if let Some(Obstacle::Stalled(stall)) = observed.obstacle {
+        health.reason = format!("{}; {stall}", health.reason).into();
+    }
+    let store = observed.role.store_problem.map(|cause| format!("the snapshot store is unavailable: {cause}"));
+    let store = store.as_deref().map(|problem| (ReasonCode::StoreUnavailable, problem));
+    let upload = store.or(observed.role.snapshot_problem.map(|problem| (ReasonCode::SnapshotFailing, problem)));
+    let corruption = observed.role.corruption.map(|problem| (ReasonCode::SnapshotCorrupt, problem));
+    for (code, problem) in corruption.into_iter().chain(upload) {
+        health.code = code;
+        health.reason = format!("{}; {problem}", health.reason).into();
+    }
+    if let Some((rate, unit)) = cx.calls.cap.reached().filter(|_| observed.role.kind == Role::Leader) {
+        if health.code == ReasonCode::Ok {
+            health.code = ReasonCode::RateCapped;
+        }
+        let remedy = format!("reduce the load or raise --zk-{unit}-per-second");
+        health.reason =
+            format!("{}; at the cap of {rate} {unit} per second to zookeeper: {remedy}", health.reason).into();
+    }
+    // No other condition may hide that callers are not served.
+    health.code = match observed.obstacle {
+        Some(Obstacle::Stalled(Stall::Disk)) => ReasonCode::DiskStalled,
+        Some(Obstacle::Stalled(Stall::StateMachine)) => ReasonCode::StateMachineStalled,
+        Some(Obstacle::LeaderUnreachable(_)) => ReasonCode::LeaderUnreachable,
+        Some(Obstacle::Lagging) => ReasonCode::Lagging,
+        Some(Obstacle::NoLeader | Obstacle::OutdatedBallot(_)) | None => health.code,
+    };
+    health
+}
+
+impl Observed<'_> {
+    fn leads(&self, node: NodeId) -> bool {
+        self.ballot.holder().is_some_and(|holder| holder.node == node.0)
+    }
+
+    fn readiness_of(&self, cx: &Context<'_>, node: NodeId) -> Option<Readiness> {
+        (node == cx.config.node)
+            .then_some(self.readiness)
+            .or_else(|| self.reports.readiness(cx.facts, self.notes, node))
+    }
+}
+
+fn has_standby(cx: &Context<'_>, observed: &Observed<'_>) -> bool {
+    let followers = observed.info.voters().iter().filter(|node| !observed.leads(**node));
+    followers.filter_map(|node| observed.readiness_of(cx, *node)).any(|readiness| readiness.meets(Need::Standby))
+}
+
+fn unready_peers(cx: &Context<'_>, observed: &Observed<'_>, is_listed: impl Fn(Unready) -> bool) -> Option<String> {
+    let describe = |peer: NodeId| {
+        let need = if observed.leads(peer) { Need::Working } else { Need::Standby };
+        let readiness = observed.readiness_of(cx, peer).filter(|readiness| !readiness.meets(need))?;
+        let cause = readiness.unready.filter(|cause| is_listed(*cause))?;
+        Some(format!("node {} {cause}", peer.0))
+    };
+    let unready = Vec::from_iter(observed.info.peers(cx.config.node).filter_map(describe));
+    (!unready.is_empty()).then(|| unready.join("; "))
+}
+
+/// Describes the linked peers that have no working replica.
+fn stopped_peers(cx: &Context<'_>, observed: &Observed<'_>) -> Option<String> {
+    let Observed { info, reports, .. } = observed;
+    let describe = |peer: NodeId| match reports.stopped(cx.facts, peer)? {
+        NOT_JOINED => Some(format!("node {} {NOT_JOINED}", peer.0)),
+        cause => Some(format!("node {} has stopped: {cause}", peer.0)),
+    };
+    let stopped = Vec::from_iter(info.peers(cx.config.node).filter_map(describe));
+    let is_alone = stopped.len() == info.linked_peers(cx).count();
+    let prefix = if is_alone { "no node could take over: " } else { "" };
+    (!stopped.is_empty()).then(|| format!("{prefix}{}", stopped.join("; ")))
+}
+
+fn names_holder(leader: Option<&Leader>, ballot: &BallotView) -> bool {
+    match (leader, ballot.holder()) {
+        (Some(leader), Some(holder)) => {
+            leader.node.0 == holder.node
+                && leader.addresses == *holder.addresses.as_ref().unwrap_or(&Default::default())
+        }
+        (leader, holder) => leader.is_none() && holder.is_none(),
+    }
+}

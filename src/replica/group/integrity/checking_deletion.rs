@@ -1,0 +1,140 @@
+//! A replica that finds its data missing or replaced asks whether the group was deleted, before it reports damage.
+//!
+//! A deletion removes the group's data, and a reuse of its name also replaces the anchor and the genesis. A replica can
+//! notice any of that before it has read the ballot, which has the tombstone.
+
+use std::ops::ControlFlow::Break;
+
+use bequest_recovery::ballot::StoredBallot;
+use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber, Urgency};
+use bequest_recovery::planted;
+use bequest_recovery::record::Uuid;
+
+use crate::error::GroupError;
+use crate::replica::context::{Context, RoleCall, RETRY};
+use crate::replica::event::Now;
+use crate::replica::group::health::condition::Condition;
+use crate::replica::group::protocol::invariants;
+use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::shared::Shared;
+use crate::replica::status::Role;
+
+/// The group whose deletion would explain the error. A core without reports stops at once, as release 0.1.0 does.
+pub(crate) fn suspected_group(shared: &Shared, cx: &Context<'_>, error: &GroupError) -> Option<Uuid> {
+    if !cx.facts.sends_reports || planted!(DeletionIsDamage) {
+        return None;
+    }
+    match error {
+        GroupError::OtherGroup { local, .. } => Some(*local),
+        GroupError::Damaged { .. } | GroupError::ObjectUnreadable { .. } if shared.info.is_identified() => {
+            Some(shared.info.uuid())
+        }
+        _ => None,
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct CheckingDeletion {
+    uuid: Uuid,
+    /// The cause of the stop if the group has no tombstone.
+    error: GroupError,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    RetryAt(Now),
+    /// A server may lag, so a transaction precedes the read. Whether its check passes does not matter.
+    Syncing,
+    Reading(SessionNumber),
+}
+
+impl CheckingDeletion {
+    pub(crate) fn new(cx: &Context<'_>, uuid: Uuid, error: GroupError) -> Self {
+        Self { uuid, error, stage: Stage::RetryAt(cx.now) }
+    }
+
+    fn sync_if_due(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        if cx.facts.usable() && matches!(self.stage, Stage::RetryAt(at) if cx.now >= at) {
+            self.stage = Stage::Syncing;
+            let check = Op::Check { path: shared.info.paths().ballot(), version: 0 };
+            shared.info.call(cx, Urgency::Normal, RoleCall::Tombstone, Request::Multi(vec![check]));
+        }
+    }
+
+    fn cause(&self, shared: &Shared, ballot: &Outcome) -> GroupError {
+        let Outcome::Ok(Reply::Data(Some((bytes, _)))) = ballot else { return self.error.clone() };
+        if StoredBallot::decode(bytes, None).is_ok_and(|ballot| ballot.has_tombstone(self.uuid)) {
+            return GroupError::Deleted { name: shared.info.name().to_owned(), uuid: self.uuid };
+        }
+        self.error.clone()
+    }
+}
+
+impl RoleState for CheckingDeletion {
+    fn kind(&self) -> Role {
+        Role::Birth
+    }
+
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        shared.status.set_condition(Condition::CheckingDeletion);
+        self.sync_if_due(shared, cx);
+    }
+
+    fn absorb_failure(&mut self, _: &GroupError) -> bool {
+        true
+    }
+
+    fn timers(&self, _: &Shared, _: &Context<'_>) -> Timers {
+        match self.stage {
+            Stage::RetryAt(at) => Timers::at(Some(at)),
+            Stage::Syncing | Stage::Reading(_) => Timers::default(),
+        }
+    }
+
+    fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.sync_if_due(shared, cx);
+        STAY
+    }
+
+    fn outcome(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        _: RoleCall,
+        session: SessionNumber,
+        outcome: Outcome,
+    ) -> Step {
+        match (self.stage, &outcome) {
+            // As in a read pass, that is a configuration error at startup. A replica that has run waits for access.
+            (_, Outcome::Refused(Refusal { reason: Reason::NoAuth, .. })) => {
+                if !shared.log.is_running() {
+                    return Break(Transition::Halt(GroupError::Denied { path: shared.info.paths().ballot() }));
+                }
+                self.stage = Stage::RetryAt(cx.now + cx.config.poll);
+            }
+            (Stage::Syncing, Outcome::Ok(_) | Outcome::Refused(_)) => {
+                self.stage = Stage::Reading(session);
+                let read = Request::Get { path: shared.info.paths().ballot(), watch: false };
+                shared.info.call(cx, Urgency::Normal, RoleCall::Tombstone, read);
+            }
+            (Stage::Reading(synced), Outcome::Ok(_) | Outcome::Refused(_)) if synced == session => {
+                return Break(Transition::Halt(self.cause(shared, &outcome)));
+            }
+            _ => self.stage = Stage::RetryAt(cx.now + RETRY),
+        }
+        STAY
+    }
+
+    fn process_ready(&mut self, _: &mut Shared, _: &mut Context<'_>) -> Step {
+        STAY
+    }
+
+    fn flush(&mut self, _: &mut Shared, _: &mut Context<'_>) -> Step {
+        STAY
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+    }
+}

@@ -1,0 +1,179 @@
+//! Compares this replica's digests with those of one peer, which may be ahead or behind.
+
+use std::collections::VecDeque;
+
+use bequest_recovery::planted;
+
+use crate::state_machine::digest::EntryDigest;
+
+/// The digests of consecutive entries.
+#[derive(Debug, Default)]
+pub(crate) struct Window {
+    first: u64,
+    digests: VecDeque<u64>,
+}
+
+impl Window {
+    fn end(&self) -> u64 {
+        self.first + self.digests.len() as u64
+    }
+
+    /// Appends digests and keeps the newest `limit`. After a gap or a repetition, it starts anew and returns `false`.
+    pub(crate) fn extend(&mut self, first: u64, digests: &[u64], limit: usize) -> bool {
+        let continues = first == self.end();
+        if !continues {
+            *self = Self { first, digests: VecDeque::new() };
+        }
+        self.digests.extend(digests);
+        self.drop_before(self.end().saturating_sub(limit as u64));
+        continues
+    }
+
+    fn drop_before(&mut self, index: u64) {
+        let count = index.clamp(self.first, self.end()) - self.first;
+        self.digests.drain(..count as usize);
+        self.first += count;
+    }
+
+    /// The digests from `index` on, and the index of the first of them.
+    fn since(&self, index: u64) -> (u64, impl Iterator<Item = u64> + '_) {
+        let first = index.clamp(self.first, self.end());
+        (first, self.digests.range((first - self.first) as usize..).copied())
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Mismatch {
+    pub(crate) index: u64,
+    pub(crate) of_state: bool,
+}
+
+/// The progress of the comparison with one peer.
+#[derive(Debug, Default)]
+pub(crate) struct Comparison {
+    /// The next index whose digest the peer lacks.
+    unsent: u64,
+    /// The peer's digests of entries that this replica has not applied yet.
+    ahead: Window,
+    mismatch: Option<Mismatch>,
+}
+
+impl Comparison {
+    /// Makes the peer get all retained digests again.
+    pub(crate) fn resend(&mut self) {
+        self.unsent = 0;
+    }
+
+    /// Returns at most `limit` digests that the peer lacks, and the index of the first.
+    pub(crate) fn take_unsent(&mut self, own: &Window, limit: usize) -> Option<(u64, Vec<u64>)> {
+        let (first, digests) = own.since(self.unsent);
+        let digests = Vec::from_iter(digests.take(limit));
+        self.unsent = first + digests.len() as u64;
+        (!digests.is_empty()).then_some((first, digests))
+    }
+
+    /// Compares the peer's digests, and keeps about `limit` of those that come too early.
+    pub(crate) fn receive(&mut self, own: &Window, first: u64, digests: &[u64], limit: usize) {
+        if first.checked_add(digests.len() as u64).is_none() {
+            return;
+        }
+        // A replica that lags far behind keeps the oldest digests, because it would never reach the newest.
+        let is_full = self.ahead.digests.len() >= limit;
+        if first < self.ahead.end() || self.ahead.digests.is_empty() || (first == self.ahead.end() && !is_full) {
+            self.ahead.extend(first, digests, usize::MAX);
+        }
+        self.compare(own);
+        if planted!(EarlyDigestsDropped) {
+            self.ahead = Window::default();
+        }
+    }
+
+    /// Compares the entries that both replicas have applied by now.
+    pub(crate) fn compare(&mut self, own: &Window) {
+        let from = own.first.max(self.ahead.first);
+        let (_, ours) = own.since(from);
+        let (_, theirs) = self.ahead.since(from);
+        let found = ours.zip(theirs).zip(from..=u64::MAX).find_map(|((own, theirs), index)| {
+            let own = EntryDigest(own);
+            let theirs = EntryDigest(theirs);
+            let of_state = !own.answer_differs(theirs);
+            (!of_state || own.state_differs(theirs)).then_some(Mismatch { index, of_state })
+        });
+        self.add(found);
+        self.ahead.drop_before(own.end());
+    }
+
+    /// Takes a mismatch, whichever of the two has found it.
+    pub(crate) fn add(&mut self, found: Option<Mismatch>) {
+        self.mismatch = self.mismatch.into_iter().chain(found).min_by_key(|mismatch| mismatch.index);
+    }
+
+    /// The first mismatch since the last call.
+    pub(crate) fn take_mismatch(&mut self) -> Option<Mismatch> {
+        self.mismatch.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    fn digests(range: std::ops::Range<u64>, wrong_from: u64) -> Vec<u64> {
+        let answer = |index: u64| (index + u64::from(index >= wrong_from)).to_le_bytes();
+        range.map(|index| EntryDigest::new(Some(&answer(index)), None).0).collect()
+    }
+
+    #[test]
+    fn the_first_mismatch_is_found_whichever_replica_is_ahead() {
+        for seed in 0..200 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let wrong_from = random.random_range(1..400);
+            let mut own = Window::default();
+            let mut comparison = Comparison::default();
+            let mut next = [1, 1];
+            while next.iter().any(|index| *index < 300) {
+                let side = random.random_range(0..2);
+                let range = next[side]..(next[side] + random.random_range(0..20)).min(300);
+                next[side] = range.end;
+                if side == 0 {
+                    own.extend(range.start, &digests(range, u64::MAX), 1000);
+                    comparison.compare(&own);
+                } else {
+                    comparison.receive(&own, range.start, &digests(range, wrong_from), 1000);
+                }
+            }
+            let found = comparison.take_mismatch().map(|mismatch| mismatch.index);
+            assert_eq!(found, (wrong_from < 300).then_some(wrong_from), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_replica_that_lags_beyond_the_limit_still_compares_in_bounded_memory() {
+        let mut own = Window::default();
+        let mut comparison = Comparison::default();
+        for first in (1..2000).step_by(10) {
+            comparison.receive(&own, first, &digests(first..first + 10, 700), 50);
+            assert!(comparison.ahead.digests.len() <= 60);
+            if let Some(first) = first.checked_sub(300) {
+                own.extend(first, &digests(first..first + 10, u64::MAX), 50);
+                comparison.compare(&own);
+            }
+        }
+        assert!(comparison.take_mismatch().is_some_and(|mismatch| mismatch.index >= 700));
+    }
+
+    #[test]
+    fn any_indexes_from_a_peer_are_safe() {
+        let mut own = Window::default();
+        let mut comparison = Comparison::default();
+        own.extend(5, &digests(5..9, u64::MAX), 50);
+        for first in [0, u64::MAX - 3, u64::MAX - 2, u64::MAX, 1 << 63] {
+            comparison.receive(&own, first, &[1, 2, 3], 50);
+        }
+        comparison.compare(&own);
+        assert_eq!(comparison.take_mismatch(), None);
+    }
+}

@@ -1,0 +1,64 @@
+//! A replica that has failed stores the cause in ZooKeeper before it reports its stop, at which a service exits.
+
+use std::ops::ControlFlow::Break;
+use std::time::Duration;
+
+use crate::error::GroupError;
+use crate::replica::context::Context;
+use crate::replica::event::Now;
+use crate::replica::group::health::condition::Condition;
+use crate::replica::group::protocol::invariants::{self, CHECKS_ALL};
+use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::shared::Shared;
+use crate::replica::status::Role;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) struct Failing {
+    error: GroupError,
+    deadline: Now,
+}
+
+impl Failing {
+    pub(crate) fn new(cx: &Context<'_>, error: GroupError) -> Self {
+        Self { error, deadline: cx.now + TIMEOUT }
+    }
+}
+
+impl RoleState for Failing {
+    fn kind(&self) -> Role {
+        Role::Resigning
+    }
+
+    fn start(&mut self, shared: &mut Shared, _: &mut Context<'_>) {
+        shared.status.set_condition(Condition::Failed(self.error.clone()));
+    }
+
+    fn absorb_failure(&mut self, _: &GroupError) -> bool {
+        true
+    }
+
+    fn timers(&self, _: &Shared, _: &Context<'_>) -> Timers {
+        Timers::at(Some(self.deadline))
+    }
+
+    fn process_ready(&mut self, _: &mut Shared, _: &mut Context<'_>) -> Step {
+        STAY
+    }
+
+    fn flush(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        if shared.notes.are_stored() || !cx.facts.usable() || cx.now >= self.deadline {
+            return Break(Transition::Halt(self.error.clone()));
+        }
+        STAY
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+        if CHECKS_ALL {
+            // Otherwise its stop would be noted once more, and lead back to this role.
+            assert!(shared.has_failed, "stores a failure that has not been noted");
+        }
+    }
+}

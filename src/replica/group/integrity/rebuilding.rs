@@ -1,0 +1,159 @@
+//! A replica whose state is suspect waits for a fresh snapshot from the leader. `group/integrity/rebuild.rs` has all steps.
+//!
+//! It takes no entries meanwhile. The snapshot is therefore ahead of its state, whose index never goes back (I5). It
+//! still watches the leader, and takes over with its old state if that fails.
+//!
+//! A state is discarded without an operator only if the leader's has less doubt, or if a copy of it fails verification
+//! now. An earlier fault of a copy may have passed.
+
+use std::ops::ControlFlow::Break;
+use std::time::Duration;
+
+use bequest_recovery::planted;
+
+use super::trust;
+use crate::replica::context::Context;
+use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
+use crate::replica::group::health::condition::Condition;
+use crate::replica::group::protocol::invariants::{self, CHECKS_ALL};
+use crate::replica::group::protocol::leader_watch;
+use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::shared::Shared;
+use crate::replica::message::{ForwardBody, FreshSnapshot};
+use crate::replica::status::Role;
+
+/// The request is repeated, because a message may be lost and a new leader does not know of it.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+pub(crate) struct Rebuilding {
+    /// Tells the answers to this request from those to an earlier one.
+    nonce: u64,
+    request_at: Now,
+    /// Why the leader's snapshot does not advance.
+    problem: Option<String>,
+    /// The copy of this replica's own state that is being verified. Its chunks are dropped.
+    check: Option<u64>,
+}
+
+impl Rebuilding {
+    pub(crate) fn new(cx: &mut Context<'_>) -> Self {
+        Self { nonce: cx.random.next(), request_at: cx.now, problem: None, check: None }
+    }
+
+    /// Like [`new`](Self::new), but keeps a state that is sound, unless an operator or a report speaks against it.
+    pub(crate) fn checked(shared: &mut Shared, cx: &mut Context<'_>) -> Self {
+        let is_outranked =
+            shared.ballot.other_leader(cx).is_some_and(|leader| trust::prevails(shared, cx, leader.node));
+        let is_at_risk = shared.apply.applied() > 0 && !shared.rebuild.is_requested() && !is_outranked;
+        let check = (is_at_risk && !planted!(RebuildNeedsNoEvidence)).then(|| shared.snapshots.next_upload_id());
+        if let Some(upload) = check {
+            cx.push(Effect::SnapshotTake { group: shared.info.number(), upload, credit: 1 });
+        }
+        Self { check, ..Self::new(cx) }
+    }
+
+    fn request(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        self.request_at = cx.now + REQUEST_INTERVAL;
+        if self.check.is_some() {
+            shared.rebuild.progressed(cx);
+        } else if let Some(leader) = shared.ballot.other_leader(cx) {
+            shared.info.forward(cx, leader.node, ForwardBody::SnapshotRequest(self.nonce));
+        }
+    }
+}
+
+fn give_up(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) -> Step {
+    shared.rebuild.interrupt(cx, cause);
+    shared.status.clear_condition();
+    Break(Transition::Follow)
+}
+
+impl RoleState for Rebuilding {
+    fn kind(&self) -> Role {
+        Role::Birth
+    }
+
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        shared.status.set_condition(Condition::Rebuilding);
+        shared.rebuild.progressed(cx);
+        self.request(shared, cx);
+    }
+
+    fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if let Some(upload) = self.check.take() {
+            cx.push(Effect::SnapshotAbandon { group: shared.info.number(), upload });
+        }
+    }
+
+    fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
+        match event {
+            MachineEvent::SnapshotChunk { upload, .. } if self.check == Some(upload) => {
+                cx.push(Effect::SnapshotCredit { group: shared.info.number(), upload, credit: 1 });
+            }
+            MachineEvent::SnapshotEnd { upload } | MachineEvent::SnapshotFailed { upload, .. }
+                if self.check == Some(upload) =>
+            {
+                self.check = None;
+                if !shared.rebuild.has_evidence() {
+                    return give_up(shared, cx, "the state is not known to be corrupt");
+                }
+                self.request(shared, cx);
+            }
+            _ => {}
+        }
+        STAY
+    }
+
+    fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
+        leader_watch::timers(shared, cx, Some(self.request_at))
+    }
+
+    fn is_blocked(&self, _: &Shared, _: &Context<'_>) -> bool {
+        false
+    }
+
+    fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.check_leader(shared, cx)?;
+        if trust::leader_is_reported(shared, cx) {
+            return give_up(shared, cx, "the leader's state is corrupt");
+        }
+        if shared.rebuild.is_overdue(cx) {
+            let silent = "the leader does not answer the request for a snapshot, or runs an older release";
+            return give_up(shared, cx, self.problem.as_deref().unwrap_or(silent));
+        }
+        if cx.now >= self.request_at {
+            self.request(shared, cx);
+        }
+        STAY
+    }
+
+    fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.check_leader(shared, cx)
+    }
+
+    fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        leader_watch::check(shared, cx)
+    }
+
+    fn snapshot_reply(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, reply: FreshSnapshot) -> Step {
+        if reply.nonce != self.nonce && !planted!(AnySnapshotIsFresh) {
+            return STAY;
+        }
+        self.problem = reply.problem.map(|problem| format!("node {} cannot publish a snapshot: {problem}", peer.0));
+        if self.problem.is_none() {
+            shared.rebuild.progressed(cx);
+        }
+        let Some(index) = reply.index else { return STAY };
+        shared.rebuild.published(index);
+        Break(Transition::CatchUp)
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+        if CHECKS_ALL {
+            // Otherwise no timeout would end the wait (I8).
+            assert!(shared.rebuild.is_running(), "waits for the snapshot of a rebuild that has ended");
+        }
+    }
+}

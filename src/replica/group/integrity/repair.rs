@@ -1,0 +1,88 @@
+//! Reads the peers' reports of unreadable data, and has the znodes among it replaced.
+//!
+//! Two snapshots replace any chunk, manifest or segment: the second ends the use of the older ones and trims the WAL.
+//! Objects are left to the offloader, which verifies a report first, because a peer may see another store.
+//!
+//! At each poll of the ballot, the leader reads the pins of the members that have no link or are behind. After a
+//! failover or a peer's restore, it reads the pins of all members.
+
+use bequest_recovery::archive::Archive;
+use bequest_recovery::keeper::Urgency;
+use bequest_recovery::planted;
+
+use super::repair_request::{BadZnode, RepairRequest};
+use crate::replica::context::{Context, RoleCall};
+use crate::replica::group::shared::Shared;
+
+/// Decides whose reports to read. A group whose followers are up to date reads none.
+#[derive(Debug, Default)]
+pub(crate) struct ReportReader {
+    /// Every report has been requested since the term began, and since a peer last started to follow.
+    is_current: bool,
+}
+
+impl ReportReader {
+    /// A peer may have found something in a restore that was too short to be seen as lag.
+    pub(crate) fn peer_reset(&mut self) {
+        self.is_current = false;
+    }
+
+    pub(crate) fn poll(&mut self, shared: &Shared, cx: &mut Context<'_>, acknowledged: u64) {
+        let was_current = std::mem::replace(&mut self.is_current, true);
+        for peer in shared.info.peers(cx.config.node) {
+            let follows = was_current && shared.log.engine().is_up_to_date(peer, acknowledged);
+            let may_wait = if cx.facts.is_linked(peer) { !follows } else { !planted!(ReportsOnlyOfLinkedPeers) };
+            if may_wait {
+                let read = RepairRequest::read_request(&shared.info, peer);
+                shared.info.call(cx, Urgency::Normal, RoleCall::RepairRequest(peer), read);
+            }
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ZnodeRepair {
+    /// The last reports that were acted on.
+    handled: Vec<BadZnode>,
+    /// The text for the status, and the index that the previous snapshot must reach.
+    running: Option<(String, u64)>,
+}
+
+impl ZnodeRepair {
+    /// `is_taking` says that a snapshot is under way. It does not count, because it may have reused the bad chunk.
+    pub(crate) fn reported(&mut self, shared: &Shared, archive: &mut Archive, znode: BadZnode, is_taking: bool) {
+        if self.handled.contains(&znode) {
+            return;
+        }
+        // Even if its snapshot is obsolete, the chunk may be part of every later one.
+        if !planted!(ReportedChunkIsReused) {
+            archive.verify_chunks_again();
+        }
+        if znode.index >= shared.snapshots.previous_index() {
+            let cause =
+                format!("another node cannot read a znode: path={}; replacing it with new snapshots", znode.path);
+            let suspect = if is_taking { shared.log.last_index() } else { shared.snapshots.newest().index };
+            self.running = Some((cause, suspect + 1));
+        }
+        // Each peer has one report at a time.
+        if self.handled.len() == shared.info.voters().len() {
+            self.handled.remove(0);
+        }
+        self.handled.push(znode);
+    }
+
+    pub(crate) fn floor(&self) -> Option<u64> {
+        self.running.as_ref().map(|(_, floor)| *floor)
+    }
+
+    pub(crate) fn published(&mut self, shared: &Shared) {
+        if self.running.as_ref().is_some_and(|(_, floor)| *floor <= shared.snapshots.previous_index()) {
+            self.running = None;
+        }
+    }
+
+    /// What is being replaced.
+    pub(crate) fn cause(&self) -> Option<&str> {
+        self.running.as_ref().map(|(cause, _)| cause.as_str())
+    }
+}

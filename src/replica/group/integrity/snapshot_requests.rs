@@ -1,0 +1,56 @@
+//! The peers' requests for a fresh snapshot, from which they rebuild their state (`group/integrity/rebuild.rs`).
+//!
+//! A request is only a hint: taking a snapshot is always safe.
+
+use std::collections::BTreeMap;
+
+use crate::replica::context::Context;
+use crate::replica::event::NodeId;
+use crate::replica::group::protocol::leader::proposals::propose_no_op;
+use crate::replica::group::shared::Shared;
+use crate::replica::message::{ForwardBody, FreshSnapshot};
+
+#[derive(Debug)]
+struct Request {
+    nonce: u64,
+    /// The first index that did not exist when the request arrived. Only this leader or a later one can cover it.
+    floor: u64,
+    is_served: bool,
+}
+
+/// The latest request of each peer. A served one is kept, so that its repetition causes no second snapshot.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotRequests(BTreeMap<NodeId, Request>);
+
+impl SnapshotRequests {
+    /// Takes a request or its repetition, and answers it. `newest` is the index of the newest published snapshot.
+    pub(crate) fn received(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        (peer, nonce): (NodeId, u64),
+        newest: u64,
+        problem: Option<String>,
+    ) {
+        if self.0.get(&peer).is_none_or(|request| request.nonce != nonce) {
+            self.0.insert(peer, Request { nonce, floor: shared.log.last_index() + 1, is_served: false });
+            propose_no_op(shared);
+        }
+        let index = self.0[&peer].is_served.then_some(newest);
+        shared.info.forward(cx, peer, ForwardBody::SnapshotReply(FreshSnapshot { nonce, index, problem }));
+    }
+
+    /// The lowest index of a snapshot that would serve all open requests.
+    pub(crate) fn floor(&self) -> Option<u64> {
+        self.0.values().filter(|request| !request.is_served).map(|request| request.floor).max()
+    }
+
+    /// Answers the requests that the newest published snapshot serves.
+    pub(crate) fn published(&mut self, shared: &Shared, cx: &mut Context<'_>, newest: u64) {
+        for (peer, request) in self.0.iter_mut().filter(|(_, request)| !request.is_served && request.floor <= newest) {
+            request.is_served = true;
+            let reply = FreshSnapshot { nonce: request.nonce, index: Some(newest), problem: None };
+            shared.info.forward(cx, *peer, ForwardBody::SnapshotReply(reply));
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Keeps a leader answering while its own disk is late.
+//!
+//! ZooKeeper has every committed entry (I1), so safety needs no local write. The leader still waits until a follower has
+//! written the entry. That keeps it from outrunning a standby whose disk is just as slow, and leaves every acknowledged
+//! write on some node's disk for a rescue.
+//!
+//! A leader that stays 32 MiB ahead of its disk yields to a follower that is ready.
+
+use crate::replica::context::Context;
+use crate::replica::group::protocol::log::local_log::BACKLOG_BYTES_MAX;
+use crate::replica::group::shared::Shared;
+
+/// Whether the leader goes by its followers' disks. Once it is ahead of its own, it does so until that has caught up, or
+/// its callers would wait for the whole backlog.
+pub(crate) fn is_bypassed(shared: &Shared) -> bool {
+    let engine = shared.log.engine();
+    shared.watchdog.is_disk_late() || engine.handed() > engine.persisted()
+}
+
+/// Lets the state machine have the committed entries that a follower has written, as far as memory allows.
+pub(crate) fn apply_ahead(shared: &mut Shared, cx: &Context<'_>) {
+    if cx.facts.applies_ahead_of_disk && is_bypassed(shared) && unwritten_bytes(shared) < unwritten_bytes_max(cx) {
+        let written = shared.running_peers(cx).map(|peer| shared.log.engine().matched(peer)).max();
+        shared.log.engine_mut().apply_ahead_of_disk(written.unwrap_or(0));
+    }
+}
+
+/// Whether the disk is so far behind a follower's that the leader will soon have to wait for it again.
+pub(crate) fn is_far_behind(shared: &Shared, cx: &Context<'_>) -> bool {
+    let engine = shared.log.engine();
+    engine.handed() > engine.persisted() && unwritten_bytes(shared) >= unwritten_bytes_max(cx) / 2
+}
+
+fn unwritten_bytes(shared: &Shared) -> u64 {
+    let engine = shared.log.engine();
+    engine.log().bytes_behind(engine.persisted())
+}
+
+fn unwritten_bytes_max(cx: &Context<'_>) -> u64 {
+    cx.calls.memory.allowance().min(BACKLOG_BYTES_MAX)
+}

@@ -1,0 +1,332 @@
+//! The candidate drives a [`Failover`] from the seal to the campaign, and handles what can go wrong on the way.
+
+use std::ops::ControlFlow::Break;
+
+use bequest_recovery::ballot::{seal_refused, SealRefused};
+use bequest_recovery::keeper::{Outcome, Refusal, SessionNumber};
+use bequest_recovery::planted;
+use bequest_recovery::reader::{Reader, Tail};
+use bequest_recovery::store;
+
+use super::catch_up::{self, CatchUp, Progress};
+use super::failover::Failover;
+use super::invariants::{self, CHECKS_ALL};
+use super::role::{or_await_repair, or_fail, RoleState, Step, Timers, Transition, STAY};
+use super::stored::ballot::VersionedBallot;
+use crate::error::{GroupError, NodeError};
+use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
+use crate::replica::event::{Effect, MachineEvent, Now};
+use crate::replica::group::health::condition::{Cause, Condition};
+use crate::replica::group::shared::Shared;
+use crate::replica::liveness::{Claim, AWAITS_STATE_MACHINE};
+use crate::replica::status::{Role, StoreStatus};
+
+#[derive(Debug)]
+pub(crate) struct Candidate {
+    failover: Failover,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The seal is in flight. The reads in `ahead` were sent behind it, and count only if this very attempt wins.
+    Sealing { ahead: Option<Box<Reader>> },
+    /// The seal's outcome is unknown. It is sent again at this time.
+    Retrying(Now),
+    /// The ballot's version has changed. Its nonce will show whether an earlier attempt of this seal did that.
+    CheckingWinner,
+    /// This node holds the ballot.
+    Reading(Box<CatchUp>),
+}
+
+impl Candidate {
+    pub(crate) fn new(shared: &mut Shared, cx: &mut Context<'_>, cause: Cause) -> Self {
+        Self { failover: Failover::seal(shared, cx, cause), stage: Stage::Sealing { ahead: None } }
+    }
+
+    fn seal_outcome(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        session: SessionNumber,
+        outcome: Outcome,
+        ahead: Option<Reader>,
+    ) -> Step {
+        match outcome {
+            Outcome::Ok(_) => self.won(shared, cx, Some(session), ahead),
+            Outcome::Refused(refusal) => self.seal_refused(shared, cx, refusal),
+            Outcome::Unknown(_) => {
+                self.stage = Stage::Retrying(cx.now + RETRY);
+                STAY
+            }
+        }
+    }
+
+    fn seal_refused(&mut self, shared: &mut Shared, cx: &mut Context<'_>, refusal: Refusal) -> Step {
+        let ballot = self.failover.ballot();
+        match seal_refused(shared.info.paths(), ballot.wal(), refusal) {
+            SealRefused::Moved => {
+                self.stage = Stage::CheckingWinner;
+                shared.reread_ballot(cx);
+                STAY
+            }
+            SealRefused::Superseded => {
+                let id = ballot.node;
+                let incarnation = ballot.incarnation;
+                let error = NodeError::Superseded { id, incarnation, newer: incarnation + 1, address: String::new() };
+                cx.push(Effect::StopNode(error));
+                STAY
+            }
+            SealRefused::BallotMissing => Break(Transition::Fail(shared.info.ballot_missing())),
+            SealRefused::Wal { path } => {
+                let what = "the WAL of a term that was never won exists, or its parent is gone".to_owned();
+                Break(Transition::Fail(GroupError::Damaged { path, index: 0, what }))
+            }
+            SealRefused::Other { path, reason } => {
+                shared.append_failures.refused(cx.now, &Condition::SealRefused { path, reason }.to_string(), reason);
+                Break(Transition::Follow)
+            }
+        }
+    }
+
+    fn won(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        session: Option<SessionNumber>,
+        ahead: Option<Reader>,
+    ) -> Step {
+        self.stage = Stage::Reading(Box::new(or_fail(self.failover.read(shared, cx, session, ahead))?));
+        shared.observe_ballot(cx, self.failover.ballot().clone());
+        // An even newer ballot may have been seen while the outcome was unknown.
+        self.ballot_changed(shared, cx)?;
+        self.resign_if_stopping(shared, cx)
+    }
+
+    /// Acts on a stop that was requested during a seal or an installation, which cannot be cancelled.
+    fn resign_if_stopping(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
+        if cx.facts.shutting_down || shared.is_leaving {
+            self.hand_over(shared, cx)?;
+        }
+        STAY
+    }
+
+    fn lost(&mut self, shared: &mut Shared) -> Step {
+        if let Stage::Reading(catch_up) = &mut self.stage {
+            if catch_up.outlives_ballot() {
+                return Break(Transition::FinishRestore(Box::new(catch_up.take_as_observer())));
+            }
+            if !catch_up.is_restoring() {
+                shared.hints.set_pass_interrupted(true);
+            }
+        }
+        Break(Transition::Deposed)
+    }
+
+    fn replay_and_campaign(&mut self, shared: &mut Shared, cx: &mut Context<'_>, mut tail: Box<Tail>) -> Step {
+        if let Err(error) = self.failover.replay(shared, cx, &mut tail) {
+            return Break(Transition::Stop(error));
+        }
+        if !self.failover.campaign(shared, cx) {
+            return Break(Transition::Resign(Condition::Ineligible));
+        }
+        Break(Transition::Lead(Box::new(self.failover.clone()), tail))
+    }
+
+    fn catch_up(&self) -> Option<&CatchUp> {
+        match &self.stage {
+            Stage::Reading(catch_up) => Some(catch_up),
+            Stage::Sealing { .. } | Stage::Retrying(_) | Stage::CheckingWinner => None,
+        }
+    }
+}
+
+impl RoleState for Candidate {
+    fn kind(&self) -> Role {
+        Role::Successor
+    }
+
+    fn store_status(&self) -> StoreStatus {
+        self.catch_up().map(CatchUp::store_status).unwrap_or_default()
+    }
+
+    fn held_ballot(&self) -> Option<&VersionedBallot> {
+        self.catch_up().map(|_| self.failover.ballot())
+    }
+
+    fn claim(&self, _: &Shared, _: &Context<'_>) -> Option<Claim> {
+        self.catch_up().map(|catch_up| Claim::Candidate { progress: catch_up.progress() })
+    }
+
+    /// A peer with a worse state must not take the ballot while the state machine works. The heartbeats still stop, so
+    /// that no peer postpones its own restore for a state machine that hangs.
+    fn answer(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
+        let catch_up = self.catch_up()?;
+        if catch_up.awaits_state_machine() && !planted!(InstallingIsNoProgress) {
+            return Some(Claim::Candidate { progress: AWAITS_STATE_MACHINE + catch_up.progress() });
+        }
+        self.claim(shared, cx)
+    }
+
+    fn memory(&self, cx: &Context<'_>) -> Usage {
+        self.catch_up().map(|catch_up| catch_up.memory(cx)).unwrap_or_default()
+    }
+
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if planted!(ReadBeforeSeal) {
+            let catch_up = self.failover.read(shared, cx, cx.facts.session, None);
+            self.stage = Stage::Reading(Box::new(catch_up.expect("the log was drained before the seal")));
+            return;
+        }
+        self.failover.send_seal(shared, cx);
+        let ahead = catch_up::read_ahead(shared, cx, self.failover.authority());
+        self.stage = Stage::Sealing { ahead: Some(Box::new(ahead)) };
+    }
+
+    fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if let Stage::Reading(catch_up) = &mut self.stage {
+            catch_up.cancel_restore(shared, cx);
+        }
+    }
+
+    fn timers(&self, _: &Shared, cx: &Context<'_>) -> Timers {
+        match &self.stage {
+            Stage::Sealing { .. } | Stage::CheckingWinner => Timers::default(),
+            Stage::Retrying(at) => Timers::at(Some(*at)),
+            Stage::Reading(catch_up) => Timers { at: catch_up.retry_at(cx), idle: catch_up.idle_timeout(cx) },
+        }
+    }
+
+    fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        match &mut self.stage {
+            Stage::Retrying(at) if cx.now >= *at && cx.facts.usable() => {
+                self.stage = Stage::Sealing { ahead: None };
+                self.failover.send_seal(shared, cx);
+            }
+            Stage::Reading(catch_up) => catch_up.tick(shared, cx),
+            _ => {}
+        }
+        STAY
+    }
+
+    fn outcome(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        call: RoleCall,
+        session: SessionNumber,
+        outcome: Outcome,
+    ) -> Step {
+        match &mut self.stage {
+            Stage::Sealing { ahead } => {
+                // Outcomes arrive in order. A read that ends before the seal has failed, so the read-ahead is dropped.
+                let ahead = ahead.take().map(|reader| *reader);
+                if call == RoleCall::Seal {
+                    self.seal_outcome(shared, cx, session, outcome, ahead)?;
+                }
+                STAY
+            }
+            Stage::Retrying(_) | Stage::CheckingWinner => STAY,
+            Stage::Reading(catch_up) => {
+                match or_await_repair(catch_up.outcome(shared, cx, call, session, outcome), shared)? {
+                    Progress::Pending => STAY,
+                    Progress::Fenced => self.lost(shared),
+                    Progress::Denied => Break(Transition::Resign(Condition::AccessDenied { path: None })),
+                    Progress::Read(tail) => {
+                        self.failover.read_ended(cx, &tail);
+                        let ready = or_await_repair(catch_up.restore_if_needed(shared, cx, tail), shared)?;
+                        ready.map_or(STAY, |tail| self.replay_and_campaign(shared, cx, tail))
+                    }
+                }
+            }
+        }
+    }
+
+    fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        purpose: StorePurpose,
+        reply: store::Reply,
+    ) -> Step {
+        let Stage::Reading(catch_up) = &mut self.stage else { return STAY };
+        let restored = or_fail(catch_up.store_reply(shared, cx, purpose, reply))?;
+        restored.map_or(STAY, |tail| self.replay_and_campaign(shared, cx, tail))
+    }
+
+    fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        let ours = self.failover.ballot();
+        let seen = shared.ballot.current();
+        if seen.version > ours.version {
+            self.lost(shared)
+        } else if seen.version < ours.version || self.held_ballot().is_some() {
+            STAY
+        } else if seen.nonce == ours.nonce || planted!(AnyBallotIsOwn) {
+            // An earlier attempt won. A plain read cannot open the pass, because its session may lag (I1).
+            self.won(shared, cx, None, None)
+        } else {
+            self.lost(shared)
+        }
+    }
+
+    fn ballot_read_ended(&mut self, cx: &Context<'_>) {
+        if matches!(self.stage, Stage::CheckingWinner) {
+            self.stage = Stage::Retrying(cx.now + RETRY);
+        }
+    }
+
+    /// Proposals wait for the first segment, as long as nothing but ZooKeeper's next answer delays it.
+    fn accepts_proposals(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+        let on_fast_path = match &self.stage {
+            Stage::Sealing { .. } => true,
+            Stage::Retrying(_) | Stage::CheckingWinner => false,
+            Stage::Reading(catch_up) => !catch_up.is_restoring() && catch_up.retry_at(cx).is_none(),
+        };
+        on_fast_path && cx.facts.usable() && shared.may_lead(cx) && shared.log.is_running()
+    }
+
+    fn hand_over(&mut self, _: &Shared, _: &Context<'_>) -> Step {
+        if self.catch_up().is_some_and(CatchUp::is_cancellable) {
+            return Break(Transition::Resign(Condition::HandedOver));
+        }
+        STAY
+    }
+
+    fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
+        let Stage::Reading(catch_up) = &mut self.stage else { return STAY };
+        match or_fail(catch_up.machine_event(shared, cx, event))? {
+            Some(tail) => self.replay_and_campaign(shared, cx, tail),
+            None => self.resign_if_stopping(shared, cx),
+        }
+    }
+
+    fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if let Stage::Reading(catch_up) = &mut self.stage {
+            catch_up.install_if_loaded(shared, cx);
+            catch_up.replay_early(shared, cx);
+        }
+    }
+
+    fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        if self.catch_up().is_some_and(CatchUp::blocks_apply) {
+            return STAY;
+        }
+        or_fail(shared.process_ready(cx))
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_not_leading(shared);
+        if CHECKS_ALL {
+            // I2: the candidate gives up when it sees a newer ballot, and reads only once its seal has won.
+            let own = self.failover.ballot().version;
+            let seen = shared.ballot.current().version;
+            match self.catch_up() {
+                Some(catch_up) => {
+                    assert_eq!(seen, own, "reads under a ballot that is not the newest");
+                    assert!(!catch_up.is_observer(), "holds the ballot, but reads as an observer");
+                }
+                None => assert!(seen < own, "still seals, although the ballot has changed: own={own} seen={seen}"),
+            }
+        }
+    }
+}

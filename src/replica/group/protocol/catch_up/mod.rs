@@ -1,0 +1,396 @@
+//! Brings a replica up to date from ZooKeeper: read the WAL, restore a snapshot if needed, and replay.
+//!
+//! Both a starting replica and a candidate do this. The local log is a cache: it is kept where it agrees with the WAL and
+//! replaced where it does not. Apart from an advisory pin, only local state changes, so a crash just starts it over.
+
+mod attempts;
+mod authority;
+mod pin;
+mod read;
+mod replay;
+mod restore;
+mod store_restore;
+mod transfer;
+
+use std::time::Duration;
+
+use bequest_recovery::catalog::Catalog;
+use bequest_recovery::entry::Position;
+use bequest_recovery::keeper::{Outcome, SessionNumber};
+use bequest_recovery::reader::{Reader, Tail};
+use bequest_recovery::record::SnapshotName;
+use bequest_recovery::{planted, store};
+
+use super::stored::snapshots::BadObject;
+use crate::error::GroupError;
+use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
+use crate::replica::event::{MachineEvent, Now};
+use crate::replica::group::health::condition::Condition;
+use crate::replica::group::integrity::trust::{self, Verdict};
+use crate::replica::group::shared::Shared;
+use crate::replica::status::StoreStatus;
+pub(crate) use authority::Authority;
+use read::WalRead;
+pub(crate) use read::{read_ahead, Progress};
+pub(crate) use replay::replay;
+use restore::Restore;
+use store_restore::{check_catalog, Failure, Route, StoreRestore};
+use transfer::Transfer;
+
+#[derive(Debug)]
+pub(crate) struct CatchUp {
+    /// Kept during a restore, because a corrupt snapshot leads to another pass.
+    read: WalRead,
+    restore: Option<Transfer>,
+    /// A pass has found that the WAL alone does not suffice.
+    has_needed_snapshot: bool,
+}
+
+impl CatchUp {
+    pub(crate) fn new(authority: Authority) -> Self {
+        Self { read: WalRead::new(authority), restore: None, has_needed_snapshot: false }
+    }
+
+    /// Starts a read pass. `opened` is a session on which a fenced transaction has just succeeded.
+    pub(crate) fn start_pass(&mut self, shared: &mut Shared, cx: &mut Context<'_>, opened: Option<SessionNumber>) {
+        self.read.start_pass(shared, cx, opened);
+    }
+
+    /// Continues the pass that [`read_ahead`] started, now that the seal has succeeded on `session`.
+    pub(crate) fn adopt_pass(&mut self, shared: &Shared, cx: &Context<'_>, ahead: Reader, session: SessionNumber) {
+        self.read.adopt_pass(shared, cx, ahead, session);
+    }
+
+    pub(crate) fn outcome(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        call: RoleCall,
+        session: SessionNumber,
+        outcome: Outcome,
+    ) -> Result<Progress, GroupError> {
+        match (call, &mut self.restore) {
+            (RoleCall::Pass(tag), None) => return self.read.outcome(shared, cx, tag, session, outcome),
+            (RoleCall::Pin { replace }, Some(Transfer::ZooKeeper(restore))) => {
+                restore.pin.outcome(shared, cx, replace, &outcome);
+            }
+            (RoleCall::Pin { replace }, Some(Transfer::Store(restore))) => {
+                restore.pin.outcome(shared, cx, replace, &outcome);
+            }
+            (RoleCall::Chunk(number), Some(Transfer::ZooKeeper(restore))) => {
+                if let Err(bad) = restore.chunk_outcome(shared, cx, number, outcome) {
+                    let index = restore.index();
+                    self.cancel_restore(shared, cx);
+                    self.read.snapshot_failed(shared, cx, bad.path, index, bad.problem.to_owned())?;
+                }
+            }
+            _ => {}
+        }
+        Ok(Progress::Pending)
+    }
+
+    /// Returns `tail` if it can be replayed now. Otherwise starts to restore the snapshot that it is based on.
+    pub(crate) fn restore_if_needed(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        tail: Box<Tail>,
+    ) -> Result<Option<Box<Tail>>, GroupError> {
+        let catalog = self.read.take_catalog();
+        if shared.rebuild.floor().is_some_and(|floor| !has_fresh_snapshot(shared, &tail, catalog.as_ref(), floor)) {
+            self.give_up_rebuild(shared, cx, "the leader's snapshot is unreadable");
+            return Ok(None);
+        }
+        if tail.snapshot.is_none() {
+            return Ok(Some(tail));
+        }
+        self.has_needed_snapshot = true;
+        shared.info.ignore_pending_calls();
+        if let Some(catalog) = catalog {
+            return self.restore_from_store(shared, cx, tail, &catalog);
+        }
+        if trust::may_restore(shared, cx, snapshot_at(tail.base)) {
+            self.restore = Some(Transfer::ZooKeeper(Restore::start(shared, cx, tail)));
+        } else {
+            self.read.retry_later(cx);
+        }
+        Ok(None)
+    }
+
+    /// Catches up from the old state instead.
+    fn give_up_rebuild(&mut self, shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
+        shared.rebuild.interrupt(cx, cause);
+        self.cancel_restore(shared, cx);
+        self.read.retry_later(cx);
+    }
+
+    fn restore_from_store(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        tail: Box<Tail>,
+        catalog: &Catalog,
+    ) -> Result<Option<Box<Tail>>, GroupError> {
+        shared.suspend_log(cx);
+        check_catalog(shared, catalog)?;
+        match Route::choose(shared, cx, catalog, &tail) {
+            Ok(route) if route.is_empty() => return Ok(Some(tail)),
+            Ok(route) if route.snapshot().is_some_and(|it| !trust::may_restore(shared, cx, snapshot_at(it.end))) => {
+                self.read.retry_later(cx);
+            }
+            Ok(route) => self.restore = Some(Transfer::Store(Box::new(StoreRestore::start(shared, cx, tail, &route)))),
+            Err(BadObject { name, what }) => {
+                shared.findings.add_object(name);
+                let object = format!("{}/{name}", shared.store_url());
+                let retried = self.read.snapshot_failed(shared, cx, object.clone(), tail.base.index, what.clone());
+                retried.map_err(|_| GroupError::ObjectUnreadable { object, what })?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the tail to replay when the restore is complete.
+    pub(crate) fn machine_event(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        event: MachineEvent,
+    ) -> Result<Option<Box<Tail>>, GroupError> {
+        let current = match &mut self.restore {
+            None => return Ok(None),
+            Some(Transfer::ZooKeeper(restore)) => restore,
+            Some(Transfer::Store(restore)) => {
+                let result = restore.machine_event(shared, cx, event);
+                return self.store_restore_advanced(shared, cx, result);
+            }
+        };
+        match event {
+            MachineEvent::RestoreTook { restore } if restore == current.id() => current.chunk_consumed(shared, cx),
+            MachineEvent::Restored { restore } if restore == current.id() && current.is_finishing() => {
+                return Ok(self.restore.take().and_then(|restore| restore.complete(shared, cx)));
+            }
+            MachineEvent::RestoreFailed { restore, message } if restore == current.id() => {
+                return Err(GroupError::Failed { message });
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    /// Returns the tail to replay when the restore is complete.
+    pub(crate) fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        purpose: StorePurpose,
+        reply: store::Reply,
+    ) -> Result<Option<Box<Tail>>, GroupError> {
+        let (StorePurpose::Get(place), Some(Transfer::Store(restore))) = (purpose, &mut self.restore) else {
+            return Ok(None);
+        };
+        let result = restore.reply(shared, cx, place, reply);
+        self.store_restore_advanced(shared, cx, result)
+    }
+
+    fn store_restore_advanced(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        result: Result<(), Failure>,
+    ) -> Result<Option<Box<Tail>>, GroupError> {
+        match result {
+            Ok(()) => {
+                let is_complete = |restore: &mut Transfer| matches!(restore, Transfer::Store(it) if it.is_complete());
+                let Some(restore) = self.restore.take_if(is_complete) else { return Ok(None) };
+                let tail = restore.complete(shared, cx);
+                if tail.is_none() {
+                    self.read.retry_later(cx);
+                }
+                Ok(tail)
+            }
+            Err(Failure::Fatal(error)) => Err(error),
+            Err(Failure::StaleEntry(index)) => {
+                self.cancel_restore(shared, cx);
+                shared.hints.set_stale_entry(index);
+                self.read.retry_later(cx);
+                Ok(None)
+            }
+            // The next pass finds a newer manifest or another route.
+            Err(Failure::Object(bad)) => {
+                self.cancel_restore(shared, cx);
+                shared.status.set_condition(Condition::ReadRestarted(format!("{}: object={}", bad.what, bad.name)));
+                shared.findings.add_object(bad.name);
+                shared.snapshots.mark_bad(bad);
+                self.read.retry_later(cx);
+                Ok(None)
+            }
+        }
+    }
+
+    pub(crate) fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if !cx.facts.usable() {
+            return;
+        }
+        // An observer's tail is outdated by the end of a long restore, and would occupy the node's memory until then.
+        if let (Some(Transfer::Store(restore)), true) = (&mut self.restore, self.read.is_observer()) {
+            if restore.drop_tail_if_slow(shared) {
+                self.read.release();
+            }
+        }
+        if shared.rebuild.is_running() {
+            match self.store_status().problem.filter(|_| self.is_cancellable()) {
+                None => shared.rebuild.progressed(cx),
+                Some(problem) if shared.rebuild.is_overdue(cx) => {
+                    self.give_up_rebuild(shared, cx, &format!("the snapshot store is unavailable: {problem}"));
+                }
+                Some(_) => {}
+            }
+        }
+        match &mut self.restore {
+            Some(restore) => restore.tick(shared, cx),
+            None if self.read.retry_at().is_some_and(|at| cx.now >= at) => self.read.start_pass(shared, cx, None),
+            None => {}
+        }
+    }
+
+    /// Has the state machine install the snapshot that it has loaded, once the notes allow that.
+    pub(crate) fn install_if_loaded(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        let Some(restore) = self.restore.as_mut().filter(|restore| restore.is_loaded()) else { return };
+        match trust::may_install(shared, cx) {
+            Verdict::Wait => {}
+            Verdict::Install => restore.install(shared, cx),
+            Verdict::StartOver => {
+                self.cancel_restore(shared, cx);
+                self.read.retry_later(cx);
+            }
+        }
+    }
+
+    /// Replays what the current pass has read so far, if that is safe.
+    pub(crate) fn replay_early(&self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if !self.is_restoring() {
+            self.read.replay_early(shared, cx);
+        }
+    }
+
+    /// Sends the reads that have been waiting for memory, if there is some now.
+    pub(crate) fn release_reads(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        self.read.release_reads(shared, cx);
+    }
+
+    pub(crate) fn memory(&self, cx: &Context<'_>) -> Usage {
+        let mut usage = self.read.memory(cx);
+        // Packs from a snapshot store have a budget of their own.
+        if let Some(Transfer::ZooKeeper(restore)) = &self.restore {
+            usage.bytes += restore.memory_bytes();
+        }
+        usage
+    }
+
+    pub(crate) fn retry_later(&mut self, cx: &mut Context<'_>) {
+        self.read.retry_later(cx);
+    }
+
+    /// Stops reading for one election timeout, to leave ZooKeeper's bandwidth to the candidate.
+    pub(crate) fn postpone(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        self.cancel_restore(shared, cx);
+        self.read.postpone(cx.now + shared.detector.timeout(cx));
+    }
+
+    /// Whether this replica is known to need a snapshot if any other does.
+    pub(crate) fn needs_snapshot(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+        self.has_needed_snapshot || shared.log.last_index() == 0 || read::must_restore(shared, cx)
+    }
+
+    /// The ballot's version in the last pass, unless that was sent behind a seal.
+    pub(crate) fn ballot_version(&self) -> Option<i32> {
+        self.read.version()
+    }
+
+    pub(crate) fn resume_if_postponed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if self.read.is_postponed() {
+            self.read.start_pass(shared, cx, None);
+        }
+    }
+
+    /// Cancels the restore, if there is one. The state machine keeps its old state.
+    pub(crate) fn cancel_restore(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if let Some(restore) = self.restore.take() {
+            restore.cancel(shared, cx);
+            shared.info.ignore_pending_calls();
+        }
+    }
+
+    /// Moves the work out of a candidate that has lost its ballot. What it has read is still a valid part of the log.
+    pub(crate) fn take_as_observer(&mut self) -> Self {
+        self.read.become_observer();
+        std::mem::replace(self, Self::new(Authority::Observer))
+    }
+
+    pub(crate) fn is_observer(&self) -> bool {
+        self.read.is_observer()
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.restore.is_some()
+    }
+
+    /// I4: no entry may be applied during a restore, because the snapshot already contains it.
+    pub(crate) fn blocks_apply(&self) -> bool {
+        self.is_restoring() && !planted!(ApplyInTheMiddleOfARestore)
+    }
+
+    /// I4: once the state machine has been told to install the snapshot, the log must be moved there too.
+    pub(crate) fn is_cancellable(&self) -> bool {
+        !self.restore.as_ref().is_some_and(Transfer::is_finishing)
+    }
+
+    /// Whether a candidate that loses its ballot goes on with its restore, which can take many minutes.
+    pub(crate) fn outlives_ballot(&self) -> bool {
+        !self.is_cheap_to_restart()
+    }
+
+    pub(crate) fn store_status(&self) -> StoreStatus {
+        let Some(Transfer::Store(restore)) = &self.restore else { return StoreStatus::default() };
+        let problem = restore.problem().map(str::to_owned);
+        StoreStatus { problem, restore: Some(restore.progress()), ..StoreStatus::default() }
+    }
+
+    pub(crate) fn is_cheap_to_restart(&self) -> bool {
+        self.is_cancellable() && self.restore.as_ref().is_none_or(Transfer::has_just_started)
+    }
+
+    pub(crate) fn awaits_state_machine(&self) -> bool {
+        self.restore.as_ref().is_some_and(Transfer::awaits_state_machine)
+    }
+
+    /// A counter that changes while there is progress.
+    pub(crate) fn progress(&self) -> u64 {
+        self.restore.as_ref().map_or_else(|| self.read.progress(), Transfer::progress)
+    }
+
+    pub(crate) fn retry_at(&self, cx: &Context<'_>) -> Option<Now> {
+        self.restore.as_ref().map_or(self.read.retry_at().or(self.read.paused_until()), |restore| restore.retry_at(cx))
+    }
+
+    pub(crate) fn idle_timeout(&self, cx: &Context<'_>) -> Option<Duration> {
+        self.is_restoring().then_some(cx.config.election_timeout)
+    }
+}
+
+fn snapshot_at(position: Position) -> SnapshotName {
+    SnapshotName { index: position.index, term: position.term }
+}
+
+/// How many entries up to `end` the state has not applied.
+fn lacked(shared: &Shared, end: Position) -> u64 {
+    end.index.saturating_sub(shared.apply.applied().max(shared.apply.baseline()))
+}
+
+/// Whether the pass leads to a snapshot at `floor` or later. It falls back to an older one if that is unreadable.
+fn has_fresh_snapshot(shared: &Shared, tail: &Tail, catalog: Option<&Catalog>, floor: u64) -> bool {
+    match catalog {
+        Some(catalog) => Route::for_rebuild(shared, catalog).is_some(),
+        None => tail.snapshot.is_some() && tail.base.index >= floor,
+    }
+}

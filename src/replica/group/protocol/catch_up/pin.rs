@@ -1,0 +1,55 @@
+//! Asks the leader to keep a snapshot while it is read. Safety does not depend on that.
+
+use std::time::Duration;
+
+use bequest_recovery::entry::Position;
+use bequest_recovery::keeper::{Outcome, Urgency};
+use bequest_recovery::record::SnapshotName;
+
+use crate::replica::context::{Context, RoleCall};
+use crate::replica::event::Now;
+use crate::replica::group::integrity::repair_request::ReaderState;
+use crate::replica::group::shared::Shared;
+
+/// How often the pin is renewed. This is a fraction of its lifetime.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+pub(super) struct Pin {
+    snapshot: SnapshotName,
+    written_at: Now,
+}
+
+impl Pin {
+    pub(super) fn create(shared: &Shared, cx: &mut Context<'_>, snapshot: Position) -> Self {
+        let pin = Self { snapshot: SnapshotName { index: snapshot.index, term: snapshot.term }, written_at: cx.now };
+        pin.write(shared, cx, true);
+        pin
+    }
+
+    pub(super) fn renew_if_due(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        if cx.now.since(self.written_at) >= RENEWAL_INTERVAL {
+            self.written_at = cx.now;
+            self.write(shared, cx, true);
+        }
+    }
+
+    pub(super) fn outcome(&self, shared: &Shared, cx: &mut Context<'_>, replace: bool, outcome: &Outcome) {
+        // There was no pin to replace.
+        if replace && matches!(outcome, Outcome::Refused(refusal) if refusal.op == 0) {
+            self.write(shared, cx, false);
+        }
+    }
+
+    /// If this request is lost, the pin expires or the next restore replaces it.
+    pub(super) fn release(self, shared: &Shared, cx: &mut Context<'_>) {
+        let request = shared.findings.write_request(&shared.info, cx, ReaderState::Done, true);
+        shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace: false }, request);
+    }
+
+    /// The pin also carries this node's report of unreadable data.
+    fn write(&self, shared: &Shared, cx: &mut Context<'_>, replace: bool) {
+        let request = shared.findings.write_request(&shared.info, cx, ReaderState::Restoring(self.snapshot), replace);
+        shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace }, request);
+    }
+}

@@ -1,0 +1,131 @@
+//! Merges entries that were read from the WAL into the local log.
+
+use bequest_recovery::entry::{Entry, EntryHash, Position};
+use bequest_recovery::planted;
+use bequest_recovery::reader::Tail;
+
+use super::authority::Authority;
+use crate::replica::context::Context;
+use crate::replica::event::{Apply, Effect, Entries, Persist};
+use crate::replica::group::protocol::log::local_log::LogParts;
+use crate::replica::group::shared::Shared;
+use crate::replica::raft::engine::{conf_state, Engine};
+use crate::replica::raft::log::Log;
+
+/// Restarts raft-rs on the merged log. Takes the entries out of `tail`.
+///
+/// I1: the WAL wins every conflict. Local entries beyond its end may be kept if they continue it.
+pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Authority, tail: &mut Tail) {
+    shared.log.saw_in_zookeeper(tail.end);
+    shared.snapshots.reset(tail.pointer.0.clone(), tail.pointer.1);
+    let mut persist = Persist { birth: shared.log.create_if_missing(&shared.info), ..Persist::default() };
+    let was_running = shared.log.is_running();
+    let LogParts { mut log, term, commit, mut handed } = shared.log.take_parts(&shared.info, &shared.apply);
+    if tail.snapshot.is_some() {
+        assert!(!was_running || handed <= tail.base.index, "restored an older state: applied={handed} {:?}", tail.base);
+        // I7: the snapshot may contain forwarded proposals, which must not be retried.
+        if !planted!(RestoreIgnoredByAttempts) {
+            shared.forwarder.writes.abandon_attempts(cx);
+        }
+        // A state that was kept may be ahead of the manifest.
+        handed = shared.apply.baseline();
+        if log.position(tail.base.index) != Some(tail.base) && !planted!(RestoreKeepsTheOldLog) {
+            log = Log::new(Entries::new(tail.base), conf_state(shared.info.voters()));
+            persist.reset = Some(tail.base);
+        }
+    } else if planted!(NoReplay) {
+        tail.entries.clear();
+        tail.end = log.last();
+    }
+    merge(&mut log, std::mem::take(&mut tail.entries), &mut persist);
+    shared.recovered.wal += persist.entries.len() as u64;
+    assert!(log.position(tail.end.index) == Some(tail.end), "log does not hold the WAL's end: {:?}", tail.end);
+    // A fenced leader may have accepted these entries after the state limit changed, so they must not precede the new
+    // limit. They are in no WAL, hence uncommitted, and any other candidate would discard them too.
+    if authority.is_holder() && shared.ballot.current().logged_state_limit().is_some() && log.last() != tail.end {
+        persist.truncate_from = Some(tail.end.index + 1);
+        log.truncate(tail.end.index + 1);
+    }
+
+    // I5: an observer must not apply ahead of the leader, which may not know yet that the end is committed.
+    let knows_commit = authority.is_holder() && !planted!(SuccessorKnowsNoCommit);
+    let commit = if knows_commit { tail.end.index } else { commit.min(log.last().index) };
+    let commit = commit.max(handed).max(log.base().index);
+    assert!(commit <= log.last().index, "committed beyond the log: {commit}");
+    let term = match authority {
+        Authority::Holder { .. } => authority.replay_term(shared),
+        Authority::Observer => authority.replay_term(shared).max(term),
+    };
+    persist.hard_state = Some((term, commit));
+    shared.log.persist(cx, persist);
+    shared.log.start(Engine::new(cx.config.node, log, term, commit, handed));
+    shared.status.clear_condition();
+    shared.repair_wait = None;
+    shared.hints.set_pass_interrupted(false);
+}
+
+/// Replaces the log from the first entry on that it does not already hold. Entries are compared by hash (I4).
+fn merge(log: &mut Log, mut entries: Vec<(Entry, EntryHash)>, persist: &mut Persist) {
+    let is_held = |(entry, hash): &&(Entry, EntryHash)| {
+        log.position(entry.index).is_some_and(|held| held.hash == *hash || planted!(LocalLogIsToldByIndex))
+    };
+    entries.drain(..entries.iter().take_while(is_held).count());
+    if let Some((first, _)) = entries.first() {
+        persist.truncate_from = (first.index <= log.last().index).then_some(first.index);
+        log.append_verified(&entries);
+        persist.entries = entries;
+    }
+}
+
+/// At startup, writes the gap-free prefix that a pass has read, so that the disk works in parallel with the network.
+///
+/// The prefix is part of the log however the pass ends. The holder of the ballot also applies it.
+pub(super) fn replay_prefix(
+    shared: &mut Shared,
+    cx: &mut Context<'_>,
+    authority: Authority,
+    read: &[(Entry, EntryHash)],
+) {
+    let Some(new) = continuation(shared, read) else { return };
+    shared.recovered.wal += new.len() as u64;
+    let term = authority.replay_term(shared);
+    let birth = shared.log.create_if_missing(&shared.info);
+    let local = shared.log.stored_mut().expect("the log exists and raft-rs is not running");
+    for (entry, hash) in new {
+        local.entries.push(entry.clone(), *hash);
+    }
+    let (first, last) = (shared.apply.baseline() + 1, local.entries.last());
+    // An observer can read entries of a term that it has not seen in the ballot yet.
+    local.term = local.term.max(term).max(last.term);
+    // Entries that are only on disk, and entries of unknown kinds, are left to the normal path.
+    if authority.is_holder() && first >= local.entries.whole_from() {
+        let apply = |(entry, _): (&Entry, _)| (entry.kind == 0).then(|| Apply { entry: entry.clone(), token: None });
+        if let Some(list) = local.entries.range(first, last.index).map(apply).collect() {
+            local.commit = last.index;
+            shared.apply.advance_baseline(last.index);
+            cx.push(Effect::Apply(shared.info.number(), list));
+        }
+    }
+    let hard_state = Some((local.term, local.commit));
+    shared.log.saw_in_zookeeper(last);
+    shared.log.persist(cx, Persist { birth, entries: new.to_vec(), hard_state, ..Persist::default() });
+}
+
+/// Returns the part of `read` that continues the stored log, if it is safe to add before the pass has ended.
+fn continuation<'a>(shared: &Shared, read: &'a [(Entry, EntryHash)]) -> Option<&'a [(Entry, EntryHash)]> {
+    if shared.log.is_running() {
+        return None;
+    }
+    let stored = shared.log.stored().map(|local| &local.entries);
+    let last = stored.map_or(Position::START, Entries::last);
+    let overlap = (last.index + 1).checked_sub(read.first()?.0.index)?;
+    let (held, new) = read.split_at((overlap as usize).min(read.len()));
+    let continues = held.last().is_none_or(|(entry, hash)| (entry.index, *hash) == (last.index, last.hash));
+    // I6: a node that has seen more than its log holds must keep its data intact, in case ZooKeeper was rolled back.
+    let known = shared.log.known();
+    let index = shared.log.known().position.index;
+    let has_seen_more = known.term > shared.ballot.current().term
+        || shared.apply.baseline() > last.index
+        || (index > 0 && stored.and_then(|entries| entries.position(index)) != Some(known.position));
+    (continues && !has_seen_more && !new.is_empty()).then_some(new)
+}

@@ -1,0 +1,232 @@
+//! A follower replicates the leader's log and watches for its failure.
+
+mod forward;
+mod tail;
+
+use std::ops::ControlFlow::Break;
+
+use bequest_recovery::entry::EntryHash;
+use bequest_recovery::keeper::{Outcome, Reply, Request, SessionNumber, Urgency};
+use bequest_recovery::reader::Place;
+use bequest_recovery::record::{self, Pointer};
+use raft::eraftpb::{Entry, Message, MessageType};
+
+use super::invariants::{self, CHECKS_ALL};
+use super::log::local_log::BACKLOG_BYTES_MAX;
+use super::role::{RoleState, Step, Timers, Transition, STAY};
+use super::{leader_watch, peers};
+use crate::replica::context::{Context, RoleCall};
+use crate::replica::event::{NodeId, Now, ENTRY_MEMORY};
+use crate::replica::group::shared::Shared;
+use crate::replica::message::RaftBytes;
+use crate::replica::raft::validate::is_of_another_history;
+use crate::replica::status::Role;
+use tail::WalTail;
+
+#[derive(Debug)]
+pub(crate) struct Follower {
+    tail: WalTail,
+}
+
+impl Follower {
+    /// `next` is the place of the next segment in the WAL, if it is known.
+    pub(crate) fn new(next: Option<Place>) -> Self {
+        Self { tail: WalTail::new(next) }
+    }
+}
+
+impl RoleState for Follower {
+    fn kind(&self) -> Role {
+        Role::Follower
+    }
+
+    fn is_steady(&self) -> bool {
+        true
+    }
+
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        peers::greet_all(shared, cx);
+    }
+
+    fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
+        leader_watch::timers(shared, cx, self.tail.retry_at())
+    }
+
+    fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.check_leader(shared, cx)?;
+        self.tail.tick(shared, cx)
+    }
+
+    fn connected(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        shared.read_ballot(cx);
+        read_pointer(shared, cx);
+        self.became_eligible(shared, cx)
+    }
+
+    fn outcome(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        call: RoleCall,
+        _: SessionNumber,
+        outcome: Outcome,
+    ) -> Step {
+        if call == RoleCall::Pointer {
+            let before = shared.snapshots.newest();
+            pointer_outcome(shared, cx, outcome);
+            if shared.snapshots.newest() != before {
+                shared.apply.clear_work();
+            }
+            return STAY;
+        }
+        self.tail.outcome(shared, cx, call, outcome)
+    }
+
+    fn znode_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>, path: &str) {
+        if path == shared.info.paths().pointer() {
+            read_pointer(shared, cx);
+        } else {
+            self.tail.znode_changed(shared, cx, path);
+        }
+    }
+
+    fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        read_pointer(shared, cx);
+    }
+
+    fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.tail.forget_place();
+        // A vacated ballot is taken at once, before its previous holder wants it back.
+        self.check_leader(shared, cx)
+    }
+
+    fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        leader_watch::check(shared, cx)
+    }
+
+    /// If the leader is alive but unreachable, tailing the WAL starts now rather than at the next timer.
+    fn challenge_ended(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.tick(shared, cx)
+    }
+
+    /// A leader that is known to be dead causes no further event. One that is only silent keeps its timeout.
+    fn became_eligible(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        if shared.detector.holder_is_gone(cx, shared.ballot.current()) {
+            self.check_leader(shared, cx)?;
+        }
+        STAY
+    }
+
+    fn raft_message(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, bytes: &RaftBytes) -> Step {
+        let Ok(mut message) = peers::validate(shared, cx, peer, bytes) else { return STAY };
+        let engine = shared.log.engine();
+        if message.get_msg_type() == MessageType::MsgAppend && message.term >= engine.term() {
+            let Some(before) = EntryHash::from_slice(&bytes.before) else { return STAY };
+            // I4: only ZooKeeper can decide which of two histories is the right one.
+            if is_of_another_history(&message, before, engine) {
+                return Break(Transition::CatchUp);
+            }
+        }
+        shed_entries_if_full(shared, cx, &mut message);
+        let ballot = shared.ballot.current();
+        let commit = engine.commit();
+        let is_from_holder = message.term == ballot.term && peer.0 == ballot.node;
+        shared.log.engine_mut().step(message);
+        if is_from_holder {
+            shared.snapshots.leader_trimmed(bytes.trimmed);
+            if let Some(end) = &bytes.end {
+                shared.hints.set_wal_end(end.places(ballot.wal()));
+            }
+            // A leader without ZooKeeper still sends messages, so only a commit proves that it works.
+            if shared.log.engine().commit() > commit {
+                shared.detector.heard(cx, &shared.info);
+            }
+        }
+        STAY
+    }
+
+    fn asked_to_catch_up(&mut self) -> Step {
+        Break(Transition::CatchUp)
+    }
+
+    fn forward(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        forward::send(shared, cx);
+    }
+
+    fn flush(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        shared.serve_forwarded_reads(cx);
+        shared.compact_if_caught_up(cx);
+        shared.log.send_messages(cx, &shared.info, None);
+        if shared.append_failures.failed_at().is_some_and(|at| other_leader_served_since(shared, cx, at)) {
+            shared.append_failures.clear();
+        }
+        STAY
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+        if CHECKS_ALL {
+            assert!(shared.ballot.get().is_some(), "follows without having read the ballot");
+            assert!(shared.log.is_running(), "follows without having replayed the WAL");
+            invariants::check_log_order(shared);
+        }
+    }
+}
+
+fn other_leader_served_since(shared: &Shared, cx: &Context<'_>, moment: Now) -> bool {
+    let was_heard = shared.detector.silent_for(cx) < cx.now.since(moment) && !shared.awaits_new_leader(cx);
+    shared.ballot.other_leader(cx).is_some() && (was_heard || shared.detector.holder_is_unreachable(cx))
+}
+
+/// Drops a message's entries while the disk or the state machine is too far behind, or the node is short of memory. The
+/// leader sends them again.
+///
+/// The commit index stays in the message, or the backlog would never shrink. Entries that replace conflicting ones are
+/// kept, because they free memory.
+fn shed_entries_if_full(shared: &Shared, cx: &mut Context<'_>, message: &mut Message) {
+    let log = shared.log.engine().log();
+    let conflicts = |entry: &Entry| log.position(entry.index).is_some_and(|position| position.term != entry.term);
+    let is_full = log.resident_bytes() > cx.config.log_cache_bytes.saturating_add(BACKLOG_BYTES_MAX);
+    let group = shared.info.number();
+    let last = shared.log.last_index();
+    let memory = &mut cx.calls.memory;
+    let room = memory.allowance().saturating_sub(memory.held_by(group));
+    // A follower without a backlog takes one entry whatever the other groups hold, so it always makes progress.
+    let guaranteed = if shared.log.settled(&shared.apply) >= last { last + 1 } else { last };
+    let mut fitting = 0;
+    let mut bytes = 0;
+    for entry in message.entries.iter().filter(|_| !is_full) {
+        let size = if entry.index > last { (entry.data.len() + entry.context.len()) as u64 + ENTRY_MEMORY } else { 0 };
+        if entry.index > guaranteed && bytes + size > room {
+            break;
+        }
+        fitting += 1;
+        bytes += size;
+    }
+    memory.charge(group, bytes);
+    if fitting < message.entries.len() && !message.entries.iter().any(conflicts) {
+        message.entries.truncate(fitting);
+    }
+}
+
+fn read_pointer(shared: &Shared, cx: &mut Context<'_>) {
+    if cx.facts.usable() {
+        let request = Request::Get { path: shared.info.paths().pointer(), watch: true };
+        shared.info.call(cx, Urgency::Normal, RoleCall::Pointer, request);
+    }
+}
+
+fn pointer_outcome(shared: &mut Shared, cx: &mut Context<'_>, outcome: Outcome) {
+    let Outcome::Ok(Reply::Data(Some((bytes, stat)))) = outcome else { return };
+    let Ok(pointer) = record::open::<Pointer>(&bytes, Some(shared.info.uuid())) else { return };
+    shared.snapshots.observe(pointer, stat.version);
+    // Everything in a snapshot is committed. A follower without a link to the leader has no other way to learn that.
+    let newest = shared.snapshots.newest();
+    let ballot = shared.ballot.current();
+    let engine = shared.log.engine_mut();
+    let is_in_log = engine.log().position(newest.index).is_some_and(|position| position.term == newest.term);
+    if is_in_log && newest.index > engine.commit() && engine.term() <= ballot.term {
+        engine.learn_commit(NodeId(ballot.node), newest.index);
+    }
+    shared.compact(cx);
+}

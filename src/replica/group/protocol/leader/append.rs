@@ -1,0 +1,283 @@
+//! Writes the leader's entries to the WAL, and reports ZooKeeper's acknowledgements to raft-rs.
+//!
+//! A new leader skips the node's append queue, because the crash of one node can leave a thousand groups leaderless.
+
+use std::time::Duration;
+
+use bequest_recovery::keeper::{Op, Outcome, Request, Urgency};
+use bequest_recovery::planted;
+use bequest_recovery::reader::{Ask, Tail};
+use bequest_recovery::writer::{Writer, WriterEvent};
+
+use super::exit::Exit;
+use crate::error::GroupError;
+use crate::replica::context::{Context, Lane, RoleCall, RETRY};
+use crate::replica::event::{GroupNumber, Now};
+use crate::replica::group::health::condition::Condition;
+use crate::replica::group::protocol::stored::ballot::VersionedBallot;
+use crate::replica::group::shared::Shared;
+
+/// How many partly filled segments may be in flight, so that a lone caller never waits for a batch.
+const EAGER_SEGMENTS: usize = 3;
+/// With more requests of the node in flight, one partly filled segment is enough: it queues behind them anyway.
+const CROWDED_REQUESTS: usize = 16;
+/// Timeouts without an acknowledgement for any group that make a stall. ZooKeeper pauses for its garbage collector and
+/// its disk, and another leader would not help then.
+const NODE_STALL_TIMEOUTS: u32 = 4;
+/// The same for one group, while other groups make progress.
+const GROUP_STALL_TIMEOUTS: u32 = 8;
+const STALL_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct Appender {
+    group: GroupNumber,
+    /// The version of the ballot.
+    version: i32,
+    writer: Writer,
+    /// The number of the latest fenced transaction that has succeeded.
+    confirmed: u64,
+    /// No fenced transaction is sent before this time.
+    retry_at: Option<Now>,
+    /// When the WAL last made progress, or got work after being idle.
+    progressed_at: Now,
+    /// A new leader skips the append queue, because a node's crash can leave a thousand groups without a leader.
+    takes_turns: bool,
+}
+
+impl Appender {
+    pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
+        let info = &shared.info;
+        let version = ballot.version;
+        let writer = Writer::new(info.paths().clone(), info.uuid(), ballot.wal(), version, tail.last, tail.end);
+        Self {
+            group: info.number(),
+            version,
+            writer: writer.under(ballot, cx.facts.compression_bytes_min),
+            confirmed: 0,
+            retry_at: None,
+            progressed_at: cx.now,
+            takes_turns: false,
+        }
+    }
+
+    /// Cuts new entries into segments and sends them, or joins the append queue.
+    pub(super) fn append(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        let log = shared.log.engine().log();
+        let last = log.last().index;
+        let mut asks = Vec::new();
+        while self.writer.end().index < last && self.has_room(cx, true) {
+            let low = self.writer.end().index + 1;
+            let high = log.reach(low, last, cx.config.segment_bytes as u64);
+            if !self.has_room(cx, high < last) {
+                break;
+            }
+            if self.writer.in_flight() == 0 {
+                self.progressed_at = cx.now;
+            }
+            let entries = log.range(low, high).map(|(entry, _)| entry.clone()).collect();
+            asks.push(self.writer.append(entries, log.position(high).expect("high is in the log")));
+        }
+        if planted!(AcknowledgedBeforeZooKeeper) && !asks.is_empty() {
+            shared.log.engine_mut().acknowledge(self.writer.end().index);
+        }
+        let usual = if self.takes_turns { Lane::Writes } else { Lane::Urgent };
+        send(shared, cx, cx.calls.cap.turn_of(self.group).unwrap_or(usual), asks);
+
+        let has_more = !shared.batch.is_empty() || self.writer.end().index < shared.log.last_index();
+        let is_ready = has_more && self.writer.in_flight() == 0 && self.retry_at.is_none();
+        if is_ready && !self.has_turn(cx) && cx.calls.turns.enqueue(self.group) {
+            self.progressed_at = cx.now;
+        }
+    }
+
+    /// I3: repeats the segments with an unknown outcome, byte for byte, before any new one.
+    pub(super) fn resend(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if self.writer.must_reissue() && self.can_send(cx) {
+            shared.append_failures.retrying();
+            send(shared, cx, Lane::Urgent, self.writer.reissue());
+        }
+    }
+
+    pub(super) fn outcome(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        tag: u64,
+        outcome: Outcome,
+    ) -> Result<(), Exit> {
+        if let Outcome::Unknown(cause) = &outcome {
+            let bytes = self.writer.bytes_in_flight();
+            let retry_at = shared.append_failures.unanswered(cx.now, cause, bytes, cx.facts.session_timeout);
+            self.retry_at = self.retry_at.max(Some(retry_at));
+        }
+        let (asks, events) = self.writer.take(tag, outcome);
+        send(shared, cx, Lane::Urgent, asks);
+        events.into_iter().try_for_each(|event| self.event(shared, cx, event))
+    }
+
+    fn event(&mut self, shared: &mut Shared, cx: &Context<'_>, event: WriterEvent) -> Result<(), Exit> {
+        match event {
+            WriterEvent::Acknowledged { index } => {
+                // W1: this is the only place where the witnesses acknowledge, and nothing commits without them.
+                shared.log.engine_mut().acknowledge(index);
+                shared.log.saw_in_zookeeper(self.writer.acknowledged());
+                shared.append_failures.clear();
+                self.progressed_at = cx.now;
+                Ok(())
+            }
+            WriterEvent::Confirmed { fence } => {
+                self.confirm(fence);
+                Ok(())
+            }
+            WriterEvent::Fenced => Err(Exit::Fenced),
+            WriterEvent::BallotMissing => Err(Exit::Fail(shared.info.ballot_missing())),
+            WriterEvent::Conflict { path } => Err(Exit::Fail(GroupError::WalConflict { path })),
+            WriterEvent::Vanished { path, index } => {
+                let what = "deleted or changed by another client".to_owned();
+                Err(Exit::Fail(GroupError::Damaged { path, index, what }))
+            }
+            WriterEvent::ReadShort { path } => Err(Exit::Resign(Condition::ReadShort { path })),
+            WriterEvent::Refused { path, reason } => {
+                let why = Condition::AppendRefused { path, reason };
+                shared.append_failures.refused(cx.now, &why.to_string(), reason);
+                Err(Exit::Resign(why))
+            }
+        }
+    }
+
+    /// Sends a fenced transaction that appends nothing.
+    pub(super) fn send_fence(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let check = Op::Check { path: shared.info.paths().ballot(), version: self.version };
+        shared.info.call(cx, Urgency::Shared, RoleCall::ReadFence(self.writer.fence()), Request::Multi(vec![check]));
+    }
+
+    /// The number that the next fenced transaction will have.
+    pub(super) fn next_fence(&self) -> u64 {
+        self.writer.fences() + 1
+    }
+
+    pub(super) fn confirm(&mut self, fence: u64) {
+        self.confirmed = self.confirmed.max(fence);
+    }
+
+    /// Whether the fenced transaction of this number, or a later one, has succeeded.
+    pub(super) fn is_confirmed(&self, fence: u64) -> bool {
+        fence <= self.confirmed
+    }
+
+    /// Whether the batch could be sent now. If not, it keeps growing until an outcome or this group's turn.
+    pub(super) fn has_room_for_batch(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+        let unsent = shared.log.engine().log().bytes_behind(self.writer.end().index);
+        self.has_room(cx, unsent + shared.batch.entry_bytes() >= cx.config.segment_bytes as u64)
+    }
+
+    /// Whether a batch from the backlog would wait for nothing but the node's append queue.
+    pub(super) fn has_room_for_backlog(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+        let is_full = shared.backlog.size().bytes >= cx.config.segment_bytes;
+        let is_sent = shared.batch.is_empty() && self.writer.end().index == shared.log.last_index();
+        is_sent && (self.writer.in_flight() == 0 || self.has_room(cx, is_full))
+    }
+
+    fn has_room(&self, cx: &Context<'_>, segment_is_full: bool) -> bool {
+        // ZooKeeper would refuse a segment whose predecessor is missing.
+        if self.retry_at.is_some() || self.writer.is_interrupted() {
+            return false;
+        }
+        let in_flight = self.writer.in_flight();
+        let turns = &cx.calls.turns;
+        // A group that is never idle must let the others through too.
+        if (in_flight == 0 || turns.has_waiting()) && !self.has_turn(cx) {
+            return false;
+        }
+        // On its turn a group also sends the remainder behind its full segments.
+        let is_crowded = cx.calls.outstanding() > CROWDED_REQUESTS && !turns.is_called(self.group);
+        let eager = if is_crowded { 1 } else { EAGER_SEGMENTS };
+        in_flight < cx.config.segments_in_flight && (segment_is_full || in_flight < eager)
+    }
+
+    fn has_turn(&self, cx: &Context<'_>) -> bool {
+        !self.takes_turns || cx.calls.turns.allow(self.group, cx.config.appends_in_flight)
+    }
+
+    pub(super) fn start_taking_turns(&mut self) {
+        self.takes_turns = true;
+    }
+
+    /// Whether appends have been waiting for so long that another node should lead (I8).
+    pub(super) fn is_stalled(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+        let timeout = shared.detector.timeout(cx).max(cx.facts.append_timeout());
+        let own = cx.now.since(self.progressed_at);
+        let any = cx.now.since(cx.facts.appended);
+        let is_queued = cx.calls.turns.is_waiting(self.group);
+        (self.writer.in_flight() > 0 || is_queued) && is_stall(own, any, timeout, is_queued)
+    }
+
+    /// The time without a connection does not count towards a stall.
+    pub(super) fn reconnected(&mut self, cx: &Context<'_>) {
+        self.progressed_at = cx.facts.without_outage(cx.now, self.progressed_at);
+    }
+
+    pub(super) fn can_send(&self, cx: &Context<'_>) -> bool {
+        self.retry_at.is_none() && cx.facts.usable()
+    }
+
+    pub(super) fn pause(&mut self, cx: &Context<'_>) {
+        self.retry_at.get_or_insert(cx.now + RETRY);
+    }
+
+    pub(super) fn retry_at(&self) -> Option<Now> {
+        self.retry_at
+    }
+
+    pub(super) fn tick(&mut self, cx: &Context<'_>) {
+        if self.retry_at.is_some_and(|at| cx.now >= at) {
+            self.retry_at = None;
+        }
+    }
+
+    pub(super) fn writer(&self) -> &Writer {
+        &self.writer
+    }
+
+    pub(super) fn writer_mut(&mut self) -> &mut Writer {
+        &mut self.writer
+    }
+}
+
+fn send(shared: &Shared, cx: &mut Context<'_>, lane: Lane, asks: Vec<Ask>) {
+    for ask in asks {
+        shared.info.call(cx, Urgency::Shared, RoleCall::Append(ask.tag, lane), ask.request);
+    }
+}
+
+/// `own` and `any` are the times since this group, and any group of the node, made progress. A group in the admission
+/// queue will get its turn as long as the others make progress.
+fn is_stall(own: Duration, any: Duration, timeout: Duration, is_queued: bool) -> bool {
+    let limit = |timeouts| (timeout * timeouts).min(STALL_MAX).max(timeout);
+    own.min(any) >= limit(NODE_STALL_TIMEOUTS) || (own >= limit(GROUP_STALL_TIMEOUTS) && !is_queued)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn appends_that_wait_behind_those_of_other_groups_are_no_stall_for_a_while() {
+        let [timeout, four, eight] = [150, 4 * 150, 8 * 150].map(Duration::from_millis);
+        assert!(is_stall(four, four, timeout, false), "no group makes progress");
+        assert!(!is_stall(four, timeout, timeout, false), "other groups do");
+        assert!(is_stall(eight, timeout, timeout, false), "only other groups do");
+        assert!(!is_stall(eight, timeout, timeout, true), "the queue moves");
+        assert!(is_stall(eight, four, timeout, true), "the queue is stuck");
+        let after_flaps = STALL_MAX * 2;
+        assert!(!is_stall(STALL_MAX, timeout, after_flaps, false));
+        assert!(is_stall(after_flaps, timeout, after_flaps, false), "one timeout is the minimum");
+    }
+
+    #[test]
+    fn a_brief_zookeeper_stall_silences_no_leader() {
+        let [timeout, pause] = [150, 500].map(Duration::from_millis);
+        assert!(!is_stall(pause, pause, timeout, false));
+        assert!(!is_stall(pause, pause, timeout, true));
+    }
+}

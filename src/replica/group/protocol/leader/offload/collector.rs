@@ -1,0 +1,161 @@
+//! Deletes objects that can never be published again, and notices objects that are missing.
+//!
+//! A store has no fence, so a deletion may take effect at any later time, also under another leader. That is harmless,
+//! because names are never reused, and a manifest names only its leader's own uploads and those of its predecessor in
+//! the pointer. An upload that is closed and in no such manifest is therefore garbage for good.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bequest_recovery::archive::Archive;
+use bequest_recovery::backoff::Backoff;
+use bequest_recovery::catalog::Extent;
+use bequest_recovery::keeper::{Outcome, Urgency};
+use bequest_recovery::pack::{ObjectName, UploadId};
+use bequest_recovery::planted;
+use bequest_recovery::store::{Reply, Request, DELETE_NAMES_MAX};
+
+use crate::replica::context::{Context, RoleCall, StorePurpose};
+use crate::replica::event::Now;
+use crate::replica::group::protocol::stored::snapshots::BadObject;
+use crate::replica::group::shared::Shared;
+
+/// The longest time between two listings. They also find late PUTs, and an outage while the group is idle.
+const INTERVAL: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delay grows while deletions fail, because each retry lists all objects.
+const DELETE_RETRY: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(60));
+
+/// What a leader knows at one moment about the uploads that it must keep.
+#[derive(Debug)]
+pub(super) struct Keep {
+    /// The name that this leader's next upload will have.
+    pub(super) next: UploadId,
+    /// Open uploads, and those of manifests that are published, pinned or may still be published.
+    pub(super) needed: BTreeSet<UploadId>,
+    /// The extents of the newest manifest.
+    pub(super) published: Vec<Extent>,
+}
+
+impl Keep {
+    /// Records the published objects that the listing lacks, and returns the garbage in it.
+    fn examine(&self, shared: &mut Shared, names: &BTreeSet<ObjectName>) -> Vec<ObjectName> {
+        let group = shared.info.uuid();
+        // These were stored before the listing began.
+        for extent in &self.published {
+            if let Some(name) = extent.objects(group).find(|name| !names.contains(name)) {
+                shared.snapshots.mark_bad(BadObject { name, what: "object missing".to_owned() });
+            }
+        }
+        names.iter().filter(|name| name.group == group && self.is_garbage(name.upload)).copied().collect()
+    }
+
+    /// A higher term is a successor's, of which a paused leader knows nothing.
+    fn is_garbage(&self, upload: UploadId) -> bool {
+        let is_own = (upload.term, upload.nonce) == (self.next.term, self.next.nonce);
+        let is_older = upload.term < self.next.term || (planted!(CollectsHigherTerms) && !is_own);
+        let is_closed = is_older || (is_own && (upload.number < self.next.number || planted!(CollectsLaterUploads)));
+        is_closed && !self.needed.contains(&upload)
+    }
+}
+
+#[derive(Debug)]
+enum State {
+    /// The next listing is due at this time.
+    Waiting(Now),
+    Listing(Keep),
+    /// After a rollback of ZooKeeper, the pointer could name this garbage again.
+    Confirming(Vec<ObjectName>),
+    /// A deletion is in flight, and these objects remain.
+    Deleting(Vec<ObjectName>),
+}
+
+#[derive(Debug)]
+pub(super) struct Collector {
+    state: State,
+    /// The uploads that were needed at the last review.
+    needed: BTreeSet<UploadId>,
+    /// One of them has been released since the last listing began.
+    has_garbage: bool,
+    /// Why the last round failed, and the delay after it. Only a complete round clears it.
+    failure: Option<(String, Duration)>,
+}
+
+impl Collector {
+    pub(super) fn new() -> Self {
+        Self { state: State::Waiting(Now::default()), needed: BTreeSet::new(), has_garbage: false, failure: None }
+    }
+
+    /// Records that an upload has begun, so that its end is noticed.
+    pub(super) fn opened(&mut self, upload: UploadId) {
+        self.needed.insert(upload);
+    }
+
+    /// Records which uploads are needed now.
+    pub(super) fn review(&mut self, needed: BTreeSet<UploadId>) {
+        self.has_garbage |= !self.needed.is_subset(&needed);
+        self.needed = needed;
+    }
+
+    pub(super) fn is_due(&self, now: Now) -> bool {
+        matches!(self.state, State::Waiting(at) if at <= now || (self.has_garbage && self.failure.is_none()))
+    }
+
+    pub(super) fn list(&mut self, shared: &Shared, cx: &mut Context<'_>, keep: Keep) {
+        self.state = State::Listing(keep);
+        self.has_garbage = false;
+        shared.call_store(cx, StorePurpose::List, Request::List(shared.info.uuid()));
+    }
+
+    /// Nothing may be deleted while the contents of a manifest are unknown.
+    pub(super) fn skip(&mut self, now: Now) {
+        self.state = State::Waiting(now + RETRY_DELAY);
+        self.has_garbage = false;
+    }
+
+    pub(super) fn reply(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, reply: Reply) {
+        match (std::mem::replace(&mut self.state, State::Waiting(cx.now + INTERVAL)), reply) {
+            (State::Listing(keep), Reply::Names(names)) => {
+                let garbage = keep.examine(shared, &names.into_iter().collect());
+                if garbage.is_empty() || planted!(CollectionUnconfirmed) {
+                    self.delete(shared, cx, garbage);
+                } else {
+                    self.state = State::Confirming(garbage);
+                    shared.info.call(cx, Urgency::Normal, RoleCall::Collect, archive.confirmation());
+                }
+            }
+            (State::Deleting(rest), Reply::Done) => self.delete(shared, cx, rest),
+            (state, reply) => {
+                let Reply::Failed(cause) = reply else { return self.skip(cx.now) };
+                let delay = match (state, &self.failure) {
+                    (State::Deleting(_), Some((_, delay))) => DELETE_RETRY.after(*delay),
+                    _ => RETRY_DELAY,
+                };
+                self.state = State::Waiting(cx.now + delay);
+                self.failure = Some((cause, delay));
+            }
+        }
+    }
+
+    pub(super) fn confirmation(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
+        let state = std::mem::replace(&mut self.state, State::Waiting(cx.now + RETRY_DELAY));
+        if let (State::Confirming(garbage), Outcome::Ok(_)) = (state, outcome) {
+            self.delete(shared, cx, garbage);
+        }
+    }
+
+    fn delete(&mut self, shared: &Shared, cx: &mut Context<'_>, mut garbage: Vec<ObjectName>) {
+        let batch = garbage.split_off(garbage.len().saturating_sub(DELETE_NAMES_MAX));
+        if batch.is_empty() {
+            self.state = State::Waiting(cx.now + INTERVAL);
+            self.failure = None;
+        } else {
+            self.state = State::Deleting(garbage);
+            shared.call_store(cx, StorePurpose::Delete, Request::Delete(batch));
+        }
+    }
+
+    pub(super) fn problem(&self) -> Option<&str> {
+        self.failure.as_ref().map(|(cause, _)| cause.as_str())
+    }
+}

@@ -1,0 +1,543 @@
+//! Moves the log and snapshots of a group to its object store.
+//!
+//! Every few MiB, and wherever a group without a store takes a snapshot, this one uploads the entries since its newest
+//! manifest, and publishes a manifest with them. Snapshots are uploaded beside that, and join a later manifest. The
+//! order is always packs, manifest, pointer, so a crash or a late PUT leaves only garbage.
+
+mod collector;
+mod held_log;
+mod log_upload;
+mod packs;
+mod snapshot_upload;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bequest_recovery::archive::Archive;
+use bequest_recovery::catalog::{Catalog, Extent};
+use bequest_recovery::keeper::Outcome;
+use bequest_recovery::pack::{ObjectName, UploadId};
+use bequest_recovery::planted;
+use bequest_recovery::store::Reply;
+
+use crate::replica::context::{Context, StorePurpose};
+use crate::replica::event::{Effect, MachineEvent, Now};
+use crate::replica::group::integrity::verifier::Verifier;
+use crate::replica::group::pacing::background_rate::{BackgroundRate, Demand, WalSize};
+use crate::replica::group::pacing::offload_policy::{self, Policy};
+use crate::replica::group::pacing::offload_trigger::{self, Trigger};
+use crate::replica::group::pacing::state_size::StateSize;
+use crate::replica::group::protocol::stored::ballot::VersionedBallot;
+use crate::replica::group::protocol::stored::snapshots::BadObject;
+use crate::replica::group::shared::Shared;
+use crate::replica::notice::{first_cause, Notice, SnapshotCause};
+use collector::{Collector, Keep};
+use held_log::{held_extents, HeldLog};
+use log_upload::LogUpload;
+use packs::Packs;
+use snapshot_upload::SnapshotUpload;
+
+/// The delay before a snapshot that the state machine has failed is tried again.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(4);
+/// After this many failures in a row, only the growth of the WAL leads to another attempt. Each adds a log extent.
+const PROMPT_RETRIES: u32 = 8;
+/// A manifest waits for a snapshot of up to this many packs, which saves a second publication.
+const SMALL_SNAPSHOT_PACKS: u32 = 2;
+/// It waits no longer than this, because the WAL grows meanwhile.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(1);
+/// While the WAL is full, a probe that takes this long counts as failed. The store's client would wait much longer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(super) struct Offloader {
+    next_upload: UploadId,
+    trigger: Trigger,
+    /// When the size or the age of the WAL asks for the next manifest.
+    due_at: Option<Now>,
+    log: Option<LogUpload>,
+    /// This leader's last log extent, as long as no pack beyond its end has been sent (I10).
+    open_log: Option<Extent>,
+    snapshot: Option<SnapshotUpload>,
+    /// When and why the last snapshot failed, until one is published.
+    snapshot_failure: Option<(Now, String)>,
+    snapshot_failures: u32,
+    state_size: StateSize,
+    /// The catalog shows that snapshots keep being cut short.
+    is_overdue: bool,
+    /// The WAL shows that even the log's uploads are, so the catalog gets no evidence.
+    is_backlog_overdue: bool,
+    withholds_snapshots: bool,
+    /// The uploads of manifests that may have been published, or may still be, since the pointer last moved.
+    in_doubt: BTreeSet<UploadId>,
+    /// The highest index of such a manifest. A late request could replace another manifest of the same index.
+    attempted: u64,
+    held_log: HeldLog,
+    collector: Collector,
+    verifier: Verifier,
+    /// Describes an unreadable object that the newest or the previous manifest names.
+    corruption: Option<String>,
+    /// The manifests or the unreadable objects have changed since `needs` was computed.
+    is_stale: bool,
+    needs: Needs,
+}
+
+/// What the newest manifests ask for, whatever the size of the WAL.
+#[derive(Clone, Copy, Debug, Default)]
+struct Needs {
+    /// Why the next manifest needs a snapshot, rather than only more log.
+    snapshot: Option<SnapshotCause>,
+    /// The previous snapshot still occupies ZooKeeper, or names an unreadable object.
+    publication: bool,
+}
+
+impl Offloader {
+    pub(super) fn new(shared: &Shared, now: Now, ballot: &VersionedBallot) -> Self {
+        let (term, nonce) = if planted!(ObjectNamesReused) { (0, 0) } else { (ballot.term, ballot.nonce) };
+        Self {
+            next_upload: UploadId { term, nonce, number: 0 },
+            trigger: Trigger::new(shared, now),
+            due_at: None,
+            log: None,
+            open_log: None,
+            snapshot: None,
+            snapshot_failure: None,
+            snapshot_failures: 0,
+            state_size: StateSize::default(),
+            is_overdue: false,
+            is_backlog_overdue: false,
+            withholds_snapshots: false,
+            in_doubt: BTreeSet::new(),
+            attempted: 0,
+            held_log: HeldLog::default(),
+            collector: Collector::new(),
+            verifier: Verifier::new(now, ballot.nonce),
+            corruption: None,
+            is_stale: true,
+            needs: Needs::default(),
+        }
+    }
+
+    /// An index that the next manifest must exceed.
+    pub(super) fn attempted(&self) -> u64 {
+        self.attempted
+    }
+
+    /// Takes the size of the WAL after the newest manifest. Without a catalog, only a snapshot can shorten it.
+    pub(super) fn measure(&mut self, shared: &Shared, cx: &Context<'_>, archive: &Archive, grown_bytes: u64) {
+        self.due_at = basis(shared, archive).and_then(|_| self.trigger.due_at(shared, cx, grown_bytes));
+    }
+
+    /// Whether a manifest should be published, however far the WAL is from its limits.
+    pub(super) fn wants_publication(&self, now: Now) -> bool {
+        match &self.snapshot {
+            _ if self.due_at.is_some_and(|at| at <= now) => true,
+            Some(snapshot) => snapshot.extent().is_some(),
+            None if self.snapshot_failures > PROMPT_RETRIES => false,
+            None => (self.needs.snapshot.is_some() || self.needs.publication) && self.may_retry_snapshot(now),
+        }
+    }
+
+    /// A cause makes a snapshot due until the next publication, however little log there is.
+    pub(super) fn require_snapshot(&mut self, cause: Option<SnapshotCause>) {
+        self.needs.snapshot = cause.or(self.needs.snapshot);
+    }
+
+    /// Sets whether only the log is offloaded. Returns whether that has dropped a snapshot.
+    pub(super) fn withhold_snapshots(&mut self, shared: &Shared, cx: &mut Context<'_>, withholds: bool) -> bool {
+        self.withholds_snapshots = withholds;
+        let drops = withholds && self.snapshot.is_some();
+        if drops {
+            self.drop_snapshot(shared, cx);
+            self.is_stale = true;
+        }
+        drops
+    }
+
+    /// Starts the uploads for a manifest at `index` or later. Returns whether they will lead to one.
+    ///
+    /// The archive must be idle, and `index` applied and above every published or attempted manifest.
+    pub(super) fn begin(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        archive: &Archive,
+        index: u64,
+        demand: Demand,
+    ) -> bool {
+        let catalog = basis(shared, archive);
+        let expected_bytes = shared.apply.reported_bytes().and_then(|bytes| self.state_size.expected_bytes(bytes));
+        let has_shrunk = |old: &Catalog| expected_bytes.is_some_and(|bytes| offload_policy::has_shrunk(old, bytes));
+        let is_due = catalog
+            .is_none_or(|old| policy(shared, cx).snapshot_is_due(old, unpacked_bytes(shared, old)) || has_shrunk(old));
+        let cause = self.needs.snapshot.or(is_due.then_some(SnapshotCause::Offload));
+        if let Some(cause) = cause.filter(|_| self.snapshot.is_none() && self.may_retry_snapshot(cx.now)) {
+            if !shared.acquire_pack(cx) {
+                return false;
+            }
+            let id = self.open_upload();
+            let rate = self.background_rate(shared, cx, catalog, cause, demand);
+            self.snapshot = Some(SnapshotUpload::start(shared, cx, id, cause, rate));
+        }
+        let Some(catalog) = catalog else { return self.snapshot.is_some() };
+        // A full catalog waits for the snapshot that will shorten it.
+        if catalog.route(catalog.snapshot()).len() >= cx.facts.store.logs_max && self.finished_snapshot().is_none() {
+            return false;
+        }
+        let last = index.max(self.snapshot.as_ref().and_then(SnapshotUpload::index).unwrap_or(0));
+        self.log = Some(match self.take_open_log(shared, catalog) {
+            Some(extent) => LogUpload::continuing(extent, last),
+            None => LogUpload::new(self.open_upload(), catalog.end(), last),
+        });
+        true
+    }
+
+    /// The speed of a snapshot that starts now. The WAL does not wait for it, since the log is offloaded meanwhile.
+    fn background_rate(
+        &self,
+        shared: &Shared,
+        cx: &Context<'_>,
+        catalog: Option<&Catalog>,
+        cause: SnapshotCause,
+        demand: Demand,
+    ) -> BackgroundRate {
+        // One that is due at this leader's first manifest may have been cut short by the failover.
+        let can_wait = cause == SnapshotCause::Offload && self.attempted > 0 && !self.is_overdue;
+        let Some(catalog) = catalog.filter(|_| can_wait) else { return BackgroundRate::default() };
+        let policy = policy(shared, cx);
+        let room =
+            WalSize { bytes: policy.snapshot_room(catalog, unpacked_bytes(shared, catalog)), segments: u64::MAX };
+        BackgroundRate::new(demand, room, Some(policy.state_bytes(catalog)))
+    }
+
+    /// The catalog's last extent, if the next packs should be added to it.
+    fn take_open_log(&mut self, shared: &Shared, catalog: &Catalog) -> Option<Extent> {
+        let open = if planted!(AnyExtentIsContinued) { catalog.logs.last().copied() } else { self.open_log.take() }?;
+        // A restore reads whole extents, so one that reaches a snapshot is closed.
+        let snapshot = self.snapshot.as_ref().and_then(SnapshotUpload::index).unwrap_or(catalog.snapshot().end.index);
+        let is_last = catalog.logs.last() == Some(&open) && snapshot <= open.after;
+        let has_room = offload_policy::has_room(catalog, &open, shared.info.limits().wal_bytes);
+        (is_last && has_room && is_readable(shared, &open)).then_some(open)
+    }
+
+    /// Continues the uploads, the verification and the collection.
+    pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, demand: Demand) {
+        let held = self.log.iter().map(LogUpload::held).chain(self.snapshot.iter().map(SnapshotUpload::held));
+        shared.hold_packs(cx, held.sum::<usize>() + self.verifier.held());
+        if self.upload_problem().is_some() {
+            shared.store_probe.expedite();
+        }
+        // The log goes first, because writes wait for it.
+        self.log.iter_mut().for_each(|log| log.advance(shared, cx));
+        self.snapshot.iter_mut().for_each(|snapshot| snapshot.advance(shared, cx, demand));
+        archive.catalog().into_iter().for_each(|catalog| self.verifier.advance(shared, cx, catalog));
+        if archive.idle() && self.collector.is_due(cx.now) {
+            let published = archive.catalog().into_iter().flat_map(Catalog::extents).copied().collect();
+            match self.needed(archive) {
+                Some(needed) => self.collector.list(shared, cx, Keep { next: self.next_upload, needed, published }),
+                None => self.collector.skip(cx.now),
+            }
+        }
+    }
+
+    /// Returns the next catalog, once all its objects are stored. The archive must be idle, and must then publish it.
+    pub(super) fn take_catalog(
+        &mut self,
+        shared: &Shared,
+        cx: &Context<'_>,
+        archive: &Archive,
+        is_urgent: bool,
+    ) -> Option<Catalog> {
+        let snapshot = self.finished_snapshot();
+        let catalog = match (basis(shared, archive), &self.log) {
+            (Some(catalog), Some(log)) => {
+                let is_small = |running: &SnapshotUpload| {
+                    running.packs.count() <= SMALL_SNAPSHOT_PACKS && cx.now.since(running.started_at) < SNAPSHOT_WAIT
+                };
+                let waits = snapshot.is_none() && self.snapshot.as_ref().is_some_and(is_small) && !is_urgent;
+                if waits {
+                    return None;
+                }
+                let log = log.extent()?;
+                let held_after = self.held_log.needed_after(shared, cx, archive);
+                extended(shared, cx, catalog, log, snapshot, held_after)
+            }
+            (None, None) => Catalog::new(snapshot?),
+            _ => return None,
+        };
+        self.open_log = self.log.take().and_then(|log| log.extent());
+        self.attempted = catalog.end().index;
+        self.in_doubt.extend(catalog.extents().map(|extent| extent.upload));
+        Some(catalog)
+    }
+
+    /// The pointer has moved, so no earlier attempt to move it can succeed any more.
+    pub(super) fn published(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let included = self.finished_snapshot().filter(|extent| self.in_doubt.contains(&extent.upload));
+        if let (Some(upload), Some(Extent { end, bytes, .. })) = (&self.snapshot, included) {
+            let cause = upload.cause;
+            let took = cx.now.since(upload.started_at);
+            cx.notify(shared.info.number(), Notice::Snapshot { cause, index: end.index, bytes, took });
+            self.state_size.snapshot_published(bytes);
+            self.is_overdue = false;
+        }
+        self.trigger = Trigger::new(shared, cx.now);
+        self.due_at = None;
+        self.in_doubt.clear();
+        self.log = None;
+        self.is_stale = true;
+        self.needs = Needs::default();
+    }
+
+    /// A publication has failed. A snapshot is kept for the next one.
+    pub(super) fn publication_failed(&mut self) {
+        self.log = None;
+        self.is_stale = true;
+    }
+
+    /// Whether the uploads under way will lead to a manifest. The archive must be idle.
+    pub(super) fn is_publishing(&self, shared: &Shared, archive: &Archive) -> bool {
+        basis(shared, archive).map_or(self.snapshot.is_some() && self.log.is_none(), |_| self.log.is_some())
+    }
+
+    pub(super) fn machine_event(&mut self, shared: &Shared, cx: &mut Context<'_>, event: MachineEvent) {
+        let Some(snapshot) = &mut self.snapshot else { return };
+        let current = snapshot.number();
+        match event {
+            MachineEvent::SnapshotTaken { upload, applied } if upload == current => {
+                let Some(end) = shared.log.engine().log().position(applied) else {
+                    return self.snapshot_failed(shared, cx, &format!("no snapshot can be made of index {applied}"));
+                };
+                snapshot.taken(end);
+                self.state_size.snapshot_taken(shared.apply.reported_bytes());
+                self.log.iter_mut().for_each(|log| log.extend_to(applied));
+            }
+            MachineEvent::SnapshotChunk { upload, chunk } if upload == current => snapshot.chunk(cx, chunk),
+            MachineEvent::SnapshotEnd { upload } if upload == current => snapshot.ended(),
+            MachineEvent::SnapshotFailed { upload, message } if upload == current => {
+                self.snapshot_failed(shared, cx, &message);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the state machine has been asked for a snapshot, and has not sent its last chunk.
+    pub(super) fn awaits_state_machine(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| !snapshot.has_ended())
+    }
+
+    pub(super) fn snapshot_progressed(&mut self, now: Now) {
+        self.snapshot.iter_mut().for_each(|snapshot| snapshot.progressed_at = now);
+    }
+
+    /// Takes a reply of the store. Returns whether a pack has been stored.
+    pub(super) fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        archive: &Archive,
+        purpose: StorePurpose,
+        reply: Reply,
+    ) -> bool {
+        if purpose == StorePurpose::Verify {
+            self.is_stale |= self.verifier.reply(shared, cx.now, reply);
+            return false;
+        }
+        let StorePurpose::Put { upload, pack } = purpose else {
+            self.collector.reply(shared, cx, archive, reply);
+            self.is_stale |= purpose == StorePurpose::List;
+            return false;
+        };
+        self.uploads_mut().find(|packs| packs.id() == upload).is_some_and(|packs| packs.reply(cx.now, pack, reply))
+    }
+
+    /// Has the objects verified that a peer could not read.
+    pub(super) fn report(&mut self, now: Now, names: impl Iterator<Item = ObjectName>) {
+        self.verifier.report(now, names);
+    }
+
+    /// Another node can write to the store, so this one tries again too.
+    pub(super) fn expedite(&mut self, now: Now) {
+        self.uploads_mut().for_each(|packs| packs.expedite(now));
+    }
+
+    pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
+        let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.wake_at(now));
+        self.verifier.due_at().into_iter().chain(self.due_at).chain(snapshot).filter(|at| *at > now).min()
+    }
+
+    pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
+        self.collector.confirmation(shared, cx, outcome);
+    }
+
+    /// Whether nothing needs a timer. An idle leader still ticks when it polls the ballot.
+    pub(super) fn is_idle(&self, now: Now) -> bool {
+        self.log.is_none() && self.snapshot.is_none() && !self.wants_publication(now) && self.store_problem().is_none()
+    }
+
+    /// Why requests to the store fail.
+    pub(super) fn store_problem(&self) -> Option<&str> {
+        self.upload_problem().or(self.collector.problem())
+    }
+
+    fn upload_problem(&self) -> Option<&str> {
+        self.uploads().find_map(Packs::problem)
+    }
+
+    /// If this node cannot write to the store: the size of the largest object that waits for it.
+    pub(super) fn unwritable_bytes(&self, shared: &Shared, now: Now, wal_is_full: bool) -> Option<u64> {
+        let hangs = wal_is_full && shared.store_probe.pending_for(now) >= PROBE_TIMEOUT;
+        let fails = hangs || shared.store_probe.problem().or(self.upload_problem()).is_some();
+        fails.then(|| self.uploads().map(Packs::largest_pending_bytes).max().unwrap_or(0))
+    }
+
+    pub(super) fn corruption(&self) -> Option<&str> {
+        self.corruption.as_deref()
+    }
+
+    /// Why no snapshot succeeds. The log is still offloaded meanwhile.
+    pub(super) fn snapshot_problem(&self, now: Now) -> Option<&str> {
+        let is_stalled = self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_stalled(now));
+        let failure = self.snapshot_failure.as_ref().map(|(_, cause)| cause.as_str());
+        is_stalled.then_some("the snapshot is making no progress").or(failure)
+    }
+
+    /// Like [`Self::snapshot_problem`], but no fault of this node, so no reason to transfer the leadership.
+    pub(super) fn starvation(&self) -> Option<&'static str> {
+        (self.is_overdue || self.is_backlog_overdue).then_some(
+            "a snapshot is overdue: its upload takes longer than a leader lasts, or than the catalog has room for; \
+             stop the restarts and failovers until it is published, or give the snapshot store more bandwidth",
+        )
+    }
+
+    /// Draws the consequences of a new pointer, a failed attempt or a listing.
+    pub(super) fn review(&mut self, shared: &Shared, cx: &mut Context<'_>, archive: &Archive) {
+        if !archive.idle() || !std::mem::take(&mut self.is_stale) {
+            return;
+        }
+        let catalog = basis(shared, archive);
+        let is_obsolete = |index: u64| match catalog {
+            Some(catalog) => index <= catalog.snapshot().end.index || catalog.logs_after(index).is_none(),
+            None => index <= shared.snapshots.newest().index,
+        };
+        if self.snapshot.as_ref().and_then(SnapshotUpload::index).is_some_and(is_obsolete) {
+            self.drop_snapshot(shared, cx);
+            self.snapshot_failure = None;
+            self.snapshot_failures = 0;
+        }
+        let defect = |catalog: Option<&Catalog>| catalog?.extents().find_map(|it| shared.snapshots.bad_object(it));
+        let newest = defect(catalog);
+        let previous = defect(archive.previous_catalog());
+        let term = shared.ballot.current().term;
+        let logs_max = cx.facts.store.logs_max;
+        self.is_overdue =
+            catalog.is_some_and(|catalog| policy(shared, cx).snapshot_is_overdue(catalog, term, logs_max));
+        self.is_backlog_overdue = offload_trigger::backlog_is_overdue(shared, cx);
+        let is_needed = catalog.is_none() || self.is_overdue;
+        let causes = [(newest.is_some(), SnapshotCause::Repair), (is_needed, SnapshotCause::Offload)];
+        self.needs = Needs { snapshot: first_cause(causes), publication: archive.keeps_chunks() || previous.is_some() };
+        self.corruption = newest.or(previous).map(|BadObject { name, what }| {
+            let url = shared.store_url();
+            format!("unreadable in the snapshot store: object={url}/{name} {what}; replacing it with a new snapshot")
+        });
+        if let Some(needed) = self.needed(archive) {
+            self.collector.review(needed);
+        }
+    }
+
+    /// The uploads that must not be deleted, unless the contents of a manifest are unknown.
+    fn needed(&self, archive: &Archive) -> Option<BTreeSet<UploadId>> {
+        let mut needed = archive.needed_uploads()?;
+        needed.extend(self.in_doubt.iter().filter(|_| !planted!(CollectsUploadsInDoubt)));
+        if planted!(CollectsOpenUploads) {
+            return Some(needed);
+        }
+        needed.extend(self.uploads().map(Packs::id));
+        Some(needed)
+    }
+
+    fn uploads(&self) -> impl Iterator<Item = &Packs> {
+        self.log.iter().map(|log| &log.packs).chain(self.snapshot.iter().map(|snapshot| &snapshot.packs))
+    }
+
+    fn uploads_mut(&mut self) -> impl Iterator<Item = &mut Packs> {
+        self.log
+            .iter_mut()
+            .map(|log| &mut log.packs)
+            .chain(self.snapshot.iter_mut().map(|snapshot| &mut snapshot.packs))
+    }
+
+    fn open_upload(&mut self) -> UploadId {
+        let id = self.next_upload;
+        self.next_upload.number += 1;
+        self.collector.opened(id);
+        id
+    }
+
+    fn finished_snapshot(&self) -> Option<Extent> {
+        self.snapshot.as_ref()?.extent()
+    }
+
+    fn may_retry_snapshot(&self, now: Now) -> bool {
+        !self.withholds_snapshots
+            && self.snapshot_failure.as_ref().is_none_or(|(at, _)| now.since(*at) >= SNAPSHOT_RETRY_DELAY)
+    }
+
+    fn snapshot_failed(&mut self, shared: &Shared, cx: &mut Context<'_>, cause: &str) {
+        self.drop_snapshot(shared, cx);
+        self.snapshot_failure = Some((cx.now, format!("snapshot failed: {cause}")));
+        self.snapshot_failures += 1;
+        self.is_stale = true;
+    }
+
+    fn drop_snapshot(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        if let Some(snapshot) = self.snapshot.take() {
+            cx.push(Effect::SnapshotAbandon { group: shared.info.number(), upload: snapshot.number() });
+        }
+    }
+}
+
+/// The catalog that the next one extends, if the local log continues it.
+fn basis<'a>(shared: &Shared, archive: &'a Archive) -> Option<&'a Catalog> {
+    archive.catalog().filter(|catalog| shared.log.engine().log().position(catalog.end().index) == Some(catalog.end()))
+}
+
+fn is_readable(shared: &Shared, extent: &Extent) -> bool {
+    shared.snapshots.bad_object(extent).is_none()
+}
+
+fn unpacked_bytes(shared: &Shared, catalog: &Catalog) -> u64 {
+    shared.log.engine().log().bytes_behind(catalog.end().index)
+}
+
+fn policy(shared: &Shared, cx: &Context<'_>) -> Policy {
+    Policy { reported_bytes: shared.apply.state_bytes(), replay_limit: cx.facts.store.replay_limit }
+}
+
+/// Adds the uploads to a catalog, and drops the log that neither a snapshot nor the followers after `held_after` need.
+fn extended(
+    shared: &Shared,
+    cx: &Context<'_>,
+    catalog: &Catalog,
+    log: Extent,
+    snapshot: Option<Extent>,
+    held_after: Option<u64>,
+) -> Catalog {
+    let logs_max = cx.facts.store.logs_max;
+    let mut catalog = catalog.clone();
+    catalog.logs.pop_if(|shorter| shorter.after == log.after);
+    catalog.logs.push(log);
+    let all_logs = catalog.logs.clone();
+    catalog.logs = catalog.route(&catalog.snapshots[0]).to_vec();
+    let fits = |snapshot: &Extent| (catalog.snapshot().end.index + 1..=log.end.index).contains(&snapshot.end.index);
+    if let Some(snapshot) = snapshot.filter(fits) {
+        catalog.add_snapshot(snapshot, |extent| is_readable(shared, extent));
+    }
+    if catalog.logs.len() > logs_max {
+        catalog.drop_fallback();
+    }
+    if let Some(index) = held_after {
+        let held = held_extents(&all_logs, &catalog.logs, index, logs_max, |extent| is_readable(shared, extent));
+        catalog.logs = [held, &catalog.logs].concat();
+    }
+    catalog
+}

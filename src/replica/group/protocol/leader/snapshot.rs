@@ -1,0 +1,596 @@
+//! Moves snapshots from the state machine to ZooKeeper or to an object store, and has the WAL trimmed behind them.
+//!
+//! [`Archive`] implements the protocol. This file connects it to the state machine and to the [`Schedule`].
+//! In a group with a store, the [`Offloader`] uploads the data, and the archive only publishes manifests.
+//! [`Snapshotter::due`] decides when a snapshot starts, and a [`BackgroundRate`] how fast it runs.
+
+use std::time::Duration;
+
+use bequest_recovery::archive::{Archive, ArchiveEvent};
+use bequest_recovery::ballot::wal_header;
+use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
+use bequest_recovery::reader::{Ask, Tail};
+use bequest_recovery::record::SnapshotName;
+use bequest_recovery::{planted, store};
+use bytes::Bytes;
+
+use super::append::Appender;
+use super::exit::Exit;
+use super::offload::Offloader;
+use super::proposals::propose_no_op;
+use crate::replica::context::{Context, StorePurpose};
+use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
+use crate::replica::group::integrity::repair::ZnodeRepair;
+use crate::replica::group::integrity::repair_request::RepairRequest;
+use crate::replica::group::integrity::snapshot_requests::SnapshotRequests;
+use crate::replica::group::integrity::trust;
+use crate::replica::group::pacing::archive_queue::{ArchiveQueue, REQUESTS_MAX};
+use crate::replica::group::pacing::background_rate::{BackgroundRate, Demand, WalSize};
+use crate::replica::group::pacing::early_snapshot;
+use crate::replica::group::pacing::snapshot_schedule::Schedule;
+use crate::replica::group::pacing::snapshot_size::SnapshotSize;
+use crate::replica::group::protocol::stored::ballot::VersionedBallot;
+use crate::replica::group::shared::Shared;
+use crate::replica::notice::{first_cause, Notice, SnapshotCause};
+use crate::replica::status::{StoreContents, StoreStatus};
+
+/// The time allowed for listing one group's snapshots and WALs.
+const LISTING_TIME: Duration = Duration::from_millis(3);
+/// Each byte of a new chunk moves twice: it is written, and then read back.
+const MOVES_PER_BYTE: u64 = 2;
+
+#[derive(Debug)]
+pub(super) struct Snapshotter {
+    term: u64,
+    /// The ballot allows compressed chunks.
+    is_compressed: bool,
+    archive: Archive,
+    schedule: Schedule,
+    offloader: Option<Box<Offloader>>,
+    znode_repair: ZnodeRepair,
+    requests: SnapshotRequests,
+    queue: ArchiveQueue,
+    /// Why the next snapshot is due, as of the last step.
+    next_cause: Option<SnapshotCause>,
+    /// A snapshot has been due ever since the election, so a failover may have cut the last attempt short.
+    is_overdue: bool,
+    elected_at: Now,
+    /// The state machine has been asked for a snapshot, and has not completed it.
+    is_incomplete: bool,
+    /// The state machine has sent the last chunk, and the publication waits for the notes to name its author.
+    awaits_notes: bool,
+    size: SnapshotSize,
+    /// The application has reported the state as corrupt.
+    is_withheld: bool,
+    /// Why and when the last snapshot for ZooKeeper was started.
+    started: Option<(SnapshotCause, Now)>,
+}
+
+impl Snapshotter {
+    pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
+        let paths = shared.info.paths().clone();
+        let uuid = shared.info.uuid();
+        let archive = Archive::new(paths, uuid, ballot.version, ballot.wal(), wal_header(ballot), tail);
+        let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(shared, cx.now, ballot)));
+        let schedule = Schedule::new(bytes_since_snapshot(shared));
+        Self {
+            term: ballot.term,
+            is_compressed: ballot.is_compressed(),
+            archive,
+            schedule,
+            offloader,
+            znode_repair: Default::default(),
+            requests: Default::default(),
+            queue: Default::default(),
+            next_cause: None,
+            is_overdue: true,
+            elected_at: cx.now,
+            is_incomplete: false,
+            awaits_notes: false,
+            size: SnapshotSize::default(),
+            is_withheld: false,
+            started: None,
+        }
+    }
+
+    pub(super) fn wal_segments(&self) -> u64 {
+        self.archive.segments()
+    }
+
+    pub(super) fn problem(&self, cx: &Context<'_>) -> Option<&str> {
+        self.offloader
+            .as_ref()
+            .and_then(|offloader| offloader.snapshot_problem(cx.now))
+            .or(self.schedule.problem(cx.now))
+    }
+
+    /// Says so if snapshots keep being cut short, whichever leader takes them.
+    pub(super) fn starvation(&self) -> Option<&str> {
+        self.offloader.as_ref()?.starvation()
+    }
+
+    /// Whether the problem is the state machine's, rather than ZooKeeper's or the store's.
+    pub(super) fn machine_fails(&self, cx: &Context<'_>) -> bool {
+        self.is_incomplete && self.problem(cx).is_some() && self.store_problem().is_none()
+    }
+
+    pub(super) fn progressed(&mut self, now: Now) {
+        self.schedule.progressed(now);
+        self.offloader.iter_mut().for_each(|offloader| offloader.snapshot_progressed(now));
+    }
+
+    pub(super) fn store_problem(&self) -> Option<&str> {
+        self.offloader.as_ref()?.store_problem()
+    }
+
+    /// Describes the unreadable data that is being replaced.
+    pub(super) fn corruption(&self) -> Option<&str> {
+        self.offloader.as_ref().and_then(|offloader| offloader.corruption()).or(self.znode_repair.cause())
+    }
+
+    /// Takes a peer's report of unreadable data.
+    pub(super) fn report(&mut self, shared: &Shared, now: Now, report: RepairRequest) {
+        self.offloader.iter_mut().for_each(|offloader| offloader.report(now, report.objects()));
+        if let Some(znode) = report.znode {
+            self.znode_repair.reported(shared, &mut self.archive, znode, self.schedule.is_taking());
+        }
+    }
+
+    /// Takes a peer's request for a snapshot to rebuild from.
+    pub(super) fn request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
+        let problem = self.store_problem().or(self.problem(cx)).map(str::to_owned);
+        self.requests.received(shared, cx, (peer, nonce), self.newest_state(shared), problem);
+    }
+
+    /// The index of the newest published state. With a store, the manifest may be further, by its log.
+    fn newest_state(&self, shared: &Shared) -> u64 {
+        self.archive.catalog().map_or(shared.snapshots.newest().index, |catalog| catalog.snapshot().end.index)
+    }
+
+    /// The index of the oldest state that a restore may fall back to. It is exact only while the archive is idle.
+    pub(super) fn oldest_state(&self, shared: &Shared) -> u64 {
+        let previous = shared.snapshots.previous_index();
+        self.archive.catalog().map_or(previous, |catalog| catalog.snapshots[0].end.index.min(previous))
+    }
+
+    /// The snapshots that a restore chooses from. They are exact only while the archive is idle.
+    fn stored_states(&self) -> impl Iterator<Item = SnapshotName> + '_ {
+        let catalog = self.archive.catalog();
+        let pointer = self.archive.pointer();
+        let in_store = catalog.into_iter().flat_map(|catalog| &catalog.snapshots);
+        let in_zookeeper = [pointer.newest, pointer.previous].into_iter().flatten().filter(move |_| catalog.is_none());
+        in_store.map(|extent| SnapshotName { index: extent.end.index, term: extent.end.term }).chain(in_zookeeper)
+    }
+
+    /// If this node cannot write to the store: the size of the largest object that waits for it.
+    pub(super) fn unwritable_bytes(&self, shared: &Shared, now: Now) -> Option<u64> {
+        self.offloader.as_ref()?.unwritable_bytes(shared, now, self.schedule.wal_is_full(shared, &self.archive))
+    }
+
+    pub(super) fn expedite_uploads(&mut self, now: Now) {
+        self.offloader.iter_mut().for_each(|offloader| offloader.expedite(now));
+    }
+
+    pub(super) fn store_status(&self) -> StoreStatus {
+        let contents = self.archive.catalog().map(|catalog| StoreContents {
+            snapshot_index: catalog.snapshot().end.index,
+            snapshot_bytes: catalog.snapshot().bytes,
+            log_bytes: catalog.log_bytes(),
+        });
+        StoreStatus { problem: self.store_problem().map(str::to_owned), contents, ..StoreStatus::default() }
+    }
+
+    pub(super) fn is_idle(&self, cx: &Context<'_>) -> bool {
+        let offloader_is_idle = self.offloader.as_ref().is_none_or(|offloader| offloader.is_idle(cx.now));
+        self.may_start(cx)
+            && offloader_is_idle
+            && self.znode_repair.cause().is_none()
+            && self.requests.floor().is_none()
+    }
+
+    fn may_start(&self, cx: &Context<'_>) -> bool {
+        self.schedule.may_start(cx.now) && self.archive.idle()
+    }
+
+    pub(super) fn wake_at(&self, cx: &Context<'_>) -> Option<Now> {
+        let offloader = self.offloader.as_ref().and_then(|offloader| offloader.wake_at(cx.now));
+        self.schedule.wake_at(cx.now).into_iter().chain(offloader).chain(self.queue.wake_at(cx.now)).min()
+    }
+
+    pub(super) fn wal_overflowed(&mut self) {
+        self.schedule.wal_overflowed();
+    }
+
+    /// Accounts for the segments that ZooKeeper has acknowledged since the last call.
+    pub(super) fn count_segments(&mut self, shared: &Shared, appender: &mut Appender) {
+        let segments = appender.writer_mut().take_done();
+        let log = shared.log.engine().log();
+        if segments.first().is_some_and(|segment| segment.ordinal == 0) {
+            self.archive.marked(appender.writer().previous());
+        }
+        for segment in &segments {
+            let bytes = log.bytes_between(segment.first.max(log.base().index + 1), segment.last);
+            self.schedule.segment_appended(bytes);
+            self.queue.wal_grew(WalSize { bytes, segments: 1 });
+        }
+        self.archive.acknowledged(segments);
+    }
+
+    /// I15: abandons the snapshot of a state that has been reported as corrupt, and allows no other while that lasts.
+    pub(super) fn withhold_reported_state(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
+        if planted!(ReportedStateIsPublished) {
+            return Ok(());
+        }
+        self.is_withheld = trust::is_reported(shared, cx);
+        let is_affected = match &mut self.offloader {
+            Some(offloader) => offloader.withhold_snapshots(shared, cx, self.is_withheld),
+            None => self.is_withheld,
+        };
+        if !is_affected || !self.schedule.is_taking() {
+            return Ok(());
+        }
+        let output = self.archive.abandon("the state is corrupt".to_owned());
+        self.handle(shared, cx, output)
+    }
+
+    /// Why a snapshot at `index` is due. With a store, that is a manifest, which may add only log.
+    ///
+    /// Three causes are floors: snapshots are taken until a stored index reaches them.
+    fn due(&mut self, shared: &Shared, cx: &mut Context<'_>, index: u64, is_early: bool) -> Option<SnapshotCause> {
+        use SnapshotCause::{Early, Offload, Outdated, Rebuild, Repair, WalFull, WalGrowth};
+        // A floor waits for the state machine, except for one index that a no-op can add.
+        let is_below = |stored: u64, floor: u64| stored < floor && floor <= index + 1;
+        let mut wanted = first_cause([
+            // The request has logged its own no-op.
+            (self.requests.floor().is_some_and(|floor| floor <= index), Rebuild),
+            (self.archive.idle() && is_below(self.oldest_state(shared), shared.notes.get().snapshot_floor), Outdated),
+        ]);
+        if let Some(offloader) = &mut self.offloader {
+            offloader.review(shared, cx, &self.archive);
+            offloader.measure(shared, cx, &self.archive, self.schedule.grown_bytes());
+            let is_costly = is_early && early_snapshot::is_costly(shared, &self.archive);
+            offloader.require_snapshot(wanted.or(is_costly.then_some(Early)));
+            wanted = offloader.wants_publication(cx.now).then_some(Offload);
+        } else if self.is_withheld {
+            return None;
+        }
+        wanted.or(first_cause([
+            (self.znode_repair.floor().is_some_and(|floor| is_below(shared.snapshots.previous_index(), floor)), Repair),
+            (self.schedule.wal_is_full(shared, &self.archive), WalFull),
+            (self.schedule.wal_has_grown(shared, &self.archive), WalGrowth),
+            (is_early, Early),
+        ]))
+    }
+
+    /// Starts a snapshot if one is due, and continues listing and trimming. `index` is the one that it would have.
+    pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
+        let group = shared.info.number();
+        let is_full = self.schedule.wal_is_full(shared, &self.archive);
+        self.publish_if_attributed(shared, cx)?;
+        if self.archive.idle() {
+            trust::review_snapshots(shared, cx, self.stored_states());
+        }
+        let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
+        self.next_cause = self.due(shared, cx, index, is_early);
+        self.is_overdue &= self.next_cause.is_some();
+        // An engine can shrink its files without a write, and in a full WAL no write will come.
+        let is_futile = self.size.has_refused(index) && !is_full;
+        if let Some(cause) = self.next_cause.filter(|_| self.may_start(cx) && !is_futile) {
+            let taken = shared.snapshots.newest().index.max(self.offloader.as_deref().map_or(0, Offloader::attempted));
+            let can_wait = matches!(cause, SnapshotCause::WalGrowth | SnapshotCause::Early);
+            if index > taken && (is_full || cx.calls.uploads.request(group, cx.now)) {
+                self.start(shared, cx, index, cause);
+            } else if !can_wait && shared.log.last_index() == taken && self.archive.deletes() {
+                // The WAL is trimmed up to the previous snapshot, so it takes one more, which needs a new index.
+                // While deletions fail, that would go on forever.
+                propose_no_op(shared);
+            }
+        }
+        if is_early && !self.schedule.is_taking() {
+            self.schedule.return_early_turn(cx.now);
+        }
+        self.offload(shared, cx, is_full)?;
+        // After a failover of many groups, their listings are staggered to leave room for seals and appends.
+        let delay = LISTING_TIME * (group.0 % cx.facts.groups.max(1));
+        if self.archive.begins_to_list() && !is_full && cx.now.since(self.elected_at) < delay {
+            return Ok(());
+        }
+        let output = self.archive.advance(cx.now.0);
+        self.handle(shared, cx, output)
+    }
+
+    /// I16: a snapshot is published only once the notes name its author, so that a later report can find it.
+    fn publish_if_attributed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
+        if !self.awaits_notes || shared.notes.has_unstored_origins() {
+            return Ok(());
+        }
+        self.awaits_notes = false;
+        let output = self.archive.end();
+        self.handle(shared, cx, output)
+    }
+
+    /// Sends those of the archive's requests that may go now.
+    pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        if self.queue.is_empty() {
+            return;
+        }
+        let group = shared.info.number();
+        let mut demand = self.demand(shared, cx);
+        // The next snapshot cannot start before the last one's sweep has ended.
+        demand.is_hurried |= !self.schedule.is_taking() && self.next_cause.is_some();
+        self.queue.send(shared, cx, demand);
+        let delay = self.queue.take_delay();
+        self.schedule.delayed(delay);
+        cx.calls.early.delayed(group, delay);
+        // Waiting for the queue is no stall.
+        if self.queue.is_held() && self.schedule.is_taking() {
+            self.schedule.progressed(cx.now);
+            cx.calls.uploads.moved(group, cx.now);
+        }
+        cx.calls.uploads.set_gentle(group, self.queue.is_gentle());
+    }
+
+    fn demand(&self, shared: &Shared, cx: &Context<'_>) -> Demand {
+        let is_awaited = self.schedule.wal_is_full(shared, &self.archive)
+            || self.requests.floor().is_some()
+            || self.corruption().is_some()
+            || shared.notes.get().snapshot_floor > self.oldest_state(shared)
+            || cx.calls.uploads.is_awaited(cx.now);
+        Demand {
+            now: cx.now,
+            appended: self.schedule.appended(),
+            is_hurried: is_awaited || cx.calls.has_no_callers(cx.now),
+            has_waiting_proposals: !shared.batch.is_empty(),
+        }
+    }
+
+    /// The speed of a snapshot for ZooKeeper that starts now. `bytes_max` assumes that all the log has become state.
+    fn background_rate(
+        &self,
+        shared: &Shared,
+        cx: &Context<'_>,
+        cause: SnapshotCause,
+        bytes_max: u64,
+    ) -> BackgroundRate {
+        // A snapshot may be larger than the size that the state machine reports, but hardly by half.
+        let bytes = match shared.apply.state_bytes() {
+            0 => bytes_max,
+            reported => bytes_max.min((reported.max(self.archive.newest_bytes()) / 2).saturating_mul(3)).max(reported),
+        };
+        match self.schedule.snapshot_room(shared, &self.archive, cause).filter(|_| !self.is_overdue) {
+            Some(room) => {
+                BackgroundRate::new(self.demand(shared, cx), room, Some(bytes.saturating_mul(MOVES_PER_BYTE)))
+            }
+            None => BackgroundRate::default(),
+        }
+    }
+
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64, cause: SnapshotCause) {
+        let group = shared.info.number();
+        let demand = self.demand(shared, cx);
+        let bytes_max = self.archive.newest_bytes() + bytes_since_snapshot(shared);
+        if let Some(offloader) = &mut self.offloader {
+            let begins = offloader.begin(shared, cx, &self.archive, index, demand);
+            self.is_incomplete |= offloader.awaits_state_machine() && !planted!(PostponedSnapshotIsNoFault);
+            if !begins {
+                return;
+            }
+            // Only a manifest goes to ZooKeeper.
+            self.queue.set_rate(None);
+        } else {
+            self.queue.set_rate(Some(self.background_rate(shared, cx, cause, bytes_max)));
+            self.started = Some((cause, cx.now));
+            self.size.begin(shared, &self.archive, index);
+            self.request_snapshot(shared, cx);
+        }
+        cx.calls.uploads.started(group, cx.now, bytes_max);
+        self.schedule.started(cx.now);
+    }
+
+    /// The state machine may never begin this snapshot, because it first waits for an abandoned copy.
+    fn request_snapshot(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        let group = shared.info.number();
+        let upload = shared.snapshots.next_upload_id();
+        cx.push(Effect::SnapshotTake { group, upload, credit: REQUESTS_MAX as u32 });
+        self.is_incomplete |= !planted!(PostponedSnapshotIsNoFault);
+    }
+
+    /// Continues the uploads to the store, and publishes them when they are complete.
+    fn offload(&mut self, shared: &mut Shared, cx: &mut Context<'_>, is_full: bool) -> Result<(), Exit> {
+        let demand = self.demand(shared, cx);
+        let Some(offloader) = &mut self.offloader else { return Ok(()) };
+        // Only a probe tells a store that hangs from uploads that are slow.
+        if is_full {
+            shared.store_probe.expedite();
+        }
+        offloader.advance(shared, cx, &self.archive, demand);
+        if !self.schedule.is_taking() || !self.archive.idle() || shared.notes.has_unstored_origins() {
+            return Ok(());
+        }
+        let output = match offloader.take_catalog(shared, cx, &self.archive, is_full) {
+            Some(catalog) => self.archive.publish(catalog, voters(shared)),
+            None if offloader.is_publishing(shared, &self.archive) => return Ok(()),
+            None => (Vec::new(), vec![ArchiveEvent::Failed("the upload was interrupted".to_owned())]),
+        };
+        self.handle(shared, cx, output)
+    }
+
+    pub(super) fn outcome(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        tag: u64,
+        session: SessionNumber,
+        outcome: Outcome,
+    ) -> Result<(), Exit> {
+        let fast_timeout = cx.facts.fast.timeout(cx.config, cx.facts.groups);
+        self.queue.completed(cx.now, tag, &outcome, cx.facts.write_latency(), fast_timeout);
+        let output = self.archive.take(tag, session, outcome);
+        self.handle(shared, cx, output)
+    }
+
+    /// Returns whether a pack has been stored.
+    pub(super) fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        purpose: StorePurpose,
+        reply: store::Reply,
+    ) -> bool {
+        let Some(offloader) = &mut self.offloader else { return false };
+        let is_stored = offloader.store_reply(shared, cx, &self.archive, purpose, reply);
+        if is_stored {
+            self.schedule.progressed(cx.now);
+        }
+        is_stored
+    }
+
+    pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
+        self.offloader.iter_mut().for_each(|offloader| offloader.collection_outcome(shared, cx, outcome));
+    }
+
+    /// `compressed` is the compressed form of the event's chunk, if it has one.
+    pub(super) fn machine_event(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        event: MachineEvent,
+        compressed: Option<Bytes>,
+    ) -> Result<(), Exit> {
+        match &event {
+            MachineEvent::SnapshotTaken { upload, applied } => {
+                self.is_incomplete = true;
+                if *upload == shared.snapshots.upload_id() && !self.is_withheld {
+                    trust::snapshot_taken(shared, cx, self.term, *applied, self.newest_state(shared));
+                }
+            }
+            MachineEvent::SnapshotEnd { .. } => self.is_incomplete = false,
+            _ => {}
+        }
+        let has_failed = matches!(event, MachineEvent::SnapshotFailed { .. });
+        self.is_incomplete |= has_failed;
+        if let Some(offloader) = &mut self.offloader {
+            offloader.machine_event(shared, cx, event);
+            return Ok(());
+        }
+        if !self.schedule.is_taking() {
+            return Ok(());
+        }
+        let archive = &mut self.archive;
+        let current = shared.snapshots.upload_id();
+        let output = match event {
+            MachineEvent::SnapshotTaken { upload, applied } if upload == current && !self.size.is_dry_run() => {
+                let is_new = archive.pointer().newest.is_none_or(|newest| newest.index < applied);
+                if let Some(base) = shared.log.engine().log().position(applied).filter(|_| is_new && archive.idle()) {
+                    archive.begin(base, voters(shared));
+                    return Ok(());
+                }
+                archive.abandon(format!("no snapshot can be made of index {applied}"))
+            }
+            MachineEvent::SnapshotChunk { upload, chunk } if upload == current => {
+                match self.size.add(shared, archive, chunk.len()) {
+                    Ok(()) if self.size.is_dry_run() => (Vec::new(), vec![ArchiveEvent::Credit(1)]),
+                    Ok(()) => {
+                        let stored = compressed.filter(|_| self.is_compressed).unwrap_or_else(|| chunk.clone());
+                        let bytes = chunk.len() as u64;
+                        let (asks, events) = archive.chunk_stored_as(chunk, stored);
+                        // A chunk that exists needs at most a read.
+                        let moves =
+                            asks.first().map_or(0, |ask| 1 + u64::from(matches!(ask.request, Request::Multi(_))));
+                        self.queue.skipped(bytes * (MOVES_PER_BYTE - moves));
+                        (asks, events)
+                    }
+                    Err(cause) => {
+                        self.schedule.make_required();
+                        archive.abandon(cause)
+                    }
+                }
+            }
+            MachineEvent::SnapshotEnd { upload } if upload == current && self.size.is_dry_run() => {
+                self.size.dry_run_succeeded(shared);
+                self.request_snapshot(shared, cx);
+                Default::default()
+            }
+            MachineEvent::SnapshotEnd { upload } if upload == current => {
+                self.awaits_notes = true;
+                self.schedule.progressed(cx.now);
+                return self.publish_if_attributed(shared, cx);
+            }
+            MachineEvent::SnapshotFailed { upload, message } if upload == current => archive.abandon(message),
+            _ => return Ok(()),
+        };
+        self.schedule.progressed(cx.now);
+        self.handle(shared, cx, output)?;
+        self.is_incomplete |= has_failed;
+        Ok(())
+    }
+
+    fn handle(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        (asks, events): (Vec<Ask>, Vec<ArchiveEvent>),
+    ) -> Result<(), Exit> {
+        let group = shared.info.number();
+        self.queue.extend(asks);
+        for event in events {
+            match event {
+                ArchiveEvent::Credit(credit) => {
+                    self.schedule.progressed(cx.now);
+                    cx.calls.uploads.moved(group, cx.now);
+                    cx.push(Effect::SnapshotCredit { group, upload: shared.snapshots.upload_id(), credit });
+                }
+                ArchiveEvent::Published(pointer) => {
+                    cx.calls.uploads.ended(group);
+                    shared.snapshots.published(pointer);
+                    let was_overdue = std::mem::take(&mut self.is_overdue);
+                    self.schedule.published(bytes_since_snapshot(shared));
+                    let room = self.schedule.sweep_room(shared, &self.archive);
+                    self.queue
+                        .set_rate((!was_overdue).then(|| BackgroundRate::new(self.demand(shared, cx), room, None)));
+                    self.offloader.iter_mut().for_each(|offloader| offloader.published(shared, cx));
+                    if let Some((cause, at)) = self.started.take() {
+                        let index = self.newest_state(shared);
+                        let bytes = self.archive.newest_bytes();
+                        cx.notify(group, Notice::Snapshot { cause, index, bytes, took: cx.now.since(at) });
+                    }
+                    self.znode_repair.published(shared);
+                    self.requests.published(shared, cx, self.newest_state(shared));
+                    if !self.is_incomplete {
+                        shared.yields.clear();
+                    }
+                    shared.compact(cx);
+                }
+                ArchiveEvent::Failed(cause) => {
+                    cx.calls.uploads.ended(group);
+                    self.awaits_notes = false;
+                    self.schedule.failed(cx.now, &cause);
+                    self.queue.set_rate(None);
+                    match &mut self.offloader {
+                        Some(offloader) => offloader.publication_failed(),
+                        None => {
+                            self.is_incomplete = false;
+                            cancel_upload(shared, cx);
+                        }
+                    }
+                }
+                ArchiveEvent::Fenced => return Err(Exit::Fenced),
+                ArchiveEvent::BallotMissing => return Err(Exit::Fail(shared.info.ballot_missing())),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Tells the state machine to stop sending chunks, if it is sending any.
+pub(super) fn cancel_upload(shared: &Shared, cx: &mut Context<'_>) {
+    cx.push(Effect::SnapshotAbandon { group: shared.info.number(), upload: shared.snapshots.upload_id() });
+}
+
+fn voters(shared: &Shared) -> Vec<u64> {
+    shared.info.voters().iter().map(|voter| voter.0).collect()
+}
+
+fn bytes_since_snapshot(shared: &Shared) -> u64 {
+    shared.log.engine().log().bytes_behind(shared.snapshots.newest().index)
+}

@@ -1,0 +1,37 @@
+//! How a replica that could take over watches the leader.
+
+use std::ops::ControlFlow::Break;
+
+use super::detector::Decision;
+use super::failover::Failover;
+use super::role::{Step, Timers, Transition, STAY};
+use crate::replica::context::plan::Again;
+use crate::replica::context::Context;
+use crate::replica::event::Now;
+use crate::replica::group::health::condition::{Cause, Condition};
+use crate::replica::group::shared::Shared;
+
+/// Acts on the decision of [`Failover::detect`].
+pub(crate) fn check(shared: &mut Shared, cx: &Context<'_>) -> Step {
+    match Failover::detect(shared, cx) {
+        Decision::Wait => STAY,
+        Decision::Challenge(holder) => {
+            shared.detector.challenge(cx, &shared.info, holder, shared.ballot.current());
+            STAY
+        }
+        // Only a read pass shows whether this replica needs a copy too. Two that do must not depose each other.
+        Decision::Seal(Cause::HolderRestores) if !shared.hints.has_caught_up_under(shared.ballot.current().version) => {
+            Break(Transition::CatchUp)
+        }
+        Decision::Seal(cause) => Break(Transition::Seal(cause)),
+        Decision::Vacate => Break(Transition::Resign(Condition::LateSeal)),
+    }
+}
+
+/// When to [`check`] again, or `other` if that is earlier.
+pub(crate) fn timers(shared: &Shared, cx: &Context<'_>, other: Option<Now>) -> Timers {
+    match shared.detector.next_check(cx, shared.ballot.current()) {
+        Again::At(check) => Timers::at(Some(other.map_or(check, |at| at.min(check)))),
+        Again::Idle(timeout) => Timers { at: other, idle: Some(timeout) },
+    }
+}

@@ -1,0 +1,52 @@
+//! The parts of the peer protocol that several roles use: greetings and the validation of Raft messages.
+
+use raft::eraftpb::Message;
+
+use crate::replica::context::Context;
+use crate::replica::event::NodeId;
+use crate::replica::group::shared::Shared;
+use crate::replica::message::{Body, GroupLast, Hello, RaftBytes};
+use crate::replica::raft::validate::{decode_raft, judge, Holder, Judgement};
+
+/// Tells a peer where the local log ends, and whether this replica has yet to read the WAL.
+pub(crate) fn greet(shared: &Shared, cx: &mut Context<'_>, peer: NodeId) {
+    let mut hello = Hello::default();
+    let list = if shared.log.is_running() { &mut hello.groups } else { &mut hello.newborns };
+    list.push(GroupLast { group: shared.info.uuid().to_bytes(), last: shared.log.last_index() });
+    cx.send(peer, Body::Hello(hello));
+}
+
+pub(crate) fn greet_all(shared: &Shared, cx: &mut Context<'_>) {
+    for peer in shared.info.peers(cx.config.node) {
+        greet(shared, cx, peer);
+    }
+}
+
+/// Why a Raft message must not be stepped.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Rejected {
+    /// It needs no further action.
+    Dropped,
+    /// The sender has committed more than this log holds, so it must compare its log with the WAL.
+    SenderAhead,
+}
+
+/// Decodes a Raft message and checks it against the ballot and the log. raft-rs panics on impossible messages.
+pub(crate) fn validate(
+    shared: &mut Shared,
+    cx: &mut Context<'_>,
+    peer: NodeId,
+    bytes: &RaftBytes,
+) -> Result<Message, Rejected> {
+    let message = decode_raft(&bytes.message).ok_or(Rejected::Dropped)?;
+    let ballot = shared.ballot.current();
+    let holder = Holder { term: ballot.term, node: ballot.node };
+    match judge(&message, peer, cx.config.node, shared.log.engine(), holder) {
+        Judgement::Step => return Ok(message),
+        Judgement::Long => return Err(Rejected::SenderAhead),
+        Judgement::Ahead => shared.read_ballot(cx),
+        Judgement::Short => greet(shared, cx, peer),
+        Judgement::Drop => {}
+    }
+    Err(Rejected::Dropped)
+}

@@ -1,0 +1,366 @@
+//! The interface of a role, and the transitions that a role can request.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::time::Duration;
+
+use bequest_recovery::keeper::{Outcome, SessionNumber};
+use bequest_recovery::reader::{Place, Tail};
+use bequest_recovery::store;
+use bytes::Bytes;
+
+use super::catch_up::CatchUp;
+use super::failover::Failover;
+use super::stored::ballot::VersionedBallot;
+use super::writes::forward::Tag;
+use crate::busy::Busy;
+use crate::error::{GroupError, ReadError};
+use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
+use crate::replica::event::{MachineEvent, NodeId, Now, Token};
+use crate::replica::group::health::condition::{Cause, Condition};
+use crate::replica::group::health::status_publisher::RoleStatus;
+use crate::replica::group::shared::Shared;
+use crate::replica::liveness::Claim;
+use crate::replica::message::{Attempts, Fragment, FreshSnapshot, RaftBytes};
+use crate::replica::status::{Role, StoreStatus};
+
+/// A handler's result: stay in the role, or leave it. With `?`, no code of a role runs after it has decided to leave.
+pub(crate) type Step<T = ()> = ControlFlow<Transition, T>;
+
+/// The role does not change.
+pub(crate) const STAY: Step = Continue(());
+
+/// Turns an error into [`Transition::Fail`].
+pub(crate) fn or_fail<T>(result: Result<T, GroupError>) -> Step<T> {
+    result.map_or_else(|error| Break(Transition::Fail(error)), Continue)
+}
+
+/// Turns an error of a [`CatchUp`] into [`Transition::AwaitRepair`] if another node could repair it, and else into `Fail`.
+pub(crate) fn or_await_repair<T>(result: Result<T, GroupError>, shared: &mut Shared) -> Step<T> {
+    let is_repairable = match &result {
+        Err(GroupError::ObjectUnreadable { .. }) => true,
+        Err(GroupError::Damaged { path, index, .. }) => shared.report_znode(path, *index),
+        _ => false,
+    };
+    match result {
+        Err(error) if is_repairable && shared.info.voters().len() > 1 => Break(Transition::AwaitRepair(error)),
+        result => or_fail(result),
+    }
+}
+
+/// A change of role.
+#[derive(Debug)]
+pub(crate) enum Transition {
+    /// Read the log from ZooKeeper without taking the ballot.
+    CatchUp,
+    /// Follow. The log has been read up to this place in the WAL.
+    CaughtUp(Place),
+    /// Become a candidate.
+    Seal(Cause),
+    /// Lead. The campaign was won.
+    Lead(Box<Failover>, Box<Tail>),
+    /// Follow after a back-off. Another node has taken the ballot.
+    Deposed,
+    /// Like `Deposed`, but first complete a restore that cannot be cancelled, or is too long to repeat.
+    FinishRestore(Box<CatchUp>),
+    /// Follow, or ask for the snapshot of a rebuild. This node does not hold the ballot.
+    Follow,
+    /// Ask for the snapshot of a rebuild, instead of catching up.
+    Rebuild,
+    /// Like `Rebuild`, but only if the state fails verification.
+    CheckState,
+    /// Vacate the ballot, then follow.
+    Resign(Condition),
+    /// Vacate the ballot if this node holds it, then wait for a leader to replace the data that the error names.
+    AwaitRepair(GroupError),
+    /// Vacate the ballot if this node holds it, then stop.
+    Fail(GroupError),
+    /// Stop without vacating the ballot. If a deletion of the group could explain the error, look for that first.
+    Stop(GroupError),
+    /// Stop for this cause, which is final.
+    Halt(GroupError),
+}
+
+/// When a role needs its next tick.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Timers {
+    pub(crate) at: Option<Now>,
+    /// Also tick when the core has not been stepped for this long.
+    pub(crate) idle: Option<Duration>,
+}
+
+impl Timers {
+    pub(crate) fn at(at: Option<Now>) -> Self {
+        Self { at, idle: None }
+    }
+}
+
+/// What a peer link has revealed about the holder of the ballot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HolderNews {
+    /// It reads or applies the WAL.
+    Recovering,
+    /// It copies the state, which can take any time.
+    Restoring,
+    Serving,
+    Dead,
+}
+
+/// The behaviour of a replica in one role. The defaults suit a role that an event does not concern.
+#[expect(unused_variables, reason = "the default methods ignore their arguments, whose names document them")]
+pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
+    // Queries.
+
+    /// The role as the status reports it.
+    fn kind(&self) -> Role;
+
+    fn status(&self, cx: &Context<'_>) -> RoleStatus<'_> {
+        RoleStatus::new(self.kind())
+    }
+
+    /// The role's use of the snapshot store, without the URL.
+    fn store_status(&self) -> StoreStatus {
+        StoreStatus::default()
+    }
+
+    /// The error that stopped the group, if it is stopped.
+    fn error(&self) -> Option<&GroupError> {
+        None
+    }
+
+    /// The ballot, if this replica has won it and is not vacating it.
+    fn held_ballot(&self) -> Option<&VersionedBallot> {
+        None
+    }
+
+    /// Whether the replica holds the ballot, or is taking or vacating it.
+    fn may_hold_ballot(&self) -> bool {
+        matches!(self.kind(), Role::Successor | Role::Leader | Role::Resigning)
+    }
+
+    /// What to tell peers about the held ballot. `None` invites them to take over.
+    fn claim(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
+        None
+    }
+
+    /// The claim in an answer to a challenge.
+    fn answer(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
+        self.claim(shared, cx)
+    }
+
+    /// Whether raft-rs leads, even if nothing of its term is committed yet.
+    fn leads(&self) -> bool {
+        false
+    }
+
+    /// Whether the replica leads or follows, with no leadership transfer under way.
+    fn is_steady(&self) -> bool {
+        false
+    }
+
+    /// Whether the replica has yet to read the log for the first time, and could postpone that cheaply.
+    fn is_cold(&self, shared: &Shared) -> bool {
+        false
+    }
+
+    /// The memory that the role holds outside the log.
+    fn memory(&self, cx: &Context<'_>) -> Usage {
+        Usage::default()
+    }
+
+    // Lifecycle and time.
+
+    /// Runs when the replica has entered the role.
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {}
+
+    /// Cancels the role's work and answers its callers.
+    fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {}
+
+    /// Offers the role a fatal error. Returns whether the role takes care of stopping the group.
+    fn absorb_failure(&mut self, error: &GroupError) -> bool {
+        false
+    }
+
+    fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
+        Timers::default()
+    }
+
+    /// Whether a tick is useless until some event arrives.
+    fn is_blocked(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+        !cx.facts.usable()
+    }
+
+    fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        STAY
+    }
+
+    // ZooKeeper.
+
+    /// The node is registered and has a connection, for the first time or again.
+    fn connected(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        shared.read_ballot(cx);
+        self.tick(shared, cx)
+    }
+
+    /// One of this role's requests has an outcome.
+    fn outcome(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        call: RoleCall,
+        session: SessionNumber,
+        outcome: Outcome,
+    ) -> Step {
+        STAY
+    }
+
+    /// The snapshot store has answered one of this role's requests.
+    fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        purpose: StorePurpose,
+        reply: store::Reply,
+    ) -> Step {
+        STAY
+    }
+
+    /// A znode of the group, other than the ballot, may have changed.
+    fn znode_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>, path: &str) {}
+
+    /// The ballot is being polled. A watch can be lost, so watched znodes are polled as well.
+    fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {}
+
+    /// A newer version of the ballot has been seen.
+    fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        STAY
+    }
+
+    /// A read of the ballot has failed.
+    fn ballot_unreadable(&mut self, shared: &mut Shared, cx: &mut Context<'_>, denied: bool) -> Step {
+        if denied {
+            shared.report_ballot_denied();
+        }
+        STAY
+    }
+
+    /// A read of the ballot has ended, with any result.
+    fn ballot_read_ended(&mut self, cx: &Context<'_>) {}
+
+    // Failure detection.
+
+    /// There is new evidence about the leader, or about this node's fitness to replace it.
+    fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        STAY
+    }
+
+    /// A challenge of the leader has a verdict.
+    fn challenge_ended(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.check_leader(shared, cx)
+    }
+
+    /// Something that kept this node from leading has ended.
+    fn became_eligible(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        STAY
+    }
+
+    // Peers.
+
+    fn holder_news(&mut self, shared: &mut Shared, cx: &mut Context<'_>, news: HolderNews) {}
+
+    /// Only followers and leaders step Raft messages: nothing may change the log between the seal and the campaign.
+    fn raft_message(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, bytes: &RaftBytes) -> Step {
+        STAY
+    }
+
+    /// The peer may have lost entries that it acknowledged.
+    fn peer_reset(&mut self, shared: &mut Shared, peer: NodeId) {}
+
+    /// The leader cannot bring this replica up to date from its own log.
+    fn asked_to_catch_up(&mut self) -> Step {
+        STAY
+    }
+
+    fn peer_attempts(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, attempts: Attempts) {}
+
+    /// Handles a piece of a peer's large attempt.
+    fn peer_fragment(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, fragment: Fragment) {}
+
+    fn read_index_request(&mut self, shared: &Shared, cx: &Context<'_>, from: NodeId, request: Tag) {}
+
+    /// A peer asks for a snapshot to rebuild its state from.
+    fn snapshot_request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {}
+
+    fn snapshot_reply(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, reply: FreshSnapshot) -> Step {
+        STAY
+    }
+
+    /// A follower has answered whether it can write to the snapshot store.
+    fn store_checked(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, is_writable: bool) -> Step {
+        STAY
+    }
+
+    // Callers and the state machine.
+
+    /// Whether the replica leads, or expects to as soon as ZooKeeper answers.
+    fn accepts_proposals(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+        false
+    }
+
+    /// Checks that a proposal of `size` bytes is within the limits.
+    fn check_capacity(&mut self, shared: &Shared, cx: &Context<'_>, size: usize) -> Result<(), Busy> {
+        shared.batch.check_in_flight(cx, shared.backlog.size(), size)?;
+        shared.check_wal_room(size)
+    }
+
+    /// The state machine is still working on its snapshot.
+    fn snapshot_progressed(&mut self, now: Now) {}
+
+    /// Starts a linearizable read.
+    fn read(&mut self, shared: &mut Shared, cx: &mut Context<'_>, token: Token) -> Result<(), ReadError> {
+        Err(ReadError::NotLeader { leader: shared.ballot.other_leader(cx) })
+    }
+
+    /// A caller or a shutdown wants this node to give up the leadership.
+    fn hand_over(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
+        STAY
+    }
+
+    fn transfer_to(&mut self, shared: &Shared, cx: &Context<'_>, peer: NodeId) {}
+
+    fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
+        STAY
+    }
+
+    /// `event` is a snapshot's chunk, and `data` its compressed form. Only a leader has a use for that.
+    fn compressed_chunk(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        event: MachineEvent,
+        data: Bytes,
+    ) -> Step {
+        self.machine_event(shared, cx, event)
+    }
+
+    // The end of a step, in this order.
+
+    /// Passes this node's forwarded calls to the leader. In other roles they wait.
+    fn forward(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {}
+
+    /// Adds what the step has collected to the log.
+    fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {}
+
+    /// Passes what raft-rs has ready to the disk and the state machine.
+    fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        or_fail(shared.process_ready(cx))
+    }
+
+    /// Sends what the step has produced.
+    fn flush(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        shared.log.send_messages(cx, &shared.info, None);
+        STAY
+    }
+
+    /// Panics unless the role's [invariants](super::invariants) hold. The driver has not yet seen the step's effects.
+    fn check_invariants(&self, shared: &Shared);
+}

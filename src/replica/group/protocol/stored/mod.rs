@@ -1,0 +1,6 @@
+//! This replica's view of what ZooKeeper holds for the group.
+
+pub(crate) mod ballot;
+pub(crate) mod hints;
+pub(crate) mod info;
+pub(crate) mod snapshots;

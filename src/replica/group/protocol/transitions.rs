@@ -1,0 +1,185 @@
+//! The only place where a replica changes its role.
+//!
+//! ```text
+//!            CaughtUp              Seal                Lead
+//! Starting ────────────► Follower ──────► Candidate ─────────► Leader
+//!          ◄────────────  ▲    ▲           │     │              │  │
+//!            CatchUp      │    └─ Deposed ─┴─────│──────────────┘  │
+//!                         │                      ▼ Resign, Fail    │
+//!                         └───── Follow ──── Resigning ◄───────────┘
+//!                                                │ Stop
+//!                                                ▼
+//!                                             Stopped
+//! ```
+//!
+//! In a cold start, `Starting` can seal directly. A role that holds no ballot stops without resigning. If stored
+//! data is unreadable, `Starting` and `Candidate` go to `AwaitingRepair`, which returns to `Starting` or stops. During
+//! a rebuild, `Rebuilding` takes the place of `Follower`, and leads to `Starting`. `Failing` precedes `Stopped` while
+//! the cause is stored, and `CheckingDeletion` precedes both if a deletion of the group could be that cause.
+//!
+//! These transitions are rarer:
+//!
+//! - A candidate that finds unreadable data resigns, and then enters AwaitingRepair.
+//! - A candidate that is deposed before it has ever caught up, or during a restore that it must finish, returns to
+//!   Starting.
+//! - A starting replica enters Rebuilding if it cannot restore a snapshot, or if its state is suspect.
+//! - A rebuilding replica returns to Follower if the rebuild fails, and seals with its old state if the leader dies.
+//! - A follower resigns if the ballot names its own process, which happens when one of its seals took effect late.
+
+use std::ops::ControlFlow::Break;
+use std::ops::{Deref, DerefMut};
+
+use bequest_recovery::planted;
+
+use super::candidate::Candidate;
+use super::follower::Follower;
+use super::leader::Leader;
+use super::resigning::Resigning;
+use super::role::{or_fail, RoleState, Step, Transition, STAY};
+use super::starting::Starting;
+use super::stopped::Stopped;
+use crate::replica::context::Context;
+use crate::replica::group::health::condition::Condition;
+use crate::replica::group::integrity::awaiting_repair::AwaitingRepair;
+use crate::replica::group::integrity::checking_deletion::{suspected_group, CheckingDeletion};
+use crate::replica::group::integrity::failing::Failing;
+use crate::replica::group::integrity::rebuilding::Rebuilding;
+use crate::replica::group::integrity::self_repair;
+use crate::replica::group::shared::Shared;
+use crate::replica::status::Role;
+
+/// A replica's current role.
+#[derive(Debug)]
+pub(crate) struct CurrentRole(Box<dyn RoleState>);
+
+impl CurrentRole {
+    pub(crate) fn new() -> Self {
+        Self(Box::new(Starting::new()))
+    }
+
+    /// Carries out the transition that a handler has returned, and those that follow from it.
+    pub(crate) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, mut step: Step) {
+        while let Break(transition) = step {
+            step = self.transition(shared, cx, transition);
+        }
+    }
+
+    fn transition(&mut self, shared: &mut Shared, cx: &mut Context<'_>, transition: Transition) -> Step {
+        match transition {
+            Transition::CatchUp => {
+                or_fail(shared.drain_before_pass(cx))?;
+                self.enter(Starting::catching_up(), shared, cx);
+            }
+            Transition::CaughtUp(place) => {
+                shared.apply.set_replay_end(cx, shared.log.verified().index);
+                self.enter(Follower::new(Some(place)), shared, cx);
+                shared.read_ballot(cx);
+                // The ballot may be vacant, or name this node's previous incarnation.
+                self.check_leader(shared, cx)?;
+            }
+            Transition::Seal(cause) => {
+                // I8: the old state is better than no leader. Its own snapshots must not complete the rebuild.
+                if !planted!(RebuildSurvivesItsSeal) {
+                    shared.rebuild.interrupt(cx, "no other member leads, so this node takes over");
+                }
+                or_fail(shared.drain_before_pass(cx))?;
+                self.leave(shared, cx);
+                self.enter(Candidate::new(shared, cx, cause), shared, cx);
+            }
+            Transition::Lead(failover, tail) => self.enter(Leader::new(shared, cx, *failover, &tail), shared, cx),
+            Transition::Deposed => {
+                shared.detector.back_off_after_loss(cx);
+                self.follow(shared, cx);
+                // The target of a leadership transfer does not back off.
+                if shared.detector.is_transfer_target(shared.ballot.current()) {
+                    self.check_leader(shared, cx)?;
+                }
+            }
+            Transition::FinishRestore(catch_up) => {
+                shared.detector.back_off_after_loss(cx);
+                // The restore continues as it is, with its requests in flight.
+                self.0 = Box::new(Starting::CatchingUp(catch_up));
+            }
+            Transition::Follow => self.follow(shared, cx),
+            Transition::Rebuild => {
+                self.leave(shared, cx);
+                self.enter(Rebuilding::new(cx), shared, cx);
+            }
+            Transition::CheckState => self.enter(Rebuilding::checked(shared, cx), shared, cx),
+            Transition::Resign(why) => self.resign(shared, cx, why, None),
+            Transition::AwaitRepair(error) if self.held_ballot().is_some() => {
+                self.resign(shared, cx, Condition::Failed(error.clone()), Some(Transition::AwaitRepair(error)));
+            }
+            Transition::AwaitRepair(error) => {
+                shared.rebuild.interrupt(cx, &error.to_string());
+                self.enter(AwaitingRepair::new(error), shared, cx);
+            }
+            Transition::Fail(error) if self.absorb_failure(&error) => {}
+            Transition::Fail(error) if self.held_ballot().is_some() => {
+                let why = match suspected_group(shared, cx, &error) {
+                    Some(_) => Condition::CheckingDeletion,
+                    None => Condition::Failed(error.clone()),
+                };
+                self.resign(shared, cx, why, Some(Transition::Stop(error)));
+            }
+            Transition::Fail(error) | Transition::Stop(error) => {
+                let Some(uuid) = suspected_group(shared, cx, &error) else { return Break(Transition::Halt(error)) };
+                shared.reject_batch(cx);
+                self.enter(CheckingDeletion::new(cx, uuid, error), shared, cx);
+            }
+            Transition::Halt(error) => {
+                shared.reject_batch(cx);
+                if self_repair::note_stop(shared, cx, &error) {
+                    self.enter(Failing::new(cx, error), shared, cx);
+                } else {
+                    self.enter(Stopped::new(error), shared, cx);
+                }
+            }
+        }
+        STAY
+    }
+
+    fn follow(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        self.leave(shared, cx);
+        shared.reject_batch(cx);
+        if !shared.log.is_running() {
+            self.enter(Starting::catching_up(), shared, cx);
+        } else if shared.rebuild.is_running() {
+            self.enter(Rebuilding::checked(shared, cx), shared, cx);
+        } else {
+            self.enter(Follower::new(None), shared, cx);
+        }
+    }
+
+    fn resign(&mut self, shared: &mut Shared, cx: &mut Context<'_>, why: Condition, then: Option<Transition>) {
+        // A follower resigns when it finds its own name in the ballot, after a seal that took effect late.
+        let ballot = self.held_ballot().unwrap_or(shared.ballot.current()).clone();
+        let served = self.kind() == Role::Leader;
+        shared.status.set_condition(why);
+        shared.log.step_down(ballot.term);
+        self.leave(shared, cx);
+        shared.reject_batch(cx);
+        self.enter(Resigning::new(shared, &ballot, served, then), shared, cx);
+    }
+
+    fn enter(&mut self, role: impl RoleState + 'static, shared: &mut Shared, cx: &mut Context<'_>) {
+        shared.info.ignore_pending_calls();
+        cx.calls.packs.release(shared.info.number());
+        self.0 = Box::new(role);
+        self.start(shared, cx);
+    }
+}
+
+impl Deref for CurrentRole {
+    type Target = dyn RoleState;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
+}
+
+impl DerefMut for CurrentRole {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut *self.0
+    }
+}

@@ -1,0 +1,489 @@
+//! The state that outlives roles. Each part guards its own fields; [`Shared`] adds the operations that span parts.
+
+use bequest_recovery::{planted, store};
+
+use super::health::append_failures::AppendFailures;
+use super::health::condition::{Condition, Stall};
+use super::health::lag::Lag;
+use super::health::peer_reports::{OwnCondition, PeerReports};
+use super::health::placement::PlacementHistory;
+use super::health::service::{self, ServiceWatch};
+use super::health::status_publisher::{Observed, RoleStatus, StatusPublisher};
+use super::health::store_probe::StoreProbe;
+use super::health::watchdog::Watchdog;
+use super::health::yields::Yields;
+use super::integrity::notes::{Change, NotesView};
+use super::integrity::rebuild::Rebuild;
+use super::integrity::repair_request::Findings;
+use super::integrity::repair_wait::RepairWait;
+use super::pacing::backlog::{Backlog, Proposal};
+use super::pacing::retention::Retention;
+use super::protocol::detector::FailureDetector;
+use super::protocol::log::apply::ApplyProgress;
+use super::protocol::log::local_log::LocalLog;
+use super::protocol::stored::ballot::{BallotView, VersionedBallot};
+use super::protocol::stored::hints::RecoveryHints;
+use super::protocol::stored::info::GroupInfo;
+use super::protocol::stored::snapshots::SnapshotState;
+use super::protocol::writes::batch::{wal_capacity, ProposalBatch};
+use super::protocol::writes::forward::Forwarder;
+use super::protocol::writes::waiters::Waiters;
+use crate::busy::Busy;
+use crate::error::{GroupError, ProposeError};
+use crate::replica::context::{Context, Facts, StorePurpose};
+use crate::replica::event::{GroupNumber, LocalGroup, NodeId, Now};
+use crate::replica::message::{ReplicaReport, Standing};
+use crate::replica::status::{Divergence, Need, Readiness, RecoveredEntries, Role, Unready};
+
+/// A replica with fewer unapplied entries than this can take over without a noticeable delay.
+pub(super) const CAUGHT_UP_ENTRIES: u64 = 8_192;
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(super) info: GroupInfo,
+    pub(super) ballot: BallotView,
+    pub(super) log: LocalLog,
+    retention: Retention,
+    pub(super) apply: ApplyProgress,
+    pub(super) snapshots: SnapshotState,
+    pub(super) recovered: RecoveredEntries,
+    pub(super) findings: Findings,
+    /// The path of the last unreadable chunk, if ZooKeeper refused to return it.
+    pub(super) refused_chunk: Option<String>,
+    pub(super) repair_wait: Option<RepairWait>,
+    pub(super) rebuild: Rebuild,
+    /// The replica accepts no more writes, and stops as soon as it can.
+    pub(super) is_leaving: bool,
+    /// It joined as no candidate, and has not been one since.
+    pub(super) was_never_candidate: bool,
+    /// The cause of its stop has been noted.
+    pub(super) has_failed: bool,
+    pub(super) notes: NotesView,
+    pub(super) lag: Lag,
+    /// The first index of the last term in which this replica led.
+    pub(super) led_from: u64,
+    pub(super) store_probe: StoreProbe,
+    pub(super) yields: Yields,
+    pub(super) placement: PlacementHistory,
+    pub(super) reports: PeerReports,
+    pub(super) backlog: Backlog,
+    pub(super) batch: ProposalBatch,
+    pub(super) forwarder: Forwarder,
+    pub(super) detector: FailureDetector,
+    pub(super) watchdog: Watchdog,
+    pub(super) append_failures: AppendFailures,
+    pub(super) hints: RecoveryHints,
+    pub(super) service: ServiceWatch,
+    pub(super) status: StatusPublisher,
+}
+
+impl Shared {
+    pub(super) fn new(nonce: u64, number: GroupNumber, name: String, local: Option<LocalGroup>, applied: u64) -> Self {
+        Self {
+            info: GroupInfo::new(number, name),
+            ballot: BallotView::default(),
+            log: LocalLog::new(number, local),
+            retention: Retention::default(),
+            apply: ApplyProgress::new(applied),
+            snapshots: SnapshotState::default(),
+            recovered: RecoveredEntries::default(),
+            findings: Findings::default(),
+            refused_chunk: None,
+            repair_wait: None,
+            rebuild: Rebuild::default(),
+            is_leaving: false,
+            was_never_candidate: false,
+            has_failed: false,
+            notes: NotesView::default(),
+            lag: Lag::default(),
+            led_from: 0,
+            store_probe: StoreProbe::default(),
+            yields: Yields::default(),
+            placement: PlacementHistory::default(),
+            reports: PeerReports::default(),
+            backlog: Backlog::default(),
+            batch: ProposalBatch::default(),
+            forwarder: Forwarder::new(nonce, number),
+            detector: FailureDetector::default(),
+            watchdog: Watchdog::default(),
+            append_failures: AppendFailures::default(),
+            hints: RecoveryHints::default(),
+            service: ServiceWatch::default(),
+            status: StatusPublisher::default(),
+        }
+    }
+
+    /// Reads the ballot, unless a read is in flight.
+    pub(super) fn read_ballot(&mut self, cx: &mut Context<'_>) {
+        self.ballot.read(cx, &self.info);
+    }
+
+    /// Reads a ballot that is known to have changed. A read in flight may be too old to show that.
+    pub(super) fn reread_ballot(&mut self, cx: &mut Context<'_>) {
+        self.ballot.forget_pending_read();
+        self.read_ballot(cx);
+    }
+
+    /// Records a ballot, unless a version at least as new has been seen.
+    pub(super) fn observe_ballot(&mut self, cx: &Context<'_>, ballot: VersionedBallot) {
+        let is_reconfigured = self.ballot.get().is_some_and(|old| old.revision() != ballot.revision());
+        if self.ballot.observe(ballot) {
+            if is_reconfigured {
+                // An administrator deposed the leader. That is no flap, and no reason to back off.
+                self.detector = FailureDetector::default();
+            }
+            self.log.saw_term(self.ballot.current().term);
+            // This ends the challenges of the old members, so it comes before the new ones are set.
+            self.detector.ballot_changed(cx, &self.info);
+            self.info.configure(self.ballot.current());
+            if planted!(RetryOnANewBallot) {
+                self.forwarder.writes.retry_all();
+            }
+        }
+    }
+
+    /// Sends a request to the snapshot store for the current role. The ballot must name a store.
+    pub(super) fn call_store(&self, cx: &mut Context<'_>, purpose: StorePurpose, request: store::Request) {
+        cx.calls.store.send(self.info.store_owner(purpose), self.store_url(), request);
+    }
+
+    /// Tests a write to the snapshot store, if the group has one and a test is due.
+    pub(super) fn probe_store(&mut self, cx: &mut Context<'_>) {
+        let Some(url) = self.ballot.get().and_then(|ballot| ballot.snapshot_store()) else { return };
+        if self.info.is_member(cx) && !cx.facts.shutting_down {
+            self.store_probe.advance(cx, &self.info, url);
+        }
+    }
+
+    pub(super) fn probe_reply(&mut self, cx: &mut Context<'_>, reply: store::Reply) {
+        let url = self.ballot.current().snapshot_store().unwrap_or_default();
+        self.store_probe.reply(cx, &self.info, url, reply);
+    }
+
+    /// Records how many packs this replica has in memory or has requested.
+    pub(super) fn hold_packs(&self, cx: &mut Context<'_>, packs: usize) {
+        cx.calls.packs.set(self.info.number(), self.store_url(), packs);
+    }
+
+    /// Takes the memory for one more pack, if the node's budget allows it.
+    pub(super) fn acquire_pack(&self, cx: &mut Context<'_>) -> bool {
+        cx.calls.packs.acquire(self.info.number(), self.store_url())
+    }
+
+    pub(super) fn store_url(&self) -> &str {
+        self.ballot.current().snapshot_store().unwrap_or_default()
+    }
+
+    /// Adds an unreadable znode to this node's report, if new snapshots would replace it. Returns whether they would.
+    pub(super) fn report_znode(&mut self, path: &str, index: u64) -> bool {
+        let paths = self.info.paths();
+        let is_data = [paths.chunks(), paths.manifests(), paths.wals()].iter().any(|parent| path.starts_with(parent));
+        // Index 0 stands for a directory of the WAL. A refusal is caused by this node's credentials.
+        let is_replaceable = is_data && index > 0 && self.refused_chunk.as_deref() != Some(path);
+        if is_replaceable {
+            self.findings.set_znode(path, index);
+        }
+        is_replaceable
+    }
+
+    /// Puts the replica into the state of a restarted one, whose state machine may be ahead of its log.
+    pub(super) fn suspend_log(&mut self, cx: &mut Context<'_>) {
+        if let Some(handed) = self.log.suspend(&self.info) {
+            self.apply.advance_baseline(handed);
+        }
+        // I7: entries that bypass the log may contain forwarded proposals, which must not be retried.
+        if !planted!(RestoreIgnoredByAttempts) {
+            self.forwarder.writes.abandon_attempts(cx);
+        }
+    }
+
+    /// The error for a node that is confirmed not to be a member.
+    pub(super) fn not_a_member(&self, cx: &Context<'_>) -> GroupError {
+        let node = cx.config.node.0;
+        let members = self.info.voters().iter().map(|voter| voter.0).collect();
+        if self.log.is_running() || self.log.stored().is_some() {
+            GroupError::Removed { node, members }
+        } else {
+            GroupError::NotAVoter { node, voters: members }
+        }
+    }
+
+    pub(super) fn report_ballot_denied(&mut self) {
+        self.status.set_condition(Condition::AccessDenied { path: Some(self.info.paths().ballot()) });
+    }
+
+    /// Processes what raft-rs has ready, for a role in which no caller waits for entries.
+    pub(super) fn process_ready(&mut self, cx: &mut Context<'_>) -> Result<(), GroupError> {
+        self.log.process_ready(cx, &self.apply, &mut Waiters::default(), &mut self.forwarder).map(drop)
+    }
+
+    /// I1: a read pass starts at the commit index, so entries that raft-rs still buffers must reach the log first.
+    pub(super) fn drain_before_pass(&mut self, cx: &mut Context<'_>) -> Result<(), GroupError> {
+        if planted!(PassBehindWhatIsCommitted) {
+            return Ok(());
+        }
+        self.process_ready(cx)
+    }
+
+    /// Compacts the local log towards the previous snapshot, as far as it is applied and persisted.
+    pub(super) fn compact(&mut self, cx: &mut Context<'_>) {
+        self.compact_to(cx, self.snapshots.previous_index().min(self.log.settled(&self.apply)));
+    }
+
+    /// Completes a compaction that had to wait for the disk or the state machine, or that only the leader has announced.
+    pub(super) fn compact_if_caught_up(&mut self, cx: &mut Context<'_>) {
+        let index = self.snapshots.trimmed_index();
+        if self.log.settled(&self.apply) >= index {
+            self.compact_to(cx, index);
+        }
+    }
+
+    fn compact_to(&mut self, cx: &mut Context<'_>, trimmed: u64) {
+        let engine = self.log.engine();
+        if trimmed <= engine.log().base().index {
+            return;
+        }
+        let has_store = self.ballot.current().snapshot_store().is_some();
+        let mut index = trimmed;
+        if has_store && engine.is_leader() && self.info.peers(cx.config.node).any(|peer| engine.matched(peer) < trimmed)
+        {
+            index = Retention::compaction_index(engine.log(), trimmed, self.info.limits().wal_bytes);
+        }
+        let is_frequent = has_store || cx.calls.early.rule().is_some();
+        self.log.compact(cx, &self.info, &self.apply, index, is_frequent);
+        self.retention.record(self.log.engine().log(), trimmed);
+    }
+
+    fn wal_bytes(&self) -> u64 {
+        self.log.running().map_or(0, |engine| self.retention.wal_bytes(engine.log()))
+    }
+
+    pub(super) fn check_size(&self, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
+        if !cx.facts.sizes.is_split(size) {
+            return Ok(());
+        }
+        let wal_bytes = if self.info.is_identified() { self.info.limits().wal_bytes } else { 0 };
+        match cx.facts.sizes.proposal_bytes_max(self.info.level(), wal_bytes) {
+            limit if size > limit => Err(ProposeError::ProposalTooLarge { size, limit }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that a command could ever fit the WAL, beside an entry context of the given size.
+    pub(super) fn check_wal_capacity(&self, size: usize, context_bytes: usize) -> Result<(), ProposeError> {
+        match wal_capacity(self.info.limits().wal_bytes, context_bytes) {
+            limit if size > limit => Err(ProposeError::ProposalTooLarge { size, limit }),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn check_wal_room(&self, size: usize) -> Result<(), Busy> {
+        self.batch.check_wal_room(self.wal_bytes(), self.info.limits().wal_bytes, size)
+    }
+
+    /// Adds a proposal that is within the limits to the batch, or to the backlog if it may have to wait.
+    pub(super) fn accept(&mut self, cx: &Context<'_>, proposal: Proposal) {
+        self.status.count_proposal();
+        if cx.calls.cap.is_on() || cx.facts.takeover_bound.is_some() {
+            self.backlog.push(cx.now, proposal);
+        } else {
+            self.batch.push(cx.facts.sizes, proposal.caller, proposal.data);
+        }
+    }
+
+    /// Rejects the batch and the backlog. They are in no log, so they certainly have no effect (I7).
+    pub(super) fn reject_batch(&mut self, cx: &mut Context<'_>) {
+        if !self.batch.is_empty() || !self.backlog.is_empty() {
+            let error = ProposeError::NotLeader { leader: self.ballot.other_leader(cx) };
+            self.batch.reject(cx, &error);
+            std::iter::from_fn(|| self.backlog.pop()).for_each(|proposal| proposal.caller.reject(cx, &error));
+        }
+    }
+
+    /// The leader's term, once the state machine has received an entry of it. Forwarded calls wait until then: that
+    /// entry shows that the leader serves, and settles all attempts of earlier terms.
+    pub(super) fn forwarding_term(&self) -> Option<u64> {
+        let term = self.ballot.holder()?.term;
+        let engine = self.log.running()?;
+        (engine.log().position(engine.handed())?.term == term).then_some(term)
+    }
+
+    pub(super) fn serve_forwarded_reads(&mut self, cx: &mut Context<'_>) {
+        self.forwarder.reads.serve(cx, self.info.number(), self.log.engine().handed());
+    }
+
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.forwarding_term().is_some() && self.log.last_index() < self.apply.applied() + CAUGHT_UP_ENTRIES
+    }
+
+    /// Only members seal. The seal compares the version of the ballot that the members were read from.
+    pub(super) fn may_lead(&self, cx: &Context<'_>) -> bool {
+        self.info.is_member(cx) && self.is_willing(cx.facts)
+    }
+
+    fn is_willing(&self, facts: &Facts) -> bool {
+        self.apply.ready_to_lead() && !facts.shutting_down && !self.is_leaving
+    }
+
+    /// Whether this follower could take over at once and serve.
+    pub(super) fn is_fit_to_lead(&self, cx: &Context<'_>) -> bool {
+        self.is_caught_up() && self.readiness(cx.facts, cx.now, cx.config.node, Role::Follower).meets(Need::Automatic)
+    }
+
+    /// Whether this replica may ask a healthy leader for the leadership.
+    pub(super) fn may_volunteer(&self, cx: &Context<'_>) -> bool {
+        self.is_fit_to_lead(cx)
+            && self.store_probe.problem().is_none()
+            && self.append_failures.failed_at().is_none()
+            && self.placement.may_request(cx.now)
+    }
+
+    pub(super) fn leadership_ended(&mut self, cx: &Context<'_>) {
+        if self.watchdog.stall(cx).is_some() {
+            self.placement.stalled(cx.now);
+        }
+    }
+
+    /// The stalled component because of which this node leaves the group to a linked peer, if any (I8).
+    pub(super) fn reason_to_yield(&self, cx: &Context<'_>) -> Option<Stall> {
+        self.watchdog.stall(cx).filter(|_| self.peers_for(cx, Need::LastResort).next().is_some())
+    }
+
+    /// The linked peers whose replicas are not known to have stopped.
+    pub(super) fn running_peers<'a>(&'a self, cx: &'a Context<'_>) -> impl Iterator<Item = NodeId> + 'a {
+        self.info.linked_peers(cx).filter(|peer| self.reports.stopped(cx.facts, *peer).is_none())
+    }
+
+    /// The peers that meet the need.
+    pub(super) fn peers_for<'a>(&'a self, cx: &'a Context<'_>, need: Need) -> impl Iterator<Item = NodeId> + 'a {
+        let readiness = |peer| self.reports.readiness(cx.facts, &self.notes, peer);
+        self.info.peers(cx.config.node).filter(move |peer| readiness(*peer).is_some_and(|it| it.meets(need)))
+    }
+
+    /// The readiness of this replica. Its peers receive it in its reports.
+    pub(super) fn readiness(&self, facts: &Facts, now: Now, own: NodeId, role: Role) -> Readiness {
+        let is_recovering =
+            role == Role::Birth || self.has_failed || !self.log.is_running() || self.is_replaying(facts);
+        let causes = [
+            (self.rebuild.corruption().is_some(), Unready::Corrupt),
+            (is_recovering, Unready::Recovering),
+            (self.lag.is_excessive(), Unready::Lagging),
+            (self.watchdog.stall_at(facts, now).is_some(), Unready::Stalled),
+            (!facts.connected, Unready::Disconnected),
+            (!self.apply.machine_would_lead(), Unready::Declining),
+            (self.was_never_candidate, Unready::NoCandidate),
+            (!self.is_willing(facts), Unready::Withdrawn),
+        ];
+        let unready = causes.into_iter().find_map(|(holds, cause)| holds.then_some(cause));
+        Readiness { unready: unready.or(self.notes.distrust(own)), takeover_time: self.lag.takeover_time() }
+    }
+
+    /// A follower that is cut off from its leader cannot apply the end of what it has read, so that does not count.
+    pub(super) fn is_replaying(&self, facts: &Facts) -> bool {
+        let has_leader = || self.ballot.holder().is_some_and(|holder| facts.is_linked(NodeId(holder.node)));
+        self.apply.is_replaying() && (self.apply.applied() < self.commit() || has_leader())
+    }
+
+    fn commit(&self) -> u64 {
+        self.log.running().map_or(0, |engine| engine.commit())
+    }
+
+    pub(super) fn divergence(&self, cx: &Context<'_>) -> Option<Divergence> {
+        self.notes.divergence(cx.config.node)
+    }
+
+    pub(super) fn note(&mut self, cx: &mut Context<'_>, change: Change) {
+        self.notes.change(cx, &self.info, change);
+    }
+
+    /// Tells the peers and the notes what this step has changed.
+    fn share_condition(&mut self, cx: &mut Context<'_>, role: &RoleStatus<'_>) {
+        let applied = self.apply.applied();
+        let commit = self.commit();
+        let applies = matches!(role.kind, Role::Follower | Role::Successor | Role::Leader);
+        let reported = self.reports.commit(cx.facts, self.ballot.holder().map(|holder| NodeId(holder.node)));
+        self.lag.update(cx.now, applied, commit, if applies { commit.max(reported) } else { 0 });
+        let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
+        let works = readiness.meets(Need::Working) && !self.apply.is_replaying();
+        if works && self.notes.get().failures.contains_key(&cx.config.node.0) && role.kind != Role::Successor {
+            self.note(cx, Change::Recovered);
+        }
+        while let Some(found) = self.reports_mut().take_divergence() {
+            self.note(cx, Change::Diverged(found));
+        }
+        // The restore may have ended before this replica learned of the divergence.
+        let snapshot = self.apply.last_restored();
+        if self.notes.get().divergence().is_some_and(|first| first.index <= snapshot.index) {
+            self.note(cx, Change::Restored { snapshot, is_requested: false });
+        }
+        // Under release 0.1.1, the version may have risen without a snapshot.
+        let lacks_old_versions = (2..=self.apply.version()).contains(self.apply.supported_versions().start());
+        if lacks_old_versions && self.led_from > 2 && self.notes.get().snapshot_floor <= 1 && works {
+            self.note(cx, Change::ReplaceSnapshotsBelow(self.led_from));
+        }
+        if role.error.is_none() || !self.notes.are_stored() {
+            self.notes.advance(cx, &self.info);
+        }
+        let standing = Standing {
+            // Peers take a divergence from the notes.
+            unready: readiness.unready.filter(|cause| *cause != Unready::Diverged).map(Into::into),
+            takeover_ms: self.lag.takeover_time().as_millis() as u64,
+            version_max: *self.apply.supported_versions().end(),
+            notes_version: self.notes.version(),
+            wants_progress: role.kind == Role::Leader && cx.facts.takeover_bound.is_some(),
+            is_answering: role.kind == Role::Leader && applied >= self.led_from,
+            bottleneck: self.append_failures.cause().map(|_| Busy::Appends).or(role.bottleneck).map(Into::into),
+        };
+        self.reports.send(cx, &self.info, &self.notes, OwnCondition { standing, error: role.error, commit, applied });
+    }
+
+    /// Takes a peer's report.
+    pub(super) fn peer_report(&mut self, peer: NodeId, report: ReplicaReport) {
+        if report.standing.and_then(|standing| standing.notes_version) > self.notes.version() {
+            self.notes.mark_outdated();
+        }
+        self.reports_mut().received(peer, report);
+    }
+
+    /// The peers' reports, up to date with the last restore.
+    pub(super) fn reports_mut(&mut self) -> &mut PeerReports {
+        self.reports.set_restored(self.apply.last_restored().index);
+        &mut self.reports
+    }
+
+    /// Whether another node holds the ballot, and is not yet known to have committed in its term.
+    pub(super) fn awaits_new_leader(&self, cx: &Context<'_>) -> bool {
+        let ballot = self.ballot.current();
+        let engine = self.log.engine();
+        let committed_term = engine.log().position(engine.commit()).map_or(0, |position| position.term);
+        !ballot.vacant && ballot.node != cx.config.node.0 && committed_term < ballot.term
+    }
+
+    pub(super) fn publish_status(&mut self, cx: &mut Context<'_>, role: RoleStatus<'_>) {
+        if cx.facts.sends_reports {
+            self.share_condition(cx, &role);
+        }
+        let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
+        let obstacle = service::judge(self, cx, role.kind, readiness);
+        let observed = Observed {
+            role: RoleStatus {
+                store_problem: role.store_problem.or(self.store_probe.problem()),
+                snapshot_problem: self.rebuild.corruption().or(role.snapshot_problem),
+                ..role
+            },
+            info: &self.info,
+            ballot: &self.ballot,
+            reports: &self.reports,
+            notes: &self.notes,
+            readiness,
+            awaits_entries: self.lag.awaits_entries(),
+            engine: self.log.running(),
+            obstacle,
+            append_failure: self.append_failures.cause(),
+            wal_bytes: self.wal_bytes(),
+            applied: self.apply.applied(),
+            snapshot: self.snapshots.newest().index,
+        };
+        self.status.publish(cx, &observed);
+    }
+}
