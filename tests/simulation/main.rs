@@ -1,5 +1,5 @@
 //! A deterministic simulator for the protocol core. It runs the real core in a simulated environment, injects faults,
-//! and checks the invariants of `design.md`. A seed determines the whole run.
+//! and checks the invariants. A seed determines the whole run.
 //!
 //! | Folder | Contents |
 //! |---|---|
@@ -12,38 +12,40 @@
 //!
 //! # Where each invariant is checked
 //!
+//! `design.md` states W1, W2 and I1 to I10, and names the pages that state the others.
+//!
 //! A checker panics when its invariant breaks, usually with the invariant's name at the start of the message.
 //!
-//! | | Invariant | File | Checked by |
+//! | Invariant | Topic | File | Checked by |
 //! |---|---|---|---|
-//! | I1 | No acknowledged write is lost | `checkers/history.rs` | `acknowledged`, `leads` |
+//! | I1 | Acknowledged writes | `checkers/history.rs` | `acknowledged`, `leads` |
 //! | | | `checkers/liveness.rs` | `must_converge` |
-//! | I2 | A seal fences lower ballots | `checkers/wal.rs` | `take_request`, `appended` |
-//! | I3 | A WAL is a verified prefix without gaps | `checkers/wal.rs` | `appended`, `closed`, `trimmed` |
-//! | I4 | All nodes apply the same entries | `checkers/history.rs` | `record_applied`, `check_state` |
-//! | I5 | Linearizability; a retry takes effect once | `checkers/history.rs` | `read`, `scan`, `record_applied` |
+//! | I2 | Fencing | `checkers/wal.rs` | `take_request`, `appended` |
+//! | I3 | WAL continuity | `checkers/wal.rs` | `appended`, `closed`, `trimmed` |
+//! | I4 | Agreement | `checkers/history.rs` | `record_applied`, `check_state` |
+//! | I5 | Linearizability and retries | `checkers/history.rs` | `read`, `scan`, `record_applied` |
 //! | | | `checkers/accounts.rs` | `check` |
-//! | I6 | Corrupt data is never served | `checkers/history.rs` | `read`, `check_state` |
+//! | I6 | Corrupt data | `checkers/history.rs` | `read`, `check_state` |
 //! | | | `checkers/store.rs` | `must_repair` |
 //! | | | `faults/rollback.rs` | `answers_in_new_history` |
-//! | I7 | An unknown outcome is reported as unknown | `checkers/history.rs` | `check_refused`, `acknowledged` |
-//! | I8 | Some node serves after the last fault | `checkers/liveness.rs` | `must_serve`, `must_converge` |
-//! | I9 | Group time never decreases or runs ahead | `checkers/group_time.rs` | `advanced` |
-//! | I10 | Published objects are stored and kept | `checkers/store.rs` | `check_publications`, `check_store_request` |
-//! | I11 | No member reports `ok` during a divergence | `suites/operator.rs` | `check` |
-//! | I12 | A ready standby can take over | `checkers/liveness.rs` | `must_fail_over` |
-//! | I13 | A failing node reports itself unhealthy | `suites/schedules/readiness.rs` | `healthy_nodes_serve` |
-//! | I14 | Some node keeps the balancer's clients | `checkers/balancer.rs` | `check_balancer` |
+//! | I7 | Unknown outcomes | `checkers/history.rs` | `check_refused`, `acknowledged` |
+//! | I8 | Liveness | `checkers/liveness.rs` | `must_serve`, `must_converge` |
+//! | I9 | Group time | `checkers/group_time.rs` | `advanced` |
+//! | I10 | Published objects | `checkers/store.rs` | `check_publications`, `check_store_request` |
+//! | I11 | Divergence | `suites/operator.rs` | `check` |
+//! | I12 | Ready standbys | `checkers/liveness.rs` | `must_fail_over` |
+//! | I13 | Health checks | `suites/schedules/readiness.rs` | `healthy_nodes_serve` |
+//! | I14 | Load balancers | `checkers/balancer.rs` | `check_balancer` |
 //! | | | `suites/schedules/readiness.rs` | `some_node_is_ready_while_every_group_commits` |
-//! | I15 | A reported state is not published | `suites/operator.rs` | `check_reports` |
-//! | I16 | No sound state is replaced without a copy | `checkers/corruption.rs` | `replace`, `check_status` |
-//! | I17 | An unreported snapshot counts as sound | `checkers/corruption.rs` | `check_status` |
-//! | I18 | Writes resume while a sound member runs | `suites/operator/latent.rs` | `write_through_sound_member` |
-//! | I19 | A node with the state does not wait for a copy | `checkers/copies.rs` | `check_copies` |
-//! | I20 | A restart repeats no download | `checkers/copies.rs` | `check_download` |
-//! | W1 | Witnesses acknowledge only what ZooKeeper has | `checkers/history.rs` | `acknowledged` |
+//! | I15 | Reported states | `suites/operator.rs` | `check_reports` |
+//! | I16 | Saved copies | `checkers/corruption.rs` | `replace`, `check_status` |
+//! | I17 | Sound snapshots | `checkers/corruption.rs` | `check_status` |
+//! | I18 | Writes after a report | `suites/operator/latent.rs` | `write_through_sound_member` |
+//! | I19 | Failover during a restore | `checkers/copies.rs` | `check_copies` |
+//! | I20 | Resuming a restore | `checkers/copies.rs` | `check_download` |
+//! | W1 | Witnesses' acknowledgements | `checkers/history.rs` | `acknowledged` |
 //! | | | `environment/clients.rs` | `check_applied` |
-//! | W2 | Only the ballot's holder leads, with a full log | `checkers/history.rs` | `leads` |
+//! | W2 | Witnesses' votes | `checkers/history.rs` | `leads` |
 //! | | | `checkers/wal.rs` | `appended` |
 //!
 //! The witnesses are internal to the core, so W1 and W2 are checked by their consequences: nothing is applied or
