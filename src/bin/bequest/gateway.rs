@@ -53,7 +53,7 @@ pub(crate) fn gateway(options: Gateway) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the async runtime")?;
     let outcome = runtime.block_on(run(options));
-    // A name lookup may hang.
+    // Do not wait for blocking tasks, because a name lookup may hang.
     runtime.shutdown_background();
     outcome
 }
@@ -75,7 +75,10 @@ async fn run(options: Gateway) -> Result<()> {
     let own = listener.local_addr().context("cannot listen for clients")?;
     let resolve = |all: Vec<&str>| all.into_iter().map(|it| Address::new(it, own)).collect::<Result<Vec<_>>>();
     let endpoints = resolve(endpoints)?;
-    let addresses = targets.map_or_else(|| Ok(endpoints.clone()), resolve)?;
+    let addresses = match targets {
+        Some(targets) => resolve(targets)?,
+        None => endpoints.clone(),
+    };
 
     let (reports, received) = mpsc::channel(endpoints.len());
     let poller = |endpoint, requests| {
@@ -118,7 +121,8 @@ fn addresses<'a>(flag: &str, list: &'a [String]) -> Result<Vec<&'a str>> {
     Ok(addresses)
 }
 
-/// Clients must not take the descriptors that the status connections need.
+/// Returns the limit on client connections: `wanted`, or less if file descriptors are short. Each connection needs two,
+/// and clients must not take those that the status connections need.
 fn connections_max(wanted: u64) -> usize {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let possible = files.saturating_sub(OWN_FILES) / 2;
@@ -141,7 +145,7 @@ async fn accept(
 ) -> Infallible {
     router.polled_all().await;
     let _ = timeout(STARTUP_WAIT, router.found_leader()).await;
-    let places = Arc::new(Semaphore::new(connections_max));
+    let permits = Arc::new(Semaphore::new(connections_max));
     let mut warned_at = None::<Instant>;
     let mut warn = |message: String| {
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
@@ -152,7 +156,7 @@ async fn accept(
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
-                let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+                let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
                     warn(format!("refusing connections: limit={connections_max}; close some, or raise --connections"));
                     relay::reset(client);
                     continue;
@@ -168,7 +172,7 @@ async fn accept(
                         Some((node, upstream)) => relay::relay(client, node, upstream, open).await,
                         None => relay::reset(client),
                     }
-                    drop(place);
+                    drop(permit);
                 });
             }
             Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}

@@ -12,7 +12,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{watch, Notify};
 use tokio::time::{sleep, timeout};
 
-/// After this, a dial uses the name's previous addresses. The lookup continues, for the next dial.
+/// How long a dial waits for a lookup before it uses the name's previous addresses. The lookup continues, for the next
+/// dial.
 const LOOKUP_WAIT: Duration = Duration::from_millis(20);
 const OWN_ADDRESS: &str = "it is this gateway's own address; name the nodes instead";
 
@@ -23,17 +24,19 @@ type Resolved = Result<Vec<SocketAddr>, String>;
 #[derive(Clone)]
 pub(super) struct Address {
     text: Arc<str>,
-    /// Requests a lookup. An IP address needs none.
+    /// Notifying this requests a lookup. `None` for an IP address, which needs no lookup.
     wanted: Option<Arc<Notify>>,
     resolved: watch::Receiver<Resolved>,
 }
 
 impl Address {
-    /// `own` is where the gateway listens. A connection to it would be relayed without end.
+    /// Refuses an address that reaches `own`, where the gateway listens: a connection to it would be relayed without
+    /// end.
     pub(super) fn new(text: &str, own: SocketAddr) -> Result<Self> {
         if let Ok(address) = text.parse() {
             ensure!(!reaches(address, own), "cannot use {text}: {OWN_ADDRESS}");
-            return Ok(Self { text: text.into(), wanted: None, resolved: watch::channel(Ok(vec![address])).1 });
+            let (_, resolved) = watch::channel(Ok(vec![address]));
+            return Ok(Self { text: text.into(), wanted: None, resolved });
         }
         let (results, resolved) = watch::channel(Err("the lookup has not ended".to_owned()));
         let wanted = Arc::new(Notify::new());
@@ -43,11 +46,13 @@ impl Address {
 
     /// The host, without the brackets of an IPv6 address.
     pub(super) fn host(&self) -> &str {
-        split(&self.text).0
+        let (host, _) = split(&self.text);
+        host
     }
 
     pub(super) fn port(&self) -> u16 {
-        split(&self.text).1.parse().unwrap_or_default()
+        let (_, port) = split(&self.text);
+        port.parse().unwrap_or_default()
     }
 
     /// The addresses of the last lookup that succeeded.
@@ -57,7 +62,9 @@ impl Address {
 
     /// Begins a lookup, and does not wait for it.
     pub(super) fn refresh(&self) {
-        self.wanted.iter().for_each(|wanted| wanted.notify_one());
+        if let Some(wanted) = &self.wanted {
+            wanted.notify_one();
+        }
     }
 
     /// Resolves the name and connects, beginning with the address after `last`. The caller sets the time limit.
@@ -115,8 +122,11 @@ fn look_up(name: &str) -> io::Result<Vec<SocketAddr>> {
     name.to_socket_addrs().map(Vec::from_iter)
 }
 
-/// An outage of the name server must not become one of the group, and some resolvers report it as a missing name. Any
-/// error therefore keeps the addresses. The polls show whether they still belong to the group.
+/// Stores the result of a lookup in `known`.
+///
+/// A failed lookup keeps the previous addresses, whatever its error: an outage of the name server must not become one
+/// of the group, and some resolvers report such an outage as a missing name. The polls show whether the addresses still
+/// belong to the group.
 fn update(known: &mut Resolved, found: io::Result<Vec<SocketAddr>>, own: SocketAddr) {
     *known = match found {
         Ok(all) if all.iter().any(|address| reaches(*address, own)) => Err(OWN_ADDRESS.to_owned()),
@@ -129,10 +139,12 @@ fn update(known: &mut Resolved, found: io::Result<Vec<SocketAddr>>, own: SocketA
 fn reaches(address: SocketAddr, own: SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
     let listening = own.ip().to_canonical();
-    let covers = || listening.is_unspecified() && (listening.is_ipv6() || ip.is_ipv4());
+    let listens_everywhere = listening.is_unspecified() && (listening.is_ipv6() || ip.is_ipv4());
+    // Only an address of this host can be bound.
+    let is_local = || UdpSocket::bind((ip, 0)).is_ok();
     // A connection to the wildcard address goes to the loopback interface.
     let is_same = ip == listening || (ip.is_unspecified() && listening.is_loopback());
-    address.port() == own.port() && (is_same || (covers() && UdpSocket::bind((ip, 0)).is_ok()))
+    address.port() == own.port() && (is_same || (listens_everywhere && is_local()))
 }
 
 #[cfg(test)]

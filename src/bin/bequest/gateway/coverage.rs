@@ -10,7 +10,7 @@ pub(super) struct Coverage {
     reached: Vec<Option<u64>>,
     /// The last status that listed the members.
     latest: Option<Status>,
-    /// The members that have been returned, and not reached since.
+    /// The members that [`Self::record`] has returned as unreached, and that no endpoint has reached since.
     reported: BTreeSet<u64>,
     /// The running members that no endpoint had reached at each endpoint's previous poll.
     missed: Vec<BTreeSet<u64>>,
@@ -41,7 +41,9 @@ impl Coverage {
             unreached.retain(|id| running.contains(id) && unused.iter().all(|at| self.missed[*at].contains(id)));
             self.missed[at] = running;
         }
-        unreached.into_iter().filter(|id| self.reported.insert(*id)).collect()
+        let newly_unreached = Vec::from_iter(unreached.difference(&self.reported).copied());
+        self.reported.extend(&newly_unreached);
+        newly_unreached
     }
 }
 

@@ -1,7 +1,7 @@
 //! Decides where new connections go, and whose connections are closed. It uses no clock and no I/O.
 //!
 //! A timer cannot tell a slow path from a dead node, but another node can. Closing therefore needs both a sign from the
-//! node itself and the word of another one:
+//! node itself and a confirmation from another one:
 //!
 //! | The node | Another node |
 //! |---|---|
@@ -17,16 +17,20 @@ use std::fmt;
 
 use super::report::{Check, Report, Status};
 
-/// About 0.1 s, which passes during the failover itself.
+/// The missed answers after which a node is briefly silent: about 0.1 s, which passes during the failover itself.
 const BRIEF_SILENCE: u32 = 4;
-/// About 5 s, which outlasts several retransmissions and two new connections.
+/// The missed answers after which silence alone closes a node's connections: about 5 s, which outlasts several
+/// retransmissions and two new connections.
 const LONG_SILENCE: u32 = 160;
-/// A replaced leader that works follows the new one before its second answer.
+/// How often a replaced leader must say that it does not serve before its connections are closed. A replaced leader
+/// that works follows the new one before its second answer.
 const UNSERVED_ANSWERS: u32 = 2;
 
 /// What the polls have shown. Nodes are numbered by their position in `--endpoints`.
 #[derive(Clone, Debug)]
-pub(super) struct Observations(Vec<Node>);
+pub(super) struct Observations {
+    nodes: Vec<Node>,
+}
 
 #[derive(Clone, Debug, Default)]
 struct Node {
@@ -75,19 +79,19 @@ pub(super) enum Reason {
 
 impl Observations {
     pub(super) fn new(nodes: usize) -> Self {
-        Self(vec![Node { missed: vec![0; nodes], ..Node::default() }; nodes])
+        Self { nodes: vec![Node { missed: vec![0; nodes], ..Node::default() }; nodes] }
     }
 
-    /// Records a poll of node `at`. `None` is one that failed.
+    /// Records a poll of node `at`. `report` is `None` if the poll failed.
     pub(super) fn record(&mut self, at: usize, report: Option<Report>) {
-        self.0[at].is_reachable = report.is_some();
+        self.nodes[at].is_reachable = report.is_some();
         let Some(report) = report else { return };
-        for node in &mut self.0 {
+        for node in &mut self.nodes {
             node.missed[at] = node.missed[at].saturating_add(1);
         }
         let is_replaced =
-            self.others(at).filter_map(Node::leadership).any(|it| it.took_over && self.0[at].led_before(it));
-        let node = &mut self.0[at];
+            self.others(at).filter_map(Node::leadership).any(|it| it.took_over && self.nodes[at].led_before(it));
+        let node = &mut self.nodes[at];
         node.missed.fill(0);
         match &report.status {
             Some(status) if status.leads => node.led = Some(status.term),
@@ -95,50 +99,55 @@ impl Observations {
             _ => {}
         }
         node.report = Some(report);
-        node.unserved_answers =
-            if is_replaced && node.is_unserved() { node.unserved_answers.saturating_add(1) } else { 0 };
-        for at in 0..self.0.len() {
+        if is_replaced && node.is_unserved() {
+            node.unserved_answers = node.unserved_answers.saturating_add(1);
+        } else {
+            node.unserved_answers = 0;
+        }
+        for at in 0..self.nodes.len() {
             let is_outage = self.others(at).filter_map(Node::status).any(|status| status.lacks_zookeeper);
-            let node = &mut self.0[at];
+            let node = &mut self.nodes[at];
             node.shares_outage = node.is_unserved() && (node.shares_outage || is_outage);
         }
     }
 
     /// Records that node `at` has sent bytes to a client. An overloaded node may do that while its polls time out.
     pub(super) fn record_traffic(&mut self, at: usize) {
-        for missed in &mut self.0[at].missed {
+        for missed in &mut self.nodes[at].missed {
             *missed = BRIEF_SILENCE.min(*missed);
         }
     }
 
     fn others(&self, at: usize) -> impl Iterator<Item = &Node> {
-        self.0.iter().enumerate().filter(move |(other, _)| *other != at).map(|(_, node)| node)
+        self.nodes.iter().enumerate().filter(move |(other, _)| *other != at).map(|(_, node)| node)
     }
 }
 
 pub(super) fn decide(seen: &Observations) -> Decision {
     let mut routes = Vec::new();
     let mut closed = Vec::new();
-    for (at, node) in seen.0.iter().enumerate() {
+    for (at, node) in seen.nodes.iter().enumerate() {
         match seen.others(at).find_map(|other| reason_to_close(node, other)) {
             Some(reason) => closed.push((at, reason)),
             None => routes.push((at, node.standing())),
         }
     }
-    // A deposed leader may not know it yet.
-    routes.sort_by_key(|&(at, standing)| (standing, Reverse(seen.0[at].status().map(|it| (it.term, it.leads)))));
+    // Within one standing, prefer the higher term, because a deposed leader may still believe that it leads.
+    routes.sort_by_key(|&(at, standing)| (standing, Reverse(seen.nodes[at].status().map(|it| (it.term, it.leads)))));
     Decision { routes, closed }
 }
 
+/// Returns why the connections of `node` must be closed, given what `other` reports. `None` means that `other` gives no
+/// reason to close them.
 fn reason_to_close(node: &Node, other: &Node) -> Option<Reason> {
-    if !other.is_heard() || other.check() != Some(Check::Passes) {
+    if !other.has_answered_recently() || other.check() != Some(Check::Passes) {
         return None;
     }
     if node.silence() >= LONG_SILENCE {
         return Some(Reason::LongSilence);
     }
     match node.check()? {
-        // It completes its requests, and then closes its connections itself.
+        // A node that shuts down completes its requests, and then closes its connections itself.
         Check::ShuttingDown => return None,
         Check::Fails if !other.is_unserved() => return Some(Reason::FailsCheck),
         Check::Fails | Check::Passes => {}
@@ -156,8 +165,10 @@ fn reason_to_close(node: &Node, other: &Node) -> Option<Reason> {
         Some(Reason::SilentAndLost)
     } else if node.is_unserved() && is_replaced && stays_unserved {
         Some(Reason::UnservedAndReplaced)
+    } else if node.is_unserved() && is_lost {
+        Some(Reason::UnservedAndLost)
     } else {
-        (node.is_unserved() && is_lost).then_some(Reason::UnservedAndLost)
+        None
     }
 }
 
@@ -183,18 +194,23 @@ impl Node {
         self.status().is_some_and(|status| !status.serves)
     }
 
+    /// The most answers that any other node has given since this node's last one.
     fn silence(&self) -> u32 {
         self.missed.iter().copied().max().unwrap_or(0)
     }
 
     /// Whether its last answer is recent enough to count against another node.
-    fn is_heard(&self) -> bool {
+    fn has_answered_recently(&self) -> bool {
         self.is_reachable && self.silence() < BRIEF_SILENCE
     }
 
-    /// A brief silence changes nothing, or packet loss would leave connections on a follower.
+    /// Ranks the node for new connections. A brief silence does not lower its rank, because packet loss would then send
+    /// connections to a follower, where they would stay.
     fn standing(&self) -> Standing {
-        match self.check().filter(|_| self.is_reachable) {
+        if !self.is_reachable {
+            return Standing::Unreachable;
+        }
+        match self.check() {
             None => Standing::Unreachable,
             Some(Check::Fails) => Standing::Fails,
             Some(Check::ShuttingDown) => Standing::ShuttingDown,

@@ -14,18 +14,19 @@ use tokio::time::{sleep, timeout, Instant};
 
 use super::poll::Poller;
 
-/// During a restart, new connections wait for this long at most.
+/// The longest time that a drain takes. During a restart, new connections wait until it has ended.
 const TIME_MAX: Duration = Duration::from_secs(2);
 /// How long the request to the nodes waits for the connections that are being dialled.
 const DIAL_WAIT: Duration = Duration::from_millis(100);
-/// The last responses can arrive after the node's answer, which has its own connection.
+/// How long the drain waits after a node's answer. That answer has its own connection, so the last responses to clients
+/// can arrive after it.
 const RESPONSE_TIME: Duration = Duration::from_millis(50);
 /// Time for the connections to be reset after [`TIME_MAX`].
 const RESET_TIME: Duration = Duration::from_millis(100);
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct Drain {
-    /// By node. Each connection holds a receiver.
+    /// The stage of each node's connections. Each connection holds a receiver.
     stages: watch::Sender<Vec<Stage>>,
     /// Each connection holds a read lock until it has reached a node.
     dials: RwLock<()>,
@@ -39,8 +40,10 @@ enum Stage {
     OutOfTime,
 }
 
-/// The drain waits until this is dropped.
-pub(super) struct Open(watch::Receiver<Vec<Stage>>);
+/// A guard that each open connection holds. The drain waits until all guards are dropped.
+pub(super) struct Open {
+    stages: watch::Receiver<Vec<Stage>>,
+}
 
 /// The last traffic of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +61,7 @@ impl Drain {
     }
 
     pub(super) fn open(&self) -> Open {
-        Open(self.stages.subscribe())
+        Open { stages: self.stages.subscribe() }
     }
 
     pub(super) async fn dialling(&self) -> RwLockReadGuard<'_, ()> {
@@ -88,10 +91,11 @@ impl Drain {
 }
 
 impl Open {
-    /// Waits until the drain must close a connection to `node`. Returns false if that has run out of time.
+    /// Waits until the drain must close this connection to `node`. Returns true if the connection is idle, and false if
+    /// the drain has run out of time.
     pub(super) async fn closing(&mut self, node: usize, traffic: impl Fn() -> Traffic) -> bool {
-        drop(self.0.wait_for(|stages| stages[node] != Stage::Serving).await);
-        while self.0.borrow()[node] == Stage::Answered {
+        drop(self.stages.wait_for(|stages| stages[node] != Stage::Serving).await);
+        while self.stages.borrow()[node] == Stage::Answered {
             if !traffic().is_busy() {
                 return true;
             }

@@ -73,15 +73,16 @@ struct Group {
 struct Endpoint {
     /// The number of its last poll, or 0.
     polled_at: u64,
-    /// `None` if that poll failed.
+    /// Its answer to the last poll, or `None` if that poll failed.
     answer: Option<Answer>,
-    /// Its last answer while it ran a group. An endpoint that falls silent keeps its vote.
+    /// Its last answer while it ran a group. That answer is its vote on which group to serve, and still counts if the
+    /// endpoint falls silent.
     vote: Option<Answer>,
     /// The leader under which it last served.
     leader: Option<String>,
     /// How it was last admitted, if it ever was.
     trust: Option<Trust>,
-    past: Past,
+    history: History,
     verdict: Verdict,
 }
 
@@ -90,13 +91,13 @@ struct Endpoint {
 enum Trust {
     /// It has named the group's UUID, or has served under the same leader as an admitted node.
     Confirmed { connection: u64 },
-    /// Nothing spoke against it.
+    /// No admitted node has confirmed it, and nothing has contradicted it.
     Presumed { connection: u64 },
 }
 
-/// Anything but `Blank` means that the endpoint is admitted only on evidence.
+/// What an endpoint has shown in earlier polls. With anything but `Blank`, it is admitted only on evidence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Past {
+enum History {
     #[default]
     Blank,
     NamedTheUuid,
@@ -121,7 +122,7 @@ impl Identities {
         self.endpoints.iter().all(|endpoint| endpoint.polled_at > 0)
     }
 
-    /// Records a poll of endpoint `at`, and judges that endpoint. `None` is a poll that failed.
+    /// Records a poll of endpoint `at`, and judges that endpoint. `answer` is `None` if the poll failed.
     pub(super) fn record(&mut self, at: usize, answer: Option<Answer>) {
         self.polls += 1;
         let endpoint = &mut self.endpoints[at];
@@ -144,6 +145,7 @@ impl Identities {
         };
     }
 
+    /// Whether two endpoints disagree about the group: by their UUIDs if both have named one, or else by their leaders.
     fn is_disputed(&self) -> bool {
         let disagree = |one: &Endpoint, other: &Endpoint| match (one.voted_uuid(), other.voted_uuid()) {
             (Some(one), Some(other)) => one != other,
@@ -166,7 +168,7 @@ impl Identities {
         if votes.iter().any(|vote| vote.claim != votes[0].claim) {
             return;
         }
-        // One node's word is no agreement, even if it answers at every endpoint.
+        // Agreement needs several nodes. A single node does not count, even if it answers at every endpoint.
         let id = |vote: &Answer| vote.status.as_ref().map(|status| status.id);
         let are_several = votes.iter().skip(1).any(|vote| id(vote).is_none() || id(vote) != id(votes[0]));
         // A restore raises the epoch.
@@ -175,9 +177,12 @@ impl Identities {
             Some(new) if self.uuid() != Some(&new.uuid) && (are_several || is_restored(&new)) => self.group = Some(new),
             None if are_several => {
                 let are_hidden = votes[0].claim == Claim::Hidden;
-                if are_hidden || self.endpoints.iter().all(|endpoint| endpoint.past == Past::NamedTheUuid) {
-                    let changed = self.endpoints.iter_mut().filter(|endpoint| endpoint.past == Past::NamedTheUuid);
-                    changed.for_each(|endpoint| endpoint.past = Past::Blank);
+                if are_hidden || self.endpoints.iter().all(|endpoint| endpoint.history == History::NamedTheUuid) {
+                    for endpoint in &mut self.endpoints {
+                        if endpoint.history == History::NamedTheUuid {
+                            endpoint.history = History::Blank;
+                        }
+                    }
                 }
             }
             _ => {}
@@ -185,7 +190,7 @@ impl Identities {
     }
 
     fn judge(&mut self, at: usize, previous_poll: u64) -> Verdict {
-        let is_blank = self.endpoints[at].past == Past::Blank;
+        let is_blank = self.endpoints[at].history == History::Blank;
         let Some(answer) = self.endpoints[at].answer.clone() else {
             return if is_blank && self.group.is_none() { Verdict::Unchecked } else { Verdict::Unknown };
         };
@@ -197,34 +202,36 @@ impl Identities {
             (Claim::Pending, _) => Verdict::Unknown,
             (Claim::Uuid(found), Some(group)) if *found == group.uuid => {
                 group.epoch = group.epoch.max(epoch(&answer));
-                self.endpoints[at].past = Past::NamedTheUuid;
+                self.endpoints[at].history = History::NamedTheUuid;
                 self.endpoints[at].trust = Some(confirmed);
                 Verdict::Own
             }
             (Claim::Uuid(found), Some(group)) if !is_confirmed => {
-                self.endpoints[at].past = Past::Foreign;
+                self.endpoints[at].history = History::Foreign;
                 Verdict::Refused(Refusal::OtherUuid { served: group.uuid.clone(), found: found.clone() })
             }
             (Claim::Hidden, _) if may_be_hidden => Verdict::Own,
             (Claim::Hidden, _) => Verdict::Refused(Refusal::Unreadable),
-            // Two members name different leaders during a transfer, and while a deposed leader is cut off.
+            // An earlier confirmation on this connection still counts, because two members name different leaders
+            // during a transfer, and while a deposed leader is cut off.
             _ if is_confirmed || was_confirmed => self.trust(at, &answer, confirmed),
             _ => self.judge_unconfirmed(at, &answer, previous_poll),
         }
     }
 
-    /// Whether an admitted node serves under the same leader. Of two UUIDs, the leader says nothing.
+    /// Whether an admitted node serves under the same leader as endpoint `at`. If both have named a UUID, only the
+    /// UUIDs count, so a common leader confirms nothing.
     fn is_confirmed(&self, at: usize) -> bool {
         let endpoint = &self.endpoints[at];
-        let is_comparable = |witness: &&Endpoint| witness.voted_uuid().is_none() || endpoint.voted_uuid().is_none();
-        let mut leaders = self.witnesses(at).filter(is_comparable).filter_map(Endpoint::serving_leader);
+        let is_comparable = |peer: &&Endpoint| peer.voted_uuid().is_none() || endpoint.voted_uuid().is_none();
+        let mut leaders = self.admitted_peers(at).filter(is_comparable).filter_map(Endpoint::serving_leader);
         leaders.any(|leader| endpoint.serving_leader() == Some(leader))
     }
 
-    /// Whether an unreadable status is explained by the gateway's settings rather than by a stranger.
+    /// Whether an unreadable status is explained by the gateway's settings rather than by a foreign node.
     fn may_all_be_hidden(&self, at: usize) -> bool {
         if self.group.is_none() {
-            return self.witnesses(at).all(|witness| witness.serving_leader().is_none());
+            return self.admitted_peers(at).all(|peer| peer.serving_leader().is_none());
         }
         self.endpoints.iter().all(Endpoint::voted_hidden)
     }
@@ -233,23 +240,24 @@ impl Identities {
         let endpoint = &self.endpoints[at];
         let presumed = Trust::Presumed { connection: answer.connection };
         let is_trusted = endpoint.trust == Some(presumed);
-        let contradicts = |witness: &Endpoint| {
-            // A witness that has not answered since may be a leader that has been replaced.
-            let is_recent = witness.polled_at > previous_poll;
-            let outweighs_trust = witness.voted_uuid().is_some();
-            let both_serve = witness.serving_leader().is_some() && endpoint.serving_leader().is_some();
+        let contradicts = |peer: &Endpoint| {
+            // A peer that has not been polled since this endpoint's previous poll may be a leader that has been
+            // replaced.
+            let is_recent = peer.polled_at > previous_poll;
+            let outweighs_trust = peer.voted_uuid().is_some();
+            let both_serve = peer.serving_leader().is_some() && endpoint.serving_leader().is_some();
             is_recent && both_serve && (!is_trusted || outweighs_trust)
         };
-        if endpoint.past == Past::Foreign || self.witnesses(at).any(contradicts) {
-            self.endpoints[at].past = Past::Foreign;
+        if endpoint.history == History::Foreign || self.admitted_peers(at).any(contradicts) {
+            self.endpoints[at].history = History::Foreign;
             return Verdict::Refused(Refusal::OtherLeader);
         }
         if is_trusted {
             return Verdict::Own;
         }
-        let has_alternative = self.witnesses(at).any(|it| it.serving_leader().is_some() || it.voted_hidden());
+        let has_alternative = self.admitted_peers(at).any(|it| it.serving_leader().is_some() || it.voted_hidden());
         let is_newcomer = self.group.is_some() && endpoint.trust.is_none();
-        let needs_evidence = has_alternative || is_newcomer || endpoint.past == Past::NamedTheUuid;
+        let needs_evidence = has_alternative || is_newcomer || endpoint.history == History::NamedTheUuid;
         // A node that does not serve yet is judged again when it does.
         match (endpoint.serving_leader().is_some(), needs_evidence) {
             (true, true) => Verdict::Refused(Refusal::Unconfirmed),
@@ -262,16 +270,16 @@ impl Identities {
     fn trust(&mut self, at: usize, answer: &Answer, trust: Trust) -> Verdict {
         let endpoint = &mut self.endpoints[at];
         endpoint.trust = Some(trust);
-        endpoint.past = Past::Blank;
+        endpoint.history = History::Blank;
         if let Some(group) = Group::of(answer) {
-            endpoint.past = Past::NamedTheUuid;
+            endpoint.history = History::NamedTheUuid;
             self.group = Some(group);
         }
         Verdict::Own
     }
 
     /// The other endpoints that answer and are admitted.
-    fn witnesses(&self, at: usize) -> impl Iterator<Item = &Endpoint> {
+    fn admitted_peers(&self, at: usize) -> impl Iterator<Item = &Endpoint> {
         let others = self.endpoints.iter().enumerate().filter(move |(other, _)| *other != at);
         others.map(|(_, endpoint)| endpoint).filter(|endpoint| endpoint.verdict == Verdict::Own)
     }

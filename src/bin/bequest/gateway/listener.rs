@@ -19,7 +19,7 @@ pub(super) fn inherit() -> Option<std::net::TcpListener> {
     Some(inherited)
 }
 
-/// Uses `inherited` only if it still has the address that `listen` names.
+/// Opens the port for clients. Reuses `inherited` only if it still has the address that `listen` names.
 pub(super) async fn open(listen: &str, inherited: Option<std::net::TcpListener>) -> Result<TcpListener> {
     let unresolved = || format!("cannot resolve --listen {listen}; use a name or address of this host");
     let addresses = tokio::net::lookup_host(listen).await.with_context(unresolved)?;

@@ -26,15 +26,17 @@ use super::address::Address;
 use super::identity::Answer;
 use super::report::{is_shutting_down, Check, Claim, Report, Status};
 
-/// Half of this is added to a failover, on average.
+/// The time between two polls of a node. On average, half of it is added to the clients' downtime in a failover.
 pub(super) const INTERVAL: Duration = Duration::from_millis(30);
-/// After a poll that failed. Each dial also costs the name server a lookup.
+/// The time until the next poll after one that failed. Each dial also costs the name server a lookup.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// For the check of a node that serves. A node that shuts down gives 250 ms of notice.
+/// The time between two health checks of a node that serves. A node that shuts down gives 250 ms of notice.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// For a dial, and for a request. A new connection then escapes TCP's back-off, and finds a changed address.
+/// The timeout of a dial, and of a request. After it, the poller opens a new connection, which escapes TCP's back-off
+/// and finds a changed address.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
-/// A refused `/status` costs the node a connection, and counts as a security event.
+/// The time before an unusable `/status` is requested again. Each refused request costs the node a connection, and
+/// counts as a security event.
 const STATUS_RETRY: Duration = Duration::from_secs(2);
 /// How often the name of a refused endpoint is searched for another address.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +46,7 @@ const BODY_BYTES_MAX: usize = 256 << 10;
 pub(super) struct Poll {
     /// The last ticket that was issued before it began.
     pub(super) ticket: u64,
-    /// Whether it was due, and not only made for a client.
+    /// Whether the poll was due or has failed. An extra poll that succeeded for a new client is not regular.
     pub(super) is_regular: bool,
     /// The address that answered.
     pub(super) source: Option<SocketAddr>,
@@ -102,7 +104,7 @@ struct Connection {
 }
 
 impl Requests {
-    /// Asks for a poll at once. Returns a ticket that only the polls which begin from now on reach.
+    /// Asks for a poll at once. Returns a ticket: only a poll that begins from now on has that ticket or a higher one.
     pub(super) fn ask_for_poll(&self) -> u64 {
         self.tickets.send_modify(|ticket| *ticket += 1);
         *self.tickets.borrow()
@@ -155,10 +157,13 @@ impl Poller {
             }
             let address = &self.port.address;
             let cause = polled.as_ref().err().map(|error| format!("{error:#}"));
-            match &cause {
-                _ if cause == failure => {}
-                Some(cause) => tracing::warn!(node = %address, cause, "cannot poll a node, so cannot fail over to it"),
-                None => tracing::info!(node = %address, "a node answers again"),
+            if cause != failure {
+                match &cause {
+                    Some(cause) => {
+                        tracing::warn!(node = %address, cause, "cannot poll a node, so cannot fail over to it");
+                    }
+                    None => tracing::info!(node = %address, "a node answers again"),
+                }
             }
             failure = cause;
             let is_regular = failure.is_some() || Instant::now() >= due;
@@ -180,7 +185,10 @@ impl Poller {
         }
     }
 
-    /// A stranger keeps the status connection open, so the node would not be found at its name's other or new address.
+    /// Closes the status connection of a refused endpoint if its name has another address, and tries that one first.
+    ///
+    /// A foreign node keeps the connection open, so the poller would otherwise never find the group's node at the other
+    /// or new address.
     fn leave_refused_address(&mut self) {
         if !self.requests.is_refused.load(Ordering::Relaxed) || self.searched_at.elapsed() < SEARCH_INTERVAL {
             return;
@@ -196,7 +204,8 @@ impl Poller {
         }
     }
 
-    /// Attributes a claim to the last connection.
+    /// Attributes a claim to the last connection, and returns it with that connection's address. Returns `None` if no
+    /// connection has been opened yet.
     fn heard(&self, claim: Claim, status: Option<Status>) -> Option<(SocketAddr, Answer)> {
         let origin = self.port.origin?;
         let connection = match (&claim, self.refused_on) {
@@ -224,9 +233,9 @@ impl Poller {
                 self.refused_on = self.port.origin.map(|origin| origin.number);
             }
         }
-        self.passed_at =
-            passed_at.filter(|at| status.as_ref().is_some_and(|it| it.serves) && at.elapsed() < CHECK_INTERVAL);
-        if self.passed_at.is_some() {
+        let serves = status.as_ref().is_some_and(|status| status.serves);
+        if serves && passed_at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL) {
+            self.passed_at = passed_at;
             return Ok(Report { check: Check::Passes, status });
         }
         // The check comes second, so a status that a shutdown has changed is never taken for a failure.
@@ -240,21 +249,25 @@ impl Poller {
         Ok(Report { check, status })
     }
 
-    /// Logs why a status is unusable, once for each cause.
+    /// Returns the parsed status, if there is one. If it is unusable, records why in `refusal`, and logs each cause
+    /// once.
     fn usable(&mut self, parsed: Result<Option<Status>, String>) -> Option<Status> {
         let known = self.refusal.take().map(|(_, cause)| cause);
-        parsed.unwrap_or_else(|cause| {
-            if known.as_ref() != Some(&cause) {
-                let node = &self.port.address;
-                tracing::warn!(%node, cause, "cannot read /status, so the node's group and role are unknown");
-            }
-            self.refusal = Some((Instant::now(), cause));
-            None
-        })
+        let cause = match parsed {
+            Ok(status) => return status,
+            Err(cause) => cause,
+        };
+        if known.as_ref() != Some(&cause) {
+            let node = &self.port.address;
+            tracing::warn!(%node, cause, "cannot read /status, so the node's group and role are unknown");
+        }
+        self.refusal = Some((Instant::now(), cause));
+        None
     }
 }
 
-/// rustls reports its own errors and the node's alerts with this kind, and a broken connection with others.
+/// Returns whether TLS itself has failed. rustls reports its own errors and the node's alerts as `InvalidData`, and a
+/// broken connection with other kinds.
 fn is_tls_failure(error: &anyhow::Error) -> bool {
     error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|it| it.kind() == ErrorKind::InvalidData)
 }
@@ -264,7 +277,8 @@ impl Port {
     async fn get(&mut self, path: &str) -> Result<(u16, Bytes)> {
         let no_response = || format!("no response within {TIMEOUT:?}");
         if let Some(connection) = self.connection.take() {
-            // The node may have closed it in between, which says nothing about the node.
+            // If the exchange fails, retry on a new connection. The node may have closed the idle one, which says
+            // nothing about its health.
             if let Ok(response) =
                 timeout(TIMEOUT, self.exchange(connection, path)).await.ok().with_context(no_response)?
             {

@@ -14,9 +14,9 @@ use tokio::time::{sleep, Instant};
 
 use super::drain::{Open, Traffic};
 
-/// For each direction. A side that does not read therefore stops the other's writes.
+/// The size of each direction's buffer. It is fixed, so a side that does not read stops the other's writes.
 const BUFFER_BYTES: usize = 16 << 10;
-/// Frees the place of an idle connection whose other end has vanished.
+/// Closes an idle connection whose other end has vanished, so that it no longer counts towards `--connections`.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(60));
 /// After a node has announced its shutdown, its kernel may still deliver a response when the process has long gone.
 /// Such a connection is reset only once it has also waited this long for a byte.
@@ -68,11 +68,11 @@ impl Phases {
 
 /// Runs until both sides have closed, one fails, the gateway closes the node's connections, or the gateway stops.
 ///
-/// `position` is the node's in `--endpoints`.
+/// `position` is the node's position in `--endpoints`.
 pub(super) async fn relay(mut client: TcpStream, position: usize, upstream: Upstream, mut open: Open) {
     let Upstream { mut node, closing, has_sent } = upstream;
     for stream in [&client, &node] {
-        // These fail only on a broken connection, which the first read reports.
+        // Setting these options fails only on a broken connection, which the first read reports.
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
     }
@@ -118,7 +118,8 @@ pub(super) fn reset(stream: TcpStream) {
     let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
 }
 
-/// Returns whether both directions ended in order. The callbacks learn of each phase.
+/// Copies in both directions, and reports each new phase to the callbacks. Returns false if the connections must be
+/// reset, because a direction did not end in an orderly way.
 async fn copy_both(
     client: &mut TcpStream,
     node: &mut TcpStream,

@@ -60,7 +60,7 @@ pub(super) struct Status {
     pub(super) lost: Vec<u64>,
 }
 
-/// A closing port gives this response on every route.
+/// Returns whether `body` says that the node shuts down. A closing port gives this response on every route.
 pub(super) fn is_shutting_down(body: &[u8]) -> bool {
     body.trim_ascii() == b"shutting_down"
 }

@@ -81,7 +81,7 @@ impl Router {
         let target = &self.targets[node];
         let verdict = known.identities.verdict(node);
         match (&verdict_before, verdict) {
-            _ if *verdict == verdict_before => {}
+            (before, now) if before == now => {}
             (_, Verdict::Refused(cause)) => {
                 let group_uuid = poll.answer.as_ref().and_then(|answer| answer.claim.uuid());
                 tracing::warn!(node = %target.endpoint(), group_uuid, %cause, "refusing an endpoint");
@@ -111,7 +111,8 @@ impl Router {
         decision.routes.retain(|(node, _)| !matches!(known.identities.verdict(*node), Verdict::Refused(_)));
         if let Some(&(best, standing)) = decision.routes.first() {
             let is_usable = standing != Standing::Unreachable && known.identities.verdict(best).admits();
-            if is_usable && known.announced.replace(best) != Some(best) {
+            if is_usable && known.announced != Some(best) {
+                known.announced = Some(best);
                 tracing::info!(to = %self.targets[best], reason = %standing, "sending new connections");
             }
         }
@@ -130,15 +131,18 @@ impl Router {
         self.found_other_leader(&[]).await;
     }
 
-    /// Connects to the best node that accepts, and says which. No byte has been sent yet, so trying another is safe.
+    /// Connects to the best node that accepts, and returns its position with the connection. Returns `None` if no node
+    /// accepts. No byte of the client has been sent yet, so trying several nodes is safe.
     pub(super) async fn connect(&self) -> Option<(usize, Upstream)> {
         let mut tried = Vec::new();
         let has_connected = Vec::from_iter(self.targets.iter().map(|_| AtomicBool::new(false)));
         let mut dials = FuturesUnordered::new();
         loop {
             let next = self.routes.borrow().iter().flatten().map(|(node, _)| *node).find(|node| !tried.contains(node));
-            tried.extend(next);
-            dials.extend(next.map(|node| self.dial(node, &has_connected[node])));
+            if let Some(node) = next {
+                tried.push(node);
+                dials.push(self.dial(node, &has_connected[node]));
+            }
             let head_start = async {
                 sleep(HEAD_START).await;
                 if has_connected.iter().any(|flag| flag.load(Ordering::Relaxed)) {
@@ -146,8 +150,12 @@ impl Router {
                 }
             };
             tokio::select! {
-                ended = dials.next() => if let Some(connected) = ended? {
-                    return Some(connected);
+                ended = dials.next() => match ended {
+                    Some(Some(connected)) => return Some(connected),
+                    // One dial has failed, so try the next node.
+                    Some(None) => {}
+                    // Every dial has failed, and no node is left to try.
+                    None => return None,
                 },
                 () = head_start => {}
                 () = self.found_other_leader(&tried) => {}
@@ -155,7 +163,7 @@ impl Router {
         }
     }
 
-    /// Sets `has_connected` for as long as the connection waits for its poll.
+    /// Dials one node. Sets `has_connected` for as long as the connection waits for its poll.
     async fn dial(&self, node: usize, has_connected: &AtomicBool) -> Option<(usize, Upstream)> {
         let dialled = self.targets[node].dial(|| has_connected.store(true, Ordering::Relaxed)).await;
         has_connected.store(false, Ordering::Relaxed);
@@ -184,7 +192,10 @@ fn check_coverage(coverage: &mut Coverage, node: usize, poll: &Poll, verdict: &V
     }
 }
 
-/// Only the group's own nodes may testify against each other. A node that starts or shuts down has no status to check.
+/// Returns the part of a report that may influence the decision, or `None` to treat the poll as failed.
+///
+/// Only the group's own nodes may cause another node's connections to be closed. A node that starts or shuts down has
+/// no status that shows its group, so its report counts only if it does not pass the check.
 fn own_report(report: Option<Report>, verdict: &Verdict) -> Option<Report> {
     match verdict {
         Verdict::Own => report,

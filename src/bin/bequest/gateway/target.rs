@@ -64,7 +64,8 @@ impl Target {
     pub(super) fn publish(&self, poll: &Poll, verdict: &Verdict) {
         if let (Verdict::Own, Some(source)) = (verdict, poll.source) {
             let previous = self.home.lock().unwrap_or_else(PoisonError::into_inner).replace(source);
-            // A host that has vanished resets nothing, and the endpoint is no longer silent.
+            // Close the connections to an address that the name has left. A host that has vanished does not reset them,
+            // and the decision does not close them, because the endpoint answers again.
             if previous.is_some_and(|previous| previous != source && !self.endpoint.known().contains(&previous)) {
                 self.close("its name has a new address");
             }
@@ -81,6 +82,7 @@ impl Target {
         self.connections().send_replace(());
     }
 
+    /// Closes the clients' connections to this endpoint, by dropping the sender that they watch.
     pub(super) fn close(&self, reason: impl fmt::Display) {
         let count = std::mem::take(&mut *self.connections()).receiver_count();
         if count > 0 {
@@ -92,6 +94,9 @@ impl Target {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Opens a connection for a client. Returns `None` if the dial fails, no poll finds the group there, or the
+    /// endpoint's connections are closed meanwhile.
+    ///
     /// Calls `connected` when the node has accepted, and only the poll remains.
     pub(super) async fn dial(&self, connected: impl FnOnce()) -> Option<Upstream> {
         let closing = self.connections().subscribe();
@@ -115,7 +120,7 @@ impl Target {
         let is_polled_host = self.address.host().eq_ignore_ascii_case(self.endpoint.host());
         let polled = self.checked.borrow().source;
         let stream = match polled {
-            // The name may have other addresses, of which nothing is known.
+            // Dial the address that was polled. The name may have other addresses, which no poll has checked.
             Some(mut polled) if is_polled_host => {
                 self.endpoint.refresh();
                 polled.set_port(self.address.port());

@@ -69,7 +69,9 @@ impl World {
             }
             (Event::LeaderShutsDown, _) => {
                 succeed(&mut status, 250, false);
-                status.lost.extend((now >= 300).then_some(0));
+                if now >= 300 {
+                    status.lost.push(0);
+                }
             }
             (Event::ZooKeeperOutage | Event::FailoverAfterOutage, _) => {
                 if (2400 + late..5000 + late).contains(&now) {
@@ -93,10 +95,12 @@ impl World {
                 status.has_own_fault = true;
             }
             (Event::LeadersDiskHangs, _) => succeed(&mut status, 20, false),
-            (Event::FollowerFrozen | Event::Partition, 0) => status.lost.extend((now >= 2000).then_some(1)),
+            (Event::FollowerFrozen | Event::Partition, 0) if now >= 2000 => status.lost.push(1),
             (Event::Partition, 1) => {
                 status.serves = now < 400;
-                status.lost.extend((now >= 300).then_some(0));
+                if now >= 300 {
+                    status.lost.push(0);
+                }
                 check = if now < 900 { Check::Passes } else { Check::Fails };
             }
             _ => {}
@@ -130,7 +134,7 @@ impl World {
                     took += back_off;
                     back_off *= 2;
                 }
-                let answer = self.answer(node, now).filter(|_| took < timeout);
+                let answer = if took < timeout { self.answer(node, now) } else { None };
                 let took = if answer.is_some() { took } else { timeout };
                 polls.push((now + took, node, answer));
                 now += took.max(interval);
@@ -160,7 +164,9 @@ fn only_a_node_that_fails_its_clients_loses_them_and_soon() {
         let mut closed_at = None;
         let mut has_notice = false;
         for (now, node, report) in world.polls(random) {
-            has_notice |= report.as_ref().is_some_and(|report| report.check == Check::ShuttingDown);
+            if report.as_ref().is_some_and(|report| report.check == Check::ShuttingDown) {
+                has_notice = true;
+            }
             seen.record(node, report);
             if event == LeaderOverloaded && now % 2000 < 1000 {
                 seen.record_traffic(0);
@@ -185,6 +191,16 @@ fn only_a_node_that_fails_its_clients_loses_them_and_soon() {
     }
 }
 
+fn random_subset(nodes: usize, random: &mut StdRng) -> Vec<u64> {
+    let mut ids = Vec::new();
+    for id in 0..nodes as u64 {
+        if random.random() {
+            ids.push(id);
+        }
+    }
+    ids
+}
+
 fn arbitrary(node: usize, nodes: usize, random: &mut StdRng) -> Option<Report> {
     let status = Status {
         id: node as u64,
@@ -194,7 +210,7 @@ fn arbitrary(node: usize, nodes: usize, random: &mut StdRng) -> Option<Report> {
         took_over: random.random(),
         has_own_fault: random.random_bool(0.1),
         lacks_zookeeper: random.random_bool(0.1),
-        lost: (0..nodes as u64).filter(|_| random.random()).collect(),
+        lost: random_subset(nodes, random),
         ..Status::default()
     };
     let check = [Check::Fails, Check::ShuttingDown].get(random.random_range(0..8)).copied().unwrap_or(Check::Passes);

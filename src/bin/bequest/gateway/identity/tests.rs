@@ -33,7 +33,9 @@ fn without_status(claim: Claim) -> Option<Answer> {
 /// Polls every endpoint a few times, and returns which are admitted.
 fn admitted<const N: usize>(seen: &mut Identities, answers: [Option<Answer>; N]) -> [bool; N] {
     for _ in 0..3 {
-        answers.iter().enumerate().for_each(|(at, answer)| seen.record(at, answer.clone()));
+        for (at, answer) in answers.iter().enumerate() {
+            seen.record(at, answer.clone());
+        }
     }
     std::array::from_fn(|at| seen.verdict(at).admits())
 }
