@@ -8,14 +8,17 @@ use tracing::Instrument;
 use crate::logging::print;
 use crate::output::{print_list, Row};
 
-/// Fails if there is no group, because a script would take that for success.
+/// Returns the names of the cluster's groups. Fails if there are none, because a script would take a command that did
+/// nothing for a success.
 pub(crate) async fn names(admin: &Admin) -> Result<Vec<String>> {
     let names = admin.group_names().await?;
     ensure!(!names.is_empty(), "the cluster has no groups; check the ZooKeeper path");
     Ok(names)
 }
 
-/// Prints a row for every group, and then fails if `action` failed for any. `outcome` says what it does to a group.
+/// Runs `action` for every group and prints a row for each. Then fails if `action` failed for any group.
+///
+/// `outcome` begins the summary line, as in "restored 3 of 4 groups".
 pub(crate) async fn run(
     names: &[String],
     outcome: &str,
@@ -26,17 +29,22 @@ pub(crate) async fn run(
     let mut failed = Vec::new();
     let mut is_unreachable = false;
     for name in names {
-        // Otherwise each remaining group would wait for its own timeout.
+        // Skip the remaining groups once ZooKeeper is unreachable, or each of them would wait for its own timeout.
         let result = if is_unreachable {
             Err(anyhow!("not attempted, because zookeeper did not answer"))
         } else {
             Box::pin(action(name)).instrument(tracing::warn_span!("group", name)).await
         };
-        let row = result.unwrap_or_else(|error| {
-            is_unreachable |= is_no_answer(&error);
-            failed.push(name);
-            Row(vec![("name", name.as_str().into()), ("error", format!("{error:#}").into())])
-        });
+        let row = match result {
+            Ok(row) => row,
+            Err(error) => {
+                if is_no_answer(&error) {
+                    is_unreachable = true;
+                }
+                failed.push(name);
+                Row(vec![("name", name.as_str().into()), ("error", format!("{error:#}").into())])
+            }
+        };
         if is_json {
             rows.push(row);
         } else {

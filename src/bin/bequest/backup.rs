@@ -51,7 +51,9 @@ pub(crate) async fn backup(options: Backup) -> Result<()> {
     let (outcome, info) = until_signal(work, "no backup was written").await?;
     let row = describe(&info);
     print(&if format.json { row.json().to_string() } else { format!("{outcome}: {}", row.text()) });
-    caveats(&info).for_each(|line| warn(&line, format.json, print));
+    for line in caveats(&info) {
+        warn(&line, format.json, print);
+    }
     Ok(())
 }
 
@@ -59,7 +61,7 @@ async fn backup_all(Backup { cluster, output, verify, format, .. }: &Backup) -> 
     if let Some(dir) = verify {
         let verify = async |name: &str| {
             let info = directory::verify(dir, name).await?;
-            caveats(&info).for_each(|line| tracing::warn!("{line}"));
+            log_caveats(&info);
             Ok(describe(&info))
         };
         return all_groups::run(&directory::read_list(dir)?, "verified", format.json, verify).await;
@@ -71,20 +73,20 @@ async fn backup_all(Backup { cluster, output, verify, format, .. }: &Backup) -> 
     let save = async |name: &str| {
         let job = BackupJob::new(name, directory::file(dir, name)).on_progress(log_progress());
         let info = job.run(&admin).await?;
-        caveats(&info).for_each(|line| tracing::warn!("{line}"));
+        log_caveats(&info);
         Ok(describe(&info))
     };
     all_groups::run(&names, "backed up", format.json, save).await
 }
 
-/// The backup may reach standard output under any name, such as that of a link.
+/// Returns whether `path` is standard output. It may have any name, such as that of a link, so the files are compared.
 fn is_stdout(path: &Path) -> bool {
     let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
     identity(path) == identity(Path::new("/dev/stdout")) && (identity(path).is_some() || path.starts_with("/dev"))
 }
 
 fn print_to_stderr(text: &str) {
-    // One write, so that no log line lands inside it.
+    // Use a single write, so that no log line lands inside the text.
     let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
@@ -110,7 +112,7 @@ pub(crate) async fn restore(options: Restore) -> Result<()> {
     let (restored, info) = until_signal(work, remedy).await?;
     let mut row = describe_restored(&restored, *epoch, &info);
     if let Some((index, Dropped { indexes, entries, commands, .. })) = to_index.zip(info.dropped.as_ref()) {
-        row.0.extend([
+        row.extend([
             ("to_index", index.to_string().into()),
             ("dropped_indexes", format_indexes(indexes).into()),
             ("dropped_entries", (*entries).into()),
@@ -118,7 +120,7 @@ pub(crate) async fn restore(options: Restore) -> Result<()> {
         ]);
     }
     if format.json {
-        row.0.push(("changed", (!restored.was_complete).into()));
+        row.push("changed", (!restored.was_complete).into());
         print(&row.json().to_string());
     } else if restored.was_complete {
         print(&format!("already restored; nothing changed: {}", row.text()));
@@ -137,11 +139,14 @@ pub(crate) async fn restore(options: Restore) -> Result<()> {
     if restored.name != info.name {
         warn(&renamed_caveat(&restored), format.json, print);
     }
-    caveats(&info).for_each(|line| warn(&line, format.json, print));
+    for line in caveats(&info) {
+        warn(&line, format.json, print);
+    }
     Ok(())
 }
 
-/// An embedded node learns at its start which groups list it, and requires them all.
+/// Returns the warning for a group that was restored under a new name. An embedded node learns at its start which
+/// groups list it as a member, and is unready until it runs them all.
 fn renamed_caveat(Restored { name, members, .. }: &Restored) -> String {
     format!(
         "Nodes {members:?} are members of the group {name}. From its next start, each of them that embeds the library, \
@@ -154,7 +159,8 @@ async fn restore_all(options: &Restore) -> Result<()> {
     let Restore { cluster, input: dir, epoch, format, .. } = options;
     let names = directory::read_list(dir)?;
     let admin = Admin::connect(&cluster.zk).await?;
-    // These errors need other flags, with which a repetition would refuse the groups that were already restored.
+    // Check every group before restoring any. The operator must change flags to fix the errors below, and a repetition
+    // with other flags would refuse the groups that were already restored.
     let mut obstacle = None;
     for name in &names {
         use RestoreError::{Admin, Epoch, TooLarge};
@@ -170,13 +176,13 @@ async fn restore_all(options: &Restore) -> Result<()> {
         }
         directory::verify(dir, name).await?;
         let (restored, info) = restore_job(options, &directory::file(dir, name), None).run(&admin).await?;
-        // These go to the log, which names the group.
+        // The warnings go to the log, because its lines name the group.
         if restored.snapshot_store.is_none() {
             warn_if_store_dropped(&info, restored.limits.state_bytes, true);
         }
-        caveats(&info).for_each(|line| tracing::warn!("{line}"));
+        log_caveats(&info);
         let mut row = describe_restored(&restored, *epoch, &info);
-        row.0.push(("changed", (!restored.was_complete).into()));
+        row.push("changed", (!restored.was_complete).into());
         Ok(row)
     };
     all_groups::run(&names, "restored", format.json, restore).await?;
@@ -222,11 +228,11 @@ fn describe_restored(restored: &Restored, epoch: u64, info: &BackupInfo) -> Row 
         ("snapshot_store", restored.snapshot_store.clone().into()),
         ("compressed", restored.is_compressed.into()),
     ]);
-    row.0.extend(describe_import(info));
+    row.extend(describe_import(info));
     row
 }
 
-/// Indexes and terms are strings, because a JSON number above 2^53 loses digits in many parsers.
+/// Describes a backup. Indexes and terms are strings, because a JSON number above 2^53 loses digits in many parsers.
 fn describe(info: &BackupInfo) -> Row {
     let mut row = Row(vec![
         ("name", info.name.clone().into()),
@@ -244,14 +250,14 @@ fn describe(info: &BackupInfo) -> Row {
         ("diverged_index", info.diverged_index.map(|index| index.to_string()).into()),
         ("in_doubt", info.is_in_doubt.into()),
     ]);
-    row.0.extend(describe_import(info));
+    row.extend(describe_import(info));
     row
 }
 
-fn describe_import(info: &BackupInfo) -> impl Iterator<Item = (&'static str, Value)> {
-    info.imported.into_iter().flat_map(|Imported { revision, keys, leases, .. }| {
-        [("revision", revision.to_string().into()), ("keys", keys.into()), ("leases", leases.into())]
-    })
+/// Returns the additional fields of a backup that was imported from etcd.
+fn describe_import(info: &BackupInfo) -> Vec<(&'static str, Value)> {
+    let Some(Imported { revision, keys, leases, .. }) = info.imported else { return Vec::new() };
+    vec![("revision", revision.to_string().into()), ("keys", keys.into()), ("leases", leases.into())]
 }
 
 fn warn_if_store_dropped(source: &BackupInfo, state_bytes: u64, is_json: bool) {
@@ -269,24 +275,36 @@ fn warn_if_store_dropped(source: &BackupInfo, state_bytes: u64, is_json: bool) {
 }
 
 /// Returns what the backup lacks, in a line for each thing.
-fn caveats(info: &BackupInfo) -> impl Iterator<Item = String> {
-    let dropped = info.dropped.as_ref().and_then(dropped_caveat);
-    let diverged = info.diverged_index.map(|index| {
-        format!(
+fn caveats(info: &BackupInfo) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(index) = info.diverged_index {
+        lines.push(format!(
             "THE STATE MAY BE WRONG: the replicas had diverged at index {index}. A group that is restored from this \
              backup reports that until you check its state and run `bequest group accept ID`."
-        )
-    });
-    let doubted =
-        "THE STATE MAY BE CORRUPT: it stems from a node whose state was reported as corrupt. Check its data, and \
-                   keep the earlier backups until then. A group that is restored from this backup stays in doubt \
-                   until you run `bequest group accept ID`.";
-    diverged
-        .into_iter()
-        .chain(info.is_in_doubt.then(|| doubted.to_owned()))
-        .chain(rescue_caveats(info))
-        .chain(info.imported.into_iter().flat_map(import::caveats))
-        .chain(dropped)
+        ));
+    }
+    if info.is_in_doubt {
+        lines.push(
+            "THE STATE MAY BE CORRUPT: it stems from a node whose state was reported as corrupt. Check its data, and \
+             keep the earlier backups until then. A group that is restored from this backup stays in doubt \
+             until you run `bequest group accept ID`."
+                .to_owned(),
+        );
+    }
+    lines.extend(rescue_caveats(info));
+    if let Some(imported) = info.imported {
+        lines.extend(import::caveats(imported));
+    }
+    if let Some(line) = info.dropped.as_ref().and_then(dropped_caveat) {
+        lines.push(line);
+    }
+    lines
+}
+
+fn log_caveats(info: &BackupInfo) {
+    for line in caveats(info) {
+        tracing::warn!("{line}");
+    }
 }
 
 fn dropped_caveat(Dropped { indexes, commands, .. }: &Dropped) -> Option<String> {
@@ -322,7 +340,7 @@ fn rescue_caveats(BackupInfo { index, rescued, limits, .. }: &BackupInfo) -> Vec
     lines
 }
 
-/// Keeps standard output parseable if it is JSON.
+/// Prints a warning. If the output is JSON, logs the warning instead, so that the output stays parseable.
 fn warn(line: &str, is_json: bool, print: fn(&str)) {
     if is_json {
         tracing::warn!("{line}");
@@ -331,7 +349,8 @@ fn warn(line: &str, is_json: bool, print: fn(&str)) {
     }
 }
 
-/// Returning, instead of dying by the signal, deletes the temporary files.
+/// Runs `work` until it ends or a signal arrives. A signal becomes an error instead of killing the process, so that
+/// destructors delete the temporary files.
 async fn until_signal<T>(work: impl Future<Output = Result<T>>, consequence: &str) -> Result<T> {
     let signal = signals::interruption()?;
     tokio::select! {

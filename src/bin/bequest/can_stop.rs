@@ -30,8 +30,8 @@ struct Verdict {
 
 pub(crate) async fn can_stop(options: CanStop) -> Result<ExitCode> {
     let credentials = options.security.load()?;
-    // Waiting cannot correct the address.
-    drop(options.cluster.zk.parse::<bequest::config::Address>()?);
+    // Reject a malformed address at once, because waiting cannot correct it.
+    options.cluster.zk.parse::<bequest::config::Address>()?;
     let host = &options.host;
     let began = Instant::now();
     let mut logged = Vec::new();
@@ -58,6 +58,8 @@ pub(crate) async fn can_stop(options: CanStop) -> Result<ExitCode> {
 }
 
 async fn judge(CanStop { host, cluster, only, .. }: &CanStop, credentials: &ClientCredentials) -> Result<Verdict> {
+    let stops_zookeeper = *only != Some(Part::Node);
+    let stops_nodes = *only != Some(Part::Zookeeper);
     let ensemble = Ensemble::ask(&cluster.zk).await?;
     if let Some(outage) = ensemble.outage() {
         bail!(outage);
@@ -67,7 +69,7 @@ async fn judge(CanStop { host, cluster, only, .. }: &CanStop, credentials: &Clie
     let mut placement = Placement::resolve(host, &servers).await?;
     let groups = read_groups(&cluster.zk, *only).await?;
     // Without a server on the host, only a node can show that the host belongs to the cluster.
-    if *only != Some(Part::Zookeeper) || !has_server(&placement) {
+    if stops_nodes || !has_server(&placement) {
         let nodes = groups.iter().flat_map(|group| &group.members).map(hosts_of);
         let parts = Vec::from_iter(servers.iter().cloned().chain(nodes));
         placement = Placement::resolve(host, &parts).await?;
@@ -77,15 +79,15 @@ async fn judge(CanStop { host, cluster, only, .. }: &CanStop, credentials: &Clie
         }
     }
     let mut verdict = Verdict { parts: Vec::new(), obstacles: Vec::new() };
-    if *only != Some(Part::Node) {
-        verdict.parts.extend(has_server(&placement).then(|| "ZooKeeper".to_owned()));
+    if stops_zookeeper {
         verdict.obstacles = ensemble.obstacles(|part| placement.side(part) != Side::Elsewhere);
+        if has_server(&placement) {
+            verdict.parts.push("ZooKeeper".to_owned());
+            let stays = |member: &MemberInfo| !stops_nodes || placement.side(&hosts_of(member)) == Side::Elsewhere;
+            verdict.obstacles.extend(servers::obstacles(host, &groups, credentials, stays).await?);
+        }
     }
-    if *only != Some(Part::Node) && has_server(&placement) {
-        let stays = |member: &MemberInfo| only.is_some() || placement.side(&hosts_of(member)) == Side::Elsewhere;
-        verdict.obstacles.extend(servers::obstacles(host, &groups, credentials, stays).await?);
-    }
-    if *only != Some(Part::Zookeeper) {
+    if stops_nodes {
         judge_groups(&groups, &placement, credentials, &mut verdict).await;
     }
     Ok(verdict)
@@ -95,7 +97,8 @@ async fn read_groups(zk: &str, only: Option<Part>) -> Result<Vec<Inspection>> {
     let found: Result<_> = async { Ok(inspect_all(&Admin::connect(zk).await?).await?) }.await;
     if only == Some(Part::Zookeeper) {
         // An ensemble can be maintained before it has a cluster, and while a group is unreadable.
-        return Ok(found.into_iter().flatten().filter_map(|(_, group)| group.ok()).collect());
+        let groups = found.unwrap_or_default();
+        return Ok(groups.into_iter().filter_map(|(_, group)| group.ok()).collect());
     }
     let groups = found?;
     ensure!(!groups.is_empty(), "the cluster has no groups; check the ZooKeeper path, or pass --only zookeeper");

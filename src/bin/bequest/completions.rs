@@ -9,7 +9,7 @@ use crate::logging::print;
 use crate::options::Options;
 
 pub(crate) fn completions(shell: Shell) -> ExitCode {
-    // The generator panics if its output fails, as a closed pipe does.
+    // Generate into a buffer, because the generator panics if a write fails, for example on a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Options::command(), "bequest", &mut script);
     print(String::from_utf8_lossy(&script).trim_end());

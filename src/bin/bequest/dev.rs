@@ -67,13 +67,17 @@ async fn run(installation: Installation, addresses: Option<[SocketAddr; 2]>, dir
     let mut zookeeper = zookeeper.start().await?;
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let mut cluster = Cluster::new(&program, &format!("zk://{}/dev", zookeeper.address()), dir)?;
-    for (node, address) in cluster.nodes.iter_mut().zip(addresses.into_iter().flatten()) {
-        node.set_http(address);
+    if let Some(addresses) = addresses {
+        for (node, address) in cluster.nodes.iter_mut().zip(addresses) {
+            node.set_http(address);
+        }
     }
     let api = options.api;
     let heap = format!("{HEAP_MIB}MiB");
     let mut arguments = vec!["--api", api.name(), "--zk-heap", &heap];
-    arguments.extend(options.snapshot_store.iter().flat_map(|url| ["--snapshot-store", url]));
+    if let Some(url) = &options.snapshot_store {
+        arguments.extend(["--snapshot-store", url]);
+    }
     cluster.init(&arguments).await?;
     cluster.start()?;
     let leader = cluster.wait_until_settled(START_TIMEOUT).await?;

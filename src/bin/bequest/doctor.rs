@@ -40,7 +40,9 @@ pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
     if format.json {
         print(&to_json(&diagnosis).to_string());
     } else {
-        diagnosis.findings.iter().for_each(|finding| print(&text(finding)));
+        for finding in &diagnosis.findings {
+            print(&text(finding));
+        }
         let counts = SEVERITIES.map(|severity| format!("{}={}", severity.as_str(), diagnosis.count(severity)));
         print(&format!("\nsummary: {}", counts.join(" ")));
     }
@@ -65,7 +67,7 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
     let admin = Admin::connect(zk).await?;
     let mut without_routes = BTreeMap::new();
     for group in groups {
-        // The check `members` has reported a failure to read them, and the nodes that are down.
+        // The check `members` has already reported a failure to read the members, and the nodes that are down.
         let all = admin.members(&group).await.unwrap_or_default();
         let uuid = admin.group(&group).await.map(|info| info.uuid.to_string()).ok();
         let leader = all.iter().find(|member| member.is_leader).map(|member| member.node);
@@ -79,12 +81,16 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
                 continue;
             }
             let found = status.as_ref().ok().and_then(group_uuid);
-            if let Some(found) = found.filter(|found| uuid.as_ref().is_some_and(|uuid| uuid != found)) {
-                bequest::unstable::add_foreign_node(diagnosis, &group, member, &found);
-                continue;
+            if let (Some(found), Some(expected)) = (&found, &uuid) {
+                if found != expected {
+                    bequest::unstable::add_foreign_node(diagnosis, &group, member, found);
+                    continue;
+                }
             }
             let status = status.map_err(|error| format!("{error:#}"));
-            unlinked.extend(status.iter().flat_map(unlinked_peers).map(|peer| [member.node, peer]));
+            if let Ok(status) = &status {
+                unlinked.extend(unlinked_peers(status).map(|peer| [member.node, peer]));
+            }
             if with_store.contains(&group) {
                 diagnosis.add_store_report(&group, member.node, status.clone().and_then(store_problem));
             }
@@ -112,17 +118,19 @@ async fn ask_gateway(
     security: &ClientSecurity,
     diagnosis: &mut Diagnosis,
 ) -> Result<()> {
-    // Without the check `members`, the group was not found, and an error says why.
+    // If the check `members` has no finding, the group was not found, and another finding already says why.
     let is_found = diagnosis.findings.iter().any(|finding| finding.check == "members");
     if !is_found || (gateway.is_none() && endpoints.is_none()) {
         return Ok(());
     }
     let info = Admin::connect(zk).await?.group(group).await?;
     let nodes = Nodes { group, credentials: security.load()? };
-    let addresses = gateway.into_iter().chain(endpoints.into_iter().flatten().map(String::as_str));
-    let asked = addresses.map(async |address| (address, destination(&nodes, address).await));
+    let mut addresses = Vec::from_iter(gateway);
+    let gateway_count = addresses.len();
+    addresses.extend(endpoints.unwrap_or_default().iter().map(String::as_str));
+    let asked = addresses.into_iter().map(async |address| (address, destination(&nodes, address).await));
     let found = futures::future::join_all(asked).await;
-    let (through, behind) = found.split_at(gateway.iter().len());
+    let (through, behind) = found.split_at(gateway_count);
     bequest::unstable::add_gateway(diagnosis, &info, through.first(), behind);
     Ok(())
 }
@@ -150,7 +158,7 @@ async fn destination(nodes: &Nodes<'_>, address: &str) -> Destination {
     }
 }
 
-/// Older releases do not publish it.
+/// Returns the UUID of the group that a node runs, or `None` if its status has none, as in older releases.
 fn group_uuid(status: &Value) -> Option<String> {
     status["group_uuid"].as_str().map(|uuid| uuid.replace(char::is_control, " "))
 }

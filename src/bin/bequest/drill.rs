@@ -69,7 +69,10 @@ impl Nodes<'_> {
         Ok(leader)
     }
 
-    /// Prefers a follower that could take over at once. For any other, the leader waits a while, or says why it cannot.
+    /// Returns a healthy follower: the node `to`, if that is given.
+    ///
+    /// Prefers a follower that could take over at once. Any other is still worth trying, because the leader waits a
+    /// while for it, or says why it cannot transfer its leadership.
     pub(crate) async fn ready_follower<'m>(
         &self,
         members: &'m [MemberInfo],

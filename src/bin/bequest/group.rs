@@ -84,7 +84,11 @@ async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bo
         inspect(&admin, name).await
     };
     if all_groups {
-        let outcome = hold.map_or(if release { "released" } else { "read" }, |_| "held");
+        let outcome = match hold {
+            Some(_) => "held",
+            None if release => "released",
+            None => "read",
+        };
         let report = async |name: &str| {
             let found = apply(name).await?;
             Ok(Row(vec![
@@ -130,7 +134,8 @@ async fn accept(MemberChange { node, place: Place { cluster, group } }: MemberCh
     Ok(())
 }
 
-/// The confirmation is the UUID, so that a repeated command cannot delete another group of the same name.
+/// Deletes a group. The confirmation is its UUID, so that a repeated command cannot delete another group of the same
+/// name.
 async fn delete(Delete { name, cluster, confirm, keep_objects }: Delete) -> Result<()> {
     let admin = Admin::connect(&cluster.zk).await?;
     let GroupInfo { uuid, members, is_deleted, snapshot_store, .. } = admin.group(&name).await?;
@@ -146,7 +151,10 @@ async fn delete(Delete { name, cluster, confirm, keep_objects }: Delete) -> Resu
         None => bail!(
             "nothing was deleted: this would permanently erase group {name} at {address}, in ZooKeeper{} and on \
              nodes {members:?}; to do so, add --confirm {uuid}",
-            objects.filter(|_| !keep_objects).map(|objects| format!(", in {objects}")).unwrap_or_default()
+            match objects {
+                Some(objects) if !keep_objects => format!(", in {objects}"),
+                _ => String::new(),
+            }
         ),
     }
     let is_changed = if keep_objects {

@@ -16,8 +16,8 @@ const STACK_BYTES: usize = 64 * 1024;
 ///
 /// # Errors
 /// If too few file descriptors or threads are available.
-pub(crate) fn take() -> Result<()> {
-    let files = take_files();
+pub(crate) fn prepare_limits() -> Result<()> {
+    let files = raise_file_limit();
     ensure!(
         files >= FILES_MIN,
         "too few file descriptors: limit={files} needed={FILES_MIN}; raise it with `ulimit -n`, or LimitNOFILE in a systemd unit"
@@ -36,7 +36,7 @@ fn threads_needed() -> usize {
 }
 
 /// Raises the soft limit on file descriptors to the hard limit, and returns the resulting limit.
-fn take_files() -> u64 {
+fn raise_file_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     // `None` means unlimited, which is returned as `u64::MAX`.
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };

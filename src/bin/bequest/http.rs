@@ -42,7 +42,8 @@ use refusal::Refusal;
 
 /// The maximum number of concurrent requests, each of which may hold a body. Further ones are rejected as busy.
 const REQUESTS_MAX: usize = 1024;
-/// Beyond that, small requests use a reserve. It is divided by connection, so a few busy ones cannot exhaust it.
+/// Beyond [`REQUESTS_MAX`], small requests use a reserve with this many parts. The client's port selects the part, so a
+/// few busy connections cannot exhaust the reserve.
 const RESERVE_PARTS: usize = 251;
 const RESERVE_PART_REQUESTS: usize = 4;
 const SMALL_BYTES_MAX: u64 = 4 << 10;
@@ -115,7 +116,8 @@ impl Service {
         self.has_caught_up.store(true, Ordering::Relaxed);
     }
 
-    /// A stopping node gives up its leadership before its clients have left, and they must not notice that.
+    /// Turns forwarding on. A stopping node gives up its leadership before its clients have left, and they must not
+    /// notice that.
     pub(crate) fn stopping(&self) {
         self.forward.store(true, Ordering::Relaxed);
     }
@@ -128,10 +130,14 @@ impl Service {
         self.etcd.get()
     }
 
-    /// The group, for the `/kv` routes. One of their commands would stop every replica of an etcd group.
+    /// Returns the group for the `/kv` routes. Refuses an etcd group, because a `/kv` command would stop all its
+    /// replicas.
     fn group(&self) -> Result<&Group, Refusal> {
         let group = self.group.get().ok_or(Refusal::Starting)?;
-        self.etcd.get().map_or(Ok(group), |_| Err(Refusal::NoSuchEtcdPath))
+        if self.etcd.get().is_some() {
+            return Err(Refusal::NoSuchEtcdPath);
+        }
+        Ok(group)
     }
 }
 
@@ -175,13 +181,17 @@ fn key_value_routes(service: &Arc<Service>) -> Router<Arc<Service>> {
         .layer(middleware::from_fn_with_state(Arc::clone(service), bounded))
 }
 
+/// Limits the number of concurrent requests.
 async fn bounded(State(service): State<Arc<Service>>, request: Request, next: Next) -> Response {
     let is_small = request.body().size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES_MAX);
-    let port =
-        request.extensions().get::<Caller>().filter(|_| is_small).map(|caller| usize::from(caller.address.port()));
-    let reserve = || service.reserve[port? % RESERVE_PARTS].try_acquire().ok();
-    let Some(_permit) = service.requests.try_acquire().ok().or_else(reserve) else {
-        service.group.get().into_iter().for_each(Group::count_overload);
+    let reserve = match request.extensions().get::<Caller>() {
+        Some(caller) if is_small => Some(&service.reserve[usize::from(caller.address.port()) % RESERVE_PARTS]),
+        _ => None,
+    };
+    let Some(_permit) = service.requests.try_acquire().ok().or_else(|| reserve?.try_acquire().ok()) else {
+        if let Some(group) = service.group.get() {
+            group.count_overload();
+        }
         return Refusal::Busy { reason: "requests in flight", cause: Some(BusyCause::Overloaded) }.into_response();
     };
     next.run(request).await

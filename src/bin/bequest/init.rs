@@ -9,7 +9,7 @@ use crate::logging::print;
 use crate::options::{Api, Init, Level};
 use crate::store;
 
-/// What `zkServer.sh` uses unless `ZK_SERVER_HEAP` is set.
+/// The heap that `zkServer.sh` uses unless `ZK_SERVER_HEAP` is set.
 const DEFAULT_HEAP_MIB: u64 = 1000;
 
 pub(crate) async fn init(options: Init) -> Result<()> {
@@ -61,12 +61,12 @@ pub(crate) async fn init(options: Init) -> Result<()> {
     Ok(())
 }
 
-/// Returns `None` for the label of a service that embeds the library.
+/// Returns the built-in API that `--api` names, or `None` for the label of a service that embeds the library.
 fn built_in(options: &Init) -> Option<Api> {
     [Api::KeyValue, Api::Etcd].into_iter().find(|api| options.api.eq_ignore_ascii_case(api.name()))
 }
 
-/// Those of `limits` that no flag has set may be lowered.
+/// Describes the group to create. The creation may lower those of `limits` that no flag has set.
 fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
     let group = &options.place.group;
     let voters = options.voters.concat();
@@ -94,7 +94,7 @@ fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
         .limits_between(limits::given_or(&options.limits, &Limits::default()), limits))
 }
 
-/// A group may have moved to a store that the options do not name.
+/// Returns where an existing group keeps its snapshots. It may have moved to a store that the options do not name.
 async fn existing_snapshots(admin: &Admin, group: &str) -> Snapshots {
     Snapshots::of(admin.group(group).await.ok().and_then(|group| group.snapshot_store).as_deref())
 }

@@ -21,7 +21,10 @@ pub(crate) enum Snapshots {
 
 impl Snapshots {
     pub(crate) fn of(store: Option<&str>) -> Self {
-        store.map_or(Self::InZooKeeper, |_| Self::InStore)
+        match store {
+            Some(_) => Self::InStore,
+            None => Self::InZooKeeper,
+        }
     }
 
     pub(crate) fn default_limits(self) -> Limits {

@@ -17,11 +17,11 @@ use tracing_subscriber::EnvFilter;
 use crate::options::LogFormat;
 use queue::Queue;
 
-/// Several thousand lines.
+/// The capacity of the queue, which is several thousand lines.
 const QUEUE_BYTES: usize = 1 << 20;
-/// Short enough that a graceful shutdown takes at most seven seconds in total.
+/// How long an exit waits for queued lines. It is short enough that a graceful shutdown takes at most seven seconds.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(400);
-/// The reason for a failure is worth a longer wait.
+/// How long an exit after a failure waits for queued lines. The reason for the failure is worth a longer wait.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
 const PANIC_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -39,7 +39,7 @@ impl Log {
 
     /// Routes `tracing` events to this log.
     pub(crate) fn subscribe(&self, filter: EnvFilter, format: LogFormat) {
-        // The subscriber would print its own errors directly to stderr.
+        // Turn the subscriber's own errors off, because it would print them directly to stderr.
         let subscriber = tracing_subscriber::fmt().log_internal_errors(false);
         let subscriber = subscriber.with_env_filter(filter).with_writer(Arc::clone(&self.0));
         match format {

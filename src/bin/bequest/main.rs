@@ -95,11 +95,12 @@ fn run(options: Options, log: &Log) -> Result<ExitCode> {
 }
 
 fn execute(command: Command, log: &Log) -> Result<ExitCode> {
-    // These need few threads, and their commands must inherit unchanged limits.
+    // The recipes leave the host's limits alone: they need few threads, and the commands that they start must inherit
+    // unchanged limits.
     if let Command::Recipe(recipe) = command {
         return recipes::run(recipe);
     }
-    host::take()?;
+    host::prepare_limits()?;
     if let Command::Gateway(options) = command {
         return gateway::gateway(options).map(|()| ExitCode::SUCCESS);
     }

@@ -55,7 +55,8 @@ pub(crate) async fn change_all(admin: &Admin, outcome: &str, change: impl AsyncF
     all_groups::run(&all_groups::names(admin).await?, outcome, false, report).await
 }
 
-/// The change is durable, so a failure of this check must not fail the command.
+/// Warns if no remaining member is running. The removal is already durable, so a failure of this check must not fail
+/// the command.
 async fn warn_if_unavailable(admin: &Admin, group: &str) {
     if admin.members(group).await.is_ok_and(|members| !members.iter().any(MemberInfo::is_running)) {
         tracing::warn!(group, "no remaining member is running; the group is unavailable until one starts");
@@ -85,6 +86,6 @@ pub(crate) fn row(member: MemberInfo) -> Row {
         ("diverged_peer", replica.and_then(|report| report.diverged_peer).into()),
         ("stopped", replica.and_then(|report| report.stopped.as_deref()).into()),
     ];
-    row.0.extend(reported.into_iter().filter(|(_, value)| !value.is_null()));
+    row.extend(reported.into_iter().filter(|(_, value)| !value.is_null()));
     row
 }

@@ -12,12 +12,16 @@ use crate::all_groups::admin_error;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const NAMES_MAX: usize = 20;
 
-/// Returns other errors unchanged, and also this one if no group can be listed.
+/// Adds the names of the cluster's groups to an error about a missing group. Returns `error` unchanged if it has
+/// another cause, or if no group can be listed.
 pub(crate) fn explain(error: Error, zk: Option<&str>) -> Error {
     let is_missing = matches!(admin_error(&error), Some(AdminError::NoSuchGroup { .. }))
         || matches!(error.downcast_ref(), Some(DetectError::NoSuchGroup { .. }))
         || matches!(error.downcast_ref(), Some(GroupError::NoSuchGroup { .. }));
-    let Some(mut names) = zk.filter(|_| is_missing).and_then(names) else { return error };
+    if !is_missing {
+        return error;
+    }
+    let Some(mut names) = zk.and_then(names) else { return error };
     if names.len() > NAMES_MAX {
         let others = names.split_off(NAMES_MAX).len();
         names.push(format!("and {others} more (see `bequest group list`)"));

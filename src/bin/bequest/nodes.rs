@@ -37,7 +37,10 @@ pub(crate) fn parse<T: DeserializeOwned>(response: &[u8]) -> Result<T> {
     Ok(serde_json::from_slice(response).map_err(|error| NoRoutes(format!("unexpected response: {error}")))?)
 }
 
-/// Judges the member `node` by some node's status. The cause continues a sentence that begins with that member.
+/// Checks whether the member `node` could take over at once, according to `status`, which may come from any node.
+///
+/// # Errors
+/// Why it could not. The text continues a sentence that begins with the member, as in "node 2 has stopped".
 pub(crate) fn can_take_over(status: &Value, node: u64) -> Result<(), String> {
     let mut members = status["members"].as_array().into_iter().flatten();
     let member = members.find(|member| member["node"] == node).ok_or("has not reported its condition")?;
@@ -51,7 +54,10 @@ pub(crate) fn can_take_over(status: &Value, node: u64) -> Result<(), String> {
         return Err(cause.replace(char::is_control, " "));
     }
     let takeover_time = Duration::from_micros(member["takeover_us"].as_u64().unwrap_or(0));
-    transfer_obstacle(takeover_time).map_or(Ok(()), Err)
+    match transfer_obstacle(takeover_time) {
+        Some(obstacle) => Err(obstacle),
+        None => Ok(()),
+    }
 }
 
 /// The client ports of a group's nodes.
@@ -127,7 +133,7 @@ impl Nodes<'_> {
     async fn exchange(&self, address: &str, request: Request<Full<Bytes>>) -> Result<(StatusCode, Bytes)> {
         let stream = self.credentials.connect(address, b"http/1.1").await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        // It ends when the sender is dropped, and the sender reports its errors.
+        // The connection's task ends when the sender is dropped, and the sender reports its errors.
         tokio::spawn(connection);
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|error| anyhow!(error))?;

@@ -247,8 +247,11 @@ impl Options {
         let mut options = Self::from_arg_matches(&matches)?;
         let command = Self::command();
         options.warnings = environment::check(&command, &matches)?;
-        let text = |id| environment::innermost(&command, &matches).1.try_get_one::<String>(id).ok().flatten();
-        options.zk_of_group = text("group").and(text("zk")).cloned();
+        let (_, subcommand_matches) = environment::innermost(&command, &matches);
+        let text = |id| subcommand_matches.try_get_one::<String>(id).ok().flatten();
+        if text("group").is_some() {
+            options.zk_of_group = text("zk").cloned();
+        }
         let unknown_targets = options.log.unknown_targets.iter();
         options.warnings.extend(unknown_targets.map(|target| format!("log filter has an unknown target: {target}")));
         Ok(options)
@@ -268,7 +271,8 @@ fn normalize(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
         let text = argument.to_str().unwrap_or_default();
         // The rest is the user's command.
         if text == "--" {
-            normalized.extend(std::iter::once(argument).chain(arguments));
+            normalized.push(argument);
+            normalized.extend(arguments);
             break;
         }
         if text.starts_with('-') {
@@ -301,13 +305,20 @@ fn size_or_off(text: &str) -> Result<SizeOrOff, String> {
 
 fn progress_interval(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
-    Some(duration(text)?).filter(|time| allowed.contains(time)).ok_or("expected 100ms to 24h".to_owned())
+    let interval = duration(text)?;
+    if !allowed.contains(&interval) {
+        return Err("expected 100ms to 24h".to_owned());
+    }
+    Ok(interval)
 }
 
-/// The minimum lets a client read the largest value that it can write.
+/// Parses `--response-bytes`. The minimum lets a client read the largest value that it can write.
 fn response_bytes(text: &str) -> Result<usize, String> {
-    let bytes = Some(values::size(text)?).filter(|bytes| (2 << 20..=1 << 30).contains(bytes));
-    bytes.map(|bytes| bytes as usize).ok_or("expected 2MiB to 1GiB".to_owned())
+    let bytes = values::size(text)?;
+    if !(2 << 20..=1 << 30).contains(&bytes) {
+        return Err("expected 2MiB to 1GiB".to_owned());
+    }
+    Ok(bytes as usize)
 }
 
 fn directory() -> impl TypedValueParser<Value = PathBuf> {

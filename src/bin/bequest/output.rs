@@ -8,6 +8,21 @@ use crate::logging::print;
 pub(crate) struct Row(pub(crate) Vec<(&'static str, Value)>);
 
 impl Row {
+    /// Appends a field.
+    pub(crate) fn push(&mut self, key: &'static str, value: Value) {
+        self.0.push((key, value));
+    }
+
+    /// Appends several fields.
+    pub(crate) fn extend(&mut self, fields: impl IntoIterator<Item = (&'static str, Value)>) {
+        self.0.extend(fields);
+    }
+
+    /// Puts a field before all others.
+    pub(crate) fn prepend(&mut self, key: &'static str, value: Value) {
+        self.0.insert(0, (key, value));
+    }
+
     pub(crate) fn json(&self) -> Value {
         self.0.iter().map(|(key, value)| (key.to_string(), value.clone())).collect::<Map<_, _>>().into()
     }
@@ -30,6 +45,8 @@ pub(crate) fn print_list(name: &str, rows: impl Iterator<Item = Row>, as_json: b
     if as_json {
         print(&json!({ name: rows.map(|row| row.json()).collect::<Value>() }).to_string());
     } else {
-        rows.for_each(|row| print(&row.text()));
+        for row in rows {
+            print(&row.text());
+        }
     }
 }

@@ -31,7 +31,8 @@ struct Location {
 }
 
 impl Location {
-    /// All addresses of this machine are one host. The exception is a test cluster with a loopback address per host.
+    /// Whether two addresses belong to the same host. All addresses of this machine do, except in a test cluster that
+    /// gives each host its own loopback address.
     fn is_same_host(self, other: Self) -> bool {
         if self.ip.is_loopback() && other.ip.is_loopback() {
             return self.ip == other.ip || [self.ip, other.ip].iter().all(|ip| OWN_LOOPBACK.contains(ip));
@@ -47,7 +48,7 @@ pub(crate) struct Placement {
 }
 
 impl Placement {
-    /// Each of `parts` has the names and addresses of one server or node.
+    /// Looks up `host` and all names in `parts`. Each part holds the names and addresses of one server or node.
     ///
     /// # Errors
     /// If `host` does not resolve.
@@ -73,7 +74,7 @@ impl Placement {
         }
     }
 
-    /// Places one of the parts that this was resolved for.
+    /// Returns where a part is. It must be one of the parts that were passed to [`Self::resolve`].
     pub(crate) fn side(&self, part: &[String]) -> Side {
         if self.locations(part).any(|found| self.host.iter().any(|own| own.is_same_host(found))) {
             Side::OnHost
@@ -92,15 +93,18 @@ impl Placement {
 /// Returns the hosts in a node's addresses, or none if it has never started.
 pub(crate) fn hosts_of(member: &MemberInfo) -> Vec<String> {
     let Some(addresses) = &member.addresses else { return Vec::new() };
+    let peer = host_of(&addresses.peer);
     // A client port that only its own host can reach does not say which host that is.
-    host_of(&addresses.peer).into_iter().chain(host_of(&addresses.client).filter(|host| !is_loopback(host))).collect()
+    let client = host_of(&addresses.client).filter(|host| !is_loopback(host));
+    [peer, client].into_iter().flatten().collect()
 }
 
 pub(crate) fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-/// An embedded node's client address can be any text.
+/// Returns the host of an address, or `None` if the address has no port. An embedded node's client address can be any
+/// text.
 fn host_of(address: &str) -> Option<String> {
     let address = address.split_once("://").map_or(address, |(_, rest)| rest);
     let (host, _) = address.rsplit_once(':')?;

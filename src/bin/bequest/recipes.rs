@@ -19,7 +19,7 @@ pub(crate) use connect::secured;
 pub(crate) use helper::run_if_requested as run_helper_if_requested;
 
 pub(crate) fn run(recipe: Recipe) -> Result<ExitCode> {
-    // One thread, because a command is killed when the thread that started it ends.
+    // Use one thread, because a command is killed when the thread that started it ends.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the async runtime")?;
     let succeeded = |()| ExitCode::SUCCESS;
@@ -30,7 +30,7 @@ pub(crate) fn run(recipe: Recipe) -> Result<ExitCode> {
         Recipe::Task(command) => runtime.block_on(pool::task(command)).map(succeeded),
         Recipe::Worker(command) => runtime.block_on(pool::worker(command)).map(succeeded),
     };
-    // A name lookup may hang.
+    // Do not wait for blocking tasks, because a name lookup may hang.
     runtime.shutdown_background();
     result
 }

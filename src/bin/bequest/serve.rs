@@ -39,14 +39,15 @@ pub(crate) async fn serve(options: Serve, log_lines_dropped: Arc<AtomicU64>) -> 
     let http = security.client_address(http);
     let mut shutdown = signals::shutdown()?;
     let port = PortServer::new(security.clients.clone());
-    let keeper = options.place.cluster.without_credentials();
+    let zookeeper = options.place.cluster.without_credentials();
     let service = Service::new(options.node, options.place.group.clone(), Arc::clone(&log_lines_dropped));
     let service = service.with_forwarding(options.forward).with_redirects(options.redirect);
     let service = Arc::new(service.with_join_timeout(etcd_config(&options).timeout()));
-    let operator = Arc::new(Operator::new(options.node, keeper, Some(service.clone())));
+    let operator = Arc::new(Operator::new(options.node, zookeeper, Some(service.clone())));
     operator.register(DroppedLines(log_lines_dropped));
     operator.register_port(&port, security.peers.clone(), security.zookeeper.clone());
-    // Listens before the node is ready, and says so: a supervisor sees a node that waits for ZooKeeper as alive.
+    // The port answers before the node is ready, and reports that it is not. A supervisor thus sees a node that waits
+    // for ZooKeeper as alive.
     tokio::spawn(port.clone().serve(listener, http::router(Arc::clone(&service), &operator)));
 
     let (node, group) = tokio::select! {
@@ -79,7 +80,8 @@ pub(crate) async fn serve(options: Serve, log_lines_dropped: Arc<AtomicU64>) -> 
 async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
     let Serve { http, http_advertise, .. } = options;
     let unresolved = || format!("cannot resolve the HTTP address: --http {http}; use a name or address of this host");
-    // One fixed choice: falling back to ::1 when 127.0.0.1 is taken would split clients between two programs.
+    // Try only one address, IPv4 first: falling back to ::1 when 127.0.0.1 is taken would split clients between two
+    // programs.
     let addresses = tokio::net::lookup_host(http).await.with_context(unresolved)?;
     let address = addresses.min_by_key(SocketAddr::is_ipv6).with_context(unresolved)?;
     ensure!(
@@ -173,8 +175,10 @@ async fn join(
 ) -> Result<Group, JoinError> {
     let name = &options.place.group;
     if node.group_api(name).await?.as_deref() != Some(etcd::API) {
-        // This refuses any other label.
-        return node.join_key_value(name).await.inspect(|group| service.joined(group.clone()));
+        // `join_key_value` refuses a group with any other API label.
+        let group = node.join_key_value(name).await?;
+        service.joined(group.clone());
+        return Ok(group);
     }
     let etcd = Etcd::join_with(node, name, with_login(etcd_config(options), &security.clients)).await?;
     let group = etcd.group().clone();
@@ -197,7 +201,8 @@ fn etcd_config(options: &Serve) -> etcd::ServerConfig {
     }
 }
 
-/// Admits gRPC clients once their calls would succeed, and then sends clients after the leadership. Never returns.
+/// Admits gRPC clients once their calls would succeed. From then on, asks clients to reconnect whenever another node
+/// takes over from this one. Never returns.
 async fn direct_clients(service: &Service, port: &PortServer, group: &Group) -> Infallible {
     if let Some(etcd) = service.etcd() {
         etcd.server().ready().await;
@@ -216,8 +221,8 @@ async fn shut_down(node: Node, group: &Group, service: &Service, operator: &Oper
     transfer_before_stop(group).await;
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
     announce_shutdown(port).await;
-    // Most clients do not repeat a failed write, so they must have moved to another node before this one stops. Without
-    // one, a slow client of `/kv` would only delay the restart for all others.
+    // Most clients do not repeat a failed write, so they must have moved to another node before this one stops. If no
+    // other node serves, waiting for a slow client of `/kv` would only delay the restart for all others.
     let status = group.client().status();
     let another_serves = status.role == ReplicaRole::Follower && status.serving_leader().is_some();
     if another_serves || service.etcd().is_some() {
@@ -230,7 +235,8 @@ async fn shut_down(node: Node, group: &Group, service: &Service, operator: &Oper
     Ok(())
 }
 
-/// Waits until the group stops. Returns the cause if the node was removed, the group was deleted, or its store failed.
+/// Waits until the group stops. Returns the cause if the process must exit: the node was removed, the group was
+/// deleted, or its etcd store failed. Returns `None` if the process keeps running.
 async fn must_exit(group: &Group, is_etcd: bool) -> Option<anyhow::Error> {
     let error = group.client().wait_for_status(|status| status.stopped.is_some()).await?.stopped?;
     match error {

@@ -33,6 +33,7 @@ pub(crate) async fn status(Inspect { cluster, group, format }: Inspect) -> Resul
     Ok(if is_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Whether a replica has stopped, and no other one is running.
 fn has_stopped(members: &[MemberInfo]) -> bool {
     members.iter().any(|member| member.stopped().is_some()) && !members.iter().any(MemberInfo::is_running)
 }
@@ -52,15 +53,21 @@ fn problems(found: &Inspection) -> Vec<String> {
     }
     problems.extend(found.failures.iter().map(|(node, cause)| format!("node {node} has failed: {cause}")));
     for (node, report) in members().filter_map(|member| Some((member.node, member.replica.as_ref()?))) {
-        problems.extend(report.unready.iter().map(|cause| format!("node {node} {cause}")));
-        problems.extend(report.snapshot_problem.iter().map(|cause| format!("node {node} reports: {cause}")));
+        if let Some(cause) = &report.unready {
+            problems.push(format!("node {node} {cause}"));
+        }
+        if let Some(cause) = &report.snapshot_problem {
+            problems.push(format!("node {node} reports: {cause}"));
+        }
     }
     if let Some(index) = found.diverged_index {
         problems.push(format!("replicas have diverged: first index={index}; {DIVERGED_REMEDY}"));
     }
     let behind = found.version_held_back_by();
-    if let Some(version) = found.version().filter(|_| !behind.is_empty()) {
-        problems.push(format!("nodes {behind:?} hold the group at version {version}; {HELD_BACK_REMEDY}"));
+    if let Some(version) = found.version() {
+        if !behind.is_empty() {
+            problems.push(format!("nodes {behind:?} hold the group at version {version}; {HELD_BACK_REMEDY}"));
+        }
     }
     problems
 }
@@ -83,8 +90,12 @@ impl Report {
         let version = found.version();
         let problems = problems(&found);
         let Inspection { group, term, mut members, wal, snapshots, version_hold, .. } = found;
-        // A dead node keeps the ballot until another takes it.
-        members.iter_mut().for_each(|member| member.is_leader &= member.is_running());
+        // A dead node keeps the ballot until another takes it, but must not be shown as the leader.
+        for member in &mut members {
+            if !member.is_running() {
+                member.is_leader = false;
+            }
+        }
         let wal = Row(vec![
             ("last_index", wal.last_index.map(exact).into()),
             ("bytes", wal.bytes.into()),
@@ -130,7 +141,9 @@ impl Report {
         lines.extend(self.members.iter().map(|member| format!("  member   {}", member.text())));
         lines.push(format!("  wal      {}", wal.text()));
         lines.extend(self.snapshots.iter().map(|snapshot| format!("  snapshot {}", snapshot.text())));
-        lines.extend(self.snapshots.is_empty().then(|| "  snapshot none".to_owned()));
+        if self.snapshots.is_empty() {
+            lines.push("  snapshot none".to_owned());
+        }
         lines.extend(self.problems.iter().map(|problem| format!("  problem  {problem}")));
         lines.join("\n")
     }
@@ -139,7 +152,7 @@ impl Report {
 fn member_row(member: MemberInfo) -> Row {
     let release = member.release.as_deref().unwrap_or("unknown").into();
     let mut row = member::row(member);
-    row.0.push(("release", release));
+    row.push("release", release);
     row
 }
 
@@ -152,7 +165,7 @@ fn snapshot(snapshot: &SnapshotInfo) -> Row {
         ("stored_bytes", snapshot.stored_bytes.into()),
     ]);
     if let Some(store) = snapshot.store {
-        row.0.extend([
+        row.extend([
             ("state_index", exact(store.snapshot_index)),
             ("state_bytes", store.snapshot_bytes.into()),
             ("log_bytes", store.log_bytes.into()),

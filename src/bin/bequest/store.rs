@@ -38,7 +38,9 @@ pub(crate) async fn store(Store { url, wait, place: Place { cluster, group } }: 
     }
     let progress = if wait { wait_for_snapshot(&admin, &group).await? } else { admin.move_progress(&group).await? };
     report_settings(Some(&store), &limits);
-    progress.into_iter().for_each(|progress| print(describe(progress)));
+    if let Some(progress) = progress {
+        print(describe(progress));
+    }
     Ok(())
 }
 

@@ -67,8 +67,10 @@ impl Goal {
         }
         let mut targets = members.clone();
         targets.retain(|member| !leaving.contains(&member.node));
-        if let Some(host) = self.from.as_ref().filter(|_| targets.is_empty()) {
-            bail!("{REFUSED}: every node of the group is on {host}; add a member on another host");
+        if let Some(host) = &self.from {
+            if targets.is_empty() {
+                bail!("{REFUSED}: every node of the group is on {host}; add a member on another host");
+            }
         }
         let target = nodes.ready_follower(&targets, self.to).await.context(REFUSED)?;
         let moved = nodes.transfer(leader, target).await;

@@ -17,7 +17,7 @@ pub(crate) async fn entries(options: options::Entries) -> Result<()> {
     let mut out = BufWriter::new(io::stdout());
     let written = write(options, &mut out).await.and_then(|()| Ok(out.flush()?));
     match written.map_err(anyhow::Error::downcast::<io::Error>) {
-        // The reader has seen enough, as `head` has.
+        // A reader such as `head` closes the pipe when it has seen enough, which is not an error.
         Err(Ok(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         Err(Ok(error)) => Err(anyhow::Error::new(error).context("cannot write to standard output")),
         Err(Err(error)) => Err(error),
@@ -67,18 +67,21 @@ fn list(entries: Entries, is_json: bool, out: &mut impl Write) -> Result<()> {
     Ok(())
 }
 
-/// The command's text comes last, under `key`. It has its own quotes and escapes.
+/// Formats an entry as one line. A command's text comes last, under `key`, and brings its own quotes and escapes.
 fn line(entry: &LogEntry, key: &'static str, chars_max: usize, is_json: bool) -> String {
     let mut row = describe(entry);
     let text = matches!(entry.kind, EntryKind::Command { .. } | EntryKind::Unknown(_)).then(|| entry.text(chars_max));
     if is_json {
-        row.0.push((key, text.into()));
+        row.push(key, text.into());
         return row.json().to_string();
     }
-    text.map_or_else(|| row.text(), |text| format!("{} {key}={text}", row.text()))
+    match text {
+        Some(text) => format!("{} {key}={text}", row.text()),
+        None => row.text(),
+    }
 }
 
-/// Numbers that can exceed 2^53 are strings.
+/// Describes an entry. Numbers that can exceed 2^53 are strings, because many JSON parsers would round them.
 fn describe(entry: &LogEntry) -> Row {
     let exact = |number: u64| Value::from(number.to_string());
     let (kind, details) = match &entry.kind {
@@ -94,18 +97,18 @@ fn describe(entry: &LogEntry) -> Row {
         _ => ("other", vec![]),
     };
     let mut row = Row(vec![("index", exact(entry.index)), ("term", exact(entry.term)), ("kind", kind.into())]);
-    row.0.extend(details);
+    row.extend(details);
     if let Some(request) = entry.request {
-        row.0.extend([("session", exact(request.session)), ("sequence", exact(request.sequence))]);
+        row.extend([("session", exact(request.session)), ("sequence", exact(request.sequence))]);
     }
     if let Some(stamp) = entry.stamp {
-        row.0.extend([("time", format_time(stamp.time).into()), ("seed", exact(stamp.seed))]);
+        row.extend([("time", format_time(stamp.time).into()), ("seed", exact(stamp.seed))]);
     }
-    row.0.push(("bytes", entry.data.len().into()));
+    row.push("bytes", entry.data.len().into());
     row
 }
 
-/// RFC 3339 in UTC. humantime supports only the years 1970 to 9999.
+/// Formats a time as RFC 3339 in UTC. humantime supports only the years 1970 to 9999, so others get the `Debug` form.
 fn format_time(time: SystemTime) -> String {
     let mut text = String::new();
     if time >= UNIX_EPOCH && write!(text, "{}", humantime::format_rfc3339_micros(time)).is_ok() {

@@ -26,14 +26,15 @@ pub(super) async fn connect(Backup { import, .. }: &Backup) -> Result<Client> {
     }
 }
 
-/// Errors do not quote the path, which may be the password itself.
+/// Reads the password from the first line of a file. Errors do not quote the path, which may be the password itself.
 async fn read_password(path: PathBuf) -> Result<String> {
     let read = move || {
         let source: Box<dyn Read> =
             if path.as_os_str() == "-" { Box::new(std::io::stdin()) } else { Box::new(std::fs::File::open(path)?) };
         std::io::read_to_string(source.take(PASSWORD_BYTES_MAX))
     };
-    // The runtime would wait for a blocking task, so a signal could not end the wait for a pipe.
+    // Read on a plain thread. The runtime waits for its blocking tasks when it shuts down, so with one of those a
+    // signal could not end the wait for a pipe.
     let (sender, text) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().spawn(move || sender.send(read()).is_ok())?;
     let text = text.await?.context("cannot read the --password-file")?;
@@ -42,26 +43,34 @@ async fn read_password(path: PathBuf) -> Result<String> {
     Ok(password.to_owned())
 }
 
-pub(super) fn caveats(imported: Imported) -> impl Iterator<Item = String> {
+/// Returns what an import lacks or may lack, in a line for each thing.
+pub(super) fn caveats(imported: Imported) -> Vec<String> {
     let Imported { revision, missed_revisions, may_miss_revisions, is_unchecked, had_authentication, .. } = imported;
-    let missed = format!(
-        "etcd is still being written to: the backup lacks the {missed_revisions} revisions after {revision}. To move \
-         without losing writes, stop etcd's clients and repeat the command."
-    );
-    let unknown = format!(
-        "The backup may lack writes: could not check etcd's revision after the copy, because etcd was unreachable or \
-         the login had expired. It is complete if `etcdctl endpoint status -w json` still shows revision {revision}."
-    );
-    let unchecked =
-        "Release 0.1.0 saved this snapshot without a checksum, so a corrupt key or value goes unnoticed. It \
-                     has no leases either: the lease of each key gets a TTL of 60 s.";
-    let authentication =
-        "etcd's users and roles are not copied. Protect the nodes with --http-tokens or --http-client-ca.";
-    let lines = [
-        (missed_revisions > 0, missed),
-        (may_miss_revisions, unknown),
-        (is_unchecked, unchecked.into()),
-        (had_authentication, authentication.into()),
-    ];
-    lines.into_iter().filter_map(|(applies, line)| applies.then_some(line))
+    let mut lines = Vec::new();
+    if missed_revisions > 0 {
+        lines.push(format!(
+            "etcd is still being written to: the backup lacks the {missed_revisions} revisions after {revision}. To move \
+             without losing writes, stop etcd's clients and repeat the command."
+        ));
+    }
+    if may_miss_revisions {
+        lines.push(format!(
+            "The backup may lack writes: could not check etcd's revision after the copy, because etcd was unreachable or \
+             the login had expired. It is complete if `etcdctl endpoint status -w json` still shows revision {revision}."
+        ));
+    }
+    if is_unchecked {
+        lines.push(
+            "Release 0.1.0 saved this snapshot without a checksum, so a corrupt key or value goes unnoticed. It \
+             has no leases either: the lease of each key gets a TTL of 60 s."
+                .to_owned(),
+        );
+    }
+    if had_authentication {
+        lines.push(
+            "etcd's users and roles are not copied. Protect the nodes with --http-tokens or --http-client-ca."
+                .to_owned(),
+        );
+    }
+    lines
 }

@@ -32,7 +32,9 @@ pub(super) async fn obstacles(nodes: &Nodes<'_>, found: &Inspection, stopping: &
         }
     }
     if obstacles.is_empty() {
-        obstacles.extend(keeps_a_leader(nodes, found, &statuses).await.err().map(|error| format!("{error:#}")));
+        if let Err(error) = keeps_a_leader(nodes, found, &statuses).await {
+            obstacles.push(format!("{error:#}"));
+        }
     }
     obstacles
 }
@@ -51,7 +53,7 @@ async fn serves(nodes: &Nodes<'_>, found: &Inspection, member: &MemberInfo) -> R
     ensure!(status["stopping"] != true, "it is shutting down");
     let reason = status["reason"].as_str().unwrap_or_default().replace(char::is_control, " ");
     ensure!(status["healthy"] == true, "it reports: {reason}");
-    // Unlike the status, this fails while the node's port does not admit clients yet.
+    // Unlike the status, this probe fails while the node's port does not admit clients yet.
     nodes.probe(member, "/readyz/serializable_read").await.context("it is not ready for clients")?;
     Ok(status)
 }

@@ -26,7 +26,8 @@ pub(super) async fn fallback(State(service): State<Arc<Service>>, request: Reque
     if (is_grpc || is_json) && !path.starts_with("/grpc.health.") && service.group.get().is_none() {
         let _ = tokio::time::timeout(service.join_timeout, service.group.wait()).await;
     }
-    // The group is set last, so a missing `etcd` is conclusive only if this was read before it.
+    // Read `group` before `etcd`. A join sets `group` last, so only in this order does a missing `etcd` prove that the
+    // joined group has another API.
     let is_joined = service.group.get().is_some();
     match service.etcd.get() {
         Some(etcd) if is_grpc || is_json => etcd.router().oneshot(request).await.into_response(),
@@ -41,7 +42,7 @@ pub(super) async fn fallback(State(service): State<Arc<Service>>, request: Reque
     }
 }
 
-/// A response without a body may carry gRPC's trailers as headers.
+/// Builds a gRPC error. A response without a body may carry gRPC's trailers as headers.
 fn grpc_error(code: u16, message: &str) -> Response {
     let code = code.to_string();
     [("content-type", "application/grpc"), ("grpc-status", &code), ("grpc-message", message)].into_response()

@@ -94,8 +94,8 @@ fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refusal> {
     if percent_decode_str(uri.query().unwrap_or_default()).decode_utf8().is_err() {
         return Err(Refusal::BadRequest { reason: "the query is not valid UTF-8".to_owned() });
     }
-    let Query(said) = Query::try_from_uri(uri).map_err(bad_query)?;
-    Ok(said)
+    let Query(parameters) = Query::try_from_uri(uri).map_err(bad_query)?;
+    Ok(parameters)
 }
 
 /// `PUT /kv/KEY`
@@ -122,7 +122,7 @@ pub(super) async fn remove(
     Ok(written(index).into_response())
 }
 
-/// The header repeats the index for clients whose JSON parser rounds numbers above 2^53.
+/// Responds to a write. The header repeats the index for clients whose JSON parser rounds numbers above 2^53.
 fn written(index: u64) -> impl IntoResponse {
     ([(INDEX, index.to_string())], Json(json!({ "index": index })))
 }

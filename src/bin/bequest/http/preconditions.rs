@@ -86,6 +86,7 @@ fn header(headers: &HeaderMap, name: &str) -> Result<Option<Tags>, String> {
     })
 }
 
+/// Parses `*` or a list of entity tags. Returns `None` if the value is malformed.
 fn tags(mut rest: &[u8]) -> Option<Tags> {
     if rest == b"*" {
         return Some(Tags::Any);
@@ -98,7 +99,10 @@ fn tags(mut rest: &[u8]) -> Option<Tags> {
         let (quoted, after) = tag.split_at(length + 2);
         rest = after.trim_ascii_start();
         // A quoted star is a valid tag that matches nothing, but its sender meant the wildcard.
-        if quoted == b"\"*\"" || quoted.iter().any(u8::is_ascii_whitespace) || !matches!(rest, [] | [b',', ..]) {
+        let is_quoted_star = quoted == b"\"*\"";
+        let has_whitespace = quoted.iter().any(u8::is_ascii_whitespace);
+        let ends_item = matches!(rest, [] | [b',', ..]);
+        if is_quoted_star || has_whitespace || !ends_item {
             return None;
         }
         tags.push(Tag { weak, quoted: quoted.to_vec() });

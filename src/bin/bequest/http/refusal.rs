@@ -63,7 +63,7 @@ pub(crate) enum Refusal {
     NotFound,
     /// Nothing is served at this path.
     NoSuchPath,
-    /// The same, on a group with etcd's API.
+    /// Nothing is served at this path, and the group has etcd's API.
     NoSuchEtcdPath,
     /// This path does not support the method.
     WrongMethod,

@@ -100,7 +100,7 @@ impl Store<'_> {
         Ok((index, KvAnswer::try_from(answer).map_err(|_| undecodable())?.answer))
     }
 
-    /// Replaces a redirect if those are turned off.
+    /// Replaces a redirect with [`Refusal::NoLeader`] if redirects are turned off.
     fn allowed(&self, refusal: Refusal) -> Refusal {
         match refusal {
             Refusal::NotLeader { .. } if !self.redirect => Refusal::NoLeader,

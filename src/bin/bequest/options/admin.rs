@@ -214,6 +214,8 @@ pub(crate) struct Format {
     pub(crate) json: bool,
 }
 
+/// Gives a limit's flag its environment variable, and adds its default to the help.
+///
 /// Only `init` reads limits from the environment. In `group limits`, an old variable would undo earlier changes.
 fn with_init_defaults(arg: Arg) -> Arg {
     let defaults = bequest::limits::default_limits();

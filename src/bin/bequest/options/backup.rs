@@ -122,6 +122,7 @@ pub(crate) struct Entries {
 const RESCUE: &str = "Rescue without ZooKeeper";
 const IMPORT: &str = "Import from etcd";
 
+/// Adjusts each flag of `backup` to the source that it belongs to: ZooKeeper, a data directory or etcd.
 fn by_source(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
         "zk" => arg.required(false).required_unless_present_any(["data_dir", "verify", "from_etcd"]),
@@ -135,7 +136,7 @@ fn by_source(arg: Arg) -> Arg {
     }
 }
 
-/// `standard` is what `-` stands for.
+/// Parses the path of a file. `-` stands for the path `standard`.
 fn file(standard: &'static str) -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(move |text| match PathBuf::from(text) {
         path if path.as_os_str() == "-" => Ok(standard.into()),

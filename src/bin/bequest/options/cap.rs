@@ -31,11 +31,13 @@ fn rate(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<RateOrOff,
 pub(super) fn unit_warning(matches: &ArgMatches) -> Option<String> {
     let text = values::text(matches.try_get_raw("zk_bytes_per_second").ok()??.next_back()?.to_str()?).ok()?;
     let bytes = rate(&text, values::size).ok()??;
-    text.trim_end_matches("/s").trim_end().ends_with('b').then(|| {
-        format!(
-            "--zk-bytes-per-second={text} is read as {bytes} bytes per second, not bits; \
-             write B for bytes, or {} if you meant bits",
-            bytes / 8
-        )
-    })
+    let may_mean_bits = text.trim_end_matches("/s").trim_end().ends_with('b');
+    if !may_mean_bits {
+        return None;
+    }
+    Some(format!(
+        "--zk-bytes-per-second={text} is read as {bytes} bytes per second, not bits; \
+         write B for bytes, or {} if you meant bits",
+        bytes / 8
+    ))
 }

@@ -31,12 +31,19 @@ pub(super) fn prepare(command: Command) -> Command {
 /// # Errors
 /// If it would be unsafe to continue without one of them.
 pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, clap::Error> {
-    check_all_groups(innermost(command, matches).1)?;
-    let unit = Vec::from_iter(super::cap::unit_warning(innermost(command, matches).1));
-    Ok([empty::check(command, matches)?, check_names(command, matches)?, unit].concat())
+    let (_, subcommand_matches) = innermost(command, matches);
+    check_all_groups(subcommand_matches)?;
+    let mut warnings = empty::check(command, matches)?;
+    warnings.extend(check_names(command, matches)?);
+    if let Some(warning) = super::cap::unit_warning(subcommand_matches) {
+        warnings.push(warning);
+    }
+    Ok(warnings)
 }
 
-/// `--all-groups` overrides the group's variable. A conflict that is declared to clap would refuse that too.
+/// Refuses `--all-groups` together with the flag `--group`.
+///
+/// `--all-groups` overrides `BEQUEST_GROUP`. The conflict is not declared to clap, which would refuse the variable too.
 fn check_all_groups(matches: &ArgMatches) -> Result<(), clap::Error> {
     let is_all = matches!(matches.try_get_one("all_groups"), Ok(Some(true)));
     if is_all && matches.value_source("group") == Some(ValueSource::CommandLine) {
@@ -66,9 +73,13 @@ fn check_names(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, c
     Ok(unknown.iter().map(Unknown::warning).collect())
 }
 
+/// Returns the innermost subcommand that was given, such as `add` in `member add`, with its matches.
 pub(super) fn innermost<'a>(command: &'a Command, matches: &'a ArgMatches) -> (&'a Command, &'a ArgMatches) {
     let inner = matches.subcommand().and_then(|(name, matches)| Some((command.find_subcommand(name)?, matches)));
-    inner.map_or((command, matches), |(command, matches)| innermost(command, matches))
+    match inner {
+        Some((command, matches)) => innermost(command, matches),
+        None => (command, matches),
+    }
 }
 
 /// A variable that is set and has no effect.
@@ -117,11 +128,12 @@ pub(super) fn variable(arg: &Arg) -> Option<&str> {
 fn is_typo(name: &str, known: &str) -> bool {
     let name = squash(name);
     let known = squash(known);
-    // Each start compares every variable with every setting, and the distance is slow to compute.
+    // Compare the lengths first. Each start compares every variable with every setting, and the edit distance is slow.
     let is_of_similar_length = name.len().abs_diff(known.len()) <= 1;
     is_of_similar_length && !name.starts_with("REQUEST") && strsim::osa_distance(&name, &known) <= 1
 }
 
+/// Reduces a name to its letters and digits, in upper case, and without a leading `export`.
 fn squash(name: &str) -> String {
     let name = name.trim_start().trim_start_matches("export ");
     name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_uppercase()).collect()

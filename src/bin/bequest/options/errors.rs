@@ -19,7 +19,9 @@ pub(super) fn explain(mut error: Error, arguments: &[OsString], command: &Comman
     if error.kind() == ErrorKind::MissingRequiredArgument {
         tips.extend(unknown_variables(command).iter().map(Unknown::warning));
     }
-    tips.extend(source_variable(&error, &arguments, command).map(|name| format!("the value comes from {name}")));
+    if let Some(name) = source_variable(&error, &arguments, command) {
+        tips.push(format!("the value comes from {name}"));
+    }
     let quoted = match error.kind() {
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
@@ -50,7 +52,8 @@ fn is_in_split_password(input: &str, arguments: &[Cow<'_, str>]) -> bool {
     // A password lies between a colon and the last `@`.
     let Some(start) = arguments[..=end].iter().position(|argument| argument.contains(':')) else { return false };
     let follows_colon = arguments[start + 1..=end].iter().any(|argument| argument.starts_with(input));
-    !input.is_empty() && (follows_colon || (input.contains(':') && arguments[start].contains(input)))
+    let holds_colon = input.contains(':') && arguments[start].contains(input);
+    !input.is_empty() && (follows_colon || holds_colon)
 }
 
 /// Returns the variable that supplied a rejected value, unless a flag did.

@@ -30,6 +30,9 @@ pub(crate) struct Gateway {
 }
 
 fn connections(text: &str) -> Result<u64, String> {
-    let count = Some(values::count(text)?).filter(|count| (1..=1_000_000).contains(count));
-    count.ok_or("expected 1 to 1000000".to_owned())
+    let count = values::count(text)?;
+    if !(1..=1_000_000).contains(&count) {
+        return Err("expected 1 to 1000000".to_owned());
+    }
+    Ok(count)
 }

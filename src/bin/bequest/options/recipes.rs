@@ -215,7 +215,8 @@ impl FromArgMatches for Nodes {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|nodes| *self = nodes)
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
     }
 }
 
@@ -243,7 +244,9 @@ fn name(text: &str) -> Result<String, String> {
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {
-    duration(text).and_then(|ttl| check_ttl(ttl).map(|()| ttl).map_err(|error| error.to_string()))
+    let ttl = duration(text)?;
+    check_ttl(ttl).map_err(|error| error.to_string())?;
+    Ok(ttl)
 }
 
 #[cfg(test)]

@@ -136,7 +136,8 @@ impl NodeSecurity {
 
 impl ClientSecurity {
     pub(crate) fn load(&self) -> Result<ClientCredentials> {
-        Ok(self.load_with_tls()?.0)
+        let (credentials, _) = self.load_with_tls()?;
+        Ok(credentials)
     }
 
     /// Also returns the TLS settings, for a command that dials by itself.
@@ -158,8 +159,13 @@ type Flag<'a> = (&'static str, &'a Option<PathBuf>);
 
 fn client_tls(ca: Flag<'_>, certificate: Flag<'_>, key: Flag<'_>) -> Result<Option<ClientTls>> {
     let identity = together([certificate, key])?.map(|[certificate, key]| (certificate, key));
-    ensure!(ca.1.is_some() || identity.is_none(), "{} needs {}", certificate.0, ca.0);
-    Ok(ca.1.as_ref().map(|ca| ClientTls::load(ca, identity)).transpose()?)
+    let (ca_flag, ca_file) = ca;
+    let (certificate_flag, _) = certificate;
+    let Some(ca_file) = ca_file else {
+        ensure!(identity.is_none(), "{} needs {}", certificate_flag, ca_flag);
+        return Ok(None);
+    };
+    Ok(Some(ClientTls::load(ca_file, identity)?))
 }
 
 /// Returns all of the files or none. A partial set must not fall back to plaintext.
@@ -171,11 +177,16 @@ fn together<const N: usize>(flags: [Flag<'_>; N]) -> Result<Option<[&Path; N]>> 
     Ok(flags.iter().filter_map(|(_, path)| path.as_deref()).collect::<Vec<_>>().try_into().ok())
 }
 
-/// Never fails, because clap would quote the value, which may be a secret that was given in place of its file.
+/// Parses the path of a file, and cleans it unless it exists as typed.
+///
+/// The parser never fails, because clap would quote the value, which may be a secret that was given in place of its
+/// file.
 fn file() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(|text| {
         let typed = PathBuf::from(text);
-        let cleaned = values::directory(typed.clone(), std::env::home_dir());
-        cleaned.ok().filter(|_| !typed.exists()).unwrap_or(typed)
+        match values::directory(typed.clone(), std::env::home_dir()) {
+            Ok(cleaned) if !typed.exists() => cleaned,
+            _ => typed,
+        }
     })
 }

@@ -16,16 +16,30 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     bequest_harness::parse_duration(&values::text(text)?)
 }
 
-/// A node refuses a fast timeout that is not below its election timeout, and a raised one asks for slower failovers.
+/// Returns the default of `--fast-failover`, where `None` means off.
+///
+/// It is off if the election timeout is not above it, because a node would refuse that. It is also off if the operator
+/// has raised the election timeout, which asks for slower failovers.
 pub(super) fn fast_failover_default(election_timeout: Duration) -> TimeOrOff {
-    (FAST_FAILOVER_DEFAULT < election_timeout && election_timeout <= ELECTION_TIMEOUT_DEFAULT)
-        .then_some(FAST_FAILOVER_DEFAULT)
+    let is_too_short = election_timeout <= FAST_FAILOVER_DEFAULT;
+    let is_raised = election_timeout > ELECTION_TIMEOUT_DEFAULT;
+    if is_too_short || is_raised {
+        return None;
+    }
+    Some(FAST_FAILOVER_DEFAULT)
 }
 
 pub(super) fn fast_failover(text: &str) -> Result<TimeOrOff, String> {
-    values::boolean(text).map(|on| on.then_some(FAST_FAILOVER_ON)).or_else(|_| duration(text).map(Some))
+    match values::boolean(text) {
+        Ok(true) => Ok(Some(FAST_FAILOVER_ON)),
+        Ok(false) => Ok(None),
+        Err(_) => duration(text).map(Some),
+    }
 }
 
 pub(super) fn or_off(text: &str) -> Result<TimeOrOff, String> {
-    (!values::text(text)?.eq_ignore_ascii_case("off")).then(|| duration(text)).transpose()
+    if values::text(text)?.eq_ignore_ascii_case("off") {
+        return Ok(None);
+    }
+    duration(text).map(Some)
 }

@@ -50,7 +50,10 @@ pub(crate) fn boolean(text: &str) -> Result<bool, String> {
 
 /// Parses a directory. One that exists under exactly the given name is always used, so that no node abandons its data.
 pub(crate) fn directory(typed: PathBuf, home: Option<PathBuf>) -> Result<PathBuf, String> {
-    let Some(text) = typed.to_str().filter(|_| !typed.is_dir()) else { return Ok(typed) };
+    let Some(text) = typed.to_str() else { return Ok(typed) };
+    if typed.is_dir() {
+        return Ok(typed);
+    }
     let path = clean(text);
     let problem = if path.is_empty() || is_zookeeper_address(path) {
         "expected a directory"
@@ -61,9 +64,10 @@ pub(crate) fn directory(typed: PathBuf, home: Option<PathBuf>) -> Result<PathBuf
     } else if path.starts_with(['"', '\'']) {
         "the closing quote is missing"
     } else if let Some(rest) = path.strip_prefix('~') {
-        match home.filter(|_| rest.is_empty() || rest.starts_with('/')) {
-            Some(home) => return Ok(home.join(rest.trim_start_matches('/'))),
-            None => "cannot expand ~; write the full path",
+        let is_own_home = rest.is_empty() || rest.starts_with('/');
+        match home {
+            Some(home) if is_own_home => return Ok(home.join(rest.trim_start_matches('/'))),
+            _ => "cannot expand ~; write the full path",
         }
     } else {
         return Ok(path.into());

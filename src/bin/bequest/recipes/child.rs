@@ -15,7 +15,8 @@ use super::helper;
 use super::relay::{Attached, Relay};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Killed processes stay in their group until they are reaped, which a container's first process may never do.
+/// How long to wait for a killed process group to become empty. Killed processes stay in their group until they are
+/// reaped, which a container's first process may never do.
 const REAP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running command. If it is dropped, the guard kills the group.
@@ -38,7 +39,8 @@ impl Child {
         let deadline = claim.valid_until();
         let mut process = Command::from(helper::guard(id, deadline)?).spawn()?;
         let guard = Guard { deadlines: process.stdin.take().expect("piped"), process, deadline };
-        // If this fails, the launcher has exited, which the caller learns from its status.
+        // The guard exists, so let the launcher start the command. If the write fails, the launcher has exited, which
+        // the caller learns from its status.
         let _ = gate.write_all(b"\n").await;
         Ok(Self { group: Group { leader, id }, guard, attached: relay.attach(id) })
     }
@@ -48,7 +50,7 @@ impl Child {
     pub(super) async fn stop(self, claim: &Claim, grace: Duration) -> io::Result<ExitStatus> {
         let Self { mut group, mut guard, attached } = self;
         group.signal(Signal::TERM);
-        // A stopped process would not handle the signal.
+        // Resume the group, because a stopped process would not handle SIGTERM.
         group.signal(Signal::CONT);
         let guarding = async {
             guard.extend(claim).await;
@@ -63,7 +65,7 @@ impl Child {
         if must_kill {
             group.signal(Signal::KILL);
         }
-        // Before the group's ID can be reused.
+        // Stop forwarding signals before the group's ID can be reused.
         drop(attached);
         let _ = guard.process.kill().await;
         let status = group.leader.wait().await;
@@ -112,9 +114,12 @@ impl Group {
     }
 
     fn signal(&self, signal: Signal) {
-        if let Some(error) = kill_process_group(self.id, signal).err().filter(|error| *error != rustix::io::Errno::SRCH)
-        {
-            tracing::error!(pid = self.id(), %error, "cannot signal the command; run it as the same user");
+        match kill_process_group(self.id, signal) {
+            // `SRCH` means that the group is already gone.
+            Ok(()) | Err(rustix::io::Errno::SRCH) => {}
+            Err(error) => {
+                tracing::error!(pid = self.id(), %error, "cannot signal the command; run it as the same user");
+            }
         }
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn guard(group: Pid, deadline: BootTime) -> io::Result<Command> {
     Ok(guard)
 }
 
-/// Deadlines are absolute, so a delay in the pipe does not extend them.
+/// Encodes a deadline for the guard. Deadlines are absolute, so a delay in the pipe does not extend them.
 pub(super) fn encode(deadline: BootTime) -> String {
     deadline.since_boot().as_millis().to_string()
 }
@@ -51,12 +51,12 @@ fn helper(name: &str) -> io::Result<Command> {
     // The link still works after an upgrade has replaced the file.
     let program = if cfg!(target_os = "linux") { PathBuf::from("/proc/self/exe") } else { std::env::current_exe()? };
     let mut command = Command::new(program);
-    // In a process group of its own, it gets no signal that is meant for the supervisor's.
+    // The helper gets its own process group, so that no signal for the supervisor's group reaches it.
     command.arg0("bequest").arg(name).process_group(0).stdin(Stdio::piped());
     Ok(command)
 }
 
-/// Acts as a helper if this process was started as one.
+/// Acts as a helper if this process was started as one, and returns the helper's exit code. Returns `None` otherwise.
 pub(crate) fn run_if_requested() -> Option<ExitCode> {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let pid = |text: &OsString| Pid::from_raw(text.to_str()?.parse().ok().filter(|pid| *pid > 0)?);
@@ -79,7 +79,8 @@ pub(crate) fn run_if_requested() -> Option<ExitCode> {
     }
 }
 
-/// `systemctl kill` signals every process of a unit. If the guard died of that, the command would be restarted.
+/// Makes the guard survive the usual signals. `systemctl kill` signals every process of a unit, and if the guard died
+/// of that, the command would be restarted.
 fn ignore_signals() {
     if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() {
         // The handlers outlive their listener.
@@ -110,6 +111,6 @@ fn launch(supervisor: Pid, command: &mut Command) -> io::Result<()> {
     if io::stdin().read(&mut [0])? == 0 || getppid() != Some(supervisor) {
         return Ok(());
     }
-    // A read from the terminal would stop a background process group.
+    // The command gets no stdin, because a read from the terminal would stop its background process group.
     Err(command.stdin(Stdio::null()).exec())
 }

@@ -109,7 +109,7 @@ async fn run(supervised: Supervised, pool: InPool) -> Result<()> {
             },
         }
     };
-    // Leaving asks every task to stop. The lease is revoked after the last one has.
+    // Leaving asks every task to stop. The lease is revoked after the last task has stopped.
     worker.leave_after(async { while tasks.join_next().await.is_some() {} }).await;
     result
 }

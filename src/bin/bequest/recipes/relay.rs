@@ -18,9 +18,15 @@ impl Commands {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Only the command itself gets the signal: it may handle one that would kill its children.
+    /// Sends `signal` to each command, but not to its process group: a command may handle a signal that would kill its
+    /// children.
     fn forward(&self, signal: Signal) {
-        let commands = self.lock().iter().filter(|pid| kill_process(**pid, signal).is_ok()).count();
+        let mut commands = 0_usize;
+        for pid in self.lock().iter() {
+            if kill_process(*pid, signal).is_ok() {
+                commands += 1;
+            }
+        }
         if signal != Signal::WINCH {
             tracing::info!(signal = signal.as_raw(), commands, "signal forwarded");
         }
@@ -30,7 +36,11 @@ impl Commands {
     /// commands if the pause outlasts the lease.
     fn suspend(&self) {
         let commands = self.lock();
-        let signal_all = |signal| commands.iter().for_each(|pid| _ = kill_process_group(*pid, signal));
+        let signal_all = |signal| {
+            for pid in commands.iter() {
+                let _ = kill_process_group(*pid, signal);
+            }
+        };
         signal_all(Signal::STOP);
         // This is the main thread, so the signal takes effect before the call returns.
         let _ = kill_process(getpid(), Signal::STOP);
@@ -70,14 +80,18 @@ impl Relay {
     /// Passes signals on to a command until the result is dropped.
     pub(super) fn attach(&self, command: Pid) -> Attached {
         self.commands.lock().insert(command);
-        Attached(self.commands.clone(), command)
+        Attached { commands: self.commands.clone(), pid: command }
     }
 }
 
-pub(super) struct Attached(Commands, Pid);
+/// Keeps a command among those that get the supervisor's signals, until it is dropped.
+pub(super) struct Attached {
+    commands: Commands,
+    pid: Pid,
+}
 
 impl Drop for Attached {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        self.commands.lock().remove(&self.pid);
     }
 }

@@ -44,7 +44,8 @@ pub(super) async fn run(Run { role: name, once, supervised, target }: Run) -> Re
         };
         let started = Instant::now();
         let (end, status) = supervisor.run(&claim, &[("BEQUEST_ROLE", name.as_ref())], shutdown()).await;
-        // After a crash too: the command may work on another host, and its next run gets a higher token.
+        // Release the role even if the command has crashed: the command may work on another host, and its next run gets
+        // a higher token.
         claim.release().await;
         delay = match end {
             End::Exited | End::Shutdown if once => return Ok(exit_code(status)),
@@ -78,7 +79,7 @@ pub(super) async fn list(ListRole { role, format, target }: ListRole) -> Result<
         Row(vec![
             ("name", candidate.label.into()),
             ("holder", (rank == 0).into()),
-            // A string, because tokens of a restored group exceed what JavaScript's numbers hold.
+            // The token is a string, because tokens of a restored group exceed what JavaScript's numbers hold.
             ("token", candidate.token.to_string().into()),
         ])
     });

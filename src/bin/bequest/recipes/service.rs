@@ -49,7 +49,7 @@ async fn watch(registry: Registry, as_json: bool) -> Result<()> {
             _ => continue,
         };
         let mut row = row(instance);
-        row.0.insert(0, ("event", event.into()));
+        row.prepend("event", event.into());
         match writeln!(io::stdout(), "{}", if as_json { row.json().to_string() } else { row.text() }) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
             written => written.context("cannot write to stdout")?,

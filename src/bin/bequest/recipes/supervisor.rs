@@ -15,7 +15,7 @@ use super::child::Child;
 use super::relay::Relay;
 use crate::options::recipes::Supervised;
 
-/// A command that has run for the maximum starts over at the minimum.
+/// The delays before restarts. After a run that lasted as long as the maximum delay, they start over at the minimum.
 const RESTART: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
 /// Why a run has ended.
@@ -26,7 +26,7 @@ pub(super) enum End {
     /// The claim was stopping before the command could start.
     NotStarted,
     ClaimStopping,
-    /// Without its guard, the command could outlive the claim.
+    /// The guard has exited. Without it, the command could outlive the claim.
     Unguarded,
     Shutdown,
 }
@@ -42,7 +42,7 @@ impl Supervisor {
         let ttl = options.presence.ttl;
         let grace = options.grace.unwrap_or(ttl / 5);
         ensure!(grace <= ttl / 2, "--grace is too long: grace={grace:?} limit={:?}; lower it, or raise --ttl", ttl / 2);
-        // A standby would otherwise find this out only when it is needed.
+        // Check the program now, or a standby would learn that it cannot run it only when it takes over.
         let program = &options.command[0];
         ensure!(is_runnable(program), "command not found or not executable: {program:?}; check its path and PATH");
         Ok(Self { command: options.command.clone(), grace, relay: Relay::start()? })

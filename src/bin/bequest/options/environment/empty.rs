@@ -63,7 +63,8 @@ pub(super) fn check(root: &Command, matches: &ArgMatches) -> Result<Vec<String>,
     Ok(warnings)
 }
 
-/// Returns the access that strangers get if the option is omitted.
+/// Returns the access that strangers get if the option `id` is omitted, or `None` if omitting it only deserves a
+/// warning.
 fn exposure(subcommand: &str, id: &str, matches: &ArgMatches) -> Option<&'static str> {
     let lacks = |id| value(matches, id).is_none();
     let address = || value(matches, "zk")?.to_str()?.parse::<Address>().ok();
@@ -81,8 +82,9 @@ fn exposure(subcommand: &str, id: &str, matches: &ArgMatches) -> Option<&'static
 }
 
 fn ignored_by_dev(root: &Command) -> Vec<String> {
-    let serve = root.find_subcommand("serve").into_iter().chain([root]).flat_map(Command::get_arguments);
-    let names = serve.filter(|arg| effect_of_omitting(arg.get_id().as_str()).is_some()).filter_map(variable);
+    let serve_arguments = root.find_subcommand("serve").into_iter().flat_map(Command::get_arguments);
+    let arguments = serve_arguments.chain(root.get_arguments());
+    let names = arguments.filter(|arg| effect_of_omitting(arg.get_id().as_str()).is_some()).filter_map(variable);
     let names = names.filter(|name| std::env::var_os(name).is_some());
     names.map(|name| format!("ignoring {name}: this cluster is on loopback, without TLS or authentication")).collect()
 }

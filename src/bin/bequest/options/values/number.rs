@@ -63,7 +63,10 @@ fn whole_number(text: &str) -> Option<u64> {
     let (first, rest) = groups.split_first()?;
     let is_grouped =
         (1..=3).contains(&first.len()) && !first.starts_with('0') && rest.iter().all(|group| group.len() == 3);
-    groups.concat().parse().ok().filter(|_| rest.is_empty() || is_grouped)
+    if !rest.is_empty() && !is_grouped {
+        return None;
+    }
+    groups.concat().parse().ok()
 }
 
 fn is_digits(text: &str) -> bool {
