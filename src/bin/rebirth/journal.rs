@@ -99,7 +99,7 @@ impl StepRecord {
 pub(crate) enum Verbosity {
     #[cfg(test)]
     Silent,
-    /// Each later step gets one line, unless it fails.
+    /// Prints every event of the first cycle. Each later step gets one line, unless it fails.
     FirstCycle,
     Full,
 }
@@ -192,7 +192,9 @@ impl Journal {
         let summary = step.summary();
         let Some(first) = self.withheld_from.take() else { return };
         if has_failed {
-            self.events[first..].iter().for_each(|event| self.print(&event.line()));
+            for event in &self.events[first..] {
+                self.print(&event.line());
+            }
         } else {
             self.print(&format!("{}; {summary}", self.events[first].line()));
         }

@@ -13,7 +13,7 @@ use bequest_harness::longest_gap;
 use super::clock::{Clock, Moment};
 use super::register::{Number, Register};
 use super::value::{
-    lasting_value, register_key, register_number, register_of, register_value, FILLERS, REGISTERS, UNIQUES,
+    register_key, register_number, register_of, register_value, write_once_value, FILLERS, REGISTERS, UNIQUES,
 };
 
 /// The number of violations whose descriptions are kept. All are counted.
@@ -21,7 +21,7 @@ const VIOLATIONS_KEPT: usize = 100;
 
 /// A key that is written once, and perhaps deleted once.
 #[derive(Clone, Copy, Debug, Default)]
-struct Lasting {
+struct WriteOnce {
     written: Option<Moment>,
     delete_began: Option<Moment>,
     deleted: Option<Moment>,
@@ -84,7 +84,7 @@ pub(crate) struct Page {
 #[derive(Debug)]
 struct Facts {
     registers: Vec<Register>,
-    lasting: BTreeMap<String, Lasting>,
+    write_once: BTreeMap<String, WriteOnce>,
     acks: Vec<Moment>,
     index_max: u64,
     totals: Totals,
@@ -105,7 +105,7 @@ impl Ledger {
     pub(crate) fn new(clock: Clock, clients: u32, slots: u32) -> Self {
         let facts = Facts {
             registers: vec![Register::default(); (clients * slots) as usize],
-            lasting: BTreeMap::new(),
+            write_once: BTreeMap::new(),
             acks: Vec::new(),
             index_max: 0,
             totals: Totals::default(),
@@ -145,29 +145,29 @@ impl Ledger {
     }
 
     /// Records that the write of a write-once key begins.
-    pub(crate) fn lasting_write_began(&self, key: &str) {
-        self.lock().lasting.insert(key.to_owned(), Lasting::default());
+    pub(crate) fn write_once_began(&self, key: &str) {
+        self.lock().write_once.insert(key.to_owned(), WriteOnce::default());
     }
 
     /// Records that the write of a write-once key was acknowledged.
-    pub(crate) fn lasting_write_acknowledged(&self, key: &str, index: u64) {
+    pub(crate) fn write_once_acknowledged(&self, key: &str, index: u64) {
         let mut facts = self.lock();
         let end = facts.acknowledged(self.clock, index);
-        facts.lasting.entry(key.to_owned()).or_default().written = Some(end);
+        facts.write_once.entry(key.to_owned()).or_default().written = Some(end);
     }
 
     /// Records that the deletion of a write-once key begins. Its write must have been acknowledged.
     pub(crate) fn delete_began(&self, key: &str) {
         let mut facts = self.lock();
         let start = self.clock.now();
-        facts.lasting.entry(key.to_owned()).or_default().delete_began = Some(start);
+        facts.write_once.entry(key.to_owned()).or_default().delete_began = Some(start);
     }
 
     /// Records that the deletion of a write-once key was acknowledged.
     pub(crate) fn delete_acknowledged(&self, key: &str, index: u64) {
         let mut facts = self.lock();
         let end = facts.acknowledged(self.clock, index);
-        facts.lasting.entry(key.to_owned()).or_default().deleted = Some(end);
+        facts.write_once.entry(key.to_owned()).or_default().deleted = Some(end);
     }
 
     /// Records a write attempt with an unknown outcome.
@@ -208,7 +208,7 @@ impl Ledger {
         if prefix == REGISTERS {
             self.register_page_read(page, source)
         } else {
-            self.lasting_page_read(prefix, page, source)
+            self.write_once_page_read(prefix, page, source)
         }
     }
 
@@ -251,7 +251,7 @@ impl Ledger {
         present
     }
 
-    fn lasting_page_read(&self, prefix: &str, page: &Page, source: Source) -> u64 {
+    fn write_once_page_read(&self, prefix: &str, page: &Page, source: Source) -> u64 {
         let found: BTreeMap<&str, &str> =
             page.entries.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
         let mut facts = self.lock();
@@ -261,9 +261,9 @@ impl Ledger {
             Source::Own { as_of, .. } => as_of,
         };
         for (key, value) in &found {
-            if !facts.lasting.contains_key(*key) {
+            if !facts.write_once.contains_key(*key) {
                 facts.stale(end, format!("{source} holds a key that was never written: {key}"));
-            } else if *value != lasting_value(key) {
+            } else if *value != write_once_value(key) {
                 facts.stale(end, format!("{source} holds a value that was never written to {key}: {value:?}"));
             }
         }
@@ -273,17 +273,18 @@ impl Ledger {
         );
         let mut present = 0;
         let mut missing = Vec::new();
-        for (key, lasting) in facts.lasting.range_mut::<str, _>(range) {
+        for (key, history) in facts.write_once.range_mut::<str, _>(range) {
             if !key.starts_with(prefix) {
                 break;
             }
             let is_there = found.contains_key(key.as_str());
             present += u64::from(is_there);
             let must_be_there =
-                lasting.written.is_some_and(|written| written < start) && lasting.delete_began.is_none();
-            let must_be_gone = lasting.deleted.is_some_and(|deleted| deleted < start);
-            if !lasting.lost && ((must_be_there && !is_there) || (must_be_gone && is_there)) {
-                lasting.lost = true;
+                history.written.is_some_and(|written| written < start) && history.delete_began.is_none();
+            let must_be_gone = history.deleted.is_some_and(|deleted| deleted < start);
+            let is_violated = if is_there { must_be_gone } else { must_be_there };
+            if is_violated && !history.lost {
+                history.lost = true;
                 missing.push((key.clone(), is_there));
             }
         }
@@ -348,6 +349,7 @@ impl Facts {
         self.keep(at, what);
     }
 
+    /// Records a violation that shows `lost` newly lost writes. If it shows none, it counts as a stale read.
     fn lost_or_stale(&mut self, at: Moment, lost: u64, what: String) {
         self.totals.lost += lost;
         if lost == 0 {

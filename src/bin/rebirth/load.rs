@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use bequest_harness::client::{Client, RequestError, Router};
 
 use super::ledger::Ledger;
-use super::value::{filler_key, lasting_value, unique_key, FILLER_BYTES};
+use super::value::{filler_key, unique_key, write_once_value, FILLER_BYTES};
 
 /// The number of registers that each client overwrites.
 pub(crate) const SLOTS: u32 = 4;
@@ -126,9 +126,9 @@ impl Worker {
         self.uniques += 1;
         let count = self.uniques;
         let key = unique_key(self.id, count);
-        self.ledger.lasting_write_began(&key);
-        if let Some(index) = self.write(&key, Some(lasting_value(&key))).await {
-            self.ledger.lasting_write_acknowledged(&key, index);
+        self.ledger.write_once_began(&key);
+        if let Some(index) = self.write(&key, Some(write_once_value(&key))).await {
+            self.ledger.write_once_acknowledged(&key, index);
             self.kept.push_back(count);
         }
     }
@@ -140,14 +140,19 @@ impl Worker {
         self.router.begin_request();
         while !*self.stopped.borrow() {
             match self.kv.get(self.router.node(), &key).await {
-                Ok(value) => return self.ledger.register_read(position, start, value.as_deref()),
+                Ok(value) => {
+                    self.ledger.register_read(position, start, value.as_deref());
+                    return;
+                }
                 // A read is always safe to retry. Its start time remains that of the first attempt.
-                Err(failure) => self.after(&failure).await,
+                Err(failure) => self.reroute(&failure).await,
             }
         }
     }
 
     /// Writes a key, or deletes it if `value` is `None`, until the write is acknowledged or its outcome is unknown.
+    ///
+    /// Returns the log index of an acknowledged write, or `None` if the outcome is unknown or the client was stopped.
     ///
     /// Only refused attempts are retried. Repeating one with an unknown outcome could apply an old value over a newer
     /// one.
@@ -163,12 +168,12 @@ impl Worker {
                 Ok(index) => return Some(index),
                 Err(failure) if failure.is_indeterminate() => {
                     self.ledger.write_unknown();
-                    self.after(&failure).await;
+                    self.reroute(&failure).await;
                     return None;
                 }
                 Err(failure) => {
                     self.ledger.refused();
-                    self.after(&failure).await;
+                    self.reroute(&failure).await;
                 }
             }
         }
@@ -176,7 +181,7 @@ impl Worker {
     }
 
     /// Chooses the node for the next attempt, and pauses if necessary.
-    async fn after(&mut self, failure: &RequestError) {
+    async fn reroute(&mut self, failure: &RequestError) {
         if self.router.reroute(failure) {
             let pause = self.random.random_range(1..=REFUSED_PAUSE_MS);
             tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -194,9 +199,9 @@ pub(crate) async fn fill(settings: &LoadSettings, ledger: &Arc<Ledger>, bytes: u
         writers.spawn(async move {
             for filler in (writer..count).step_by(FILL_WINDOW as usize) {
                 let key = filler_key(filler);
-                ledger.lasting_write_began(&key);
+                ledger.write_once_began(&key);
                 let index = loader.put(&key).await;
-                ledger.lasting_write_acknowledged(&key, index);
+                ledger.write_once_acknowledged(&key, index);
             }
         });
     }
@@ -217,7 +222,7 @@ impl Loader {
     /// Writes a key and returns the log index. Retries are safe, because the value depends only on the key.
     pub(crate) async fn put(&mut self, key: &str) -> u64 {
         loop {
-            let error = match self.kv.put(self.router.node(), key, lasting_value(key)).await {
+            let error = match self.kv.put(self.router.node(), key, write_once_value(key)).await {
                 Ok(index) => return index,
                 Err(error) => error,
             };

@@ -97,7 +97,7 @@ async fn run(mut options: Options) -> Result<ExitCode> {
         store.close(options.keep || !succeeded);
     }
     if temporary && !options.keep && succeeded {
-        // A failure only leaves a temporary directory behind.
+        // Ignore a failure to delete it, which only leaves a temporary directory behind.
         let _ = std::fs::remove_dir_all(&dir);
     } else if !succeeded && std::fs::remove_dir(&dir).is_err() {
         // `remove_dir` fails unless the directory is empty, so the failed run has left something to inspect.
@@ -108,9 +108,9 @@ async fn run(mut options: Options) -> Result<ExitCode> {
 
 async fn demonstrate(options: &Options, dir: &Path, seed: u64, store: Option<&Store>) -> Result<ExitCode> {
     let mut world = Processes::prepare(options, dir, seed, store).await?;
-    let cleanup = match store.filter(|_| !options.keep) {
-        Some(store) => Some((store, world.group_uuid().await?)),
-        None => None,
+    let cleanup = match store {
+        Some(store) if !options.keep => Some((store, world.group_uuid().await?)),
+        _ => None,
     };
     let clock = Clock::start();
     let ledger = Arc::new(Ledger::new(clock, options.clients, load::SLOTS));
@@ -144,8 +144,10 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64, store: Option<&St
         std::fs::write(path, json)
             .with_context(|| format!("cannot write the results to {}: check --json", path.display()))?;
     }
-    if let Some((store, group)) = cleanup.filter(|_| summary.succeeded()) {
-        store.clean(group).await.with_context(|| format!("the run passed, but cleaning {} failed", store.url()))?;
+    if let Some((store, group)) = cleanup {
+        if summary.succeeded() {
+            store.clean(group).await.with_context(|| format!("the run passed, but cleaning {} failed", store.url()))?;
+        }
     }
     println!("\n{}", summary.table());
     println!("{}", summary.rebirth_line());

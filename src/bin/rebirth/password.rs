@@ -4,12 +4,14 @@
 ///
 /// Errors quote arguments, and a ZooKeeper URL can be passed to the wrong flag, such as `--zookeeper`.
 pub(crate) fn redact(message: &str, arguments: impl IntoIterator<Item = String>) -> String {
-    arguments.into_iter().fold(message.to_owned(), |message, argument| {
+    let mut message = message.to_owned();
+    for argument in arguments {
         let credentials = argument.rsplit_once('@').map_or("", |(credentials, _)| credentials);
-        let Some((_, rest)) = credentials.split_once(':') else { return message };
+        let Some((_, rest)) = credentials.split_once(':') else { continue };
         let password = rest.strip_prefix("//").and_then(|rest| rest.split_once(':')).map_or(rest, |(_, rest)| rest);
-        message.replace(&format!(":{password}@"), ":***@")
-    })
+        message = message.replace(&format!(":{password}@"), ":***@");
+    }
+    message
 }
 
 #[cfg(test)]

@@ -111,10 +111,13 @@ impl Register {
         newly
     }
 
+    /// When a value was proved to be in effect, or the latest possible time if it has not been.
     fn proof(&self, number: Number) -> Moment {
         self.values[number as usize].first_end.unwrap_or(Moment(u64::MAX))
     }
 
+    /// Records that an operation on `number` ended at `end`. The first such operation proves that the value took
+    /// effect.
     fn proved(&mut self, number: Number, end: Moment) {
         let value = &mut self.values[number as usize];
         if value.first_end.is_some() {
@@ -132,6 +135,7 @@ impl Register {
         self.start_max.push(last.max(start));
     }
 
+    /// Records that a read which returned `number` began at `start`.
     fn started(&mut self, number: Number, start: Moment) {
         let value = &mut self.values[number as usize];
         if start <= value.last_start {

@@ -53,6 +53,7 @@ pub(crate) struct Run<W> {
     cycles: u64,
     steps: Vec<Step>,
     session_timeout: Duration,
+    /// The value of `--patience`: the timeout of every wait for the cluster to recover.
     patience: Duration,
     state_bytes: u64,
     wal_bytes: u64,
@@ -145,19 +146,20 @@ impl<W: World> Run<W> {
     async fn write_initial_state(&self) -> Result<()> {
         let mut filling = std::pin::pin!(fill(&self.settings, &self.ledger, self.state_bytes));
         let mut acked = 0;
-        let mut moved = Instant::now();
+        let mut last_progress = Instant::now();
         loop {
             tokio::select! {
                 () = &mut filling => return Ok(()),
                 () = tokio::time::sleep(POLL * 20) => {}
             }
             self.world.check()?;
-            let now = self.ledger.totals().acked;
-            if std::mem::replace(&mut acked, now) != now {
-                moved = Instant::now();
+            let acked_now = self.ledger.totals().acked;
+            if acked_now != acked {
+                acked = acked_now;
+                last_progress = Instant::now();
             }
             let patience = self.patience;
-            ensure!(moved.elapsed() < patience, "no write within {patience:?}: {}", self.all_statuses().await);
+            ensure!(last_progress.elapsed() < patience, "no write within {patience:?}: {}", self.all_statuses().await);
         }
     }
 
@@ -234,11 +236,12 @@ impl<W: World> Run<W> {
         self.restart(second)
     }
 
-    /// Neither node may be running.
+    /// Logs what ZooKeeper holds, the first time that it is called. Neither node may be running.
     async fn show_zookeeper_once(&mut self) -> Result<()> {
-        if std::mem::replace(&mut self.has_shown_zookeeper, true) {
+        if self.has_shown_zookeeper {
             return Ok(());
         }
+        self.has_shown_zookeeper = true;
         let stored = self.stored().await?;
         self.journal.log("no node lives, and ZooKeeper holds:");
         for line in stored.lines() {
@@ -420,7 +423,8 @@ impl<W: World> Run<W> {
         self.restart(leader)
     }
 
-    /// Paused processes close no connection, so nobody is notified, as after a power failure.
+    /// Step j: pauses the leader together with a ZooKeeper server in `role`. Paused processes close no connection, so
+    /// nobody is notified, as after a power failure.
     async fn site_lost(&mut self, role: Mode, server: &str, kind: &'static str) -> Result<()> {
         let leader = self.leader().await?;
         let fault = self.ledger.clock().now();
@@ -473,7 +477,9 @@ impl<W: World> Run<W> {
         let mut line = format!("serving after {:.1} ms of downtime; leader is node {id}", downtime.as_secs_f64() * 1e3);
         let is_new = |status: &Status| term.is_some_and(|term| status.term > term);
         let succession = self.status(leader).await.filter(is_new).map(|status| status.succession);
-        line.extend(succession.map(phases_text));
+        if let Some(succession) = succession {
+            line.push_str(&phases_text(succession));
+        }
         self.journal.log(line);
         let is_failover = term == Some(0) || succession.is_some();
         let recovered = if is_failover { self.take_recovered(leader).await? } else { None };
@@ -484,7 +490,8 @@ impl<W: World> Run<W> {
         Ok(())
     }
 
-    /// What a node has recovered since it started, or since the last call.
+    /// Returns what a node has recovered since it started, or since the last call. Returns `None` if its release does
+    /// not report that.
     async fn take_recovered(&mut self, node: usize) -> Result<Option<Recovered>> {
         let started = Instant::now();
         let total = loop {
@@ -493,7 +500,10 @@ impl<W: World> Run<W> {
                 result => break result?,
             }
         };
-        Ok(total.map(|total| total.since(std::mem::replace(&mut self.recovered[node], total))))
+        let Some(total) = total else { return Ok(None) };
+        let new = total.since(self.recovered[node]);
+        self.recovered[node] = total;
+        Ok(Some(new))
     }
 
     /// Waits until a write that began after `moment` was acknowledged.

@@ -28,7 +28,7 @@ impl Choice {
 
 #[derive(Debug)]
 pub(crate) enum Store {
-    /// In the run's directory.
+    /// A store that the demo has started in the run's directory.
     Private(TestStore),
     /// A new prefix below the user's URL.
     Existing(Location),
@@ -47,7 +47,8 @@ impl Store {
             Choice::Existing(parent) => {
                 let location = Location::parse(&format!("{parent}/{name}")).context("invalid --snapshot-store")?;
                 if let Some(dir) = location.directory() {
-                    // Creating it proves that it is this run's, so that it may be deleted afterwards.
+                    // `create_dir` fails if the directory exists. It is therefore this run's, and may be deleted
+                    // afterwards.
                     let created = dir.parent().map_or(Ok(()), std::fs::create_dir_all);
                     created
                         .and_then(|()| std::fs::create_dir(dir))

@@ -119,12 +119,14 @@ async fn wals(client: &Client, paths: &GroupPaths, uuid: Uuid) -> Result<Vec<Wal
     names.sort_unstable();
     let mut wals = Vec::new();
     for name in names {
-        wals.extend(wal(client, paths, uuid, name).await?);
+        if let Some(wal) = wal(client, paths, uuid, name).await? {
+            wals.push(wal);
+        }
     }
     Ok(wals)
 }
 
-/// Returns `None` if the WAL has no entries.
+/// Reads the range of entries in one WAL. Returns `None` if it has no entries.
 async fn wal(client: &Client, paths: &GroupPaths, uuid: Uuid, name: WalName) -> Result<Option<Wal>> {
     let wal = paths.wal(name);
     let mut segments = Vec::new();

@@ -47,7 +47,7 @@ pub(crate) fn register_number(value: &str) -> Option<Number> {
 }
 
 /// The value of a key that is written once.
-pub(crate) fn lasting_value(key: &str) -> String {
+pub(crate) fn write_once_value(key: &str) -> String {
     let bytes = if key.starts_with(FILLERS) || key == PADDING { FILLER_BYTES } else { VALUE_BYTES };
     padded(format!("{key} "), bytes)
 }
@@ -80,6 +80,6 @@ mod tests {
         let value = register_value(&key, 42);
         assert_eq!((value.len(), register_number(&value)), (VALUE_BYTES, Some(42)));
         assert_ne!(register_value(&key, 43), value);
-        assert_eq!(lasting_value(&filler_key(1)).len(), FILLER_BYTES);
+        assert_eq!(write_once_value(&filler_key(1)).len(), FILLER_BYTES);
     }
 }

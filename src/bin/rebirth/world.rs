@@ -56,7 +56,7 @@ pub(crate) trait World {
 
 /// The ZooKeeper the nodes use.
 #[derive(Debug)]
-enum Keeper {
+enum ZooKeeper {
     Server(Box<ZooKeeperServer>),
     Ensemble { servers: Ensemble, killed: Option<usize> },
     Existing,
@@ -66,7 +66,7 @@ enum Keeper {
 #[derive(Debug)]
 pub(crate) struct Processes {
     cluster: Cluster,
-    keeper: Keeper,
+    zookeeper: ZooKeeper,
     address: ZooKeeperAddress,
 }
 
@@ -74,20 +74,24 @@ impl Processes {
     /// Starts ZooKeeper, creates the group and prepares both nodes, which are not started yet. Data and logs go to `dir`.
     pub(crate) async fn prepare(options: &Options, dir: &Path, seed: u64, store: Option<&Store>) -> Result<Self> {
         let program = node_program(options.program.as_deref())?;
-        let (keeper, url) = start_zookeeper(options, dir, seed).await?;
+        let (zookeeper, url) = start_zookeeper(options, dir, seed).await?;
         let mut cluster = Cluster::new(&program, &url, dir)?;
         for node in &mut cluster.nodes {
             node.options.push(format!("--session-timeout={}ms", options.session_timeout().as_millis()));
-            node.environment.extend(store.into_iter().flat_map(Store::environment));
+            if let Some(store) = store {
+                node.environment.extend(store.environment());
+            }
         }
         let mut arguments = vec![
             format!("--wal-bytes={}", options.wal_bytes()),
             format!("--wal-segments={}", options.wal_segments),
             format!("--state-bytes={}", state_limit(options.state_bytes)),
         ];
-        arguments.extend(store.map(|store| format!("--snapshot-store={}", store.url())));
+        if let Some(store) = store {
+            arguments.push(format!("--snapshot-store={}", store.url()));
+        }
         cluster.init(&arguments.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-        Ok(Self { cluster, keeper, address: url.parse()? })
+        Ok(Self { cluster, zookeeper, address: url.parse()? })
     }
 
     /// The UUID that the group got at its creation.
@@ -96,9 +100,11 @@ impl Processes {
     }
 
     fn ensemble(&self) -> Result<&Ensemble> {
-        match &self.keeper {
-            Keeper::Ensemble { servers, .. } => Ok(servers),
-            Keeper::Server(_) | Keeper::Existing => bail!("a site is lost only with --ensemble 3 or more: omit step j"),
+        match &self.zookeeper {
+            ZooKeeper::Ensemble { servers, .. } => Ok(servers),
+            ZooKeeper::Server(_) | ZooKeeper::Existing => {
+                bail!("a site is lost only with --ensemble 3 or more: omit step j")
+            }
         }
     }
 }
@@ -120,11 +126,11 @@ fn child_url(url: &str, name: &str) -> Result<String> {
     Ok(address.to_string().replacen("://", &format!("://{credentials}"), 1))
 }
 
-async fn start_zookeeper(options: &Options, dir: &Path, seed: u64) -> Result<(Keeper, String)> {
+async fn start_zookeeper(options: &Options, dir: &Path, seed: u64) -> Result<(ZooKeeper, String)> {
     if let Some(url) = &options.zk {
         // Each run needs a new group, and groups are never deleted.
         let url = child_url(url, &run_name(seed)).context("invalid --zk")?;
-        return Ok((Keeper::Existing, url));
+        return Ok((ZooKeeper::Existing, url));
     }
     let builder =
         ZooKeeperServer::builder().home(options.zookeeper.clone()).shipped_settings().heap_mb(heap_mb(options));
@@ -133,15 +139,15 @@ async fn start_zookeeper(options: &Options, dir: &Path, seed: u64) -> Result<(Ke
         let servers = Ensemble::builder(options.ensemble).server(builder).dir(dir.join("zookeeper")).start().await?;
         println!("{files}");
         let url = format!("zk://{}/rebirth", servers.addresses());
-        return Ok((Keeper::Ensemble { servers, killed: None }, url));
+        return Ok((ZooKeeper::Ensemble { servers, killed: None }, url));
     }
     let server = builder.dir(dir.join("zookeeper")).start().await?;
     let url = format!("zk://{}/rebirth", server.address());
-    Ok((Keeper::Server(Box::new(server)), url))
+    Ok((ZooKeeper::Server(Box::new(server)), url))
 }
 
-/// ZooKeeper holds the WAL and two snapshots, which share their unchanged chunks, and needs headroom. With a store, it
-/// holds only the WAL.
+/// Returns the heap for each ZooKeeper server. It holds the WAL and two snapshots, which share their unchanged chunks,
+/// and needs headroom. With a store, it holds only the WAL.
 fn heap_mb(options: &Options) -> u32 {
     let bytes = if options.snapshot_store.is_some() { options.wal_bytes() } else { options.state_bytes };
     u32::try_from(512 + 6 * (bytes >> 20)).unwrap_or(u32::MAX)
@@ -186,30 +192,30 @@ impl World for Processes {
     }
 
     async fn kill_zookeeper(&mut self) -> Result<String> {
-        match &mut self.keeper {
-            Keeper::Server(server) => {
+        match &mut self.zookeeper {
+            ZooKeeper::Server(server) => {
                 server.kill().await?;
                 Ok("ZooKeeper".to_owned())
             }
-            Keeper::Ensemble { servers, killed } => {
+            ZooKeeper::Ensemble { servers, killed } => {
                 let leader = servers.wait_for_leader().await?;
                 servers.servers_mut()[leader].kill().await?;
                 *killed = Some(leader);
                 Ok(format!("ZooKeeper's leader, server {} of {}", leader + 1, servers.servers().len()))
             }
-            Keeper::Existing => bail!("an existing ZooKeeper is never killed: omit step h"),
+            ZooKeeper::Existing => bail!("an existing ZooKeeper is never killed: omit step h"),
         }
     }
 
     async fn restart_zookeeper(&mut self) -> Result<()> {
-        match &mut self.keeper {
-            Keeper::Server(server) => server.restart().await?,
-            Keeper::Ensemble { servers, killed } => {
+        match &mut self.zookeeper {
+            ZooKeeper::Server(server) => server.restart().await?,
+            ZooKeeper::Ensemble { servers, killed } => {
                 if let Some(server) = killed.take() {
                     servers.servers_mut()[server].restart().await?;
                 }
             }
-            Keeper::Existing => {}
+            ZooKeeper::Existing => {}
         }
         Ok(())
     }

@@ -72,11 +72,11 @@ fn an_acknowledged_unique_key_must_be_there_and_an_unacknowledged_one_may() {
     let ledger = ledger();
     let acked = unique_key(0, 1);
     let unknown = unique_key(0, 2);
-    ledger.lasting_write_began(&acked);
-    ledger.lasting_write_acknowledged(&acked, 7);
-    ledger.lasting_write_began(&unknown);
-    let value = lasting_value(&acked);
-    let other = lasting_value(&unknown);
+    ledger.write_once_began(&acked);
+    ledger.write_once_acknowledged(&acked, 7);
+    ledger.write_once_began(&unknown);
+    let value = write_once_value(&acked);
+    let other = write_once_value(&unknown);
     let both = page(&ledger, &[(&acked, &value), (&unknown, &other)]);
     assert_eq!(ledger.page_read(UNIQUES, &both, Source::Leader), 2);
     assert_eq!(ledger.totals().lost + ledger.totals().stale, 0);
@@ -90,10 +90,10 @@ fn an_acknowledged_unique_key_must_be_there_and_an_unacknowledged_one_may() {
 fn a_page_says_nothing_about_keys_outside_it() {
     let ledger = ledger();
     for count in 1..=3 {
-        ledger.lasting_write_began(&unique_key(0, count));
-        ledger.lasting_write_acknowledged(&unique_key(0, count), count);
+        ledger.write_once_began(&unique_key(0, count));
+        ledger.write_once_acknowledged(&unique_key(0, count), count);
     }
-    let (key, value) = (unique_key(0, 2), lasting_value(&unique_key(0, 2)));
+    let (key, value) = (unique_key(0, 2), write_once_value(&unique_key(0, 2)));
     let mut middle = page(&ledger, &[(&key, &value)]);
     middle.after = unique_key(0, 1);
     middle.to = Some(key.clone());
@@ -108,15 +108,15 @@ fn a_page_says_nothing_about_keys_outside_it() {
 fn a_deletion_that_was_undone_is_lost() {
     let ledger = ledger();
     let key = unique_key(1, 1);
-    ledger.lasting_write_began(&key);
-    ledger.lasting_write_acknowledged(&key, 1);
+    ledger.write_once_began(&key);
+    ledger.write_once_acknowledged(&key, 1);
     ledger.delete_began(&key);
     ledger.page_read(UNIQUES, &page(&ledger, &[]), Source::Leader);
-    let there = page(&ledger, &[(&key, &lasting_value(&key))]);
+    let there = page(&ledger, &[(&key, &write_once_value(&key))]);
     ledger.page_read(UNIQUES, &there, Source::Leader);
     assert_eq!(ledger.totals().lost, 0, "while it is being deleted either is right");
     ledger.delete_acknowledged(&key, 2);
-    let there = page(&ledger, &[(&key, &lasting_value(&key))]);
+    let there = page(&ledger, &[(&key, &write_once_value(&key))]);
     ledger.page_read(UNIQUES, &there, Source::Leader);
     assert_eq!(ledger.totals().lost, 1);
 }
@@ -127,8 +127,8 @@ fn a_nodes_own_state_is_judged_by_what_was_acknowledged_before() {
     let as_of = ledger.clock().now();
     write(&ledger, 0, 0);
     let filler = filler_key(1);
-    ledger.lasting_write_began(&filler);
-    ledger.lasting_write_acknowledged(&filler, 1);
+    ledger.write_once_began(&filler);
+    ledger.write_once_acknowledged(&filler, 1);
     let empty = page(&ledger, &[]);
     ledger.page_read(REGISTERS, &empty, Source::Own { node: 1, as_of });
     ledger.page_read(FILLERS, &empty, Source::Own { node: 1, as_of });
