@@ -39,11 +39,11 @@ impl Cleaner {
         lock(&self.stored).get(name).copied().map(Uuid)
     }
 
-    /// The stored groups that have no replica to notice their deletion.
-    pub(super) fn dormant(&self) -> Vec<(String, Uuid)> {
+    /// Returns the stored groups that have no running replica to notice their deletion.
+    pub(super) fn stored_without_replica(&self) -> Vec<(String, Uuid)> {
         let stored = lock(&self.stored);
-        let dormant = stored.iter().filter(|(name, _)| !self.replicas.runs(name));
-        dormant.map(|(name, uuid)| (name.clone(), Uuid(*uuid))).collect()
+        let not_running = stored.iter().filter(|(name, _)| !self.replicas.runs(name));
+        not_running.map(|(name, uuid)| (name.clone(), Uuid(*uuid))).collect()
     }
 
     /// Retires the groups that are deleted, or that the node is removed from, until the node ends.
@@ -51,9 +51,11 @@ impl Cleaner {
         let mut unread = Vec::new();
         while !self.replicas.is_closed() {
             runtime::sleep(INTERVAL).await;
-            self.replicas.dismissed().into_iter().for_each(|(name, _)| self.retire_in_background(&name, None));
+            for (name, _) in self.replicas.deleted_or_removed() {
+                self.retire_in_background(&name, None);
+            }
             if unread.is_empty() {
-                unread = self.dormant();
+                unread = self.stored_without_replica();
             }
             let batch = unread.split_off(unread.len().saturating_sub(READS_MAX));
             for (name, uuid) in find_deleted(&requester, batch).await {
@@ -62,12 +64,12 @@ impl Cleaner {
         }
     }
 
-    /// Each group has its own task, because its state machine may hang.
+    /// Retires a group on a task of its own, because its state machine may hang.
     fn retire_in_background(self: &Arc<Self>, name: &str, deleted: Option<Uuid>) {
         let Some(reserved) = self.replicas.try_reserve_for_cleanup(name) else { return };
-        // A join may have come first.
+        // A join may have replaced the stored group, or started a replica, since the tombstone was read.
         let deleted = deleted.filter(|uuid| self.stored(name) == Some(*uuid) && !self.replicas.runs(name));
-        if deleted.is_some() || reserved.is_dismissed() {
+        if deleted.is_some() || reserved.is_deleted_or_removed() {
             let cleaner = self.clone();
             runtime::spawn(async move { cleaner.retire(&reserved, deleted).await });
         }
@@ -103,7 +105,8 @@ impl Cleaner {
         Ok(())
     }
 
-    /// A group that is not erased stays [dormant](Self::dormant).
+    /// Erases a group, or logs the failure. A group that is not erased stays among the
+    /// [stored ones](Self::stored_without_replica), so the cleaner tries again.
     pub(super) async fn erase_or_warn(&self, name: &str, uuid: Uuid) {
         if let Err(error) = self.erase(name, uuid).await {
             tracing::warn!(group = name, %error, "cannot erase a deleted group, retrying later");

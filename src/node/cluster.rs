@@ -100,7 +100,7 @@ impl Transport for Requester {
     }
 }
 
-/// Reads a group's current configuration. If that fails, [`read_genesis`] or the core reports why.
+/// Reads a group's current configuration. Returns `None` if that fails: [`read_metadata`] or the core then reports why.
 pub(super) async fn read_group(requester: &Requester, name: &str) -> Option<GroupView> {
     admin::read(requester, name).await.ok()
 }
@@ -141,7 +141,7 @@ pub(super) struct Metadata {
 }
 
 /// Reads a group's metadata. Waits for ZooKeeper without a timeout.
-pub(super) async fn read_genesis(requester: &Requester, name: &str) -> Result<Metadata, JoinError> {
+pub(super) async fn read_metadata(requester: &Requester, name: &str) -> Result<Metadata, JoinError> {
     let path = GroupPaths::new(name).genesis().to_owned();
     loop {
         match requester.request(Request::Get { path: path.clone(), watch: false }).await {

@@ -97,11 +97,11 @@ impl Snapshots<'_> {
         else {
             return Ok(false);
         };
-        let mut complete = true;
+        let mut are_all_readable = true;
         let mut has_catalog = false;
-        for name in newest.into_iter().chain(previous) {
+        for name in [newest, previous].into_iter().flatten() {
             let stored = self.get(self.paths.manifest(name.index, name.term)).await;
-            complete &= match stored.and_then(|bytes| open_manifest(&bytes, Some(self.group)).ok()) {
+            let is_readable = match stored.and_then(|bytes| open_manifest(&bytes, Some(self.group)).ok()) {
                 Some((manifest, None)) => check(audit, self.sessions_in_zookeeper(manifest).await)?,
                 // Consecutive catalogs share nearly all their objects.
                 Some((_, Some(_))) if has_catalog => true,
@@ -111,11 +111,14 @@ impl Snapshots<'_> {
                 }
                 None => false,
             };
+            if !is_readable {
+                are_all_readable = false;
+            }
         }
-        Ok(complete)
+        Ok(are_all_readable)
     }
 
-    /// Reads a snapshot only as far as its session table.
+    /// Reads a snapshot only as far as its session table. Returns `None` if the table cannot be read.
     async fn sessions_in_zookeeper(&self, manifest: Manifest) -> Option<SessionTable> {
         let mut preamble = Preamble::Header;
         for chunk in manifest.chunks {
@@ -127,6 +130,7 @@ impl Snapshots<'_> {
         None
     }
 
+    /// Audits the snapshots and the log in a snapshot store, and returns whether all that was needed was readable.
     async fn audit_catalog(&self, audit: &SessionAudit, catalog: &Catalog) -> Result<bool, GroupError> {
         let ballot = self.get(self.paths.ballot()).await;
         let ballot = ballot.and_then(|bytes| StoredBallot::decode(&bytes, Some(self.group)).ok());
@@ -143,7 +147,11 @@ impl Snapshots<'_> {
         let is_needed = |log: &&Extent| {
             let start = first.max(log.after + 1);
             let end = claimed.end.min(log.end.index + 1);
-            start < end && !(self.in_local_log.contains(&start) && self.in_local_log.contains(&(end - 1)))
+            if start >= end {
+                return false;
+            }
+            let is_audited = self.in_local_log.contains(&start) && self.in_local_log.contains(&(end - 1));
+            !is_audited
         };
         let mut objects = Vec::new();
         for log in catalog.logs.iter().filter(is_needed) {
@@ -152,7 +160,9 @@ impl Snapshots<'_> {
         let mut packs = fetch(&self.store, url, objects.into_iter()).boxed();
         while let Some(fetched) = packs.next().await {
             let Ok(Ok(Pack::Log(log))) = fetched.map(|fetched| fetched.pack) else { return Ok(false) };
-            log.entries.iter().try_for_each(|entry| audit.check_entry(entry.index, entry.kind, &entry.data))?;
+            for entry in &log.entries {
+                audit.check_entry(entry.index, entry.kind, &entry.data)?;
+            }
         }
         Ok(true)
     }
@@ -182,12 +192,15 @@ impl Snapshots<'_> {
     }
 }
 
-/// Returns whether the table was readable.
+/// Audits a snapshot's session table, and returns whether the table was readable.
 fn check(audit: &SessionAudit, table: Option<SessionTable>) -> Result<bool, GroupError> {
-    table.map_or(Ok(false), |table| audit.check_snapshot(&table).map(|()| true))
+    let Some(table) = table else { return Ok(false) };
+    audit.check_snapshot(&table)?;
+    Ok(true)
 }
 
-/// Takes a snapshot's next chunk, and returns its sessions once they are complete. Returns `None` if it is corrupt.
+/// Takes a snapshot's next chunk, and returns its sessions once they are complete. Returns `Some(None)` while they need
+/// more chunks, and `None` if the snapshot is corrupt.
 fn read_sessions(preamble: &mut Preamble, chunk: &Bytes) -> Option<Option<SessionTable>> {
     // A restored group starts without sessions.
     if matches!(preamble, Preamble::Header) && ReplayPart::open(chunk).ok()?.is_some() {

@@ -125,8 +125,8 @@ impl HttpServer {
         Ok(Self { address, operator, port, workers })
     }
 
-    /// Starts to report on the node. Its groups come from ZooKeeper, so it is not ready between two joins, even with an
-    /// empty disk.
+    /// Starts to report on the node. The list of its required groups comes from ZooKeeper, so the node is not ready
+    /// between two joins, even with an empty disk.
     pub(super) async fn opened(&self, node: u64, monitor: Monitor, zk: Requester) {
         let names = stream::iter(admin::list_groups(&zk).await.unwrap_or_default().existing);
         let mut found = names.map(|name| async { (is_member(&zk, &name, node).await, name) }).buffered(READS_IN_FLIGHT);
@@ -158,13 +158,13 @@ impl HttpServer {
     }
 }
 
-/// axum reports an invalid route only by panicking.
+/// Builds the router. A panic becomes an error, because axum reports an invalid route only by panicking.
 fn routes(operator: &Arc<Operator>, extend: &Extend) -> Result<Router, OpenError> {
     catch_unwind(AssertUnwindSafe(|| operator_routes(operator, extend)))
         .map_err(|panic| OpenError::HttpRoutes { cause: panic_message(&*panic) })
 }
 
-/// Returns `None` if the group cannot be read.
+/// Returns whether `node` may join the group, or `None` if the group cannot be read.
 async fn is_member(zk: &Requester, name: &str, node: u64) -> Option<bool> {
     read_group(zk, name).await.map(|view| check_membership(&view, node, None).is_ok())
 }
@@ -176,7 +176,7 @@ async fn bind(listen: String) -> io::Result<(SocketAddr, TcpListener)> {
     Ok((listener.local_addr()?, listener))
 }
 
-/// Keeps the host as it was given, because the certificate names it.
+/// Returns the port's `host:port` for clients. The host stays as it was given, because the certificate names it.
 fn advertised(listen: &str, peer_address: &str, port: u16) -> String {
     let address = if endpoint::is_wildcard(listen) { peer_address } else { listen };
     format!("{}:{port}", address.rsplit_once(':').map_or(address, |(host, _)| host))
@@ -200,11 +200,12 @@ impl Workers {
 }
 
 impl Drop for Workers {
-    /// Waits, so that a reopened node finds the port free. Tokio allows that only outside a runtime.
+    /// Waits for the runtime's threads, so that a reopened node finds the port free. Tokio allows that wait only
+    /// outside a runtime, so another thread does it.
     fn drop(&mut self) {
         let wait = || self.0.take().map(|runtime| runtime.shutdown_timeout(EXIT_TIMEOUT));
         std::thread::scope(|scope| drop(std::thread::Builder::new().spawn_scoped(scope, wait)));
-        // The system has refused that thread.
+        // The runtime is still here only if the system has refused to start that other thread.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }

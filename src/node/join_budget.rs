@@ -28,7 +28,7 @@ pub(super) struct JoinBudget {
 #[derive(Debug)]
 pub(super) struct Loaded {
     permit: OwnedSemaphorePermit,
-    /// The rest of the log is applied only when a leader commits it.
+    /// The last loaded index that is committed. The rest of the log is applied only when a leader commits it.
     commit: u64,
 }
 
@@ -47,9 +47,13 @@ impl JoinBudget {
         let _loading = self.loading.lock().await;
         let Some(local) = load.await? else { return Ok((None, None)) };
         let units = (local.entries.resident_bytes() / UNIT_BYTES).min(self.units_max.into()) as u32;
-        let permit = self.units.clone().acquire_many_owned(units).await.ok().filter(|_| units > 0);
+        let permit = self.units.clone().acquire_many_owned(units).await;
         let commit = local.commit.min(local.entries.last().index);
-        Ok((Some(local), permit.map(|permit| Loaded { permit, commit })))
+        let loaded = match permit {
+            Ok(permit) if units > 0 => Some(Loaded { permit, commit }),
+            _ => None,
+        };
+        Ok((Some(local), loaded))
     }
 }
 

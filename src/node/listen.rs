@@ -21,7 +21,8 @@ pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     bind_with(address, bind_dual_stack).await
 }
 
-/// The system's default for IPv4 connections to `[::]` varies, as with Linux's `bindv6only`.
+/// Binds `address`, and makes `[::]` accept IPv4 connections too. The system's default for that varies, as with Linux's
+/// `bindv6only`.
 async fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
     if address.ip() != Ipv6Addr::UNSPECIFIED {
         return TcpListener::bind(address).await;
@@ -91,7 +92,8 @@ pub fn check_advertised(flags: &'static str, advertised: &str, bound: SocketAddr
         }
     };
     if !has_names {
-        return check();
+        check();
+        return;
     }
     // A slow lookup must delay neither the start nor the exit. Without a thread, only the advice is lost.
     drop(std::thread::Builder::new().name("bequest-lookup".into()).spawn(move || {
@@ -100,7 +102,9 @@ pub fn check_advertised(flags: &'static str, advertised: &str, bound: SocketAddr
     }));
 }
 
-/// An address of another host may be translated to this one, but not to its loopback interface.
+/// Returns whether connections to the `advertised` addresses cannot arrive at `bound` without a proxy.
+///
+/// An address of another host may be translated to this host, but not to its loopback interface.
 fn misses_port(advertised: &[SocketAddr], bound: SocketAddr, is_local: impl Fn(IpAddr) -> bool) -> bool {
     let listening = bound.ip().to_canonical();
     let reaches = |address: &SocketAddr| {
@@ -108,11 +112,14 @@ fn misses_port(advertised: &[SocketAddr], bound: SocketAddr, is_local: impl Fn(I
         let is_covered = listening.is_unspecified() && (listening.is_ipv6() || ip.is_ipv4());
         address.port() == bound.port() && (ip == listening || is_covered)
     };
-    !advertised.iter().any(reaches)
-        && advertised.iter().any(|address| listening.is_loopback() || is_local(address.ip()))
+    let cannot_be_translated = |address: &SocketAddr| listening.is_loopback() || is_local(address.ip());
+    !advertised.iter().any(reaches) && advertised.iter().any(cannot_be_translated)
 }
 
-/// A host's own name may resolve to a loopback address only there, so that counts only with a loopback listener.
+/// Returns whether only this host can reach the port at `advertised`, which resolves to `addresses` here.
+///
+/// A host's own name may resolve to a loopback address on that host alone, so such a name counts only with a loopback
+/// listener.
 fn is_host_only(advertised: &str, addresses: &[SocketAddr], bound: SocketAddr) -> bool {
     let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
     let is_same_everywhere = host_name(advertised).is_none_or(|name| name.eq_ignore_ascii_case("localhost"));
@@ -128,7 +135,10 @@ pub fn is_local(ip: IpAddr) -> bool {
 
 /// Returns the host of a `host:port`, if it is a name and not an IP address.
 pub fn host_name(text: &str) -> Option<&str> {
-    matches!(host(text), Ok(Host::Name)).then(|| text.rsplit_once(':').map(|(host, _)| host)).flatten()
+    match host(text) {
+        Ok(Host::Name) => text.rsplit_once(':').map(|(host, _)| host),
+        Ok(Host::Ip(_)) | Err(_) => None,
+    }
 }
 
 #[cfg(test)]
@@ -177,7 +187,11 @@ mod tests {
             ("[::1]:7", Errno::AFNOSUPPORT, Err(Some(Errno::AFNOSUPPORT))),
         ] {
             let bind = |address: SocketAddr| async move {
-                address.is_ipv4().then(|| address.to_string()).ok_or(ipv6_error.into())
+                if address.is_ipv4() {
+                    Ok(address.to_string())
+                } else {
+                    Err(ipv6_error.into())
+                }
             };
             let bound = bind_with(address.parse().expect("an address"), bind).await;
             assert_eq!(bound.map_err(|error| Errno::from_io_error(&error)), expected, "{address}");

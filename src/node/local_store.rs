@@ -37,12 +37,13 @@ pub(super) async fn open_store(settings: &Settings) -> Result<(Store, HashMap<St
             }
         }
     });
-    // This cannot fail: the task is never cancelled, and the storage code does not panic on bad data.
+    // The task itself cannot fail: it is never cancelled, and the storage code does not panic on bad data.
     let opened = opened.await.map_err(|error| OpenError::Thread(std::io::Error::other(error)))?;
     Ok(opened?)
 }
 
-/// Retains no entries, because a node may store many groups and join few.
+/// Reads every log, and returns the groups that have one. It retains no entries, because a node may store many groups
+/// and join few.
 fn check_logs(store: &Store) -> Result<HashMap<String, GroupUuid>, StorageError> {
     let mut groups = HashMap::new();
     for GroupMeta { uuid, name, .. } in store.groups()? {

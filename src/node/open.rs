@@ -8,7 +8,7 @@ use bequest_lifeline::Lifeline;
 use bequest_recovery::address::Address;
 use bequest_recovery::keeper::Keeper;
 use bequest_recovery::record::{Addresses, Uuid};
-use bequest_recovery::zookeeper::{Config as KeeperConfig, Options, ZooKeeper};
+use bequest_recovery::zookeeper::{Config as ZooKeeperConfig, Options, ZooKeeper};
 use bequest_storage::{GroupUuid, Store};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -78,7 +78,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     // Local errors are returned immediately, even without ZooKeeper. ZooKeeper errors wait for the store to open, so
     // that no background task holds the directory when the caller retries.
     let find_cluster = async {
-        // This goes first because it logs while ZooKeeper is unreachable.
+        // The cluster is looked up first, because that lookup logs while ZooKeeper is unreachable.
         let exists = cluster_exists(&requester, &address).await;
         Ok(check_legacy_path(&settings.zookeeper.0, &settings.credentials)
             .await
@@ -166,20 +166,20 @@ fn connect(
     sink: Sink,
     statistics: &ZooKeeperStatistics,
 ) -> (Arc<dyn Keeper>, CloseSession) {
-    let mut keeper = KeeperConfig::new(address.clone()).session_timeout(settings.session_timeout);
+    let mut config = ZooKeeperConfig::new(address.clone()).session_timeout(settings.session_timeout);
     // A single group must be able to fill its window.
-    keeper.window_shared = keeper.window_shared.max(settings.segments_in_flight);
+    config.window_shared = config.window_shared.max(settings.segments_in_flight);
     let mut options = Options::default();
     options.security = Some(settings.credentials.for_zookeeper(address));
     options.prefers_fastest = true;
     options.own_transactions = statistics.client_transactions.clone();
-    let (keeper, work) = ZooKeeper::with_options(keeper, options, sink);
+    let (zookeeper, work) = ZooKeeper::with_options(config, options, sink);
     raft_thread.spawn(async move {
         let _failure = StopNodeOnPanic(inbox);
         work.await;
     });
-    let keeper = Arc::new(keeper);
-    (keeper.clone(), close_session(keeper))
+    let zookeeper = Arc::new(zookeeper);
+    (zookeeper.clone(), close_session(zookeeper))
 }
 
 /// Stops the node if the ZooKeeper client panics. The node would otherwise wait forever.
@@ -223,11 +223,11 @@ fn machine_threads() -> usize {
     std::thread::available_parallelism().map_or(0, std::num::NonZero::get).clamp(4, 16)
 }
 
-fn close_session(keeper: Arc<ZooKeeper>) -> CloseSession {
+fn close_session(zookeeper: Arc<ZooKeeper>) -> CloseSession {
     Box::pin(async move {
         // If another reference remains, its holder is about to drop it. That ends the session too, but is not awaited.
-        if let Ok(keeper) = Arc::try_unwrap(keeper) {
-            drop(tokio::time::timeout(Duration::from_secs(1), keeper.close()).await);
+        if let Ok(zookeeper) = Arc::try_unwrap(zookeeper) {
+            drop(tokio::time::timeout(Duration::from_secs(1), zookeeper.close()).await);
         }
     })
 }
@@ -261,7 +261,7 @@ fn core_options(settings: &Settings, address: &Address, sync: DiskSync) -> CoreO
         takeover_bound: settings.takeover_bound,
         replay_limit: settings.replay_limit,
         applies_ahead_of_disk: sync == DiskSync::Background,
-        early_snapshot_interval: standard.early_snapshot_interval.filter(|_| settings.early_snapshots),
+        early_snapshot_interval: if settings.early_snapshots { standard.early_snapshot_interval } else { None },
         log_memory: Some(settings.log_memory()),
         rate_cap: RateCap { chroot_bytes: address.chroot.len(), ..settings.rate_cap },
         ..standard

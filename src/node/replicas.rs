@@ -1,4 +1,4 @@
-//! The replicas that a node has started, by group name. Only one call at a time may start or stop that of a name.
+//! The replicas that a node has started, by group name. Only one call at a time may start or stop a name's replica.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -52,12 +52,12 @@ enum Holder {
 #[derive(Clone)]
 struct Replica {
     number: GroupNumber,
-    /// It has one of the default change histories.
+    /// Whether the replica has one of the default change histories.
     has_history: bool,
     machine: Option<Ended>,
     /// Set once the event loop has been given the replica.
     status: Option<watch::Receiver<Observations>>,
-    /// Its join has returned a handle, and it has not been asked to leave.
+    /// Whether the replica's join has returned a handle, and the replica has not been asked to leave.
     is_joined: bool,
 }
 
@@ -88,7 +88,7 @@ impl Replicas {
         self.try_reserve(name, Holder::Cleanup).ok()
     }
 
-    /// Waits for a cleanup, but returns `None` if another call has the name.
+    /// Reserves the name, after waiting for any cleanup that holds it. Returns `None` if another call holds it.
     pub(super) async fn reserve_for_join(self: &Arc<Self>, name: &str) -> Option<Reserved> {
         loop {
             let unreserved = self.unreserved.notified();
@@ -109,7 +109,7 @@ impl Replicas {
         }
     }
 
-    /// Takes the channels that close when the state machines have been dropped.
+    /// Marks the node as ending, and takes the channels that close when the state machines have been dropped.
     pub(super) fn close(&self) -> Vec<Ended> {
         let mut state = lock(&self.state);
         state.is_closed = true;
@@ -130,9 +130,13 @@ impl Replicas {
     }
 
     /// The replicas that have stopped because their group was deleted, or the node was removed from it.
-    pub(super) fn dismissed(&self) -> Vec<(String, GroupError)> {
+    pub(super) fn deleted_or_removed(&self) -> Vec<(String, GroupError)> {
         let state = lock(&self.state);
-        state.latest.iter().filter_map(|(name, replica)| replica.dismissal().map(|why| (name.clone(), why))).collect()
+        state
+            .latest
+            .iter()
+            .filter_map(|(name, replica)| replica.deletion_or_removal().map(|why| (name.clone(), why)))
+            .collect()
     }
 }
 
@@ -148,7 +152,7 @@ impl Replica {
         self.status.as_ref()?.borrow().status().stopped
     }
 
-    fn dismissal(&self) -> Option<GroupError> {
+    fn deletion_or_removal(&self) -> Option<GroupError> {
         use GroupError::{Deleted, NotAVoter, Removed};
         self.cause().filter(|cause| matches!(cause, Deleted { .. } | Removed { .. } | NotAVoter { .. }))
     }
@@ -160,9 +164,9 @@ impl Reserved {
         self.update(|replica| replica.is_joined && replica.runs()).unwrap_or(false)
     }
 
-    /// See [`Replicas::dismissed`].
-    pub(super) fn is_dismissed(&self) -> bool {
-        self.update(|replica| replica.dismissal()).flatten().is_some()
+    /// Whether the name's replica has stopped because its group was deleted, or the node was removed from it.
+    pub(super) fn is_deleted_or_removed(&self) -> bool {
+        self.update(|replica| replica.deletion_or_removal()).flatten().is_some()
     }
 
     /// Forgets the name's [stopped](Self::stop) replica.
@@ -185,7 +189,8 @@ impl Reserved {
         let number = GroupNumber(state.last_number);
         state.latest.remove(&self.name);
         let holders = state.latest.iter().filter(|(name, other)| {
-            other.has_history && (other.runs() || (other.status.is_none() && state.reserved.contains_key(*name)))
+            let is_joining = other.status.is_none() && state.reserved.contains_key(*name);
+            other.has_history && (other.runs() || is_joining)
         });
         let has_history = holders.count() < HISTORY_GROUPS;
         let replica = Replica { number, has_history, machine: None, status: None, is_joined: false };

@@ -97,7 +97,7 @@ impl Node {
     pub(super) async fn start(settings: Settings) -> Result<Self, OpenError> {
         let Components { inbox, calls, monitor, requester, mut state, store, local, threads, peer_address } =
             open(&settings).await?;
-        let running = threads.raft.is_some();
+        let has_event_loop = threads.raft.is_some();
         let cleaner = Arc::new(Cleaner {
             replicas: Arc::default(),
             calls: calls.clone(),
@@ -127,12 +127,12 @@ impl Node {
             #[cfg(feature = "http")]
             http: None,
         };
-        if running {
+        if has_event_loop {
             let registered = state.wait_for(|state| *state != NodeState::Starting).await.map(|state| state.clone());
             if let Ok(NodeState::Failed(error)) = registered {
                 return Err(OpenError::Node(error));
             }
-            for (name, uuid) in find_deleted(&node.requester, node.cleaner.dormant()).await {
+            for (name, uuid) in find_deleted(&node.requester, node.cleaner.stored_without_replica()).await {
                 node.cleaner.erase(&name, uuid).await?;
             }
         }
@@ -170,9 +170,9 @@ impl Node {
     /// See [`JoinError`].
     pub async fn join(&self, name: &str, machine: impl StateMachine) -> Result<Group, JoinError> {
         let reserved = self.reserve(name).await?;
-        let metadata = self.genesis(name, None).await?;
-        let bind_to = Some(metadata.0);
-        self.host(reserved, metadata, None, Box::new(machine), bind_to, LARGE_PROPOSAL_BYTES_MAX).await
+        let (uuid, genesis) = self.begin_join(name, None).await?;
+        let machine = Box::new(machine);
+        self.start_replica(reserved, (uuid, genesis), None, machine, Some(uuid), LARGE_PROPOSAL_BYTES_MAX).await
     }
 
     /// Joins a group that has this [API label](crate::admin::GroupBuilder::api), with the state machine that `open`
@@ -189,7 +189,7 @@ impl Node {
         open: impl FnOnce(&JoinContext) -> Result<M, MachineError> + Send + 'static,
     ) -> Result<Group, JoinError> {
         let reserved = self.reserve(name).await?;
-        let (uuid, genesis) = self.genesis(name, Some(api)).await?;
+        let (uuid, genesis) = self.begin_join(name, Some(api)).await?;
         let store = self.store.clone();
         let label = api.to_owned();
         let initial_limits = genesis.limits.clone().unwrap_or_else(default_limits);
@@ -202,7 +202,15 @@ impl Node {
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         let opened = opened.map_err(|message| GroupError::Failed { message });
         let (machine, _) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
-        self.host(reserved, (uuid, genesis), Some(api), Box::new(machine), Some(uuid), LARGE_PROPOSAL_BYTES_MAX).await
+        self.start_replica(
+            reserved,
+            (uuid, genesis),
+            Some(api),
+            Box::new(machine),
+            Some(uuid),
+            LARGE_PROPOSAL_BYTES_MAX,
+        )
+        .await
     }
 
     /// Returns a group's [API label](crate::admin::GroupBuilder::api), to choose how to join it.
@@ -225,7 +233,7 @@ impl Node {
     }
 
     /// Begins a join: reads the group's metadata and checks its API label. The join can still be retried if this fails.
-    async fn genesis(&self, name: &str, given: Option<&str>) -> Result<(Uuid, Genesis), JoinError> {
+    async fn begin_join(&self, name: &str, given: Option<&str>) -> Result<(Uuid, Genesis), JoinError> {
         self.monitor.require(name);
         let error = match self.metadata(name).await {
             Ok(Metadata { uuid, genesis, api }) if api.as_deref() == given => return Ok((uuid, genesis)),
@@ -250,26 +258,29 @@ impl Node {
 
     async fn find_group(&self, name: &str) -> Result<Metadata, JoinError> {
         let Some(view) = cluster::read_group(&self.requester, name).await else {
-            return cluster::read_genesis(&self.requester, name).await;
+            return cluster::read_metadata(&self.requester, name).await;
         };
-        let mut stored = self.cleaner.stored(name);
-        if let Some(deleted) = stored.take_if(|uuid| view.ballot.has_tombstone(*uuid)) {
-            self.cleaner.erase(name, deleted).await?;
-        }
+        let stored = match self.cleaner.stored(name) {
+            Some(uuid) if view.ballot.has_tombstone(uuid) => {
+                self.cleaner.erase(name, uuid).await?;
+                None
+            }
+            stored => stored,
+        };
         cluster::check_membership(&view, self.id(), stored)?;
         Ok(Metadata { uuid: view.uuid, genesis: view.genesis, api: view.api })
     }
 
     /// Erases the groups that were deleted while they were hosted. The node's threads must have exited.
-    async fn erase_hosted(&self) {
-        for (name, cause) in self.replicas.dismissed() {
+    async fn erase_deleted_groups(&self) {
+        for (name, cause) in self.replicas.deleted_or_removed() {
             if let GroupError::Deleted { uuid, .. } = cause {
                 self.cleaner.erase_or_warn(&name, uuid).await;
             }
         }
     }
 
-    async fn host(
+    async fn start_replica(
         &self,
         reserved: Reserved,
         (uuid, genesis): (Uuid, Genesis),
@@ -320,10 +331,12 @@ impl Node {
             uses_time,
         };
         let replica = (ReplicaCalls::new(self.calls.clone(), status.clone()), number);
-        if !reporter.join(replica, |file, report| self.calls.send(Call::Join(Box::new(join(file, report))))) {
+        let send = |file, report| self.calls.send(Call::Join(Box::new(join(file, report))));
+        let is_queued = reporter.join(replica, send);
+        if !is_queued {
             return Err(self.why_ended().await);
         }
-        // A candidate may not have read the WAL yet.
+        // A candidate does not count as started, because it may not have read the WAL yet.
         let started = |seen: &Observations| {
             matches!(seen.role(), ReplicaRole::Follower | ReplicaRole::Leader | ReplicaRole::Stopped)
         };
@@ -344,7 +357,7 @@ impl Node {
             number,
             calls: ReplicaCalls::new(self.calls.clone(), status.clone()),
             gate: self.gate.clone(),
-            // These equal the core's limits, so the core has room for every admitted call.
+            // The limits of admission equal those of the core, so the core has room for every admitted call.
             writes: admission(self.settings.proposals_in_flight, Some(common_origin())),
             // Queries load only this node, so their probes need no schedule that all nodes share.
             reads: admission(self.settings.reads_in_flight, None),
@@ -387,13 +400,13 @@ impl Node {
         machine.retain_changes(self.settings.change_history(has_history));
         let message = "the thread that recovers the state machine ended";
         let recovery = recovered.await.map_err(|_| JoinError::Thread { message: message.to_owned() })??;
-        let (local, loaded) = match stored {
+        let (local, mut loaded) = match stored {
             Some(uuid) => self.join_budget.load(local_store::load_group(&self.store, uuid.0, recovery.applied)).await?,
             None => (None, None),
         };
-        // An audit can wait for the snapshot store, and must not hold up other joins.
-        let loaded = loaded.filter(|_| recovery.audit.is_none());
         if let Some(audit) = &recovery.audit {
+            // An audit can wait for the snapshot store, and must not hold up other joins, so free the budget first.
+            loaded = None;
             self.audit(audit, name, uuid, local.as_deref()).await?;
         }
         Ok(Prepared { number, machine, recovery, local, loaded })
@@ -410,7 +423,7 @@ impl Node {
     pub async fn join_key_value(&self, name: &str) -> Result<Group, JoinError> {
         // Reserve first: only one state machine may have the state open.
         let reserved = self.reserve(name).await?;
-        let (uuid, genesis) = self.genesis(name, None).await?;
+        let (uuid, genesis) = self.begin_join(name, None).await?;
         let store = self.store.clone();
         let opening = reserved.machine_opening();
         let opened = runtime::spawn_blocking(move || {
@@ -419,7 +432,8 @@ impl Node {
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         let (machine, _, genesis) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
         // The store keys each state by its group's UUID and always keeps rows, so it needs no binding.
-        self.host(reserved, (uuid, genesis), None, Box::new(machine), None, crate::limits::PROPOSAL_BYTES_MAX).await
+        self.start_replica(reserved, (uuid, genesis), None, Box::new(machine), None, crate::limits::PROPOSAL_BYTES_MAX)
+            .await
     }
 
     /// Checks a durable state that is not bound to a group against this group's history.
@@ -452,7 +466,7 @@ impl Node {
         let reserved = self.replicas.reserve_for_join(name).await.filter(|reserved| !reserved.is_in_use());
         let reserved = reserved.ok_or_else(|| JoinError::AlreadyJoined { name: name.to_owned() })?;
         reserved.stop(&self.calls).await;
-        if reserved.is_dismissed() {
+        if reserved.is_deleted_or_removed() {
             self.cleaner.retire(&reserved, None).await;
         }
         Ok(reserved)
@@ -553,7 +567,7 @@ impl Node {
         let began = Instant::now();
         // A node that is waiting for its cluster has no event loop yet.
         if lock(&self.threads).waiting.is_none() {
-            // Fails if the node is already stopping. The cause is returned below.
+            // The send fails if the node is already stopping. The cause is returned below.
             self.calls.send(Call::ShutDown);
             let mut state = self.state.clone();
             let ended = async { drop(state.wait_for(NodeState::has_ended).await) };
@@ -565,7 +579,7 @@ impl Node {
         let threads = self.take_threads();
         let left = SHUT_DOWN_LIMIT.saturating_sub(began.elapsed()).max(DROP_LIMIT);
         if runtime::spawn_blocking(move || threads.join(left)).await.unwrap_or(false) {
-            self.erase_hosted().await;
+            self.erase_deleted_groups().await;
         } else {
             tracing::warn!("timed out waiting for a state machine or the disk to stop");
         }
@@ -582,7 +596,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // This fails only if the Raft thread has already exited.
+        // The send fails only if the Raft thread has already exited.
         self.calls.send(Call::Abort);
         Threads { store: self.cleaner.store.clone(), ..self.take_threads() }.join(DROP_LIMIT);
     }

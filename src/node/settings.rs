@@ -20,7 +20,7 @@ use crate::replica::event::{NodeId, ENTRY_MEMORY};
 use crate::replica::RateCap;
 use crate::security::Credentials;
 
-const ELECTION_TIMEOUT_BEATS_MIN: u32 = 3;
+const ELECTION_TIMEOUT_HEARTBEATS_MIN: u32 = 3;
 const SEGMENT_BYTES: RangeInclusive<usize> = 4 * 1024..=512 * 1024;
 const SEGMENTS_IN_FLIGHT_MAX: usize = 64;
 const STORAGE_BYTES_MAX: u64 = 1 << 40;
@@ -161,7 +161,7 @@ impl Settings {
         require(millis(1000..=600_000, *session_timeout), "session_timeout", debug(session_timeout), "1 s to 10 min")?;
         require(millis(5..=10_000, *beat), "beat", debug(beat), "5 ms to 10 s")?;
         require(
-            *election_timeout >= *beat * ELECTION_TIMEOUT_BEATS_MIN && millis(20..=60_000, *election_timeout),
+            *election_timeout >= *beat * ELECTION_TIMEOUT_HEARTBEATS_MIN && millis(20..=60_000, *election_timeout),
             "election_timeout",
             debug(election_timeout),
             "20 ms to 1 min, and at least three heartbeat intervals",
@@ -208,7 +208,7 @@ impl Settings {
         self.change_history_bytes.unwrap_or(if has_default { HISTORY_BYTES } else { 0 })
     }
 
-    /// The default is large enough for one group to reach its own limits.
+    /// Returns the budget for log entries in memory. The default is large enough for one group to reach its own limits.
     pub(super) fn log_memory(&self) -> u64 {
         let proposals = self.proposal_bytes_in_flight as u64 + self.proposals_in_flight as u64 * ENTRY_MEMORY;
         let one_group = proposals.saturating_add(self.log_cache_bytes).saturating_mul(4);
@@ -216,14 +216,17 @@ impl Settings {
     }
 }
 
-/// Below these rates, the requests that cannot wait could exceed the cap.
+/// Rejects rates so low that the requests that cannot wait could exceed the cap.
 pub(crate) fn check_rate_cap(cap: RateCap) -> Result<(), ConfigError> {
-    [
+    for (field, rate, min, what) in [
         ("zk_bytes_per_second", cap.bytes_per_second, 16 << 10, "at least 16 KiB, or unset for no cap"),
         ("zk_transactions_per_second", cap.transactions_per_second, 10, "at least 10, or unset for no cap"),
-    ]
-    .into_iter()
-    .try_for_each(|(field, rate, min, what)| rate.map_or(Ok(()), |rate| require(rate >= min, field, rate, what)))
+    ] {
+        if let Some(rate) = rate {
+            require(rate >= min, field, rate, what)?;
+        }
+    }
+    Ok(())
 }
 
 fn check_storage(options: &Options) -> Result<(), ConfigError> {

@@ -16,7 +16,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A stop cannot be refused, so this only warns after the timeout. The leadership returns once this node is back.
+/// Waits until no group that this node leads has only lagging standbys, for at most [`TIMEOUT`] from `since`.
+///
+/// A stop cannot be refused, so the timeout only causes a warning. The leadership returns once this node is back.
 pub(super) async fn wait_for_all(groups: Vec<(String, watch::Receiver<Observations>)>, since: Instant) {
     let deadline = since + TIMEOUT;
     for (group, status) in groups {
@@ -38,7 +40,10 @@ pub(super) async fn wait_for_all(groups: Vec<(String, watch::Receiver<Observatio
 /// cannot delay the others. If that fails, the node's shutdown still gives the leadership up.
 pub async fn transfer_before_stop(group: &Group) {
     let status = group.client().status();
-    let Some(own) = status.leader.filter(|_| status.role == ReplicaRole::Leader) else { return };
+    if status.role != ReplicaRole::Leader {
+        return;
+    }
+    let Some(own) = status.leader else { return };
     let election = group.client().election();
     let transfer = async {
         let links = election.links().await?;
@@ -60,8 +65,11 @@ fn shortest_lag(seen: &Observations) -> Option<Duration> {
     }
     let own = seen.status().leader?.node;
     let peers = seen.statistics.members.iter().filter(|link| link.node != own).filter_map(|link| link.readiness());
-    // Waiting helps only against lag.
-    let lag =
-        |peer: Readiness| (!Readiness { unready: None, ..peer }.meets(Need::Transfer)).then_some(peer.takeover_time);
-    peers.filter(|peer| peer.meets(Need::LastResort)).map(lag).min()?
+    let standbys: Vec<_> = peers.filter(|peer| peer.meets(Need::LastResort)).collect();
+    // Waiting helps only against lag, so any other reason why a standby is unready is ignored.
+    let has_caught_up = |standby: &Readiness| Readiness { unready: None, ..*standby }.meets(Need::Transfer);
+    if standbys.iter().any(has_caught_up) {
+        return None;
+    }
+    standbys.iter().map(|standby| standby.takeover_time).min()
 }

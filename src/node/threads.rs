@@ -32,8 +32,12 @@ impl Threads {
         let waiter = std::thread::Builder::new().name("bequest-end".into()).spawn(move || {
             drop(self.waiting);
             drop(lock(&self.store).take());
-            self.raft.into_iter().for_each(|thread| drop(thread.join()));
-            self.machines.into_iter().for_each(|machine| assert!(machine.recv().is_err(), "nothing is sent"));
+            if let Some(thread) = self.raft {
+                drop(thread.join());
+            }
+            for machine in self.machines {
+                assert!(machine.recv().is_err(), "nothing is sent");
+            }
             // State machines need the pool to shut down, so it is dropped after them.
             drop(self.pool);
             log_relay::flush();

@@ -85,7 +85,10 @@ fn ipv6(host: &str) -> Option<Ipv6Addr> {
     let host = bracketed.unwrap_or(host);
     let (ip, zone) = host.split_once('%').unwrap_or((host, "0"));
     let valid_zone = is_name(zone) && (bracketed.is_none() || zone.parse::<u32>().is_ok());
-    ip.parse().ok().filter(|_| valid_zone)
+    if !valid_zone {
+        return None;
+    }
+    ip.parse().ok()
 }
 
 fn is_name(host: &str) -> bool {
