@@ -80,7 +80,7 @@ struct Shared {
 enum Phase {
     Starting,
     Ready,
-    /// It still serves, but tells load balancers to send no new connections, and HTTP/1.1 clients to reconnect.
+    /// The port still serves, but asks load balancers to send no new connections, and HTTP/1.1 clients to reconnect.
     Leaving,
     Closing,
     Closed,
@@ -117,9 +117,12 @@ impl PortServer {
         self.0.advance(Phase::Ready);
     }
 
-    /// Records a load balancer's check, and returns whether the port is about to close.
-    pub(crate) fn tells_balancer_to_drain(&self) -> bool {
+    pub(crate) fn record_balancer_check(&self) {
         *lock(&self.0.checked_at) = Some(Instant::now());
+    }
+
+    /// Returns whether the port is about to close, or has begun to.
+    pub(crate) fn is_leaving(&self) -> bool {
         *self.0.phase.borrow() >= Phase::Leaving
     }
 
@@ -229,13 +232,14 @@ pub async fn announce_shutdown(PortServer(shared): &PortServer) {
 
 /// Each time that another node has taken over from this one, asks the open HTTP/1.1 connections once to reconnect.
 ///
-/// Otherwise the clients of a load balancer would depend on both nodes for good. Returns when the replica has ended.
+/// If they stayed, the clients of a load balancer would depend on both nodes for good. Returns when the replica has
+/// ended.
 pub async fn follow_leadership(PortServer(shared): &PortServer, group: &Group) {
     let client = group.client();
     let leads = |status: &Status| status.role == ReplicaRole::Leader;
     let follows = |status: &Status| status.role == ReplicaRole::Follower && status.serving_leader().is_some();
     while client.wait_for_status(leads).await.is_some() && client.wait_for_status(follows).await.is_some() {
-        // A load balancer that still prefers this node would send them back.
+        // Wait first, because a load balancer that still prefers this node would send the clients back.
         sleep(NOTICE_TIME).await;
         if !leads(&client.status()) {
             shared.connections.ask_http1();

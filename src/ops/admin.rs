@@ -87,10 +87,10 @@ impl Admin {
     }
 
     /// Uses the ZooKeeper client that `start` returns. Its root must be an existing cluster.
-    pub(crate) fn on_keeper(
+    pub(crate) fn on_client(
         start: impl FnOnce(crate::driver::sandbox::Sink) -> Arc<dyn bequest_recovery::keeper::Keeper>,
     ) -> Self {
-        Self { connection: Arc::new(Connection::on_keeper(start)), address: None }
+        Self { connection: Arc::new(Connection::on_client(start)), address: None }
     }
 
     /// Creates the described group, and the cluster if it does not exist. Returns when the group is durable.
@@ -165,7 +165,10 @@ impl Admin {
     /// If a group cannot be read.
     pub async fn zookeeper_heap_bytes(&self) -> Result<u64, AdminError> {
         let census = Box::pin(Census::read(&self.connection)).await;
-        census.failure.clone().map_or_else(|| Ok(census.heap_bytes()), Err)
+        match census.failure {
+            Some(error) => Err(error),
+            None => Ok(census.heap_bytes()),
+        }
     }
 
     /// Compares a group with its hard quota, in a line for each finding. There is none without a quota.
@@ -173,15 +176,21 @@ impl Admin {
     pub async fn quota_report(&self, name: &str) -> Result<Vec<String>, AdminError> {
         let zk = &*self.connection;
         let group = self.footprint(name).await?;
-        let (report, gap) = match Quota::find(zk, name).await {
+        let mut lines = Vec::new();
+        let unreadable = match Quota::find(zk, name).await {
             Ok(Some(quota)) => {
                 let budget = Box::pin(Budget::read(zk, quota, name, &Box::pin(Census::read(zk)).await)).await;
-                (Some(budget.report(&group)), budget.gap)
+                lines.push(budget.report(&group));
+                budget.unreadable
             }
-            none => (None, none.err()),
+            Ok(None) => None,
+            Err(cause) => Some(cause),
         };
-        let gap = gap.map(|cause| quota::unchecked(&group, &cause));
-        Ok(report.into_iter().chain(gap.map(|(message, remedy)| format!("{message}; {remedy}"))).collect())
+        if let Some(cause) = unreadable {
+            let (message, remedy) = quota::unchecked(&group, &cause);
+            lines.push(format!("{message}; {remedy}"));
+        }
+        Ok(lines)
     }
 
     /// Returns a group's members, sorted by id.
@@ -319,7 +328,11 @@ impl Admin {
     pub async fn delete_group(&self, name: &str, uuid: Uuid) -> Result<bool, AdminError> {
         let is_changed = self.change(name, Change::Delete(uuid)).await?;
         let view = admin::read(&self.connection.operation(), name).await?;
-        let Some(url) = view.snapshot_store().filter(|_| view.uuid == uuid) else { return Ok(is_changed) };
+        // If a new group has reused the name, the store in this view is not that of the deleted group.
+        if view.uuid != uuid {
+            return Ok(is_changed);
+        }
+        let Some(url) = view.snapshot_store() else { return Ok(is_changed) };
         if is_changed {
             runtime::sleep(store_admin::UPLOAD_GRACE).await;
         }

@@ -124,11 +124,11 @@ impl<'a> NewGroup<'a> {
         let level = group.level;
         let api = group.api.as_deref();
         let store = group.store.clone().transpose().map_err(BootstrapError::StoreUrl)?;
-        let limits = group.limits.clone().unwrap_or_else(if store.is_some() {
-            default_limits_with_store
-        } else {
-            default_limits
-        });
+        let limits = match &group.limits {
+            Some(limits) => limits.clone(),
+            None if store.is_some() => default_limits_with_store(),
+            None => default_limits(),
+        };
         if limits.wal_bytes < group.wal_bytes_min {
             let given = limits.wal_bytes;
             let min = group.wal_bytes_min;
@@ -199,7 +199,7 @@ impl<'a> NewGroup<'a> {
 
     /// Lowers the limits of a new group as far as its quota requires.
     async fn fit_quota(&mut self, zk: &Connection) -> Result<(), BootstrapError> {
-        // This sends a transaction, so a lagging server cannot hide a quota from the reads that follow.
+        // Reading the group sends a transaction, so a lagging server cannot hide a quota from the reads that follow.
         match admin::read(&zk.operation(), self.name).await {
             Ok(view) if view.ballot.is_deleted() => {}
             Err(AdminError::NoSuchCluster | AdminError::NoSuchGroup { .. }) => {}
@@ -223,7 +223,8 @@ impl<'a> NewGroup<'a> {
         Ok(())
     }
 
-    /// An existing group needs no probe. A startup script that repeats the call must work while the store is down.
+    /// Tests the snapshot store of a new group. An existing group is not probed, because a startup script that repeats
+    /// the call must work while the store is down.
     async fn probe_store(&self, zk: &Connection) -> Result<(), BootstrapError> {
         let Some(store) = &self.store else { return Ok(()) };
         match admin::read(&zk.operation(), self.name).await {
@@ -250,7 +251,7 @@ impl<'a> NewGroup<'a> {
             let (genesis, api) = decode_genesis(&data).map_err(foreign)?;
             let operation = zk.operation();
             match admin::read(&operation, self.name).await {
-                // This call created it, by an attempt whose reply was lost or by reusing the name.
+                // This call created the group, by an attempt whose reply was lost or by reusing the name.
                 Ok(view) if view.uuid == self.uuid => return Ok(Bootstrapped::Created),
                 Ok(view) if view.ballot.is_deleted() => {
                     self.at_level_two(zk)
@@ -295,7 +296,8 @@ impl<'a> NewGroup<'a> {
         let given = self.store.as_ref().map(Location::to_string);
         let found = view.snapshot_store().map(str::to_owned);
         let fitted_zookeeper = view.genesis.limits.iter().all(|limits| check_limits(limits).is_ok());
-        if given == found || (given.is_none() && view.ballot.revision() > 0 && fitted_zookeeper) {
+        let may_have_moved = view.ballot.revision() > 0 && fitted_zookeeper;
+        if given == found || (given.is_none() && may_have_moved) {
             return Ok(());
         }
         Err(BootstrapError::OtherStore { name: self.name.to_owned(), given, found })
@@ -355,7 +357,7 @@ impl NewCluster<'_> {
         if security.has_credentials(self.address) {
             Box::pin(acl::prepare_root_with(self.address, &security)).await;
         }
-        // After `prepare_root` these exist, unless ZooKeeper refuses them; the reason is then reported here.
+        // After `prepare_root` the parents exist, unless ZooKeeper refuses them; the reason is then reported here.
         for (end, _) in self.zk.root().match_indices('/').skip(1) {
             let path = &self.zk.root()[..end];
             match self.zk.multi(vec![create(path.to_owned(), Bytes::new())]).await {
@@ -370,7 +372,7 @@ impl NewCluster<'_> {
     async fn create(&self) -> Result<(), BootstrapError> {
         let record = cluster_record(random_uuid());
         let path = if self.zk.root().is_empty() { "/" } else { self.zk.root() };
-        let mut before = None;
+        let mut previous_refusal = None;
         loop {
             let found = get(self.zk, path).await?;
             let first = match found {
@@ -381,7 +383,7 @@ impl NewCluster<'_> {
                 }
                 Some((data, _)) => return open_record::<Cluster>(path, &data, None).map(drop),
             };
-            if before.is_none() {
+            if previous_refusal.is_none() {
                 self.warn_about_similar_paths().await;
                 self.create_parents().await?;
             }
@@ -391,7 +393,10 @@ impl NewCluster<'_> {
                 // A concurrent creator has won, or an earlier attempt whose response was lost. Reading again shows the
                 // result. A conflict that persists has another cause.
                 Err(refusal @ Refusal { reason: Reason::NodeExists | Reason::BadVersion | Reason::NoNode, .. })
-                    if before.replace(refusal) != Some(refusal) => {}
+                    if previous_refusal != Some(refusal) =>
+                {
+                    previous_refusal = Some(refusal);
+                }
                 Err(Refusal { op, reason: Reason::NodeExists }) => {
                     let path = ops.get(op).map_or(path, Op::path).to_owned();
                     return Err(BootstrapError::InTheWay { path });

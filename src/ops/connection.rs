@@ -20,14 +20,14 @@ use crate::security::Credentials;
 
 /// How long to wait while ZooKeeper does not answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
-/// The same while authentication fails, which needs an operator.
+/// How long to wait while authentication fails. It is short, because only an operator can fix that.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Reconnects by itself, and replaces an expired session.
+/// A ZooKeeper client that reconnects by itself, and replaces an expired session.
 #[derive(Clone)]
 pub(super) struct Connection {
-    _keeper: Arc<dyn Keeper>,
+    _client: Arc<dyn Keeper>,
     requester: Requester,
     /// The address without its password, for errors.
     address: String,
@@ -52,14 +52,14 @@ struct State {
 }
 
 impl State {
-    /// Returns whether a watch has fired or the connection has changed.
+    /// Records an event, and returns whether a watch has fired or the connection has changed.
     fn observe(&mut self, event: KeeperEvent) -> bool {
         match event {
             KeeperEvent::Connected { session, timeout_ms, .. } => {
                 self.session = session.0;
                 self.granted_timeout = Some(Duration::from_millis(timeout_ms));
                 self.rejected_since = None;
-                // A new connection does not disprove this cause.
+                // A new connection does not disprove a malformed reply, so that cause is kept.
                 let lasting =
                     self.connection_failure.take().filter(|cause| Fault::of(cause) == Some(Fault::MalformedReply));
                 self.request_failure = lasting.or(self.request_failure.take());
@@ -92,31 +92,34 @@ impl Connection {
         let mut options = Options::default();
         options.security = Some(credentials.for_zookeeper(&config.address));
         options.cluster_path = Some(cluster_path.to_owned());
-        let connection = Self::on_keeper(|sink| {
-            let (keeper, work) = ZooKeeper::with_options(config, options, sink);
+        let connection = Self::on_client(|sink| {
+            let (client, work) = ZooKeeper::with_options(config, options, sink);
             runtime::spawn(work);
-            Arc::new(keeper)
+            Arc::new(client)
         });
         Self { address, credentials: credentials.clone(), ..connection }
     }
 
-    pub(super) fn on_keeper(start: impl FnOnce(Sink) -> Arc<dyn Keeper>) -> Self {
+    /// Uses the ZooKeeper client that `start` returns.
+    pub(super) fn on_client(start: impl FnOnce(Sink) -> Arc<dyn Keeper>) -> Self {
         let (waiting, state, changed) = <(Arc<Waiting>, Arc<Mutex<State>>, Arc<Notify>)>::default();
         let sink = {
             let waiting = waiting.clone();
             let state = state.clone();
             let changed = changed.clone();
             move |event| {
-                if waiting.intercept(event).is_some_and(|event| lock(&state).observe(event)) {
+                let Some(event) = waiting.intercept(event) else { return };
+                let has_changed = lock(&state).observe(event);
+                if has_changed {
                     changed.notify_one();
                 }
             }
         };
-        let keeper = start(Box::new(sink));
-        let requester = Requester::new(&keeper, waiting);
+        let client = start(Box::new(sink));
+        let requester = Requester::new(&client, waiting);
         let address = "in-process".to_owned();
         Self {
-            _keeper: keeper,
+            _client: client,
             requester,
             address,
             root: String::new(),
@@ -207,7 +210,7 @@ impl Connection {
     /// Runs `work` for at most `limit`, and gives up early if authentication keeps failing.
     pub(super) async fn timeout<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Result<T, AdminError> {
         let rejected = async {
-            // Keeps a caller that retries at once from spinning.
+            // The first pause keeps a caller that retries at once from spinning.
             runtime::sleep(RETRY_DELAY).await;
             while lock(&self.state).rejected_since.is_none_or(|since| since.elapsed() < REJECTION_TIMEOUT) {
                 runtime::sleep(RETRY_DELAY).await;

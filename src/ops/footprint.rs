@@ -62,7 +62,7 @@ pub(super) struct Census {
 }
 
 impl Census {
-    /// A cluster that does not exist yet has no groups.
+    /// Reads every group of the cluster. A cluster that does not exist yet has no groups.
     pub(super) async fn read(zk: &Connection) -> Self {
         let mut census = Self::default();
         census.failure = census.add_groups(zk).await.err().filter(|error| *error != AdminError::NoSuchCluster);
@@ -98,12 +98,12 @@ impl Census {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TreeSize {
     pub(super) usage: Usage,
-    /// A server's own total includes these, and a quota does not.
+    /// The length of the znodes' paths. A server's own total includes the paths, and a quota does not.
     pub(super) path_bytes: u64,
 }
 
 impl TreeSize {
-    /// `paths` are within the cluster. No data is read.
+    /// Measures the trees at `paths`, which are within the cluster. No data is read.
     pub(super) async fn read(zk: &Connection, mut paths: Vec<String>) -> Result<Self, AdminError> {
         let mut size = Self::default();
         while !paths.is_empty() {

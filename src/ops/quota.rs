@@ -61,10 +61,10 @@ impl Quota {
     /// at its present size.
     async fn foreign(&self, zk: &Connection, census: &Census) -> Result<Usage, Unreadable> {
         let genesis = |name: &String| GroupPaths::new(name).genesis().to_owned();
-        if self.path == zk.path(GROUPS)
-            || (self.path == zk.root()
-                && footprint::children(zk, &self.path).await?.iter().all(|name| is_cluster_child(name)))
-        {
+        let covers_only_groups = self.path == zk.path(GROUPS);
+        let covers_only_cluster = self.path == zk.root()
+            && footprint::children(zk, &self.path).await?.iter().all(|name| is_cluster_child(name));
+        if covers_only_groups || covers_only_cluster {
             return Ok(TreeSize::read(zk, census.deleted.iter().map(genesis).collect()).await?.usage);
         }
         let paths = |of: &Census| of.groups.iter().map(|group| genesis(&group.name)).chain([NODES.into()]).collect();
@@ -88,7 +88,7 @@ impl Quota {
         Ok(foreign.plus(Usage { bytes: CLUSTER_RECORD_BYTES, znodes: levels + 1 }))
     }
 
-    /// Searches the first readable znodes under the quota, breadth first.
+    /// Returns the other clusters under the quota. It searches only the first readable znodes there, breadth first.
     async fn other_clusters(&self, zk: &Connection) -> Result<Vec<Connection>, AdminError> {
         let mut open = VecDeque::from([self.path.clone()]);
         let mut clusters = Vec::new();
@@ -100,7 +100,9 @@ impl Quota {
             };
             if names.iter().filter(|name| is_cluster_child(name)).count() == 2 {
                 names.retain(|name| !is_cluster_child(name));
-                clusters.extend((path != zk.root()).then(|| zk.at(path.clone())));
+                if path != zk.root() {
+                    clusters.push(zk.at(path.clone()));
+                }
             }
             open.extend(names.iter().take(SEARCHED_ZNODES_MAX).map(|name| format!("{path}/{name}")));
         }
@@ -132,24 +134,24 @@ pub(super) struct Budget {
     /// Other applications may use the quota too.
     is_shared: bool,
     /// Why `taken` may be too low.
-    pub(super) gap: Option<Unreadable>,
+    pub(super) unreadable: Option<Unreadable>,
 }
 
 impl Budget {
     pub(super) async fn read(zk: &Connection, quota: Quota, group: &str, census: &Census) -> Self {
         let mut taken = Usage::default();
-        let mut gap = None;
+        let mut unreadable = None;
         let is_shared = quota.path.len() < zk.root().len();
         if quota.path != group_path(zk, group) {
-            gap = census.failure.clone().map(Unreadable::Request);
+            unreadable = census.failure.clone().map(Unreadable::Request);
             match quota.foreign(zk, census).await {
                 Ok(foreign) => taken = foreign,
-                Err(error) => gap = Some(error),
+                Err(error) => unreadable = Some(error),
             }
             let others = census.groups.iter().filter(|other| other.name != group);
             taken = others.map(Footprint::peak).fold(taken, Usage::plus);
         }
-        Self { quota, taken, is_shared, gap }
+        Self { quota, taken, is_shared, unreadable }
     }
 
     /// Returns the group's budget if it is known to have a quota, and logs a warning about anything unreadable.
@@ -161,7 +163,9 @@ impl Budget {
         match Quota::find(zk, &group.name).await {
             Ok(Some(quota)) => {
                 let budget = Box::pin(Self::read(zk, quota, &group.name, &Box::pin(Census::read(zk)).await)).await;
-                budget.gap.iter().for_each(warn);
+                if let Some(cause) = &budget.unreadable {
+                    warn(cause);
+                }
                 return Ok(Some(budget));
             }
             Ok(None) => {}
@@ -185,8 +189,8 @@ impl Budget {
         let range = LimitRange::new(&Limits { state_bytes, ..low.clone() }, group.limits.clone());
         let peak = |limits: &Limits| group.with_limits(limits).peak();
         let half_of_spare = |room: u64, needed| room - room.saturating_sub(needed) / 2;
-        range
-            .fit(if self.is_shared { self.room().combine(peak(range.low()), half_of_spare) } else { self.room() }, peak)
+        let room = if self.is_shared { self.room().combine(peak(range.low()), half_of_spare) } else { self.room() };
+        range.fit(room, peak)
     }
 
     pub(super) fn describe(&self, group: &Footprint) -> String {

@@ -9,7 +9,7 @@ use bequest_recovery::store::{Location, Reply, Request};
 use super::store_admin::{self, Client};
 use crate::security::Credentials;
 
-/// An operation can have run for hours, so it outlasts a restart of the store.
+/// How long a request is repeated. An operation can have run for hours, so its retries outlast a restart of the store.
 const RETRY_TIME: Duration = Duration::from_secs(120);
 
 /// Sends the requests of one operation on one group. The first request opens the client.
@@ -28,7 +28,7 @@ impl StoreAccess {
         Self { retry_time, ..self }
     }
 
-    /// Contacts nothing.
+    /// Returns the client, which the first call opens without contacting the store.
     pub(super) fn client(&self, url: &str) -> Result<&Client, StoreError> {
         let open = || {
             let location = Location::parse(url).map_err(|error| error.to_string())?;

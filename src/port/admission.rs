@@ -113,9 +113,12 @@ impl Place {
     /// Returns whether the connection is now admitted. An evicted one never is, so eviction interrupts no write.
     pub(super) fn admit(&self) -> bool {
         let mut table = lock(&self.admission.table);
-        if table.admitted < self.admission.admitted_max && table.remove(self.address, self.arrival).is_some() {
-            table.admitted += 1;
-            self.is_admitted.store(true, Ordering::Relaxed);
+        if table.admitted < self.admission.admitted_max {
+            let was_provisional = table.remove(self.address, self.arrival).is_some();
+            if was_provisional {
+                table.admitted += 1;
+                self.is_admitted.store(true, Ordering::Relaxed);
+            }
         }
         self.is_admitted()
     }
@@ -124,7 +127,9 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         let mut table = lock(&self.admission.table);
-        table.admitted -= usize::from(self.is_admitted());
+        if self.is_admitted() {
+            table.admitted -= 1;
+        }
         table.remove(self.address, self.arrival);
     }
 }

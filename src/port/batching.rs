@@ -17,9 +17,9 @@ use futures::task::AtomicWaker;
 use futures::FutureExt;
 use hyper::rt::Executor;
 
-/// A few hundred small requests.
+/// The bytes that a connection may read per turn: a few hundred small requests.
 const TURN_BYTES: usize = 16 << 10;
-/// For a connection whose requests are large.
+/// The bytes per turn for a connection whose requests are large.
 const BULK_TURN_BYTES: usize = 128 << 10;
 const UNSTARTED_MAX: usize = 32;
 
@@ -31,8 +31,9 @@ pub(super) struct Streams(Arc<Counts>);
 struct Counts {
     open: AtomicUsize,
     unstarted: AtomicUsize,
-    /// The streams that were opened in this turn, and the bytes that it may still read.
+    /// The streams that were opened in this turn.
     opened: AtomicUsize,
+    /// The bytes that the connection may still read in this turn.
     allowance: AtomicUsize,
     reader: AtomicWaker,
 }
@@ -71,7 +72,7 @@ impl Streams {
         Poll::Ready(())
     }
 
-    pub(super) fn has_read(&self, bytes: usize) {
+    pub(super) fn record_read(&self, bytes: usize) {
         self.0.allowance.store(self.0.allowance.load(SeqCst).saturating_sub(bytes), SeqCst);
     }
 
@@ -83,9 +84,13 @@ impl Streams {
             let is_bulk = self.0.opened.swap(0, SeqCst) < UNSTARTED_MAX && self.0.allowance.load(SeqCst) == 0;
             self.0.allowance.store(if is_bulk { BULK_TURN_BYTES } else { TURN_BYTES }, SeqCst);
             let mut is_polled = false;
-            let until_woken = poll_fn(|context| match std::mem::replace(&mut is_polled, true) {
-                false => connection.poll_unpin(context).map(Some),
-                true => Poll::Ready(None),
+            // Poll the connection once. Its next wake-up ends the turn with `None`.
+            let until_woken = poll_fn(|context| {
+                if is_polled {
+                    return Poll::Ready(None);
+                }
+                is_polled = true;
+                connection.poll_unpin(context).map(Some)
             });
             match until_woken.await {
                 Some(()) => return,
@@ -109,8 +114,10 @@ mod tests {
         let flood = async {
             for _ in 0..100 {
                 poll_fn(|context| streams.poll_turn(context)).await;
-                streams.has_read(1_000);
-                (0..20).for_each(|_| streams.execute(std::future::pending()));
+                streams.record_read(1_000);
+                for _ in 0..20 {
+                    streams.execute(std::future::pending());
+                }
                 most = most.max(streams.0.unstarted.load(SeqCst));
             }
         };

@@ -164,7 +164,8 @@ impl Connection {
             response = self.refuse(Overload::UnreadResponses, api);
         }
         let (mut head, body) = response.into_parts();
-        // Monitoring is meant for this very node. Python's clients cannot cancel a stream that has this header.
+        // An operator's request is meant for this very node, so its client is not asked to reconnect. Nor is the client
+        // of a streamed response, because Python's clients cannot cancel a stream that has `Connection: close`.
         if !is_http2 && api != Api::Operator && size.is_some() && self.should_reconnect() {
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -178,7 +179,7 @@ impl Connection {
         if is_http2 {
             self.unread.charge_headers();
         }
-        if self.unread.is_hopeless(self.limit()) {
+        if self.unread.is_far_over_limit(self.limit()) {
             self.port.overloads.record(Overload::NotReading, format_args!("from={}", self.caller.address));
             self.place.abort.notify_one();
         }
@@ -193,7 +194,10 @@ impl Connection {
         if needs_admission && !self.place.admit() {
             return Err(Overload::ConnectionLimit);
         }
-        self.unread.has_room(0, self.limit()).then_some(()).ok_or(Overload::UnreadResponses)
+        if !self.unread.has_room(0, self.limit()) {
+            return Err(Overload::UnreadResponses);
+        }
+        Ok(())
     }
 
     fn limit(&self) -> Limit {

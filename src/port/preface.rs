@@ -45,6 +45,7 @@ impl<S: AsyncRead + Unpin> Scanned<S> {
         self.read_ahead(Progress::Http2).await && self.scanner.progress() == Progress::Request
     }
 
+    /// Reads until the client's bytes show `wanted`. Returns `false` if the connection ends or sends too much first.
     async fn read_ahead(&mut self, wanted: Progress) -> bool {
         while self.scanner.progress() < wanted {
             let known = self.ahead.len();

@@ -16,7 +16,7 @@ use crate::driver::sync::lock;
 
 /// Time for a busy client to send its next request, and for the calls that cross a GOAWAY to arrive.
 const LEAVING_TIME: Duration = Duration::from_millis(100);
-/// Longer than a gateway waits.
+/// The longest wait for the calls in flight. It is longer than a gateway waits.
 const CALLS_TIME_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -56,15 +56,17 @@ impl Connections {
         Registration { connections: self.clone(), number, signal }
     }
 
-    /// Leaves HTTP/2 alone, because clients that are built on hyper fail the calls that cross a GOAWAY.
+    /// Asks every HTTP/1.1 connection to reconnect. It leaves HTTP/2 alone, because clients that are built on hyper
+    /// fail the calls that cross a GOAWAY.
     pub(super) fn ask_http1(&self) {
         for signal in lock(&self.0).values() {
             signal.is_asked.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Includes HTTP/2, because the proxy on that host is about to cut its connections. Returns once they have no call in
-    /// flight, so that only idle connections and streams are left to cut.
+    /// Asks the connections from `host` to reconnect. That includes HTTP/2, because the proxy on that host is about to
+    /// cut its connections. Returns once they have no call in flight, so that only idle connections and streams are
+    /// left to cut.
     pub(super) async fn ask_host(&self, host: IpAddr) {
         let asked = Vec::from_iter(lock(&self.0).values().filter(|signal| signal.from == host).cloned());
         for signal in &asked {

@@ -1,7 +1,7 @@
 //! Reads and discards the rest of a request's body after an early response, such as a refusal.
 //!
-//! Otherwise hyper resets the HTTP/2 stream or closes the HTTP/1.1 connection, and a client that is still sending reports
-//! that instead of the response.
+//! If a body stays unread, hyper resets the HTTP/2 stream or closes the HTTP/1.1 connection, and a client that is still
+//! sending reports that instead of the response.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,8 +29,9 @@ pub(super) struct RequestBody {
 
 impl RequestBody {
     pub(super) fn wrap(request: Request<Incoming>, unread: Arc<Unread>) -> Request<Self> {
-        let expect = request.headers().get(header::EXPECT).filter(|_| request.version() == Version::HTTP_11);
-        let is_withheld = expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+        let expect = request.headers().get(header::EXPECT);
+        let expects_continue = expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+        let is_withheld = expects_continue && request.version() == Version::HTTP_11;
         request.map(|body| Self { body: Some(body), is_withheld, unread })
     }
 }
@@ -60,7 +61,10 @@ impl Body for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        let Some(mut body) = self.body.take().filter(|body| !self.is_withheld && !body.is_end_stream()) else { return };
+        let Some(mut body) = self.body.take() else { return };
+        if self.is_withheld || body.is_end_stream() {
+            return;
+        }
         let Ok(runtime) = Handle::try_current() else { return };
         let charge = self.unread.charge(STREAM_BYTES);
         runtime.spawn(async move {

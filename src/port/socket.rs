@@ -30,12 +30,12 @@ const LINGER: Duration = Duration::from_millis(500);
 pub(super) struct IdleExemption(Arc<AtomicUsize>);
 
 /// The idle timeout is suspended until this is dropped.
-pub(super) struct Held(IdleExemption);
+pub(super) struct Held(Arc<AtomicUsize>);
 
 impl IdleExemption {
     pub(super) fn hold(self) -> Held {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Held(self)
+        Held(self.0)
     }
 
     fn is_held(&self) -> bool {
@@ -45,7 +45,7 @@ impl IdleExemption {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.0 .0.fetch_sub(1, Ordering::Relaxed);
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Socket {
     idle_max: Duration,
     timer: Pin<Box<Sleep>>,
     /// Whether nothing has been read since the last write.
-    rests: bool,
+    awaits_first_read: bool,
     /// Whether the last write had to wait for the client.
     is_blocked: bool,
     /// When a close that has begun ends at the latest.
@@ -78,25 +78,36 @@ impl Socket {
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         let timer = Box::pin(sleep(idle_max));
-        Self { stream, idle_max, timer, rests: true, is_blocked: false, linger_end: None, exemption, unread, streams }
+        Self {
+            stream,
+            idle_max,
+            timer,
+            awaits_first_read: true,
+            is_blocked: false,
+            linger_end: None,
+            exemption,
+            unread,
+            streams,
+        }
     }
 
     /// Returns the outcome of a read or write, or an error if the connection has been idle for too long.
-    fn watched<T>(
+    fn apply_idle_timeout<T>(
         &mut self,
         context: &mut Context<'_>,
         outcome: Poll<io::Result<T>>,
-        writes: bool,
+        is_write: bool,
     ) -> Poll<io::Result<T>> {
-        if writes {
+        if is_write {
             self.is_blocked = outcome.is_pending();
         } else if !self.is_blocked {
             self.unread.headers_written();
         }
         if outcome.is_ready() {
-            if std::mem::replace(&mut self.rests, writes) || writes {
+            if is_write || self.awaits_first_read {
                 self.timer.as_mut().reset(Instant::now() + self.idle_max);
             }
+            self.awaits_first_read = is_write;
             return outcome;
         }
         loop {
@@ -122,15 +133,15 @@ impl AsyncRead for Socket {
             Poll::Ready(()) => Pin::new(&mut self.stream).poll_read(context, to),
             Poll::Pending => Poll::Pending,
         };
-        self.streams.has_read(to.filled().len() - before);
-        self.watched(context, read, false)
+        self.streams.record_read(to.filled().len() - before);
+        self.apply_idle_timeout(context, read, false)
     }
 }
 
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, from);
-        self.watched(context, written, true)
+        self.apply_idle_timeout(context, written, true)
     }
 
     fn poll_write_vectored(
@@ -139,7 +150,7 @@ impl AsyncWrite for Socket {
         from: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, from);
-        self.watched(context, written, true)
+        self.apply_idle_timeout(context, written, true)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -150,7 +161,8 @@ impl AsyncWrite for Socket {
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
-    /// Closing a socket with unread data resets it, and the client could miss the last response. So this reads on.
+    /// Ends the sending side, and then discards what the client still sends. Closing a socket with unread data would
+    /// reset it, and the client could miss the last response.
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self { stream, timer, linger_end, .. } = &mut *self;
         let end = *linger_end.get_or_insert_with(|| {

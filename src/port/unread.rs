@@ -49,8 +49,9 @@ impl Unread {
         is_within(self.own.load(Relaxed) + bytes, self.node.load(Relaxed) + bytes, limit)
     }
 
-    /// Refusals take memory too. At twice the limit, only closing the connection helps.
-    pub(super) fn is_hopeless(&self, limit: Limit) -> bool {
+    /// Returns whether the unread responses exceed twice the limit. Refusals take memory too, so only closing the
+    /// connection helps then.
+    pub(super) fn is_far_over_limit(&self, limit: Limit) -> bool {
         !is_within(self.own.load(Relaxed) / 2, self.node.load(Relaxed) / 2, limit)
     }
 
@@ -70,7 +71,8 @@ impl Unread {
         self.headers.fetch_add(STREAM_BYTES, Release);
     }
 
-    /// Headers are not subject to flow control, so none wait while the socket is writable.
+    /// Releases the charge for all headers. They are not subject to flow control, so none wait while the socket is
+    /// writable.
     pub(super) fn headers_written(&self) {
         if self.headers.load(Relaxed) > 0 {
             self.release(self.headers.swap(0, Acquire));
@@ -125,11 +127,13 @@ mod tests {
         let limit = Limit { connection_bytes: 2 << 20, node_bytes: 3 << 20 };
         let [first, second, third] = [(); 3].map(|()| Unread::new(node.clone()));
         let rest = first.charge_body(vec![0; 2 << 20].into()).slice(1..);
-        assert!(!first.has_room(0, limit) && !first.is_hopeless(limit) && second.has_room(512 << 10, limit));
+        assert!(!first.has_room(0, limit) && !first.is_far_over_limit(limit) && second.has_room(512 << 10, limit));
         let charge = second.charge(1 << 20);
         assert!(!third.has_room(512 << 10, limit) && third.has_room(4 << 10, limit));
-        (0..2048).for_each(|_| first.charge_headers());
-        assert!(first.is_hopeless(limit) && !second.is_hopeless(limit));
+        for _ in 0..2048 {
+            first.charge_headers();
+        }
+        assert!(first.is_far_over_limit(limit) && !second.is_far_over_limit(limit));
         drop((first, rest, charge));
         assert_eq!(node.load(Relaxed), 0);
     }

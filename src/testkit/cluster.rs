@@ -61,7 +61,7 @@ fn boxed<M: StateMachine>(open: impl Fn(u64, &Path) -> M + Send + Sync + 'static
 struct Service {
     name: String,
     open: OpenMachine,
-    /// These replace `open`, by node.
+    /// The state machines of upgraded nodes, which replace `open` there.
     upgrades: BTreeMap<u64, OpenMachine>,
 }
 
@@ -162,7 +162,7 @@ impl<M: StateMachine> Cluster<M> {
 
     /// Returns a handle that changes the groups' members and limits. Partitions do not affect it.
     pub fn admin(&self) -> Admin {
-        Admin::on_keeper(|sink| self.world.session(None, sink))
+        Admin::on_client(|sink| self.world.session(None, sink))
     }
 
     /// Returns a running node, for example to [`leave`](Node::leave) a group or to read its metrics.

@@ -102,7 +102,10 @@ pub fn check_state_machine<M: StateMachine>(
     }
     let mut is_durable = false;
     for &done in &points {
-        is_durable |= check.recovery(done)?;
+        let has_survived = check.recovery(done)?;
+        if has_survived {
+            is_durable = true;
+        }
     }
     for &done in &points {
         for &behind in points.range(..done) {
@@ -172,8 +175,9 @@ impl<M: StateMachine> Check<'_, M> {
         }
         for _ in 0..DEADLINES_MAX {
             let Some(deadline) = instance.machine.next_deadline() else { break };
-            let reached = now.insert(deadline.max(now.unwrap_or_default()));
-            self.record_step(&mut instance, Step::Tick(*reached))?;
+            let reached = deadline.max(now.unwrap_or_default());
+            now = Some(reached);
+            self.record_step(&mut instance, Step::Tick(reached))?;
         }
         if count < 2 || self.states.iter().all(|state| state.answers == self.states[0].answers) {
             let counts = format!("commands={count} queries={}", self.queries.len());
@@ -195,19 +199,24 @@ impl<M: StateMachine> Check<'_, M> {
     fn determinism(&self) -> Result<(), Violation> {
         let mut stepwise = self.empty()?;
         let mut leader = self.empty()?;
-        (1..=self.steps.len()).try_for_each(|done| self.advance(&mut stepwise, done, Rule::Determinism))?;
+        for done in 1..=self.steps.len() {
+            self.advance(&mut stepwise, done, Rule::Determinism)?;
+        }
         leader.machine.leadership(true);
         self.advance(&mut leader, self.steps.len(), Rule::Determinism)?;
 
-        // Those that are open during the pause show a state machine that measures from its start, or between commands.
+        // The instances that are open during the pause expose a state machine that measures time from its start, or
+        // between commands.
         let waiting = [self.empty()?, self.at(1)?, self.at(self.steps.len() / 2)?, leader];
         #[expect(clippy::disallowed_methods, reason = "the passing of real time is what is tested")]
         std::thread::sleep(CLOCK_PAUSE);
-        waiting.into_iter().chain([self.empty()?]).try_for_each(|mut late| {
+        let opened_later = self.empty()?;
+        for mut late in waiting.into_iter().chain([opened_later]) {
             self.advance(&mut late, self.steps.len(), Rule::Determinism).map_err(|Violation { rule, detail }| {
                 rule.broken(format!("{detail}, one second later; use stamps or group time instead of a clock"))
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 
     /// Reopens after `done` commands and an unfinished batch. Returns whether any state survived.
@@ -215,7 +224,9 @@ impl<M: StateMachine> Check<'_, M> {
         let mut instance = self.at(done)?;
         let flush = instance.machine.begin_flush();
         let is_flushed = flush.is_some();
-        flush.map_or(Ok(()), |job| job()).map_err(|error| Rule::Recover.broken(format!("flush: {error}")))?;
+        if let Some(job) = flush {
+            job().map_err(|error| Rule::Recover.broken(format!("flush: {error}")))?;
+        }
         if done < self.steps.len() {
             self.apply_next(&mut instance, Rule::Recover)?;
         }
@@ -271,7 +282,9 @@ impl<M: StateMachine> Check<'_, M> {
         let chunks = self.snapshot(done, self.steps.len())?;
         let mut target = self.empty()?;
         let mut restore = target.machine.restore().map_err(|error| rule.broken(error))?;
-        chunks.into_iter().try_for_each(|chunk| restore.write(chunk)).map_err(|error| rule.broken(error))?;
+        for chunk in chunks {
+            restore.write(chunk).map_err(|error| rule.broken(error))?;
+        }
         // The later commands were one batch, so a late copy has all of them.
         let mut copied = done;
         let mut choose = |own: CopyIndex| {
@@ -314,7 +327,9 @@ impl<M: StateMachine> Check<'_, M> {
     /// Returns a new instance that has committed `done` commands one by one.
     fn at(&self, done: usize) -> Result<Instance<M>, Violation> {
         let mut instance = self.empty()?;
-        (1..=done).try_for_each(|done| self.advance(&mut instance, done, Rule::Determinism))?;
+        for step in 1..=done {
+            self.advance(&mut instance, step, Rule::Determinism)?;
+        }
         Ok(instance)
     }
 
@@ -327,7 +342,8 @@ impl<M: StateMachine> Check<'_, M> {
         Ok((Instance { machine, done, dir }, recovered))
     }
 
-    /// The state may go back to any commit, but not beyond the last one, which had `committed` commands.
+    /// Reopens an instance and checks what it has recovered. The state may go back to any commit, but not beyond the
+    /// last one, which had `committed` commands.
     fn reopen(&self, instance: Instance<M>, committed: usize) -> Result<Instance<M>, Violation> {
         let (instance, recovered) = self.recover(instance)?;
         let Some(done) = (0..=committed).find(|done| index(*done) == recovered.applied) else {
@@ -404,7 +420,9 @@ impl<M: StateMachine> Instance<M> {
     fn restore_as(&mut self, chunks: &[Bytes], finish: Option<(u64, &Rows)>) -> Result<(), Violation> {
         let failed = |error| Rule::Restore.broken(error);
         let mut restore = self.machine.restore().map_err(failed)?;
-        chunks.iter().try_for_each(|chunk| restore.write(chunk.clone())).map_err(failed)?;
+        for chunk in chunks {
+            restore.write(chunk.clone()).map_err(failed)?;
+        }
         let Some((applied, rows)) = finish else { return Ok(()) };
         restore.finish(applied, &Vec::from_iter(rows.clone())).map_err(failed)
     }
@@ -439,7 +457,9 @@ fn index(done: usize) -> u64 {
 
 /// The rows after `done` commands. Each batch keeps one, overwrites one, and replaces one. None is valid UTF-8.
 fn rows(done: usize) -> Rows {
+    if done == 0 {
+        return Rows::new();
+    }
     let bytes = |kind: u8, number: usize| Bytes::from([&[kind, 0xff, b'\n'][..], &number.to_be_bytes()].concat());
-    let rows = [(bytes(0, 0), bytes(0, 0)), (bytes(1, 0), bytes(1, done)), (bytes(2, done), bytes(2, 0))];
-    rows.into_iter().filter(|_| done > 0).collect()
+    Rows::from([(bytes(0, 0), bytes(0, 0)), (bytes(1, 0), bytes(1, done)), (bytes(2, done), bytes(2, 0))])
 }

@@ -94,7 +94,9 @@ impl World {
             }
         }
         state.zookeeper.catch_up(0);
-        state.clients.values().for_each(|client| client.deliver(&mut state.zookeeper));
+        for client in state.clients.values() {
+            client.deliver(&mut state.zookeeper);
+        }
         result
     }
 }
@@ -127,25 +129,31 @@ impl Client {
     fn disconnect(&mut self, zookeeper: &mut ZooModel) {
         if let Some(session) = self.session.take() {
             (self.sink)(KeeperEvent::Expired { session: self.number });
-            zookeeper.expire(session).unanswered.into_iter().for_each(|id| self.unanswered(id));
+            for id in zookeeper.expire(session).unanswered {
+                self.report_unanswered(id);
+            }
         }
     }
 
     fn submit(&mut self, zookeeper: &mut ZooModel, id: RequestId, request: Request) {
-        let Some(session) = self.session else { return self.unanswered(id) };
+        let Some(session) = self.session else {
+            self.report_unanswered(id);
+            return;
+        };
         zookeeper.submit(session, id, request);
         if zookeeper.serve(session) == Served::HungUp {
             self.disconnect(zookeeper);
         }
     }
 
-    fn unanswered(&self, id: RequestId) {
+    fn report_unanswered(&self, id: RequestId) {
         let outcome = Outcome::Unknown("no connection".to_owned());
         (self.sink)(KeeperEvent::Outcome { id, session: self.number, outcome });
     }
 
     fn deliver(&self, zookeeper: &mut ZooModel) {
-        for delivery in self.session.into_iter().flat_map(|session| zookeeper.deliveries(session)) {
+        let Some(session) = self.session else { return };
+        for delivery in zookeeper.deliveries(session) {
             (self.sink)(match delivery {
                 Delivery::Outcome { id, outcome } => KeeperEvent::Outcome { id, session: self.number, outcome },
                 Delivery::Changed { path } => KeeperEvent::Changed { path },

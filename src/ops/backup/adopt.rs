@@ -69,7 +69,10 @@ async fn create(
     })
     .await?;
     loop {
-        let mut job = store.iter().fold(RestoreJob::new(file.path(), epoch), RestoreJob::snapshot_store);
+        let mut job = RestoreJob::new(file.path(), epoch);
+        if let Some(url) = &store {
+            job = job.snapshot_store(url);
+        }
         job = job.compression(group.wants_compression).on_progress(log.observer());
         job.state = state.clone();
         match job.run(admin).await {

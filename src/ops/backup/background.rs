@@ -57,7 +57,7 @@ pub(super) struct Reporter {
 }
 
 impl Reporter {
-    /// Fails if the job has been cancelled.
+    /// Passes the progress to the observer. Fails if the job has been cancelled.
     pub(super) fn report(&mut self, stage: Stage, bytes: u64, total_bytes: Option<u64>) -> io::Result<()> {
         if self.caller.has_left() {
             return Err(cancelled());
@@ -83,7 +83,7 @@ impl Reporter {
     }
 }
 
-/// Closed when the job's future is dropped.
+/// Shows a job whether its caller still waits. The channel closes when the job's future is dropped.
 #[derive(Clone)]
 pub(super) struct Caller(watch::Sender<()>);
 
@@ -133,7 +133,8 @@ impl<R: Read> Read for Watched<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.input.read(buffer)?;
         self.bytes += count as u64;
-        self.reporter.report(self.stage, self.bytes, Some(self.total_bytes.max(self.bytes))).map(|()| count)
+        self.reporter.report(self.stage, self.bytes, Some(self.total_bytes.max(self.bytes)))?;
+        Ok(count)
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) struct Conversion<'a> {
     state: SavedState,
     pub(super) metadata: Metadata,
     pub(super) marks: Marks,
-    /// The source's log is not in the backup, so this only carries its epoch.
+    /// The backup's index. The source's log is not in the backup, so the index only carries the source's epoch.
     pub(super) index: u64,
 }
 
@@ -73,7 +73,9 @@ impl<'a> Conversion<'a> {
             writer.chunk(&chunk).map_err(unwritable)?;
             reporter.report(Stage::Writing, writer.bytes(), None)
         };
-        preamble.into_iter().try_for_each(&mut add)?;
+        for chunk in preamble {
+            add(chunk)?;
+        }
         state.write_to(self.file, &mut add)?;
         writer.marked(self.marks).finish(&self.metadata).map_err(unwritable)?;
         Ok(Imported {

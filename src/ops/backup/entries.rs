@@ -114,7 +114,9 @@ pub(super) fn after(index: u64, input: impl Read + Seek, summary: &FileSummary) 
     let mut scan = Scan::new(input, summary, index + 1..=u64::MAX)?;
     while let Some(entry) = scan.next()? {
         dropped.entries += 1;
-        dropped.commands += u64::from(matches!(entry.kind, EntryKind::Command { .. } | EntryKind::Unknown(_)));
+        if matches!(entry.kind, EntryKind::Command { .. } | EntryKind::Unknown(_)) {
+            dropped.commands += 1;
+        }
     }
     Ok(dropped)
 }
@@ -138,7 +140,8 @@ impl<R: Read + Seek> Scan<R> {
             // Earlier entries are decoded too, because they may be the first parts of a selected command.
             match self.frame.next().map(|entry| self.decoder.decode(entry)) {
                 Some(entry) if entry.index < *self.indexes.start() => {}
-                Some(entry) => return Ok(Some(entry).filter(|entry| entry.index <= *self.indexes.end())),
+                Some(entry) if entry.index > *self.indexes.end() => return Ok(None),
+                Some(entry) => return Ok(Some(entry)),
                 None => match self.log.read()? {
                     Some(entries) => self.frame = entries.into_iter(),
                     None => return Ok(None),

@@ -31,7 +31,7 @@ const OTHER_KINDS: [(usize, &[u8], &str); 10] = [
 
 /// A verified backup. Keeping the file open protects a second pass from a newer backup of the same name.
 pub(super) struct Input {
-    /// At its start.
+    /// The backup, positioned at its start.
     pub(super) file: File,
     pub(super) summary: FileSummary,
     pub(super) info: BackupInfo,
@@ -51,7 +51,7 @@ impl Input {
             input.info.imported = Some(imported);
             return Ok(input);
         }
-        // Checked first, because a device may never end.
+        // The start is checked before the rest is copied, because a device may never end.
         match FileReader::new(&start[..]) {
             Err(cause) if start.is_empty() || matches!(cause, FileError::NotABackup) => {
                 Err(BackupError::Read { path: path.to_owned(), cause, found: identify(&start) })

@@ -12,13 +12,13 @@ use crate::replica::RateCap;
 pub(super) struct Paced<T> {
     transport: T,
     cap: RateCap,
-    /// When the requests so far are paid for.
-    paid_at: Cell<Instant>,
+    /// The earliest time at which the cap allows the next request.
+    next_request_at: Cell<Instant>,
 }
 
 impl<T> Paced<T> {
     pub(super) fn new(transport: T, cap: RateCap) -> Self {
-        Self { transport, cap, paid_at: Cell::new(Instant::now()) }
+        Self { transport, cap, next_request_at: Cell::new(Instant::now()) }
     }
 }
 
@@ -26,8 +26,8 @@ impl<T: Transport> Transport for Paced<T> {
     async fn request(&self, request: Request) -> Result<Outcome, AdminError> {
         let now = Instant::now();
         let [bytes, transactions] = self.cap.cost(&request);
-        let start = self.paid_at.get().max(now);
-        self.paid_at.set(start + bytes.max(transactions));
+        let start = self.next_request_at.get().max(now);
+        self.next_request_at.set(start + bytes.max(transactions));
         if start > now {
             runtime::sleep(start - now).await;
         }

@@ -132,11 +132,14 @@ impl RescueJob {
             }
             let metadata = describe(&copy, applied, limits, file.state_limit);
             let mut marks = copy.marks;
-            marks.is_in_doubt |= copy.is_reported && applied > 0;
+            if copy.is_reported && applied > 0 {
+                marks.is_in_doubt = true;
+            }
             file.writer.marked(marks).finish(&metadata).map_err(|cause| output.error(cause))?;
             let caller = file.reporter.caller();
             let bytes = output.commit(&caller)?;
-            Ok(BackupInfo::new(metadata, marks, copy.end(applied).0, bytes))
+            let (last_index, _) = copy.end(applied);
+            Ok(BackupInfo::new(metadata, marks, last_index, bytes))
         })
         .await
     }
@@ -151,7 +154,7 @@ fn refuse_inside(data_dir: &Path, directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns the index of the state.
+/// Checks that the state reaches the start of the log and fits its limit. Returns the index of the state.
 fn check_state(applier: &Applier, copy: &LocalCopy, limits: &Limits) -> Result<u64, RescueError> {
     let applied = applier.applied();
     let limit = limits.state_bytes;
@@ -167,6 +170,7 @@ fn check_state(applier: &Applier, copy: &LocalCopy, limits: &Limits) -> Result<u
 }
 
 fn describe(copy: &LocalCopy, applied: u64, initial_limits: Limits, state_limit: Option<u64>) -> Metadata {
+    let (_, last_term) = copy.end(applied);
     Metadata {
         name: copy.log.meta.name.clone(),
         uuid: Uuid(copy.log.meta.uuid).to_bytes(),
@@ -175,7 +179,7 @@ fn describe(copy: &LocalCopy, applied: u64, initial_limits: Limits, state_limit:
         limits: Limits { state_bytes: state_limit.unwrap_or(initial_limits.state_bytes), ..initial_limits },
         initial_limits,
         logs_state_limit: state_limit.is_some(),
-        last_term: copy.end(applied).1,
+        last_term,
         survivor: Some(Survivor { node: copy.node, committed: copy.committed().max(applied) }),
         snapshot_store: None,
     }
@@ -194,7 +198,8 @@ impl RescueFile<'_> {
     /// Adds the entries after `applied`. The stored commit index lags, so stopping there would lose acknowledged writes.
     fn add_log(&mut self, copy: &LocalCopy, applied: u64) -> Result<(), BackupError> {
         let mut next = applied + 1;
-        let end = copy.end(applied).0 + 1;
+        let (last_index, _) = copy.end(applied);
+        let end = last_index + 1;
         while next < end {
             for entry in copy.store.entries(copy.log.meta.uuid, next, end, PAGE_BYTES).map_err(RescueError::from)? {
                 let bequest_storage::LogEntry { index, term, kind, data, context, .. } = entry;
@@ -218,7 +223,9 @@ impl RescueFile<'_> {
                 MachineError::new("cannot write the backup")
             })
         });
-        written.and(read.map_err(unreadable))
+        // A failed write fails the read too, so the write's error is the real cause.
+        written?;
+        read.map_err(unreadable)
     }
 
     fn report(&mut self, written: io::Result<()>) -> Result<(), BackupError> {

@@ -144,7 +144,8 @@ impl RestoreJob {
         let Input { summary, info, .. } =
             background::run(self.observer, move |mut reporter| Input::open(&self.input, &mut reporter)).await?;
         let plan = Plan::new(summary, &self.name.unwrap_or(info.name), &info.members, self.epoch, store.as_ref());
-        async { plan?.check(&admin.connection.operation()).await }.await.map_err(BackupError::Restore)
+        let plan = plan.map_err(BackupError::Restore)?;
+        plan.check(&admin.connection.operation()).await.map_err(BackupError::Restore)
     }
 
     /// Restores into the cluster of `admin`. Returns the new group, and the description of the file.
@@ -192,9 +193,8 @@ impl RestoreJob {
             caller.block_on(quota::warn_if_exceeded(&admin.connection, &group))?;
             let input = BufReader::new(reporter.watch(Stage::Uploading, file, plan.input_bytes()));
             let random = Random { uuid: Uuid(rand::random()), nonce: rand::random() };
-            match caller
-                .block_on(plan.of_state(state).compression(wants_compression).run(&zk, &access, input, random))?
-            {
+            let plan = plan.of_state(state).compression(wants_compression);
+            match caller.block_on(plan.run(&zk, &access, input, random))? {
                 Ok(restored) => Ok((restored, info)),
                 Err(RestoreError::File(cause)) => Err(BackupError::read(&path, cause)),
                 Err(error) => Err(BackupError::Restore(error)),

@@ -122,7 +122,8 @@ impl Sink<'_> {
         if let Part::Start { base, wal_base, bytes, .. } = part {
             // The old writer flushes its buffer when it is dropped.
             self.draft = None;
-            let wal = (base != wal_base).then(|| Spool::create(self.output.directory(), wal_base)).transpose()?;
+            let has_offloaded_log = base != wal_base;
+            let wal = if has_offloaded_log { Some(Spool::create(self.output.directory(), wal_base)?) } else { None };
             let writer = self.output.start(base.index)?;
             self.draft = Some(Draft { writer, wal, announced_bytes: bytes, total_bytes: None });
         }

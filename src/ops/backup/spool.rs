@@ -49,6 +49,9 @@ impl Spool {
             reached = reached.next(&entry);
             take(entry)?;
         }
-        (reached == self.end).then_some(()).ok_or_else(|| io::Error::other("a temporary file was corrupted"))
+        if reached != self.end {
+            return Err(io::Error::other("a temporary file was corrupted"));
+        }
+        Ok(())
     }
 }

@@ -38,11 +38,13 @@ impl Lookup {
         let data = session.get(&path).await?.ok_or_else(|| DetectError::NoSuchGroup { name: self.name.clone() })?;
         let stored = StoredBallot::decode(&data, None).map_err(|error| unreadable(path, &error))?;
         // Another UUID means that the name was reused before this detector saw the tombstone.
-        if stored.is_deleted() || self.newest.as_ref().is_some_and(|newest| newest.uuid != stored.uuid) {
+        let is_name_reused = self.newest.as_ref().is_some_and(|newest| newest.uuid != stored.uuid);
+        if stored.is_deleted() || is_name_reused {
             return Err(DetectError::Deleted { name: self.name.clone() }.into());
         }
         let ballot = stored.record;
-        if !self.advance(&ballot) || ballot.vacant || !holder_is_running(session, &ballot, &self.name).await? {
+        let is_newest = self.advance(&ballot);
+        if !is_newest || ballot.vacant || !holder_is_running(session, &ballot, &self.name).await? {
             return Ok(None);
         }
         let addresses = ballot.addresses.unwrap_or_default();
@@ -53,7 +55,8 @@ impl Lookup {
     fn advance(&mut self, ballot: &Ballot) -> bool {
         match &self.newest {
             Some(newest) if !may_follow(newest, ballot) => {
-                if !std::mem::replace(&mut self.is_rolled_back, true) {
+                if !self.is_rolled_back {
+                    self.is_rolled_back = true;
                     tracing::warn!(
                         group = self.name,
                         seen_term = newest.term,
@@ -72,7 +75,8 @@ impl Lookup {
     }
 }
 
-/// A term has one holder, and its ballot stays vacant once it is.
+/// Returns whether `new` can follow `old` without a rollback. A term has one holder, and a vacant ballot stays vacant
+/// for the rest of its term.
 fn may_follow(old: &Ballot, new: &Ballot) -> bool {
     new.term > old.term || (new.term == old.term && (new.vacant || new == old))
 }
@@ -82,7 +86,7 @@ async fn holder_is_running(session: &Session, ballot: &Ballot, group: &str) -> R
     let reports = loop {
         match session.get(&live).await? {
             Some(reports) => break reports,
-            // Only this request watches a znode that is missing.
+            // Unlike `get`, `exists` watches a znode that is missing.
             None if !session.exists(&live).await? => return Ok(false),
             None => {}
         }

@@ -19,11 +19,11 @@ pub(super) trait Action: DeserializeOwned {
     /// Its JSON form, for errors.
     const FORM: &'static str;
 
-    /// Guards against an address that now belongs to another group's node.
+    /// The group that the request names. It guards against an address that now belongs to another group's node.
     fn group(&self) -> &str;
 }
 
-/// Returns the group and the request.
+/// Checks and parses an action's request. Returns the group that it names, and the request.
 pub(super) async fn accept<A: Action>(
     operator: &Operator,
     headers: &HeaderMap,
@@ -41,7 +41,8 @@ pub(super) async fn accept<A: Action>(
     Ok((replica.group.ok_or(refusal)?, action))
 }
 
-/// A page on another site could otherwise use the network position or the client certificate of an operator's browser.
+/// Returns the status and the reason of a refusal if the request may come from a browser. A page on another site could
+/// otherwise use the network position or the client certificate of an operator's browser.
 ///
 /// Browsers send `Origin` with every POST, also after DNS rebinding. One that does not still cannot send JSON to another
 /// origin without a preflight request, which this server never grants.

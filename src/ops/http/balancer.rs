@@ -5,7 +5,6 @@ use axum::response::{IntoResponse, Response};
 
 use super::operator::{parameter, Operator};
 use super::refusal::Refusal;
-use crate::port::PortServer;
 use crate::replica::status::service::BalancerCheck;
 use crate::replica::status::ReasonCode;
 
@@ -14,9 +13,12 @@ pub(super) fn check(operator: &Operator, uri: &Uri) -> Result<Response, Refusal>
     if group.is_some() {
         operator.select(uri)?;
     }
-    // On any other failure, HAProxy would close the connections that the node is draining.
-    if operator.port.get().is_some_and(PortServer::tells_balancer_to_drain) {
-        return Ok((StatusCode::NOT_FOUND, "shutting_down\n").into_response());
+    if let Some(port) = operator.port.get() {
+        port.record_balancer_check();
+        // The status is 404, because any other failure makes HAProxy close the connections that the node is draining.
+        if port.is_leaving() {
+            return Ok((StatusCode::NOT_FOUND, "shutting_down\n").into_response());
+        }
     }
     Ok(match judge(operator, group.as_deref()) {
         Ok(()) => "ok\n".into_response(),
@@ -26,8 +28,10 @@ pub(super) fn check(operator: &Operator, uri: &Uri) -> Result<Response, Refusal>
 
 fn judge(operator: &Operator, group: Option<&str>) -> Result<(), &'static str> {
     let starting = ReasonCode::Starting.as_str();
-    let sole = operator.sole.as_ref();
-    let monitor = operator.monitor.get().filter(|_| sole.is_none_or(|sole| sole.has_caught_up())).ok_or(starting)?;
+    let monitor = operator.monitor.get().ok_or(starting)?;
+    if operator.sole.as_ref().is_some_and(|sole| !sole.has_caught_up()) {
+        return Err(starting);
+    }
     let services = monitor.services(group).map_err(ReasonCode::as_str)?;
     match group {
         Some(_) => BalancerCheck::default().judge(&services),

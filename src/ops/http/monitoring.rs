@@ -19,8 +19,10 @@ pub(super) async fn metrics(State(operator): State<Arc<Operator>>) -> Response {
 /// `GET /ui`
 pub(super) async fn ui(State(operator): State<Arc<Operator>>) -> Response {
     let overview = operator.monitor.get().map(Monitor::overview).filter(|node| !node.groups.is_empty());
-    let page = overview
-        .map_or_else(|| Page::starting(operator.node, &operator.waits(&Replica::default()).2), |node| Page::new(&node));
+    let page = match overview {
+        Some(overview) => Page::new(&overview),
+        None => Page::starting(operator.node, &operator.why_not_joined(&Replica::default()).reason),
+    };
     let headers = [(CONTENT_SECURITY_POLICY, page.content_security_policy), (X_CONTENT_TYPE_OPTIONS, "nosniff".into())];
     (headers, Html(page.html)).into_response()
 }

@@ -73,6 +73,13 @@ pub(super) struct Replica {
     pub(super) missing: Option<(String, Option<String>)>,
 }
 
+/// The condition that the routes report for a group that is not joined.
+pub(super) struct NotJoined {
+    pub(super) mode: Mode,
+    pub(super) code: ReasonCode,
+    pub(super) reason: String,
+}
+
 impl Replica {
     pub(super) fn status(&self) -> Option<&Status> {
         self.overview.as_ref().map(|overview| &overview.status)
@@ -90,7 +97,8 @@ impl Operator {
         let mut registry = Registry::default();
         let joined = Gauge::default();
         let http_errors = Family::<_, Counter>::default();
-        // Alerts watch these, and Prometheus would miss the first increase of a new series.
+        // Alerts watch these codes. Their series start at zero, because Prometheus would miss the first increase of a
+        // new series.
         for code in [503, 504, 507] {
             drop(http_errors.get_or_create(&[("code", code)]));
         }
@@ -150,21 +158,20 @@ impl Operator {
         self.sole.as_ref().is_some_and(|sole| sole.is_etcd())
     }
 
-    /// Mode and reason while a group is not joined.
-    pub(super) fn waits(&self, replica: &Replica) -> (Mode, ReasonCode, String) {
-        if let Some((name, failure)) = &replica.missing {
-            return match failure {
-                Some(cause) => (Mode::Fenced, ReasonCode::Stopped, format!("group {name}: {cause}")),
-                None => {
-                    (Mode::Recovering, ReasonCode::Starting, format!("group {name}: not joined yet; {UNUSED_REMEDY}"))
-                }
-            };
+    /// Returns the mode and the reason to report while a group is not joined.
+    pub(super) fn why_not_joined(&self, replica: &Replica) -> NotJoined {
+        let starting = |reason| NotJoined { mode: Mode::Recovering, code: ReasonCode::Starting, reason };
+        match &replica.missing {
+            Some((name, Some(cause))) => {
+                NotJoined { mode: Mode::Fenced, code: ReasonCode::Stopped, reason: format!("group {name}: {cause}") }
+            }
+            Some((name, None)) => starting(format!("group {name}: not joined yet; {UNUSED_REMEDY}")),
+            None if self.monitor.get().is_some() => starting("joining the group".to_owned()),
+            None => {
+                let reason = format!("waiting for zookeeper at {}", self.zookeeper_address);
+                NotJoined { mode: Mode::NoKeeper, code: ReasonCode::ZooKeeperUnavailable, reason }
+            }
         }
-        if self.monitor.get().is_some() {
-            return (Mode::Recovering, ReasonCode::Starting, "joining the group".to_owned());
-        }
-        let reason = format!("waiting for zookeeper at {}", self.zookeeper_address);
-        (Mode::NoKeeper, ReasonCode::ZooKeeperUnavailable, reason)
     }
 
     /// Returns the replica that `?group=` names, or else all. The result is never empty.
@@ -179,10 +186,12 @@ impl Operator {
     /// Like [`Self::select`], with the groups on which the node's health and readiness depend.
     pub(super) fn select_required(&self, uri: &Uri) -> Result<Vec<Replica>, Refusal> {
         let is_whole_node = self.sole.is_none() && parameter(uri, "group").is_empty();
-        let missing = self.monitor.get().filter(|_| is_whole_node).and_then(Monitor::first_missing);
+        let missing = if is_whole_node { self.monitor.get().and_then(Monitor::first_missing) } else { None };
         let runs = |replica: &Replica| replica.status().is_some_and(|status| status.stopped.is_none());
         let (mut required, others): (Vec<_>, Vec<_>) = self.select(uri)?.into_iter().partition(runs);
-        required.extend(missing.is_some().then(|| Replica { missing, ..Replica::default() }));
+        if missing.is_some() {
+            required.push(Replica { missing, ..Replica::default() });
+        }
         Ok(if required.is_empty() { others } else { required })
     }
 
@@ -192,7 +201,7 @@ impl Operator {
             Some(served) if served != name => Err(Refusal::bad_request(format!(
                 "this node serves another group: requested={name:?} served={served:?}"
             ))),
-            // It may be about to, so this is no 404.
+            // The node may be about to join the group, so the status is 503 and not 404.
             None if replica.overview.is_none() => {
                 let reason =
                     format!("this node has not joined the group: requested={name:?}; /status lists its groups");
@@ -208,14 +217,12 @@ impl Operator {
         if found.is_empty() {
             return vec![Replica::default()];
         }
-        let found = found.into_iter();
-        found
-            .map(|(overview, group)| Replica {
-                overview: Some(overview),
-                group: group.filter(|_| is_served),
-                missing: None,
-            })
-            .collect()
+        let replica = |(overview, group)| Replica {
+            overview: Some(overview),
+            group: if is_served { group } else { None },
+            missing: None,
+        };
+        found.into_iter().map(replica).collect()
     }
 }
 

@@ -13,6 +13,7 @@ use serde_json::json;
 use super::operator::{parameter, Operator, Replica};
 use crate::driver::monitor::status::Status;
 use crate::ops::monitor::handle::Monitor;
+use crate::ops::monitor::overview::GroupOverview;
 use crate::replica::status::service::Service;
 use crate::replica::status::{ReasonCode, Unready};
 
@@ -39,15 +40,17 @@ pub(super) enum Check {
 }
 
 impl Check {
-    /// Every replica must be ready. One that is alive suffices, because a restart would interrupt it.
+    /// Runs the check for a node. Every replica must pass, except that one replica suffices for `Alive`, because a
+    /// restart would interrupt that replica.
     pub(super) fn run(self, operator: &Operator, replicas: &[Replica]) -> Result<(), &'static str> {
         // I14: if each node lacks another group, they must not all be unready.
         let services = replicas.iter().filter_map(|replica| Some(replica.overview.as_ref()?.service));
         let is_needed = matches!(self, Self::GroupRead) && Service::is_needed(&Vec::from_iter(services));
+        let is_cut_off_or_lagging = |overview: &GroupOverview| {
+            overview.service.is_cut_off() || overview.status.reason_code == ReasonCode::Lagging
+        };
         let outcomes = replicas.iter().map(|replica| match &replica.overview {
-            Some(it) if is_needed && (it.service.is_cut_off() || it.status.reason_code == ReasonCode::Lagging) => {
-                Self::LocalRead.judge(operator, replica)
-            }
+            Some(overview) if is_needed && is_cut_off_or_lagging(overview) => Self::LocalRead.judge(operator, replica),
             _ => self.judge(operator, replica),
         });
         outcomes.reduce(if matches!(self, Self::Alive) { Result::or } else { Result::and }).expect("never empty")
@@ -57,14 +60,15 @@ impl Check {
     pub(super) fn judge(self, operator: &Operator, replica: &Replica) -> Result<(), &'static str> {
         let status = replica.status();
         let sole = operator.sole.as_ref();
-        let code = status.map_or_else(|| operator.waits(replica).1, |status| status.reason_code);
+        let code = status.map_or_else(|| operator.why_not_joined(replica).code, |status| status.reason_code);
         let unready = replica.overview.as_ref().and_then(|overview| overview.unready);
         let is_healthy = replica.group.is_some() && status.is_some_and(Status::is_healthy);
         match self {
             _ if matches!(code, ReasonCode::CoreStalled | ReasonCode::Stopped) => Err(code.as_str()),
             Self::Alive => Ok(()),
             _ if sole.is_some_and(|sole| sole.is_unusable()) => Err("corrupt"),
-            Self::Healthy => is_healthy.then_some(()).ok_or(code.as_str()),
+            Self::Healthy if is_healthy => Ok(()),
+            Self::Healthy => Err(code.as_str()),
             _ if unready == Some(Unready::Corrupt) => Err("corrupt"),
             Self::Intact => Ok(()),
             _ if awaits_older_peer(operator, replica) => Ok(()),
@@ -75,7 +79,7 @@ impl Check {
             _ if !is_healthy => Err(if code.serves(false) { ReasonCode::NoLeader } else { code }.as_str()),
             _ if status.is_some_and(Status::is_serving_leader) => Ok(()),
             // A rolling restart must not go on to the leader while this follower could not take over.
-            // The code has covered a recovery and a lag, and is more recent.
+            // The reason code has covered a recovery and a lag, and is more recent than `unready`.
             _ if operator.is_candidate && !matches!(unready, None | Some(Unready::Recovering | Unready::Lagging)) => {
                 Err("cannot_take_over")
             }
@@ -84,8 +88,10 @@ impl Check {
     }
 }
 
-/// That peer must dial this node, whose name may resolve only once it is ready. This node follows the WAL meanwhile, so
-/// it can take over.
+/// Returns whether the replica lacks only a link that a peer of an earlier release must open.
+///
+/// Such a replica counts as ready, because that peer must dial this node, whose name may resolve only once it is ready.
+/// This node follows the WAL meanwhile, so it can take over.
 fn awaits_older_peer(operator: &Operator, replica: &Replica) -> bool {
     let code = replica.status().map(|status| status.reason_code);
     matches!(code, Some(ReasonCode::PeerUnreachable | ReasonCode::LeaderUnreachable))
@@ -112,11 +118,17 @@ pub(super) async fn probe(State(operator): State<Arc<Operator>>, uri: Uri) -> Re
     let mut report = String::new();
     let mut has_failed = false;
     for (name, check) in all {
-        if only.is_none_or(|only| only == *name) && !excluded.iter().any(|excluded| excluded == name) {
-            let outcome = check.run(&operator, &replicas);
-            has_failed |= outcome.is_err();
-            report +=
-                &outcome.map_or_else(|code| format!("[-]{name} failed: {code}\n"), |()| format!("[+]{name} ok\n"));
+        let is_selected = only.is_none_or(|only| only == *name);
+        let is_excluded = excluded.iter().any(|excluded| excluded == name);
+        if !is_selected || is_excluded {
+            continue;
+        }
+        match check.run(&operator, &replicas) {
+            Ok(()) => report += &format!("[+]{name} ok\n"),
+            Err(code) => {
+                has_failed = true;
+                report += &format!("[-]{name} failed: {code}\n");
+            }
         }
     }
     match (has_failed, parameter(&uri, "verbose").is_empty()) {

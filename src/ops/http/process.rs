@@ -1,4 +1,4 @@
-//! Prometheus's standard `process_*` metrics. Those from `/proc` are absent where it is.
+//! Prometheus's standard `process_*` metrics. A system without `/proc` lacks those that are read from there.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};

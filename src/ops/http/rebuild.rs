@@ -17,7 +17,7 @@ use super::refusal::Refusal;
 #[serde(deny_unknown_fields)]
 struct Request {
     group: String,
-    /// Behind a load balancer, the request could otherwise discard the state that was right.
+    /// The node to rebuild. Without it, a request through a load balancer could discard the state that was right.
     node: u64,
 }
 

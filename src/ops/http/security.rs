@@ -23,7 +23,8 @@ impl Collector for Security {
         let help = "Connections and requests refused by TLS or authentication.";
         let mut family = encoder.encode_descriptor("bequest_security_refusals", help, None, MetricType::Counter)?;
         let peers = self.peers.as_ref().map(|tls| ("peer", tls.refusals()));
-        for (port, refusals) in peers.into_iter().chain([("client", self.clients.refusals())]) {
+        let clients = Some(("client", self.clients.refusals()));
+        for (port, refusals) in [peers, clients].into_iter().flatten() {
             for (cause, count) in refusals.counts() {
                 ConstCounter::new(count).encode(family.encode_family(&[("port", port), ("cause", cause.as_str())])?)?;
             }
@@ -55,7 +56,8 @@ fn gauges(
     value: impl Fn(FileStatus) -> Option<i64>,
 ) -> fmt::Result {
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-    for (label, value) in files.iter().filter_map(|(label, status)| Some((*label, value((*status)?)?))) {
+    for &(label, status) in files {
+        let Some(value) = status.and_then(&value) else { continue };
         ConstGauge::new(value).encode(family.encode_family(&[("use", label)])?)?;
     }
     Ok(())

@@ -11,7 +11,7 @@ use axum::{Extension, Json};
 use serde_json::{json, Value};
 
 use super::balancer;
-use super::operator::{parameter, Operator, Replica};
+use super::operator::{parameter, NotJoined, Operator, Replica};
 use super::probes::Check;
 use super::refusal::Refusal;
 use crate::client::group::Group;
@@ -33,7 +33,8 @@ pub(super) async fn status(
     caller: Option<Extension<Caller>>,
     uri: Uri,
 ) -> Result<Json<Value>, Refusal> {
-    // A gateway that stops asks for this. A route of its own could collide with one of an embedding service.
+    // A gateway that stops asks the node to make its connections reconnect. It uses a parameter, because a route of its
+    // own could collide with one of an embedding service.
     if !parameter(&uri, "reconnect").is_empty() {
         if let (Some(port), Some(Extension(caller))) = (operator.port.get(), caller) {
             port.ask_host_to_reconnect(caller.address.ip()).await;
@@ -68,7 +69,7 @@ pub(super) async fn health(State(operator): State<Arc<Operator>>, uri: Uri) -> R
     let worst = replicas.iter().min_by_key(|replica| (is_healthy(*replica), is_ok(replica))).expect("never empty");
     let mut healthy = is_healthy(worst);
     let mut body = summary(&operator, worst);
-    // Only callers with credentials see the reason, and so the name.
+    // The group's name goes into the reason, which only callers with credentials see.
     if let (2.., Some(group), Some(reason)) = (replicas.len(), &worst.overview, body["reason"].as_str()) {
         body["reason"] = format!("group {}: {reason}", group.name).into();
     }
@@ -98,7 +99,8 @@ pub(super) async fn leader(State(operator): State<Arc<Operator>>, uri: Uri) -> R
     Ok(check(is_leader, body))
 }
 
-/// A paused or partitioned leader keeps its role for a while after it was replaced. A linearizable read detects that.
+/// Returns whether this node still leads. A paused or partitioned leader keeps its role for a while after it was
+/// replaced, and a linearizable read detects that.
 async fn confirm_leadership(group: &Group) -> bool {
     let read = tokio::time::timeout(CONFIRM_TIMEOUT, group.read(Machine::barrier_query())).await;
     // Overload must not remove the only usable node from a load balancer.
@@ -111,10 +113,14 @@ fn check(passed: bool, body: Value) -> Response {
 }
 
 fn details(operator: &Operator, replica: &Replica) -> Value {
-    let mut body = replica.started().map_or_else(|| starting(operator, replica), |group| json!(group.status));
-    if let Some(group) = replica.started() {
-        add_members(&mut body, group);
-    }
+    let mut body = match replica.started() {
+        Some(group) => {
+            let mut body = json!(group.status);
+            add_members(&mut body, group);
+            body
+        }
+        None => starting(operator, replica),
+    };
     body["group"] = json!(replica.overview.as_ref().map(|group| &group.name));
     // Only an earlier release lacks the field, and the gateway relies on that.
     body["group_uuid"] = replica.status().map(|status| status.group_uuid.to_string()).into();
@@ -136,9 +142,10 @@ fn summary(operator: &Operator, replica: &Replica) -> Value {
 }
 
 fn starting(operator: &Operator, replica: &Replica) -> Value {
-    let (waits, code, reason) = operator.waits(replica);
+    let NotJoined { mode: waiting_mode, code, reason } = operator.why_not_joined(replica);
     let phase = if code == ReasonCode::Stopped { ReplicaRole::Stopped } else { ReplicaRole::Starting };
-    let mut body = json!({ "role": role(phase), "mode": mode(&waits), "reason": reason, "reason_code": code.as_str() });
+    let mut body =
+        json!({ "role": role(phase), "mode": mode(&waiting_mode), "reason": reason, "reason_code": code.as_str() });
     // A join lasts as long as the restore, which can be many minutes.
     if let Some(Status { store: found, reason, reason_code, .. }) = replica.status().cloned() {
         let awaits_repair = reason_code == ReasonCode::AwaitingRepair;
@@ -170,5 +177,5 @@ fn add_members(body: &mut Value, group: &GroupOverview) {
     body["members"] = members.collect();
     body["standbys"] = group.standbys().into();
     body["version_held_back"] =
-        (!behind.is_empty()).then(|| json!({ "by": behind, "remedy": HELD_BACK_REMEDY })).into();
+        if behind.is_empty() { Value::Null } else { json!({ "by": behind, "remedy": HELD_BACK_REMEDY }) };
 }

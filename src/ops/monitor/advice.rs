@@ -28,5 +28,8 @@ pub const NO_ROUTES_REMEDY: &str = "if the node embeds the library, open it with
 /// `members` has each one's id and highest version. A member whose version is unknown holds the group back too.
 pub(crate) fn holding_back(version: u32, members: impl Iterator<Item = (u64, Option<u32>)>) -> Vec<u64> {
     let (newer, others): (Vec<_>, Vec<_>) = members.partition(|(_, highest)| *highest > Some(version));
-    others.into_iter().filter(|_| !newer.is_empty()).map(|(node, _)| node).collect()
+    if newer.is_empty() {
+        return Vec::new();
+    }
+    others.into_iter().map(|(node, _)| node).collect()
 }

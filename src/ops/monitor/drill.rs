@@ -83,8 +83,9 @@ pub enum DrillError {
 /// See [`DrillError`].
 pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillError> {
     let health = Health::new(group.client().status());
-    let Some(from) = health.status.leader.as_ref().filter(|_| health.is_serving_leader()).map(|own| own.node.0) else {
-        return Err(DrillError::NotLeader { role: health.status.role, reason_code: health.reason_code });
+    let from = match &health.status.leader {
+        Some(own) if health.is_serving_leader() => own.node.0,
+        _ => return Err(DrillError::NotLeader { role: health.status.role, reason_code: health.reason_code }),
     };
     let (index, baseline) = write(group).await.map_err(DrillError::NotWritable)?;
     let to = healthy_follower(group, from, to, index).await?;
@@ -100,11 +101,15 @@ pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillErro
         let written = loop {
             tokio::select! {
                 biased;
-                result = &mut transfer, if !transferred => transferred = result.map(|()| true)?,
+                result = &mut transfer, if !transferred => {
+                    result?;
+                    transferred = true;
+                }
                 written = &mut probe => break written,
             }
         };
-        downtime = downtime.max(written.map_err(DrillError::NotResumed)?.1);
+        let (_, write_time) = written.map_err(DrillError::NotResumed)?;
+        downtime = downtime.max(write_time);
         if is_last {
             downtime += await_answer(group, to).await?.saturating_sub(REPORT_DELAY);
             return Ok(Transfer { from, to, downtime, baseline });
@@ -117,6 +122,8 @@ pub fn transfer_obstacle(takeover_time: Duration) -> Option<String> {
     Readiness { unready: None, takeover_time }.obstacle(Need::Transfer)
 }
 
+/// Waits until the state machine of the new leader `node` answers, and returns how long that took.
+///
 /// A forwarded write is answered by its own node's state machine, so it shows nothing about the new leader's.
 async fn await_answer(group: &Group, node: u64) -> Result<Duration, DrillError> {
     let election = group.client().election();
@@ -144,7 +151,7 @@ async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u
     let election = group.client().election();
     let began = Instant::now();
     loop {
-        // Read first, so that a later lag can only understate what a follower has.
+        // The commit index is read before the lags, so that their difference can only understate what a follower has.
         let commit = group.client().status().commit_index;
         let mut followers = election.links().await?;
         followers.retain(|link| link.node.0 != own && wanted.is_none_or(|wanted| wanted == link.node.0));

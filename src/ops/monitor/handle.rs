@@ -68,7 +68,7 @@ impl Groups {
         })
     }
 
-    /// With a cause, the group is reported as absent.
+    /// Forgets a group's replica and its handle. With a cause, the group is then reported as absent.
     fn forget(&mut self, name: &str, cause: Option<String>) {
         if self.retired.as_ref().is_some_and(|(other, _)| other == name) {
             self.retired = None;
@@ -76,7 +76,9 @@ impl Groups {
         self.joined.retain(|(other, _)| other != name);
         self.handles.remove(name);
         self.absent.retain(|(other, _)| other != name);
-        self.absent.extend(cause.map(|cause| (name.to_owned(), cause)));
+        if let Some(cause) = cause {
+            self.absent.push_back((name.to_owned(), cause));
+        }
         self.absent.drain(..self.absent.len().saturating_sub(ABSENT_MAX));
     }
 
@@ -223,7 +225,8 @@ impl Monitor {
 
     /// Returns the node's current state. [`Page::new`](crate::monitor::Page::new) renders it.
     pub fn overview(&self) -> Overview {
-        self.sample(|_| ()).0
+        let (overview, _) = self.sample(|_| ());
+        overview
     }
 
     /// Whether a peer of an earlier release has recently refused a link that only it may open.

@@ -265,11 +265,14 @@ impl Encoder<'_> {
     ) -> fmt::Result {
         let name = format!("bequest_{name}");
         let mut family = self.0.encode_descriptor(&name, help, None, M::TYPE)?;
-        samples.into_iter().try_for_each(|(labels, metric)| metric.encode(family.encode_family(&labels)?))
+        for (labels, metric) in samples {
+            metric.encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
     }
 }
 
-/// The encoder fails on a value that does not fit 63 bits.
+/// Returns a gauge that saturates, because the encoder fails on a value that does not fit 63 bits.
 fn gauge(value: u64) -> ConstGauge<i64> {
     ConstGauge::new(value.try_into().unwrap_or(i64::MAX))
 }

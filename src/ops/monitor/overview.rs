@@ -100,7 +100,7 @@ impl GroupOverview {
             unready: link.readiness().and_then(|readiness| readiness.obstacle(Need::Standby)),
             takeover_time: link.takeover_time,
             // The sample may be from before this node stepped down.
-            lag: link.lag.filter(|_| status.role == ReplicaRole::Leader),
+            lag: if status.role == ReplicaRole::Leader { link.lag } else { None },
         };
         let mut members: Vec<_> = statistics.members.iter().map(member).collect();
         members.sort_by_key(|member| member.node);

@@ -30,7 +30,9 @@ impl Page {
             let mut groups: Vec<_> = overview.groups.iter().collect();
             groups
                 .sort_by_key(|group| (group.status.reason_code == crate::replica::status::ReasonCode::Ok, &group.name));
-            groups.iter().take(GROUPS_MAX).try_for_each(|each| group::group(html, each))?;
+            for each in groups.iter().take(GROUPS_MAX) {
+                group::group(html, each)?;
+            }
             if groups.len() > GROUPS_MAX {
                 write!(html, "<section>{} more groups are not shown.</section>", groups.len() - GROUPS_MAX)?;
             }
@@ -71,7 +73,9 @@ fn zookeeper(html: &mut String, zookeeper: &ZooKeeperOverview) -> fmt::Result {
         if zookeeper.session_timeout.is_some() { ("good", "connected") } else { ("bad", "disconnected") };
     write!(html, "<section class=zookeeper><header><h2>ZooKeeper</h2><span class='badge {tone}'>{state}</span>")?;
     html.push_str("</header><dl><div><dt>Servers<dd>");
-    zookeeper.servers.iter().try_for_each(|server| write!(html, "<code>{}</code>", Escaped(server)))?;
+    for server in &zookeeper.servers {
+        write!(html, "<code>{}</code>", Escaped(server))?;
+    }
     write!(html, "</div><div><dt>Path<dd><code>{}</code></div>", Escaped(&zookeeper.path))?;
     for (title, time) in [("Write latency", zookeeper.write_latency), ("Session timeout", zookeeper.session_timeout)] {
         write!(html, "<div><dt>{title}<dd>{}</div>", time.map_or("&ndash;".to_owned(), latency))?;

@@ -1,4 +1,4 @@
-//! What a node tells tools about one of its replicas.
+//! What a node reports to tools about one of its replicas.
 
 use bequest_recovery::replicas::ReplicaReport;
 
@@ -34,7 +34,7 @@ pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
         | ReasonCode::AppendsFailing) => Some(format!("reports {code}")),
         _ => readiness.and_then(|own| own.obstacle(need)),
     };
-    // Rounded, so that not every write changes the report.
+    // The size is rounded, so that not every write changes the report.
     let oversize = status.state_bytes.filter(|bytes| *bytes > status.state_bytes_limit);
     report.oversize_bytes =
         oversize.and_then(|bytes| bytes.checked_next_multiple_of(1 << bytes.ilog2().saturating_sub(6)));

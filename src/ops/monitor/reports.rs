@@ -36,7 +36,7 @@ pub(crate) async fn publish(node: u64, monitor: Monitor, requester: Requester, s
             NodeState::ShutDown | NodeState::Failed(_) => return,
         };
         let mut reports = monitor.reports();
-        // Such a node has no links, so no peer could report it.
+        // A node without replicas has no links, so no peer could report it.
         if opened_at.elapsed() >= JOIN_TIME && monitor.has_no_replica() {
             reports.push((replicas::OTHER_GROUPS.to_owned(), absent("the node has not joined any group")));
         }
@@ -54,6 +54,9 @@ pub(crate) async fn publish(node: u64, monitor: Monitor, requester: Requester, s
 async fn store(requester: &Requester, path: String, data: &Bytes) -> bool {
     let read = requester.request(Request::Get { path: path.clone(), watch: false }).await;
     let Outcome::Ok(Reply::Data(Some((found, stat)))) = read else { return false };
+    if found == data {
+        return true;
+    }
     let set = Op::Set { path, data: data.clone(), version: stat.version };
-    found == data || matches!(requester.request(Request::Multi(vec![set])).await, Outcome::Ok(_))
+    matches!(requester.request(Request::Multi(vec![set])).await, Outcome::Ok(_))
 }

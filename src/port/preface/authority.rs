@@ -11,9 +11,10 @@ const HUFFMAN_X: u8 = 0xfc;
 /// The repair of one value.
 #[derive(Clone, Copy)]
 pub(super) enum Repair {
-    /// No byte has been wrong so far.
+    /// The value is plain text, and no byte has been wrong so far.
     Plain,
-    /// The same in Huffman code. `start` has the bytes so far, behind a 1 that marks their number.
+    /// The value is in Huffman code, and no byte has been wrong so far. `start` has those bytes, behind a 1 that marks
+    /// their number.
     Huffman {
         start: u64,
     },

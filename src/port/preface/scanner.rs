@@ -57,8 +57,13 @@ impl Scanner {
                 Some(field) => {
                     let original = *byte;
                     self.payload_left -= 1;
-                    self.field = field.next(byte).filter(|_| self.payload_left > 0);
-                    self.has_repaired |= *byte != original;
+                    self.field = field.next(byte);
+                    if self.payload_left == 0 {
+                        self.field = None;
+                    }
+                    if *byte != original {
+                        self.has_repaired = true;
+                    }
                 }
             }
             at += 1;
@@ -222,7 +227,9 @@ mod tests {
             for (sent, expected) in [(b'#', b'X'), (b'/', b'X'), (b'h', b'h')] {
                 let mut bytes = connection(seed, |length| vec![sent; length]);
                 let mut scanner = Scanner::default();
-                bytes.chunks_mut(1 + seed as usize).for_each(|chunk| scanner.scan(chunk));
+                for chunk in bytes.chunks_mut(1 + seed as usize) {
+                    scanner.scan(chunk);
+                }
                 assert!(bytes == connection(seed, |length| vec![expected; length]), "seed={seed}");
             }
         }

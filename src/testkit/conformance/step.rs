@@ -27,14 +27,15 @@ pub(super) struct Effect {
 }
 
 impl Step {
-    /// The index before `index` must be unused.
+    /// Applies the step as the entry at `index`. The index before it must be unused, because a tick may take it.
     pub(super) fn apply(&self, machine: &mut impl StateMachine, index: u64) -> Result<Effect, MachineError> {
         let mut answer = None;
         match self {
             Self::Command { data, now, stamp, .. } => {
                 if let Some(now) = *now {
                     // The tick's call is repeated for the command.
-                    (index - 1..=index).try_for_each(|index| machine.advance_time(index, now))?;
+                    machine.advance_time(index - 1, now)?;
+                    machine.advance_time(index, now)?;
                 }
                 if let Some(stamp) = *stamp {
                     machine.set_stamp(stamp);
@@ -42,7 +43,11 @@ impl Step {
                 answer = Some(machine.try_apply(index, data)?);
             }
             Self::Tick(now) => machine.advance_time(index, *now)?,
-            Self::Upgrade(versions) => versions.clone().try_for_each(|version| machine.upgrade_to(version))?,
+            Self::Upgrade(versions) => {
+                for version in versions.clone() {
+                    machine.upgrade_to(version)?;
+                }
+            }
         }
         Ok(Effect { answer, digest: machine.state_digest(index) })
     }

@@ -34,7 +34,9 @@ pub(super) async fn group_names(servers: &[Reached], root: &str, findings: &mut 
             }
         }
         match server.get(root).await.map(|data| record::open::<Cluster>(&data, None)) {
-            Some(Ok(cluster)) => drop(clusters.insert(cluster.uuid)),
+            Some(Ok(cluster)) => {
+                clusters.insert(cluster.uuid);
+            }
             Some(Err(error)) => findings.push(check.failed(format!("nodes cannot start: path={root} {error}"))),
             None => findings.push(check.error(format!("cannot read {root}"), "check its ACL and the credentials")),
         }
@@ -73,21 +75,25 @@ pub(super) async fn quotas(server: &Reached, census: &Census, only: Option<&str>
     groups.sort_by_key(|group| std::cmp::Reverse(group.peak().bytes));
     for group in groups {
         let check = Check::new("quota").group(&group.name);
-        let gap = match Quota::find(zk, &group.name).await {
-            Ok(Some(quota)) if seen.insert(quota.path.clone()) => {
+        let unreadable = match Quota::find(zk, &group.name).await {
+            Ok(Some(quota)) if !seen.contains(&quota.path) => {
+                seen.insert(quota.path.clone());
                 let budget = Budget::read(zk, quota, &group.name, census).await;
                 if !budget.holds(group) {
                     let message = format!("writes can stop: {}", budget.describe(group));
                     findings.push(check.warning(message, budget.remedy(group)));
-                } else if budget.gap.is_none() {
+                } else if budget.unreadable.is_none() {
                     findings.push(check.ok(budget.describe(group)));
                 }
-                budget.gap
+                budget.unreadable
             }
-            other => other.err(),
+            Ok(_) => None,
+            Err(cause) => Some(cause),
         };
-        let gap = gap.map(|cause| quota::unchecked(group, &cause));
-        findings.extend(gap.map(|(message, remedy)| check.unchecked(message, remedy)));
+        if let Some(cause) = unreadable {
+            let (message, remedy) = quota::unchecked(group, &cause);
+            findings.push(check.unchecked(message, remedy));
+        }
     }
     findings
 }
@@ -120,6 +126,8 @@ pub(super) async fn write_access(server: &Reached, view: &GroupView) -> Finding 
     check.ok("these credentials may take the ballot, append and store snapshots")
 }
 
+/// Returns a finding if the group's anchor was deleted, or cannot be checked.
+///
 /// A group from the first release has no anchor yet, but one whose anchor was deleted cannot be joined.
 pub(super) async fn anchor(server: &Reached, view: &GroupView) -> Option<Finding> {
     let paths = GroupPaths::new(&view.name);
@@ -132,7 +140,8 @@ pub(super) async fn anchor(server: &Reached, view: &GroupView) -> Option<Finding
     let Ok(checked) = checked else {
         return Some(Check::new("rebirth").group(&view.name).unchecked("timed out checking the anchor", RETRY));
     };
-    (checked == Err(Refusal { op: 2, reason: Reason::NoNode })).then(|| {
+    let is_anchor_missing = checked == Err(Refusal { op: 2, reason: Reason::NoNode });
+    is_anchor_missing.then(|| {
         let message = format!("nodes cannot join: {anchor} is missing");
         let remedy = format!("delete {parent} too");
         Check::new("rebirth").group(&view.name).error(message, format!("{remedy}, and restart the nodes"))

@@ -59,14 +59,18 @@ fn judge(check: &Check, answers: &Answers, &Shares { without_store, with_store, 
     let others = foreign.map(|usage| format!(", and others {}", size(usage))).unwrap_or_default();
     let message = format!("this cluster stores {}{others}", size(ours));
     let total = ours.plus(theirs);
-    let unseen = || answers.no_counter(check, &format!("what others store; {message}"));
-    let mut findings = Vec::from_iter(foreign.is_none().then(unseen));
+    let mut findings = Vec::new();
+    if foreign.is_none() {
+        findings.push(answers.no_counter(check, &format!("what others store; {message}")));
+    }
     if total.fits(QUICK_ELECTION) {
         let advice = format!(
             "; use a snapshot store before the total reaches {} MiB, because elections grow with it",
             QUICK_ELECTION.bytes >> 20
         );
-        findings.extend(foreign.map(|_| check.ok(if without_store.znodes > 0 { message + &advice } else { message })));
+        if foreign.is_some() {
+            findings.push(check.ok(if without_store.znodes > 0 { message + &advice } else { message }));
+        }
         return findings;
     }
     let remedies = [

@@ -79,6 +79,8 @@ impl Expected<'_> {
         }
     }
 
+    /// Returns a warning if some member certainly has no endpoint.
+    ///
     /// An endpoint that did not name its node has its own finding, and may be any one of the members.
     fn missing_nodes(&self, endpoints: &[Asked]) -> Option<Finding> {
         let mut missing = self.members.to_vec();

@@ -95,7 +95,7 @@ async fn examine(
     if servers.is_empty() {
         findings.push(Check::new("rebirth").unchecked("nothing else was checked", "make a server reachable first"));
     } else {
-        // This refuses an address that an earlier release read differently.
+        // Connecting refuses an address that an earlier release read differently.
         Admin::connect_with(address, credentials.clone()).await?;
         let demands = Box::pin(check_cluster(&parsed, &servers, group, store_read_bytes, &mut findings)).await;
         let named: Vec<_> = servers.iter().map(|reached| (reached.server.to_string(), &reached.answers)).collect();
@@ -156,7 +156,12 @@ async fn check_cluster(
     let mut census = Census::default();
     // After a failure, the loop reads every group and reports the cause.
     let listed = admin::list_groups(&servers[0].connection.operation()).await.unwrap_or_default();
-    census.deleted.extend(listed.deleted.into_iter().filter(|name| only != Some(name) && names.remove(name)));
+    for name in listed.deleted {
+        if only != Some(&name) && names.contains(&name) {
+            names.remove(&name);
+            census.deleted.push(name);
+        }
+    }
     for name in &names {
         let is_wanted = only.is_none_or(|only| only == name);
         match read_group(servers, name).await {
@@ -165,12 +170,17 @@ async fn check_cluster(
                 // The heap must hold all groups, including those that are not examined.
                 census.groups.push(Footprint::read(&server.connection, &view).await);
                 if is_wanted {
-                    demands.has_first_release |= check_group(server, &view, findings).await;
+                    let has_first_release = check_group(server, &view, findings).await;
+                    if has_first_release {
+                        demands.has_first_release = true;
+                    }
                     findings.extend(rebirth::check(servers, &view, store_read_bytes).await);
                 }
             }
             Err(error) => {
-                findings.extend(is_wanted.then(|| Check::new("rebirth").group(name).failed(&error)));
+                if is_wanted {
+                    findings.push(Check::new("rebirth").group(name).failed(&error));
+                }
                 census.failure = Some(error);
             }
         }
@@ -203,7 +213,7 @@ async fn read_group<'a>(servers: &'a [Reached], name: &str) -> Result<(&'a Reach
     Err(failure)
 }
 
-/// Returns whether a member was last started with the first release.
+/// Adds the findings about one group. Returns whether a member was last started with the first release.
 async fn check_group(server: &Reached, view: &GroupView, findings: &mut Vec<Finding>) -> bool {
     findings.push(cluster::write_access(server, view).await);
     findings.extend(cluster::anchor(server, view).await);

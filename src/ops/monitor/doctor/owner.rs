@@ -12,6 +12,8 @@ use crate::ops::store_admin::is_root_only;
 /// The directories from a group's down to an object: group, ballot and upload.
 const DEPTH: usize = 3;
 
+/// Returns a warning if the nodes' user probably lacks access to the store, or to one of the group's files in it.
+///
 /// A store that only root may write to is not reported while a node runs, because that node reports its own access.
 pub(super) fn check(check: &Check, directory: &Path, group: Uuid, has_live_node: bool) -> Option<Finding> {
     let store = fs::metadata(directory).ok()?;
@@ -29,13 +31,17 @@ pub(super) fn check(check: &Check, directory: &Path, group: Uuid, has_live_node:
     Some(check.warning(message, format!("run `chown -R USER` with the nodes' user, and `chmod -R u+rwX`, on {shown}")))
 }
 
+/// Returns the first file or directory, from `path` down to `depth` levels below it, that the store's users cannot use.
 fn find_foreign(store: &Metadata, path: PathBuf, depth: usize) -> Option<(PathBuf, Metadata)> {
     let found = fs::metadata(&path).ok()?;
     let rights = if found.is_dir() { 0o7 } else { 0o4 };
     let allows = |shift: u32| found.mode() >> shift & rights == rights;
-    // A store of root's does not tell which user the nodes have.
+    // A store that root owns does not show which user the nodes have.
     let is_own = found.uid() != 0 && (store.uid() == 0 || store.uid() == found.uid());
-    if !((is_own && allows(6)) || (found.gid() == store.gid() && allows(3)) || allows(0)) {
+    let allows_owner = is_own && allows(6);
+    let allows_group = found.gid() == store.gid() && allows(3);
+    let allows_others = allows(0);
+    if !(allows_owner || allows_group || allows_others) {
         return Some((path, found));
     }
     let depth = depth.checked_sub(1)?;

@@ -113,7 +113,9 @@ fn routes(servers: &[(String, &Answers)], ids: &BTreeSet<u64>) -> Vec<Finding> {
                 Some(0) => findings.push(unreachable(name, *id, address)),
                 Some(_) => {}
                 None if answers.members().get(id).is_some_and(|entry| entry.ends_with(":observer")) => {}
-                None => _ = unknown.insert(name.as_str()),
+                None => {
+                    unknown.insert(name.as_str());
+                }
             }
         }
         if opinions.len() > 1 {

@@ -60,8 +60,8 @@ impl Ensemble {
         if !self.hosts().iter().any(|hosts| stops(hosts)) {
             return Vec::new();
         }
-        if let Some(doubt) = self.doubt() {
-            return vec![doubt];
+        if let Some(reason) = self.why_votes_cannot_be_counted() {
+            return vec![reason];
         }
         let voters = members.values().filter(|member| member.votes).count();
         let others = BTreeMap::from_iter(members.iter().filter(|(_, member)| member.votes && !stops(&member.hosts)));
@@ -100,7 +100,9 @@ impl Ensemble {
         for (id, entry) in self.serving().flat_map(|(_, answers)| answers.members()) {
             let listing = Listing::parse(entry);
             let member = members.entry(id).or_default();
-            member.votes |= listing.votes;
+            if listing.votes {
+                member.votes = true;
+            }
             member.hosts.extend(listing.hosts().map(str::to_lowercase));
         }
         for (server, answers) in self.serving() {
@@ -125,7 +127,7 @@ impl Ensemble {
     }
 
     /// Returns why counting the voters would prove nothing.
-    fn doubt(&self) -> Option<String> {
+    fn why_votes_cannot_be_counted(&self) -> Option<String> {
         let answers = Vec::from_iter(self.serving().map(|(_, answers)| answers));
         if super::rules::are_independent(&answers) {
             return Some("more than one ZooKeeper server leads; list each server of one ensemble once".to_owned());
@@ -149,7 +151,9 @@ impl Ensemble {
         format!("ZooKeeper server.{id}{host} does not serve: {failures}; start it, and wait until it has joined")
     }
 
-    /// The leader drops a follower that does not acknowledge, which may notice that only later.
+    /// Returns an obstacle if the leader counts fewer synced followers than there are among `left`.
+    ///
+    /// The leader drops a follower that does not acknowledge, and that follower may notice it only later.
     fn lag(&self, left: &[(String, &Answers)]) -> Option<String> {
         let synced = self.serving().find_map(|(_, answers)| answers.mntr.number("zk_synced_followers"))?;
         let followers = left.iter().filter(|(_, answers)| answers.mode() == Some("follower")).count() as u64;

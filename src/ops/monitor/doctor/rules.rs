@@ -118,7 +118,9 @@ fn counters(check: &Check, answers @ Answers { mntr, .. }: &Answers) -> Vec<Find
     }
     for (name, what) in [("zk_digest_mismatches_count", "digest mismatches"), ("zk_max_fsynctime", "the slowest fsync")]
     {
-        findings.extend(mntr.number(name).is_none().then(|| answers.no_counter(check, what)));
+        if mntr.number(name).is_none() {
+            findings.push(answers.no_counter(check, what));
+        }
     }
     if findings.is_empty() {
         findings.push(check.ok(format!("no digest mismatch, and no fsync over {FSYNC_MS_MAX} ms")));

@@ -50,7 +50,7 @@ pub(super) struct Answers {
     pub(super) mntr: Facts,
     pub(super) envi: Facts,
     pub(super) config: Option<Facts>,
-    /// What this host resolves the names of those members to that another server lists by address.
+    /// The addresses that this host finds for a member's name, if another server lists that member by its address.
     pub(super) resolved: BTreeMap<String, Vec<IpAddr>>,
 }
 
@@ -104,7 +104,11 @@ pub(super) async fn connect_all(address: &Address, credentials: &Credentials) ->
         tokio::time::sleep(SILENCE_MAX).await;
     };
     let attempts = address.servers.iter().map(|server| async {
-        Reached::connect(address, server, credentials, overdue()).await.inspect(|_| _ = any_serves.send_replace(true))
+        let attempt = Reached::connect(address, server, credentials, overdue()).await;
+        if attempt.is_ok() {
+            any_serves.send_replace(true);
+        }
+        attempt
     });
     let mut attempts = futures::future::join_all(attempts).await;
     let members = attempts.iter().flatten().flat_map(|reached| reached.answers.members()).collect();
@@ -136,6 +140,8 @@ impl Reached {
         Ok(reached)
     }
 
+    /// Waits for the server to answer a transaction, or returns why it does not.
+    ///
     /// A session retries until the timeout, so a four-letter command runs beside it to detect a dead server sooner.
     async fn first_transaction(&self, security: &Security, overdue: impl Future<Output = ()>) -> Result<(), String> {
         let mut transaction = pin!(self.transact());
@@ -155,6 +161,7 @@ impl Reached {
     }
 
     /// Times a transaction that changes nothing. Like an append, it waits for a quorum's disks, even if it is refused.
+    /// Returns `None` after the timeout.
     async fn transact(&self) -> Option<Duration> {
         let started = Instant::now();
         let check = Op::Check { path: "/".to_owned(), version: 0 };
@@ -234,7 +241,8 @@ impl Reached {
         check.error(format!("{message}, so large writes and snapshots fail"), remedy)
     }
 
-    /// Sends a read of this size. An oversized transaction could instead break the link between two servers.
+    /// Returns whether the server accepts a request of this size. The request is a read, because an oversized
+    /// transaction could break the link between two servers.
     async fn accepts(&self, address: &Address, bytes: usize) -> io::Result<bool> {
         let mut was_closed = false;
         let mut has_failed = false;

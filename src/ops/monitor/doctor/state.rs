@@ -29,7 +29,8 @@ pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberI
         });
         Default::default()
     });
-    let remedy = notes.divergence().map_or(DIVERGED_REMEDY.to_owned(), |_| notes.next_step(view.members()));
+    let remedy =
+        if notes.divergence().is_some() { notes.next_step(view.members()) } else { DIVERGED_REMEDY.to_owned() };
     for (index, [low, high]) in divergences(&notes, members) {
         let message = format!("node {low} has diverged from node {high}: first index={index}");
         findings.push(check("divergence").error(message, &remedy));
@@ -42,11 +43,14 @@ pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberI
     }
     for node in view.members().iter().filter(|node| notes.report(**node).is_none()) {
         let index = notes.state_doubt(*node).recovered_from;
-        let message = format!("the state of node {node} descends from a snapshot of a corrupt node: index={index}");
-        findings.extend((index > 0).then(|| check("members").warning(message, RECOVERED_REMEDY)));
+        if index > 0 {
+            let message = format!("the state of node {node} descends from a snapshot of a corrupt node: index={index}");
+            findings.push(check("members").warning(message, RECOVERED_REMEDY));
+        }
     }
-    let held = |hold| check("group_version").ok(format!("an operator has forbidden a rise above version {hold}"));
-    findings.extend(notes.version_hold.map(held));
+    if let Some(hold) = notes.version_hold {
+        findings.push(check("group_version").ok(format!("an operator has forbidden a rise above version {hold}")));
+    }
     // The check `rebirth` reports an unreadable pointer.
     let stored = admin::snapshots(&zk, view).await.unwrap_or_default().into_iter().next();
     let stored = stored.filter(|newest| newest.store.is_none()).and_then(|newest| newest.bytes);
@@ -54,6 +58,7 @@ pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberI
     findings
 }
 
+/// Returns a finding if the state exceeds its limit.
 fn size(check: &Check, view: &GroupView, members: &[MemberInfo], snapshot_bytes: u64) -> Option<Finding> {
     let limits = view.limits();
     let reports = members.iter().filter_map(|member| member.replica.as_ref());
@@ -61,14 +66,17 @@ fn size(check: &Check, view: &GroupView, members: &[MemberInfo], snapshot_bytes:
     let stored = snapshot_bytes.saturating_sub(limits.wal_bytes);
     let bytes = reports.filter_map(|report| report.oversize_bytes).fold(stored, u64::max);
     let limit = limits.state_bytes;
+    if bytes <= limit {
+        return None;
+    }
     // A reported size may include free space, so it does not show that snapshots are refused.
     let is_failing =
         members.iter().filter_map(|member| member.replica.as_ref()).any(|it| it.snapshot_problem.is_some());
-    let judge = if (if is_failing { bytes } else { stored }) / 2 > limit && view.snapshot_store().is_none() {
-        Check::error
+    let certain_bytes = if is_failing { bytes } else { stored };
+    let message = format!("the state exceeds its limit: bytes={bytes} limit={limit}");
+    if certain_bytes / 2 > limit && view.snapshot_store().is_none() {
+        Some(check.error(message, OVERSIZE_REMEDY))
     } else {
-        Check::warning
-    };
-    (bytes > limit)
-        .then(|| judge(check, format!("the state exceeds its limit: bytes={bytes} limit={limit}"), OVERSIZE_REMEDY))
+        Some(check.warning(message, OVERSIZE_REMEDY))
+    }
 }

@@ -79,19 +79,23 @@ impl Examination<'_> {
             findings.push(self.check("objects").ok("no manifest names an object yet"));
             return Ok(());
         };
-        findings.extend(self.find(&catalog, "missing", |name| !listed.contains(name)).await?.or_else(|| {
-            let count = catalog.extents().map(|extent| u64::from(extent.packs)).sum::<u64>();
-            Some(self.check("objects").ok(format!("all {count} objects of the newest manifest exist")))
-        }));
+        match self.find(&catalog, "missing", |name| !listed.contains(name)).await? {
+            Some(missing) => findings.push(missing),
+            None => {
+                let count = catalog.extents().map(|extent| u64::from(extent.packs)).sum::<u64>();
+                findings.push(self.check("objects").ok(format!("all {count} objects of the newest manifest exist")));
+            }
+        }
         if total_bytes(catalog.extents()) > read_bytes_max {
             let empty = self.names(client.list_empty(self.view.uuid).await)?;
             findings.extend(self.find(&catalog, "empty", |name| empty.contains(name)).await?);
         }
         let route = Route::newest(&catalog);
-        findings.push(match catalog.bytes() <= read_bytes_max {
-            true => Box::pin(self.read_all()).await?,
-            false => self.sample_newest(&route, read_bytes_max).await?,
-        });
+        if catalog.bytes() <= read_bytes_max {
+            findings.push(Box::pin(self.read_all()).await?);
+        } else {
+            findings.push(self.sample_newest(&route, read_bytes_max).await?);
+        }
         let older: Vec<_> = catalog.extents().filter(|extent| route.extents().all(|used| used != *extent)).collect();
         if !older.is_empty() {
             findings.push(self.read_fallback(&older, read_bytes_max.saturating_sub(catalog.bytes())).await?);
@@ -114,7 +118,7 @@ impl Examination<'_> {
         Ok(owner::check(&self.check("store"), directory, self.view.uuid, members.iter().any(|member| member.is_live)))
     }
 
-    /// Reports the objects of the catalog that are `what`.
+    /// Reports the objects of the catalog for which `is_bad` holds, as being `what`. Returns `None` if there are none.
     async fn find(
         &self,
         catalog: &Catalog,
@@ -214,7 +218,7 @@ impl Examination<'_> {
 
     async fn catalog(&self) -> Result<Option<Catalog>, AdminError> {
         let zk = self.server.connection.operation();
-        // This read ends with a transaction, so the pointer is current.
+        // Reading the group ends with a transaction, so the pointer is current.
         admin::catalog(&zk, &admin::read(&zk, &self.view.name).await?).await
     }
 

@@ -33,8 +33,10 @@ pub(super) fn timers(check: &Check, answers: &Answers, tick_max: u64) -> Vec<Fin
     };
     let (Some(sync), Some(init)) = (conf.number("syncLimit"), conf.number("initLimit")) else {
         // A standalone server has neither limit.
-        let is_member = answers.mode() != Some("standalone");
-        return Vec::from_iter(is_member.then(|| no_setting(check, "syncLimit and initLimit")));
+        if answers.mode() == Some("standalone") {
+            return Vec::new();
+        }
+        return vec![no_setting(check, "syncLimit and initLimit")];
     };
     let disk_ms = tick.saturating_mul(sync);
     let init_ms = tick.saturating_mul(init);
@@ -108,17 +110,23 @@ fn slow_failover(check: &Check, answers: &Answers, settings: &str, silence_ms: u
     if answers.mntr.number(LAUNCHER_SILENCE).is_some() {
         return check.warning(cost, "lower silenceLimit, unless the servers pause for that long");
     }
-    let doubt = if answers.has_counters() { "" } else { " (less with FastFailover, which only mntr shows)" };
+    let caveat = if answers.has_counters() { "" } else { " (less with FastFailover, which only mntr shows)" };
     let remedy = "if only bequest uses the ensemble, adopt the timers of deploy/zoo.cfg as \
         docs/guides/three-hosts.md#shorten-the-timers-of-an-existing-ensemble shows; leave a shared one as it is, \
         because shorter timers turn pauses into elections for everyone";
-    check.warning(format!("{settings}, {cost}{doubt}"), remedy)
+    check.warning(format!("{settings}, {cost}{caveat}"), remedy)
 }
 
 fn silence_setting(answers: &Answers) -> &'static str {
-    answers.mntr.number(LAUNCHER_SILENCE).map_or("syncLimit", |_| "silenceLimit")
+    if answers.mntr.number(LAUNCHER_SILENCE).is_some() {
+        "silenceLimit"
+    } else {
+        "syncLimit"
+    }
 }
 
+/// Judges how often the server has seen an election. Returns `None` for a standalone server.
+///
 /// ZooKeeper counts the elections since a server started, and shows only the time of the last one.
 pub(super) fn elections(check: &Check, answers: &Answers) -> Option<Finding> {
     if answers.mode() == Some("standalone") {
@@ -128,7 +136,7 @@ pub(super) fn elections(check: &Check, answers: &Answers) -> Option<Finding> {
     let [Some(count), Some(uptime_ms)] = ["zk_looking_count", "zk_uptime"].map(|name| answers.mntr.number(name)) else {
         return Some(answers.no_counter(check, "the elections"));
     };
-    // The first one is the server's own start.
+    // The first election is the server's own start.
     let count = count.saturating_sub(1);
     let seconds = uptime_ms / 1000;
     let message = match count {

@@ -23,7 +23,7 @@ const REMEDY: &str =
     "keep the nodes' disks until the leader has replaced its snapshots; `bequest status` shows why it \
     has not. Until then, only a build that supports that version can recover the group";
 
-/// Reads nothing while every running build supports the first version.
+/// Returns `None`, and reads nothing, while every running build supports the first version.
 pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberInfo]) -> Option<Finding> {
     let lowest = members.iter().filter_map(|member| Some((member.replica.as_ref()?.version_min, member.node)));
     let (lowest, node) = lowest.max().filter(|(lowest, _)| *lowest > FIRST_VERSION)?;
@@ -70,8 +70,11 @@ async fn stored_versions(server: &Reached, view: &GroupView) -> Result<Vec<Optio
                 Part::Chunk(chunk) => version = of_chunk(&chunk),
                 Part::Entry(_) | Part::Offloaded(_) => {}
             }
-            // An error ends the download.
-            version.map_or(Ok(()), |_| Err(io::ErrorKind::Interrupted.into()))
+            // Once the version is known, an error ends the download.
+            if version.is_some() {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            Ok(())
         };
         let read = match age {
             0 => Box::pin(export(&zk, None::<&StoreAccess>, &view.name, None, &mut sink)).await,
@@ -85,6 +88,8 @@ async fn stored_versions(server: &Reached, view: &GroupView) -> Result<Vec<Optio
     Ok(versions)
 }
 
+/// Returns the version at which a snapshot begins, if this chunk shows it.
+///
 /// The first snapshot of a restored group may hold only the log of its source.
 fn of_chunk(chunk: &Bytes) -> Option<u32> {
     match ReplayPart::open(chunk).ok()? {
@@ -94,8 +99,12 @@ fn of_chunk(chunk: &Bytes) -> Option<u32> {
     }
 }
 
+/// Returns the version at which a log begins, if this entry shows it and no earlier one has.
 fn of_entry(entry: &Entry) -> Option<u32> {
-    match Payload::decode(Some(&entry.data).filter(|data| entry.kind == 0 && !data.is_empty())?).ok()? {
+    if entry.kind != 0 || entry.data.is_empty() {
+        return None;
+    }
+    match Payload::decode(&entry.data).ok()? {
         Payload::Control(Control::RaiseVersion(version)) => Some(version),
         Payload::Command(Command::Plain(_) | Command::InSession(..))
         | Payload::Control(Control::Tick(_))

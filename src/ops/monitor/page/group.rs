@@ -34,16 +34,20 @@ pub(super) fn group(html: &mut String, group: &GroupOverview) -> Result {
     fill(html, "WAL segments", group.wal_segments(), group.status.limits.wal_segments, count)?;
     fill(html, "State", status.state_bytes, group.status.limits.state_bytes, size)?;
     html.push_str("</dl>");
-    status.store.iter().try_for_each(|each| store(html, each))?;
+    if let Some(store_status) = &status.store {
+        store(html, store_status)?;
+    }
     html.push_str("<h3>Nodes</h3><div class=scroll><table class=nodes>");
     html.push_str("<tr><th>Node<th>Role<th>Link<th>Client address<th>Peer address<th class=number>Lag (entries)");
-    group.members.iter().try_for_each(|each| member(html, group, each))?;
+    for each in &group.members {
+        member(html, group, each)?;
+    }
     html.push_str("</table></div><h3>Recent failovers</h3>");
     failovers(html, &group.failovers)?;
     html.write_str("</section>")
 }
 
-/// The reason names only the most severe condition, and no remedy.
+/// Lists each problem with its remedy, because the status's reason names only the most severe condition, and no remedy.
 fn problems(html: &mut String, group: &GroupOverview) -> Result {
     let mut problem = |tone: &str, what: String, remedy: &str| {
         write!(html, "<p class='problem {tone}'>{}<br><small>Remedy: {}</small></p>", Escaped(&what), Escaped(remedy))
@@ -102,7 +106,10 @@ fn store(html: &mut String, store: &StoreStatus) -> Result {
         write!(html, "<svg class=accent><rect width='{percent}%' height='100%'/></svg></div>")?;
     }
     html.push_str("</dl>");
-    store.problem.iter().try_for_each(|problem| write!(html, "<p class=bad>Unavailable: {}</p>", Escaped(problem)))
+    if let Some(problem) = &store.problem {
+        write!(html, "<p class=bad>Unavailable: {}</p>", Escaped(problem))?;
+    }
+    Ok(())
 }
 
 fn member(html: &mut String, group: &GroupOverview, member: &MemberOverview) -> Result {
@@ -147,7 +154,9 @@ fn failovers(html: &mut String, failovers: &[Failover]) -> Result {
 
 fn phases(html: &mut String, takeover: &Takeover) -> Result {
     write!(html, "<td>{}", takeover.cause.as_str().replace('_', " "))?;
-    takeover.phases().iter().try_for_each(|(_, time)| write!(html, "<td class=number>{}", latency(*time)))?;
+    for (_, time) in takeover.phases() {
+        write!(html, "<td class=number>{}", latency(time))?;
+    }
     write!(html, "<td class=number><b>{}</b><td><svg>", latency(takeover.duration()))?;
     let total = takeover.duration().as_secs_f64().max(f64::MIN_POSITIVE);
     let mut start = 0.0;

@@ -63,7 +63,9 @@ fn a_server_that_is_listed_under_two_names_counts_once() {
 fn without_conf_a_server_is_identified_only_by_a_host_of_its_own() {
     for (members, is_safe) in [(THREE.to_owned(), true), (THREE.replace("=c:1:2", "=b:3:4"), false)] {
         let mut found = ensemble(&members, "abc", "");
-        (0..3).for_each(|at| answers(&mut found, at).conf = Facts::default());
+        for at in 0..3 {
+            answers(&mut found, at).conf = Facts::default();
+        }
         assert_eq!(without(&found, "a").is_empty(), is_safe, "{members}");
     }
 }
