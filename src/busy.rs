@@ -43,7 +43,8 @@ impl BusyCause {
         Self::LABELS[self as usize]
     }
 
-    /// For the public errors. A text that is not in the table can only come from outside this crate.
+    /// Returns the cause for the text of a public error. A text that is not in the table can only come from outside
+    /// this crate, and counts as an overload.
     pub(crate) fn of(reason: &str) -> Self {
         TABLE.iter().find(|(text, _)| *text == reason).map_or(Self::Overloaded, |(_, cause)| *cause)
     }
@@ -118,11 +119,13 @@ const TABLE: [(&str, BusyCause); 25] = [
 
 impl Busy {
     pub(crate) fn cause(self) -> BusyCause {
-        TABLE[self as usize].1
+        let (_, cause) = TABLE[self as usize];
+        cause
     }
 
     /// The text that the public errors hold.
     pub(crate) fn reason(self) -> &'static str {
-        TABLE[self as usize].0
+        let (text, _) = TABLE[self as usize];
+        text
     }
 }

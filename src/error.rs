@@ -167,7 +167,7 @@ impl From<Busy> for ReadError {
 const RECREATED: &str = "(created again)";
 
 impl GroupError {
-    /// The znode is not the one that was created with the group.
+    /// Returns the error for a znode that is not the one that was created with the group.
     pub(crate) fn recreated(what: &'static str, seen: String, found: &str) -> Self {
         Self::WentBackwards { what, seen, found: format!("{found} {RECREATED}") }
     }

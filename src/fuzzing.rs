@@ -46,29 +46,35 @@ pub fn handshakes(data: &[u8]) -> bool {
     let mut accepted = false;
     if let Ok(hello) = Hello::decode_checked(payload.clone()) {
         assert!(hello.objection(ME, None).is_some(), "an unregistered node accepted a link");
-        let taken = hello.objection(ME, Some(identity)).is_none();
-        assert!(!taken || hello.node() != ME, "a node dialed itself");
-        accepted |= taken || hello.is_probe();
+        let is_linked = hello.objection(ME, Some(identity)).is_none();
+        assert!(!is_linked || hello.node() != ME, "a node dialed itself");
+        accepted = is_linked || hello.is_probe();
     }
     if let Ok(welcome) = Welcome::decode_checked(payload) {
         let _ = welcome.nonce();
-        accepted |= welcome.accept(PEER, identity).is_ok();
+        if welcome.accept(PEER, identity).is_ok() {
+            accepted = true;
+        }
     }
     accepted
 }
 
-/// What arrives on the client port. The repair of HTTP/2 authorities must not depend on how reads split it.
+/// Scans `data` as the bytes that arrive on the client port, and returns whether an HTTP/2 authority was repaired. The
+/// repair must not depend on how reads split the bytes.
 #[cfg(feature = "etcd")]
 pub fn client_frames(data: &[u8]) -> bool {
     let scanned = |read_bytes| {
         let mut scanner = crate::port::preface::scanner::Scanner::default();
         let mut bytes = data.to_vec();
-        bytes.chunks_mut(read_bytes).for_each(|read| scanner.scan(read));
+        for read in bytes.chunks_mut(read_bytes) {
+            scanner.scan(read);
+        }
         (scanner.progress(), bytes)
     };
     let whole = scanned(usize::MAX);
     assert!(scanned(1) == whole && scanned(7) == whole);
-    whole.1 != data
+    let (_, repaired) = whole;
+    repaired != data
 }
 
 #[cfg(test)]
@@ -80,7 +86,9 @@ mod tests {
 
     fn framed(payloads: &[&[u8]]) -> Vec<u8> {
         let mut bytes = BytesMut::new();
-        payloads.iter().for_each(|payload| put_frame(&mut bytes, payload));
+        for payload in payloads {
+            put_frame(&mut bytes, payload);
+        }
         bytes.to_vec()
     }
 
@@ -90,9 +98,9 @@ mod tests {
 
     #[test]
     fn the_corpus_of_frames_is_judged_without_a_panic() {
-        let mut damaged = framed(&[b"payload"]);
-        damaged[9] ^= 1;
-        let seeds = [framed(&[b"", b"a", b"payload"]), damaged, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()];
+        let mut corrupt = framed(&[b"payload"]);
+        corrupt[9] ^= 1;
+        let seeds = [framed(&[b"", b"a", b"payload"]), corrupt, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()];
         replay("frames", frames, &seeds);
     }
 

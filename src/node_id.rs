@@ -6,7 +6,7 @@ pub struct NodeId(pub u64);
 
 #[cfg(feature = "node-lite")]
 impl NodeId {
-    /// The highest bit marks witnesses.
+    /// Returns whether a node may have this id. Zero is no id, and the highest bit marks witnesses.
     pub(crate) fn is_valid(self) -> bool {
         self.0 != 0 && self.0 >> 63 == 0
     }

@@ -1,7 +1,7 @@
 //! Released calls, types and paths that a better one has superseded. They keep working, hidden from the documentation.
 //!
 //! Each call is a thin conversion, and its comment names the replacement. Only the re-exports of the public modules
-//! import this one. What it exports itself appears at the crate root.
+//! import this module. Its own exports appear at the crate root.
 
 #[cfg(feature = "node-lite")]
 mod config;

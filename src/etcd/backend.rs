@@ -53,7 +53,8 @@ impl Backend for GroupBackend {
         Box::pin(async move {
             let began = Instant::now();
             let client = client.with_timeout(timeout);
-            // Such a write would stay queued for a whole outage, so it starts only once a leader answers.
+            // A write that awaits its outcome would stay queued for a whole outage, so it starts only once a leader
+            // answers.
             if awaits_outcome && !client.group().shared.status.borrow().is_served() {
                 client.barrier().await.map_err(of_read)?;
             }
@@ -80,8 +81,9 @@ impl Backend for GroupBackend {
         status.applied_index = group.applied_index;
         status.leader = group.serving_leader().map(|leader| leader.node.0);
         // A short pause of a follower's disk moves new clients away, but must not end the calls and watches of the others.
-        let is_brief = self.client.group().shared.status.borrow().service().is_ok_and(|it| it.is_briefly_stuck);
-        status.is_stalled = status.leader.is_some() && !group.is_healthy() && !is_brief;
+        let service = self.client.group().shared.status.borrow().service();
+        let is_briefly_stuck = service.is_ok_and(|service| service.is_briefly_stuck);
+        status.is_stalled = status.leader.is_some() && !group.is_healthy() && !is_briefly_stuck;
         status
     }
 

@@ -7,13 +7,13 @@ use super::LARGE_PROPOSAL_BYTES_MAX;
 
 /// Fitted sizes are multiples of this, which is also the lowest valid WAL limit.
 const STEP_BYTES: u64 = 64 << 10;
-/// No limit is lowered further.
+/// No limit is lowered below these values.
 pub(crate) const LOWEST: Limits = Limits { wal_bytes: STEP_BYTES, wal_segments: 100, state_bytes: STEP_BYTES };
 /// The smallest WAL that takes the largest command.
 const ROOMY_WAL_BYTES: u64 = 2 * LARGE_PROPOSAL_BYTES_MAX as u64;
 /// Bytes of state per segment. Fewer segments mean more snapshots for the same small writes.
 const BYTES_PER_SEGMENT: u64 = 1 << 10;
-/// The same where znodes are scarce.
+/// Bytes of state per segment when the limits are fitted to a quota on znodes.
 const BYTES_PER_SCARCE_SEGMENT: u64 = 8 << 10;
 
 /// The lowest and highest acceptable value of each limit. They are equal for one that the user has given.
@@ -49,6 +49,8 @@ impl LimitRange {
         Self::new(&self.low, high).highest(BYTES_PER_SEGMENT, |limits| peak(limits).bytes <= room.bytes)
     }
 
+    /// Finds the highest limits in the range that `fits` accepts, by a binary search over their size in bytes. Returns
+    /// `None` if not even the lowest fit.
     fn highest(&self, bytes_per_segment: u64, fits: impl Fn(&Limits) -> bool) -> Option<Limits> {
         let mut bytes = 0;
         for bit in (STEP_BYTES.ilog2()..u64::BITS).rev() {
@@ -56,7 +58,8 @@ impl LimitRange {
                 bytes |= 1 << bit;
             }
         }
-        Some(self.at(bytes, bytes_per_segment)).filter(fits)
+        let limits = self.at(bytes, bytes_per_segment);
+        fits(&limits).then_some(limits)
     }
 
     fn at(&self, bytes: u64, bytes_per_segment: u64) -> Limits {

@@ -13,7 +13,7 @@ const PIECE_BYTES_MIN: u64 = 128 << 10;
 const IN_FLIGHT_BYTES: u64 = 16 << 20;
 /// The part of a segment that does not count towards the WAL limit.
 const SEGMENT_HEADER_BYTES: u64 = 128;
-/// Uploading, newest, previous, and pinned by a restore.
+/// The snapshots that can exist at once: uploading, newest, previous, and pinned by a restore.
 const SNAPSHOTS: u64 = 4;
 /// The group's own records, a header and a bucket for each of 50 terms, and each snapshot's manifest and short chunks.
 /// A starting node also creates and deletes a znode of 520 KiB, to test the request size.

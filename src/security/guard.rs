@@ -12,6 +12,10 @@ use axum::{Extension, Json, Router};
 use bequest_security::{Access, Caller, Cause, ClientPort, Refusal};
 use serde_json::{json, Map, Value};
 
+const BEARER_CHALLENGE: &str = "Bearer realm=\"bequest\"";
+/// Makes a browser ask for the token, as a password.
+const BASIC_CHALLENGE: &str = "Basic realm=\"bequest\"";
+
 /// Makes all routes of `router` require the credentials of `port`, if it has any. Requires the `http` feature.
 ///
 /// The server must add each connection's [`Caller`] to its requests as an extension; requests without one fail.
@@ -60,7 +64,8 @@ fn is_read(method: &Method) -> bool {
     [Method::GET, Method::HEAD, Method::OPTIONS].contains(method)
 }
 
-/// Load balancers and kubelet probes have no credentials.
+/// Returns whether a request is a health check. Those need no credentials, because load balancers and kubelet probes
+/// have none.
 pub(crate) fn is_health_check(method: &Method, path: &str) -> bool {
     match path {
         #[cfg(feature = "etcd")]
@@ -79,11 +84,10 @@ fn refuse(port: &ClientPort, request: &Request, refusal: &Refusal) -> Response {
     let mut response = (status, [(header::CACHE_CONTROL, "no-store")], Json(body)).into_response();
     let headers = response.headers_mut();
     if status == StatusCode::UNAUTHORIZED {
-        // The second challenge makes a browser ask for the token, as a password.
-        for challenge in
-            ["Bearer realm=\"bequest\"", "Basic realm=\"bequest\""].into_iter().filter(|_| port.tokens().is_some())
-        {
-            headers.append(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+        if port.tokens().is_some() {
+            for challenge in [BEARER_CHALLENGE, BASIC_CHALLENGE] {
+                headers.append(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+            }
         }
         if request.version() != Version::HTTP_2 {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));

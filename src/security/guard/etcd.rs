@@ -11,9 +11,9 @@ use bequest_etcd::proto::path::HEALTH_CHECK;
 use bequest_etcd::ServerConfig;
 use bequest_security::{Access, Caller, Cause, ClientPort, Refusal};
 
-/// Anybody can send a login or a health check, so it must not hold the server's request memory.
-const OPEN_CALL_BYTES_MAX: usize = 4096;
-const OPEN_CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Anybody can send a login or a health check, so such a call must not hold the server's request memory.
+const ANONYMOUS_CALL_BYTES_MAX: usize = 4096;
+const ANONYMOUS_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const GRPC_INVALID_ARGUMENT: &str = "3";
 const GRPC_PERMISSION_DENIED: &str = "7";
 
@@ -37,9 +37,9 @@ pub(super) async fn check(port: &ClientPort, caller: Caller, request: Request, n
             }
             response
         }
-        Err(_) if path == HEALTH_CHECK => open_call(request, next).await,
+        Err(_) if path == HEALTH_CHECK => run_anonymous_call(request, next).await,
         Err(_) if bequest_etcd::is_login(path) && port.tokens().is_some() => {
-            let response = open_call(request, next).await;
+            let response = run_anonymous_call(request, next).await;
             if fails_with(&response, StatusCode::BAD_REQUEST, GRPC_INVALID_ARGUMENT) {
                 record(&Cause::BadToken.into());
             }
@@ -57,15 +57,16 @@ pub(super) fn read_only(mut request: Request) -> Request {
     request
 }
 
-async fn open_call(request: Request, next: Next) -> Response {
+async fn run_anonymous_call(request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
-    match tokio::time::timeout(OPEN_CALL_TIMEOUT, to_bytes(body, OPEN_CALL_BYTES_MAX)).await {
+    match tokio::time::timeout(ANONYMOUS_CALL_TIMEOUT, to_bytes(body, ANONYMOUS_CALL_BYTES_MAX)).await {
         Ok(Ok(bytes)) => next.run(read_only(Request::from_parts(head, bytes.into()))).await,
         _ => bequest_etcd::unauthenticated(&head.headers),
     }
 }
 
-/// A gRPC call that fails before its first message has its status in the headers.
+/// Returns whether the response has this HTTP status or this gRPC status. A gRPC call that fails before its first
+/// message has its status in the headers.
 fn fails_with(response: &Response, http: StatusCode, grpc: &str) -> bool {
     response.status() == http || response.headers().get("grpc-status").is_some_and(|status| status == grpc)
 }
