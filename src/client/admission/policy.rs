@@ -22,7 +22,7 @@ pub(crate) struct Request {
     pub(crate) bytes: usize,
     pub(crate) arrived: Instant,
     pub(crate) timeout: Option<Duration>,
-    /// It is refused at once if it would exceed the configured bound on calls in flight.
+    /// The call is refused at once if it would exceed the configured bound on calls in flight.
     pub(crate) fails_fast: bool,
 }
 
@@ -89,7 +89,7 @@ impl<T> Policy<T> {
         !self.queue.is_empty()
     }
 
-    /// Decides on the next waiting call, if there is room for it.
+    /// Starts the next waiting call, or refuses it as late. Returns `None` if no call waits, or the next has no room.
     pub(super) fn next(&mut self, now: Instant) -> Option<Turn<T>> {
         let (place, &(request, _)) = self.queue.next(|bytes| self.has_room(bytes))?;
         if request.timeout.is_some_and(|timeout| now + self.margin(timeout) >= request.arrived + timeout) {
@@ -99,19 +99,26 @@ impl<T> Policy<T> {
         Some(Turn::Start(call, self.admit(now, &request)))
     }
 
-    /// Removes a call, unless it has left the queue.
+    /// Removes and returns a waiting call. Returns `None` if it has left the queue.
     pub(super) fn withdraw(&mut self, place: Place) -> Option<T> {
         self.queue.remove(place).map(|(_, call)| call)
     }
 
+    /// Frees the room of a call that has ended. If the call was `served`, the window also measures it.
     pub(super) fn finish(&mut self, now: Instant, admitted: Admitted, served: Option<Served>) {
         if let Some(served) = served {
             let large_ended = self.large_started - (self.in_flight.calls - self.small_in_flight.calls);
-            // A call that has passed large ones, as a full WAL allows, is no evidence that the group carries them.
-            let has_passed = is_small(admitted.bytes) && large_ended < admitted.large_started;
-            let size = self.window.size();
+            let has_overtaken = is_small(admitted.bytes) && large_ended < admitted.large_started;
+            let size_before = self.window.size();
             self.window.measure(now, admitted, served, self.in_flight, self.has_waiting());
-            self.window.limit(size.filter(|_| has_passed).unwrap_or(usize::MAX));
+            // A small call that has overtaken large ones, as a full WAL allows, is no evidence that the group carries
+            // them. If it enlarged the window, large calls would pile up in flight, and delay every caller once the WAL
+            // has room again.
+            if has_overtaken {
+                if let Some(size_before) = size_before {
+                    self.window.limit(size_before);
+                }
+            }
             self.latency = self.window.latency().min(admitted.previous_latency);
         }
         self.in_flight.remove(admitted.bytes);
@@ -125,23 +132,31 @@ impl<T> Policy<T> {
         self.window.is_silent(now) || waiting.is_some_and(|since| self.window.served_at() <= since)
     }
 
-    /// The time that a call needs. One that ran out of time in flight would waste its turn, and end as unknown.
+    /// The time that a call must have left in order to start. A call that ran out of time in flight would waste its
+    /// turn, and end as unknown.
     fn margin(&self, timeout: Duration) -> Duration {
         (3 * (self.latency + QUEUEING)).min(timeout / 4).max(self.latency.mul_f64(1.2))
     }
 
-    /// Small calls have a share that large ones cannot fill, since a full WAL holds up only the large ones.
+    /// Whether a call of this size may start now, under both the window and the configured bound.
+    ///
+    /// Small calls have a share of each that large ones cannot fill, since a full WAL holds up only the large ones.
     fn has_room(&self, bytes: usize) -> bool {
         let all = self.in_flight;
         let small = self.small_in_flight;
-        let has_room = match self.window.size() {
-            Some(size) => all.calls < CALLS_MIN || all.cost() <= size || (is_small(bytes) && small.cost() <= size / 8),
+        let fits_window = match self.window.size() {
+            Some(size) => {
+                let fits_small_share = is_small(bytes) && small.cost() <= size / 8;
+                all.calls < CALLS_MIN || all.cost() <= size || fits_small_share
+            }
+            // The window is probing.
             None => all.calls == 0 || (is_small(bytes) && small.calls == 0),
         };
         let reserve = if is_small(bytes) { 0 } else { self.max.bytes / 64 };
-        has_room && self.is_within_max(Load { calls: 1, bytes: bytes + reserve })
+        fits_window && self.is_within_max(Load { calls: 1, bytes: bytes + reserve })
     }
 
+    /// Whether the configured bound allows `more` beside the calls in flight. It always allows a single call.
     fn is_within_max(&self, more: Load) -> bool {
         let calls = self.in_flight.calls + more.calls;
         let bytes = self.in_flight.bytes + more.bytes;
