@@ -210,11 +210,16 @@ impl Election {
             return Err(ElectionError::Unreachable { node });
         }
         if let Err(error) = self.await_standby(|link| link.node == target.node).await {
-            return self.check_target(target.node, before.term).await.and(Err(error));
+            // If the target has a more specific problem, report that instead.
+            self.check_target(target.node, before.term).await?;
+            return Err(error);
         }
         let next_leader = |seen: &Observations| {
             let status = seen.status();
-            status.serving_leader().filter(|_| status.term > before.term).cloned()
+            if status.term <= before.term {
+                return None;
+            }
+            status.serving_leader().cloned()
         };
         let transfer = async {
             self.send(GroupInput::TransferTo(target.node)).await?;
@@ -270,14 +275,18 @@ impl Election {
         let link = with_timeout(self.links()).await?.into_iter().find(|link| link.node == target);
         let node = target.0;
         let status = self.status();
-        let Some(own) = status.leader.filter(|_| status.role == ReplicaRole::Leader && status.term == term) else {
+        if status.role != ReplicaRole::Leader || status.term != term {
             return Ok(());
-        };
+        }
+        let Some(own) = status.leader else { return Ok(()) };
         if link.as_ref().is_some_and(is_withdrawn) {
             return Err(ElectionError::NotElected { node, leader: own.node.0 });
         }
         let readiness = link.and_then(|link| link.readiness()).ok_or(ElectionError::Unreachable { node })?;
-        readiness.obstacle(Need::LastResort).map_or(Ok(()), |cause| Err(ElectionError::TargetNotReady { node, cause }))
+        match readiness.obstacle(Need::LastResort) {
+            Some(cause) => Err(ElectionError::TargetNotReady { node, cause }),
+            None => Ok(()),
+        }
     }
 
     /// Waits until one of the chosen members could serve at once, or none of them runs.
@@ -286,6 +295,7 @@ impl Election {
         loop {
             let links = with_timeout(self.links()).await?.into_iter().filter(&is_chosen);
             let obstacle = |link: MemberLink| Some((link.readiness()?.obstacle(Need::Transfer), link.node.0));
+            // `None` sorts first, so the minimum has a cause only if every running member has one.
             let Some((Some(cause), node)) = links.filter_map(obstacle).min() else {
                 return Ok(());
             };
@@ -310,9 +320,13 @@ impl Election {
         let (answer, answered) = oneshot::channel();
         // A failed send drops `answer`.
         self.group.shared.calls.send(Call::Members { group: self.group.shared.number, answer });
-        answered.await.ok().filter(|_| self.group.stopped().is_none()).ok_or_else(|| self.why_stopped())
+        match answered.await {
+            Ok(links) if self.group.stopped().is_none() => Ok(links),
+            _ => Err(self.why_stopped()),
+        }
     }
 
+    /// Waits until `find` returns a value for the status. Fails if the replica stops first.
     async fn wait_for<T>(&self, find: impl Fn(&Observations) -> Option<T>) -> Result<T, ElectionError> {
         let mut status = self.group.shared.status.clone();
         let mut found = None;

@@ -106,7 +106,8 @@ impl Group {
         self.stopped()
     }
 
-    /// The core refuses by the peer's last report, without any effect. That report may be about to change.
+    /// Requests a rebuild, and retries for a while if the peer is missing or catching up. The core judges that by the
+    /// peer's last report, which may be about to change, and its refusal has no effect.
     pub(super) async fn rebuild(&self) -> Result<u64, RebuildError> {
         let began = Instant::now();
         loop {
@@ -177,7 +178,8 @@ impl Group {
         outcome(answered.await).inspect_err(count)
     }
 
-    /// The window of a follower may stay full of forwarded writes, and this write has no timeout.
+    /// Waits for a write that had to queue, and withdraws it from the queue if this node stops leading. The write has
+    /// no timeout, and the window of a follower may stay full of forwarded writes.
     async fn wait_while_leading(
         &self,
         mut waiting: Waiting<'_>,
@@ -285,7 +287,8 @@ impl Group {
             request.check().map_err(|field| ProposeError::BadSessionRequest { field })?;
         }
         let declared = self.shared.machine.declared();
-        // Without ticks, the command's deadlines would never be reached. Without a rise, it would run at version 1.
+        // Ticks and rises of the version are control entries. Without ticks, the command's deadlines would never be
+        // reached. Without a rise, the command would run at version 1.
         if self.shared.uses_time || *declared.versions.start() > FIRST_VERSION {
             self.require_level(Control::LEVEL)?;
         }
@@ -299,7 +302,8 @@ impl Group {
         Ok(command.encode_stamped(declared.uses_stamps.then(stamp)))
     }
 
-    /// A level never decreases, and raising it fences the leader. So a later proposal cannot commit at a lower level.
+    /// Fails if the group's level is below `required`. A level never decreases, and raising it fences the leader, so a
+    /// later proposal cannot commit at a lower level.
     pub(super) fn require_level(&self, required: u32) -> Result<(), ProposeError> {
         match self.shared.status.borrow().level() {
             level if level < required => Err(ProposeError::LevelTooLow { level, required }),

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-/// For a peer that runs to become ready.
+/// How long to wait for a running peer to become ready.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(5);
-/// For a peer that does not seem to run. It may have just started, with its link or report still to come.
+/// How long to wait for a peer that does not seem to run. It may have just started, with its link or report still to
+/// come.
 pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);

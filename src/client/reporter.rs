@@ -14,10 +14,10 @@ use crate::driver::sync::lock;
 use crate::replica::event::GroupNumber;
 use crate::replica::report_custody::FiledReport;
 
-/// By the path of their file. Each lives as long as some handle of its group does.
+/// The reporters of this process, by the path of their file. Each lives as long as some handle of its group does.
 static REPORTERS: Mutex<BTreeMap<PathBuf, Weak<Reporter>>> = Mutex::new(BTreeMap::new());
 
-/// All handles of one group on one data directory share it.
+/// Stores and delivers the reports about one group on one data directory. All handles of that group share one reporter.
 pub(crate) struct Reporter {
     file: Arc<ReportFile>,
     /// The replica that joined last.

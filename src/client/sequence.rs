@@ -28,11 +28,12 @@ impl Sequences {
     /// retains every response from that one on, including settled ones.
     pub(super) fn take(&mut self) -> Option<u64> {
         let sequence = self.next;
-        (sequence - self.lowest_open() < OPEN_ANSWERS_MAX as u64).then(|| {
-            self.next += 1;
-            self.open.insert(sequence);
-            sequence
-        })
+        if sequence - self.lowest_open() >= OPEN_ANSWERS_MAX as u64 {
+            return None;
+        }
+        self.next += 1;
+        self.open.insert(sequence);
+        Some(sequence)
     }
 
     pub(super) fn settle(&mut self, sequence: u64) {

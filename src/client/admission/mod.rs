@@ -50,7 +50,8 @@ struct State {
     policy: Policy<Call>,
     /// The calls that were dropped at their turn, until their callers have seen the closed channel.
     late: HashSet<Place>,
-    /// A thread is starting waiting calls. One that ends at once returns its ticket, which must not start another.
+    /// A thread is in [`Admission::drain`]. A call that ends at once returns its ticket there, which must not begin a
+    /// second drain.
     is_draining: bool,
 }
 
@@ -62,11 +63,15 @@ pub(super) struct Waiting<'a> {
 }
 
 /// The ticket of a read, and its deadline. A read that ends shortly before that may have timed out, and measures nothing.
-struct Reading(Ticket, Instant);
+struct ReadTicket {
+    ticket: Ticket,
+    deadline: Instant,
+}
 
-impl Drop for Reading {
+impl Drop for ReadTicket {
     fn drop(&mut self) {
-        self.0.served = (Instant::now() + Duration::from_millis(10) < self.1).then(Served::default);
+        let is_in_time = Instant::now() + Duration::from_millis(10) < self.deadline;
+        self.ticket.served = is_in_time.then(Served::default);
     }
 }
 
@@ -113,10 +118,12 @@ impl Admission {
         Ok(Waiting { admission: self, place, since: request.arrived })
     }
 
+    /// Starts the waiting calls that have room, and drops those that are late. Both happen without the lock.
     fn drain<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
-        if !state.policy.has_waiting() || std::mem::replace(&mut state.is_draining, true) {
+        if !state.policy.has_waiting() || state.is_draining {
             return;
         }
+        state.is_draining = true;
         while let Some(turn) = state.policy.next(Instant::now()) {
             if let Turn::Late(_, place) = &turn {
                 state.late.insert(*place);
@@ -135,7 +142,9 @@ impl Admission {
         let ticket = Ticket::new(self.clone(), admitted);
         match &mut call {
             Call::Propose { answer, .. } | Call::Submit { answer, .. } => answer.ticket = Some(ticket),
-            Call::Query { query, deadline, .. } => *query = holding(Reading(ticket, *deadline), std::mem::take(query)),
+            Call::Query { query, deadline, .. } => {
+                *query = holding(ReadTicket { ticket, deadline: *deadline }, std::mem::take(query));
+            }
             _ => unreachable!("no other call needs admission"),
         }
         // The event loop may have exited, or have forgotten the replica. A reader learns that from its closed channel.
@@ -161,15 +170,19 @@ impl Waiting<'_> {
         self.place.is_some()
     }
 
-    /// Stops waiting. Returns `None` if the call has started, and otherwise it never will.
+    /// Stops waiting. Returns `None` if the call has started. After a refusal, it will never start.
     pub(super) fn give_up(&mut self) -> Option<Refusal> {
         let place = self.place.take()?;
         let mut state = lock(&self.admission.state);
         let call = state.policy.withdraw(place);
         let is_unstarted = call.is_some() || state.late.remove(&place);
-        let is_stalled = is_unstarted && state.policy.is_stalled(Instant::now(), Some(self.since));
+        if !is_unstarted {
+            return None;
+        }
+        let is_stalled = state.policy.is_stalled(Instant::now(), Some(self.since));
+        // Dropping the call runs foreign code, such as its caller's waker, so the lock is released first.
         drop(state);
-        is_unstarted.then_some(if is_stalled { Refusal::LateWhileStalled } else { Refusal::Load })
+        Some(if is_stalled { Refusal::LateWhileStalled } else { Refusal::Load })
     }
 }
 

@@ -14,7 +14,7 @@ use super::load::{cost, is_small, Load};
 pub(super) struct Place(Flow, u64);
 
 struct Waiting<T> {
-    /// The size and the call, by arrival number. It is never empty.
+    /// The size and the call, by arrival number. The map is never empty.
     calls: BTreeMap<u64, (usize, T)>,
     load: Load,
     /// The virtual time at which the first call would begin if all flows were served at once.
@@ -25,7 +25,8 @@ struct Waiting<T> {
 #[derive(Default)]
 struct Heads {
     by_arrival: BTreeMap<u64, Flow>,
-    /// The virtual time of its end and its arrival number, for large and for small calls.
+    /// Each call's virtual end time and arrival number. The first set has the large calls, and the second the small
+    /// ones.
     by_turn: [BTreeSet<(u64, u64)>; 2],
 }
 
@@ -33,21 +34,22 @@ pub(super) struct FairQueue<T> {
     flows: HashMap<Flow, Waiting<T>, ahash::RandomState>,
     heads: Heads,
     load: Load,
+    /// The virtual time of fair queueing, which advances by the cost of the calls that it serves.
     time: u64,
     arrivals: u64,
-    lead: Lead,
+    balance: Balance,
 }
 
 /// How much more service the oldest calls have had than the fair ones. The time of a call may depend on its size or
 /// not, so the oldest call is due if either figure is negative.
 #[derive(Default)]
-struct Lead {
+struct Balance {
     calls: isize,
     cost: isize,
 }
 
-impl Lead {
-    fn is_behind(&self) -> bool {
+impl Balance {
+    fn is_oldest_due(&self) -> bool {
         self.calls < 0 || self.cost < 0
     }
 
@@ -61,6 +63,7 @@ impl Lead {
 }
 
 impl<T> Waiting<T> {
+    /// Returns the first call's set in [`Heads::by_turn`], and its key there.
     fn head(&self) -> Option<(usize, (u64, u64))> {
         let (arrival, (bytes, _)) = self.calls.first_key_value()?;
         Some((usize::from(is_small(*bytes)), (self.begin + cost(*bytes) as u64, *arrival)))
@@ -91,7 +94,7 @@ impl<T> FairQueue<T> {
             load: Default::default(),
             time: 0,
             arrivals: 0,
-            lead: Default::default(),
+            balance: Default::default(),
         }
     }
 
@@ -99,7 +102,8 @@ impl<T> FairQueue<T> {
         self.flows.is_empty()
     }
 
-    /// At most what fair queueing would serve up to and including a new call, of the calls that wait now.
+    /// Returns an upper bound on the load that fair queueing would serve up to and including a new call, if no further
+    /// calls arrived.
     pub(super) fn ahead_of(&self, flow: Flow, bytes: usize) -> Load {
         let waiting = self.flows.get(&flow);
         let mut own = waiting.map(|waiting| waiting.load).unwrap_or_default();
@@ -123,28 +127,34 @@ impl<T> FairQueue<T> {
         Place(flow, self.arrivals)
     }
 
-    /// Selects the call that starts next. If it has no room, a small call of another flow may pass it.
+    /// Selects the call that starts next. If that has no room, a small call of another flow may pass it. Returns `None`
+    /// if neither can start.
     pub(super) fn next(&self, has_room: impl Fn(usize) -> bool) -> Option<(Place, &T)> {
         let [large, small] = self.heads.by_turn.each_ref().map(BTreeSet::first);
-        let fair = large.into_iter().chain(small).min().map(|(_, arrival)| arrival);
-        let due = if self.lead.is_behind() { self.heads.by_arrival.keys().next() } else { fair };
-        due.into_iter().chain(small.map(|(_, arrival)| arrival)).find_map(|arrival| {
+        let fair = [large, small].into_iter().flatten().min().map(|(_, arrival)| arrival);
+        let first_small = small.map(|(_, arrival)| arrival);
+        let due = if self.balance.is_oldest_due() { self.heads.by_arrival.keys().next() } else { fair };
+        for arrival in [due, first_small].into_iter().flatten() {
             let flow = self.heads.by_arrival[arrival];
             let (bytes, call) = &self.flows[&flow].calls[arrival];
-            has_room(*bytes).then_some((Place(flow, *arrival), call))
-        })
+            if has_room(*bytes) {
+                return Some((Place(flow, *arrival), call));
+            }
+        }
+        None
     }
 
     /// Removes the call that [`next`](Self::next) has selected, and counts it as served.
     pub(super) fn start(&mut self, place @ Place(flow, arrival): Place, window: usize) -> Option<T> {
         let waiting = self.flows.get(&flow)?;
         let begin = waiting.begin;
-        let cost = cost(waiting.calls.get(&arrival)?.0);
+        let (bytes, _) = waiting.calls.get(&arrival)?;
+        let cost = cost(*bytes);
         let end = begin + cost as u64;
-        if self.lead.is_behind() && self.heads.by_arrival.keys().next() == Some(&arrival) {
-            self.lead.add(1, cost as isize, window);
+        if self.balance.is_oldest_due() && self.heads.by_arrival.keys().next() == Some(&arrival) {
+            self.balance.add(1, cost as isize, window);
         } else {
-            self.lead.add(-1, -(cost as isize), window);
+            self.balance.add(-1, -(cost as isize), window);
             // A jump to this call's end would put a new small call behind all large ones that arrived with this one.
             self.time = (self.time + cost.div_ceil(self.flows.len()) as u64).clamp(begin, end).max(self.time);
         }
@@ -168,7 +178,7 @@ impl<T> FairQueue<T> {
             self.flows.remove(&flow);
         }
         if self.flows.is_empty() {
-            self.lead = Lead::default();
+            self.balance = Balance::default();
         }
         Some(call)
     }

@@ -170,7 +170,9 @@ impl<'a> World<'a> {
         for (number, caller) in self.callers.iter().enumerate() {
             self.schedule(caller.active.start, Event::Arrive(number));
             if let Pace::Closed(calls) = caller.pace {
-                (1..calls).for_each(|_| self.schedule(caller.active.start, Event::Arrive(number)));
+                for _ in 1..calls {
+                    self.schedule(caller.active.start, Event::Arrive(number));
+                }
             }
         }
         while let Some(Reverse((at, _, event))) = self.events.pop() {
@@ -267,10 +269,12 @@ impl<'a> World<'a> {
 
     fn enqueue(&mut self, call: usize) {
         if self.group.full.contains(&self.now) && !is_small(self.calls[call].bytes) {
-            return self.schedule(self.group.full.end + 1e-6, Event::Enqueue(call));
+            self.schedule(self.group.full.end + 1e-6, Event::Enqueue(call));
+            return;
         }
         self.unserved.push_back(call);
-        if !std::mem::replace(&mut self.is_serving, true) {
+        if !self.is_serving {
+            self.is_serving = true;
             self.serve();
         }
     }
@@ -293,7 +297,9 @@ impl<'a> World<'a> {
             let end = begin + work + per_batch;
             let commit_time = Duration::from_secs_f64(per_batch * group.commit_share);
             self.answered_at = self.answered_at.max(end + group.delay * group.slowness(end));
-            batch.into_iter().for_each(|call| self.schedule(self.answered_at, Event::Answer(call, commit_time)));
+            for call in batch {
+                self.schedule(self.answered_at, Event::Answer(call, commit_time));
+            }
             self.schedule(end, Event::Serve);
         }
     }

@@ -219,7 +219,9 @@ fn a_few_round_trips_after_any_load_the_policy_behaves_like_a_new_one() {
     let differing = Vec::from_iter(draws().take(SEEDS as usize / 2).filter_map(|(seed, mut draw)| {
         let (group, mut before, seconds) = draw.workload();
         before.push(Caller::new(Pace::Closed(draw.scale(1.0..100.0) as usize), 64 << 10, seconds * 0.97..seconds));
-        before.iter_mut().for_each(|caller| caller.timeout = draw.scale(0.1..10.0));
+        for caller in &mut before {
+            caller.timeout = draw.scale(0.1..10.0);
+        }
         let next = Caller { sizes: vec![100, 100_000], ..draw.caller(&group) };
         let history = run(&group, &[vec![next.clone()], before.clone()].concat());
         let last =
@@ -253,7 +255,9 @@ fn the_calls_of_one_handle_start_in_the_order_of_their_arrival() {
         let (group, mut callers, seconds) = draw.workload();
         callers
             .push(Caller { sizes: vec![100, 100_000], ..Caller::new(Pace::Open(100, seconds / 3.0), 0, 0.0..seconds) });
-        callers.iter_mut().for_each(|caller| caller.timeout = draw.scale(0.1..10.0));
+        for caller in &mut callers {
+            caller.timeout = draw.scale(0.1..10.0);
+        }
         let mut last = HashMap::new();
         let is_early = |call: &Call| call.start.is_some_and(|start| last.insert(call.flow, start) > Some(start));
         run(&group, &callers).iter().any(is_early).then_some(seed)
