@@ -31,12 +31,13 @@ pub(crate) struct Receiver<T> {
     sleepers: Arc<Sleepers>,
 }
 
+/// Wakes all receivers when its sender is dropped.
 struct End(Arc<Sleepers>);
 
 /// The receivers that wait on an empty queue.
 #[derive(Default)]
 struct Sleepers {
-    /// Their number.
+    /// The number of such receivers.
     count: Mutex<usize>,
     /// An upper bound on those that have not been notified since they last checked the queue. Written only under the
     /// lock.
@@ -147,7 +148,9 @@ mod tests {
                 std::thread::spawn(move || (1..=EACH).for_each(|number| sender.send(number).expect("they take")))
             })
             .collect();
-        givers.into_iter().for_each(|giver| giver.join().expect("no panic"));
+        for giver in givers {
+            giver.join().expect("no panic");
+        }
         drop(sender);
         let taken: u64 = takers.into_iter().map(|taker| taker.join().expect("no panic")).sum();
         assert_eq!(taken, EACH * (EACH + 1));

@@ -15,7 +15,7 @@ pub(crate) fn diverged_path(data_dir: &Path, group: &str, uuid: &[u8], suffix: &
     data_dir.join("diverged").join(format!("{group}.{uuid}.{suffix}"))
 }
 
-/// The file exists while the report lasts, and holds its cause as text. An empty one is a report too.
+/// A file that exists while a report lasts, and holds the report's cause as text. An empty file is a report too.
 #[derive(Debug)]
 pub(crate) struct ReportFile {
     path: PathBuf,
@@ -71,7 +71,8 @@ impl ReportFile {
     }
 
     fn log_failure(&self, action: &str, result: io::Result<()>, expected: ErrorKind) {
-        if let Some(error) = result.err().filter(|error| error.kind() != expected) {
+        let Err(error) = result else { return };
+        if error.kind() != expected {
             tracing::error!(path = %self.path.display(), %error, "cannot {action} the corruption report on this node's disk");
         }
     }

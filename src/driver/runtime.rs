@@ -49,7 +49,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
 
 /// Prefers the caller's runtime, whose shutdown then waits until `work` has closed or removed its files.
 pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    let _entered = Handle::try_current().is_err().then(enter);
+    let _entered = if Handle::try_current().is_ok() { None } else { enter() };
     tokio::task::spawn_blocking(work)
 }
 

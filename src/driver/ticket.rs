@@ -41,11 +41,14 @@ impl Applied {
     }
 }
 
+/// The owner of a window, which issues tickets.
 pub(crate) trait Issuer: Send + Sync {
+    /// Called once for each ticket, when it is dropped. `served` is `None` if the call's duration measures nothing.
     fn returned(self: Arc<Self>, admitted: Admitted, served: Option<Served>);
 }
 
-/// Frees the room when it is dropped. It travels with the call, so that does not depend on the caller.
+/// Frees a call's room in the window when it is dropped. The ticket travels with the call, so the room is freed when
+/// the call ends, whether or not its caller still waits.
 pub(crate) struct Ticket {
     issuer: Option<Arc<dyn Issuer>>,
     admitted: Admitted,
@@ -60,6 +63,8 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.issuer.take().into_iter().for_each(|issuer| issuer.returned(self.admitted, self.served));
+        if let Some(issuer) = self.issuer.take() {
+            issuer.returned(self.admitted, self.served);
+        }
     }
 }

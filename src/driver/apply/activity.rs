@@ -17,16 +17,19 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    /// Records a batch without its commit. Returns whether a report is due.
+    /// Records a batch. `time` excludes its commit. Returns whether a report is due.
     pub(super) fn applied(&mut self, began: Instant, time: Duration, entries: usize) -> bool {
         self.time += time;
         self.entries = self.entries.saturating_add(entries as u32);
         began + time >= *self.since.get_or_insert(began) + REPORT_INTERVAL
     }
 
+    /// Takes the time that the unreported batches needed beyond that of ordinary entries. Returns `None` without any
+    /// batch.
     pub(super) fn take_work(&mut self, state_bytes: Option<u64>) -> Option<MachineReport> {
         self.since.take()?;
-        let time = std::mem::take(&mut self.time).saturating_sub(ORDINARY_ENTRY * std::mem::take(&mut self.entries));
-        Some(MachineReport::Worked(time, state_bytes))
+        let time = std::mem::take(&mut self.time);
+        let entries = std::mem::take(&mut self.entries);
+        Some(MachineReport::Worked(time.saturating_sub(ORDINARY_ENTRY * entries), state_bytes))
     }
 }

@@ -37,7 +37,13 @@ impl Iterator for Page {
     type Item = (u64, Bytes, Bytes);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.records.has_remaining().then(|| (self.records.get_u64_ne(), self.take_field(), self.take_field()))
+        if !self.records.has_remaining() {
+            return None;
+        }
+        let index = self.records.get_u64_ne();
+        let command = self.take_field();
+        let answer = self.take_field();
+        Some((index, command, answer))
     }
 }
 

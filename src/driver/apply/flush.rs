@@ -30,8 +30,14 @@ impl Flusher {
         let index = applier.resumable();
         let job = match applier.begin_flush() {
             Ok(Some(job)) => job,
-            Ok(None) => return report(inbox, group, Ok(index)),
-            Err(error) => return report(inbox, group, Err(error)),
+            Ok(None) => {
+                report(inbox, group, Ok(index));
+                return;
+            }
+            Err(error) => {
+                report(inbox, group, Err(error));
+                return;
+            }
         };
         let inbox = inbox.clone();
         let flush = move || {

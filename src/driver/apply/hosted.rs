@@ -92,7 +92,10 @@ impl Machine {
         std::thread::Builder::new().name(format!("recover-{name}")).spawn(move || {
             let (applier, audit) = match Applier::recover_bound(machine, bind_to) {
                 Ok(recovered) => recovered,
-                Err(error) => return drop(recovery_sender.send(Err(error))),
+                Err(error) => {
+                    let _ = recovery_sender.send(Err(error));
+                    return;
+                }
             };
             shared.state_replaced(&applier);
             shared.declared.get_or_init(|| Declared {
@@ -122,7 +125,9 @@ impl Machine {
         match self.hosted.queries.clone().try_acquire_many_owned(queries.len() as u32) {
             Ok(places) => self.submit(MachineJob::Query(queries, places)),
             Err(_) => {
-                queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(Busy::Queries.into()))));
+                for (_, answer) in queries {
+                    let _ = answer.send(Err(Busy::Queries.into()));
+                }
             }
         }
     }
@@ -137,7 +142,7 @@ impl Machine {
         Bytes::from_static(&BARRIER)
     }
 
-    /// Panics before the recovery has been reported.
+    /// Returns what the state machine has declared. Panics if its recovery has not been reported yet.
     pub(crate) fn declared(&self) -> &Declared {
         self.hosted.shared.declared.get().expect("the state machine has recovered")
     }
@@ -168,11 +173,11 @@ impl Machine {
 /// A state machine with its job queue and scheduling state.
 pub(crate) struct Hosted {
     jobs: Sender<MachineJob>,
-    // Scheduled or running. While set, it must not be scheduled again.
+    // The state machine is scheduled or running, and must not be scheduled again.
     busy: AtomicBool,
     // A poll is queued.
     poll_pending: AtomicBool,
-    // Poll intervals without progress since then.
+    // The poll intervals without progress since that poll was queued.
     missed: AtomicU32,
     group: GroupNumber,
     inbox: Inbox,
@@ -313,9 +318,11 @@ impl Body {
         if writers.is_empty() {
             return;
         }
-        // Their credit channels are closed, so they will exit.
+        // The credit channels of these threads are closed, so the threads will exit.
         let spawned = std::thread::Builder::new().name("bequest-end".into()).spawn(move || {
-            writers.into_iter().for_each(|writer| drop(writer.join()));
+            for writer in writers {
+                let _ = writer.join();
+            }
             drop(ended);
         });
         if let Err(error) = spawned {

@@ -26,8 +26,9 @@ impl ProposeAnswer {
 
     /// Answers the caller, unless it has given up. Its command has taken effect either way.
     pub(crate) fn succeed(self, index: u64, answer: Answer, served: Served) {
-        if let Some(ticket) = &mut { self.ticket } {
+        if let Some(mut ticket) = self.ticket {
             ticket.served = Some(served);
+            drop(ticket);
         }
         drop(self.sender.send(Ok((index, answer))));
     }
@@ -70,7 +71,7 @@ pub(crate) enum MachineJob {
     SnapshotAbandon {
         upload: u64,
     },
-    /// Has the state made durable, and the core told how far.
+    /// Makes the state durable, and reports to the core up to which index it is.
     Flush,
     /// Saves the state of a diverged replica.
     Save(Box<StateCopy>),

@@ -78,14 +78,16 @@ impl<W: Work> Pool<W> {
         });
         // If a later thread cannot be started, dropping the pool ends the earlier ones.
         let mut pool = Self { shared: shared.clone(), supervisor: None };
-        (0..threads).try_for_each(|_| shared.add_thread())?;
+        for _ in 0..threads {
+            shared.add_thread()?;
+        }
         let (stop, ends) = crossbeam_channel::bounded(0);
         let supervisor = std::thread::Builder::new().name("bequest-look".into());
         let supervisor = supervisor.spawn(move || {
             log_relay::install();
-            let mut short = false;
+            let mut has_warned = false;
             while ends.recv_timeout(SUPERVISE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                shared.supervise(&mut short);
+                shared.supervise(&mut has_warned);
             }
         })?;
         pool.supervisor = Some((stop, supervisor));
@@ -112,7 +114,9 @@ impl<W: Work> Drop for Pool<W> {
             std::mem::take(&mut *threads)
         };
         fence(Ordering::SeqCst);
-        threads.iter().for_each(|_| drop(self.shared.turns.send(Turn::End)));
+        for _ in &threads {
+            let _ = self.shared.turns.send(Turn::End);
+        }
         let supervisor = self.supervisor.take().map(|(_, supervisor)| supervisor);
         let own = std::thread::current().id();
         for thread in threads.into_iter().map(|thread| thread.handle).chain(supervisor) {
@@ -146,7 +150,9 @@ impl<W: Work> Shared<W> {
             }
         }
         // Put the end markers back, for the threads that have not received one yet.
-        (0..ends).for_each(|_| drop(self.turns.send(Turn::End)));
+        for _ in 0..ends {
+            let _ = self.turns.send(Turn::End);
+        }
     }
 
     fn add_thread(self: &Arc<Self>) -> std::io::Result<()> {
@@ -177,34 +183,37 @@ impl<W: Work> Shared<W> {
         }
     }
 
-    /// Adds threads in place of blocked ones, and polls all tasks. `short` records that a failure to add one was
-    /// logged.
-    fn supervise(self: &Arc<Self>, short: &mut bool) {
+    /// Adds threads in place of blocked ones, and polls all tasks. `has_warned` records that a failure to add a
+    /// thread was logged, and that none has been added since.
+    fn supervise(self: &Arc<Self>, has_warned: &mut bool) {
         let missing = {
             let mut threads = lock(&self.threads);
             let mut blocked = 0;
             for thread in threads.iter_mut() {
-                let before = std::mem::replace(&mut thread.seen, thread.turns.load(Ordering::Relaxed));
-                blocked += usize::from(thread.seen == before && before % 2 == 1);
+                let turns = thread.turns.load(Ordering::Relaxed);
+                let is_working = turns % 2 == 1;
+                if is_working && turns == thread.seen {
+                    blocked += 1;
+                }
+                thread.seen = turns;
             }
             (self.threads_min + blocked).saturating_sub(threads.len())
         };
         for _ in 0..missing {
-            let added = self.add_thread();
-            let was_short = std::mem::replace(short, added.is_err());
-            if let Err(error) = added {
-                if !was_short {
+            if let Err(error) = self.add_thread() {
+                if !*has_warned {
+                    *has_warned = true;
                     tracing::warn!(%error, "all state machine threads are busy and no new thread can be started");
                 }
                 break;
             }
+            *has_warned = false;
         }
         let mut alive = Vec::new();
         lock(&self.tasks).retain(|work| {
-            let work = work.upgrade();
-            let is_alive = work.is_some();
-            alive.extend(work);
-            is_alive
+            let Some(work) = work.upgrade() else { return false };
+            alive.push(work);
+            true
         });
         for work in alive {
             // This may be the last reference, and dropping the task may panic too.

@@ -68,12 +68,18 @@ impl Safekeeping {
         self.safeguard = details.safeguard;
         self.saves_at_stop = details.saves_at_stop;
         let index = details.divergence.map(|divergence| divergence.index);
-        std::mem::replace(&mut self.diverged_at, index) != index && index.is_some()
+        let is_new = index.is_some() && index != self.diverged_at;
+        self.diverged_at = index;
+        is_new
     }
 
     /// Returns the job that stores the group's marks for a rescue, if they have changed.
     pub(crate) fn store_marks(&mut self, details: &GroupDetails) -> Option<DiskJob> {
-        let marks = details.marks.filter(|marks| self.marks.replace(*marks) != Some(*marks))?;
+        let marks = details.marks?;
+        if self.marks == Some(marks) {
+            return None;
+        }
+        self.marks = Some(marks);
         Some(DiskJob::Marks(Uuid::from_slice(&self.metadata.uuid)?, marks.encode_to_vec()))
     }
 
@@ -83,7 +89,7 @@ impl Safekeeping {
 
     /// Describes a copy, if this occasion needs one.
     pub(crate) fn copy(&self, occasion: Occasion) -> Option<Box<StateCopy>> {
-        let safeguard = self.safeguard.filter(|_| occasion == Occasion::Restore);
+        let safeguard = if occasion == Occasion::Restore { self.safeguard } else { None };
         let name = match occasion {
             Occasion::Found => format!("{}.found", self.diverged_at?),
             Occasion::Stopped => format!("{}.stopped", self.saves_at_stop?),
@@ -98,8 +104,13 @@ impl Safekeeping {
         // An operator who restores one node's copy has chosen that side.
         let mut marks = self.marks.unwrap_or_default();
         marks.divergence = None;
-        // The notes already have the doubt of the snapshot that is about to replace this state.
-        marks.is_in_doubt &= !matches!(safeguard, Some(Safeguard::Required(index)) if Some(index) != self.diverged_at);
+        // A copy that is required without a divergence saves a state from a snapshot that is in doubt. The notes
+        // already record that doubt for this replica, but it belongs to the snapshot and not to the copy.
+        if let Some(Safeguard::Required(index)) = safeguard {
+            if self.diverged_at != Some(index) {
+                marks.is_in_doubt = false;
+            }
+        }
         Some(Box::new(StateCopy { path, node: self.node, metadata, marks, occasion, safeguard }))
     }
 }
@@ -115,7 +126,8 @@ pub(crate) struct StateCopy {
 }
 
 impl StateCopy {
-    /// Takes a view of the state, and returns the job that saves it. There is none if nothing needs to be saved.
+    /// Takes a view of the state, and returns the job that saves it. Returns `None` if the state is empty, or its copy
+    /// exists and must not be repeated.
     pub(super) fn begin(mut self, applier: &mut Applier) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
         if applier.applied() == 0 || (self.path.exists() && self.safeguard != Some(Safeguard::Discarded)) {
             return None;
@@ -138,7 +150,8 @@ impl StateCopy {
             };
             drop(fs::remove_file(&partial));
             tracing::error!(group, %path, %error, "cannot save a copy of the state");
-            // The snapshot has no more doubt than this state, which may be too corrupt to copy.
+            // The restore may go on without the copy: its snapshot has no more doubt than this state, which may be too
+            // corrupt to copy.
             if matches!(self.safeguard, Some(Safeguard::Precaution(_) | Safeguard::Discarded)) {
                 return Ok(());
             }

@@ -22,7 +22,7 @@ pub(super) struct ChunkSender {
     pub(super) inbox: Inbox,
     pub(super) upload: u64,
     pub(super) compresses: bool,
-    /// It is closed if the snapshot is abandoned.
+    /// Each message allows that many more chunks. The channel closes if the snapshot is abandoned.
     pub(super) credits: Receiver<u32>,
 }
 
@@ -47,7 +47,7 @@ impl ChunkSender {
 
     /// Reports the snapshot's progress from a further thread, because a probe may visit every file of the copy.
     ///
-    /// That continues after the snapshot has been abandoned, since the next one waits for it.
+    /// The reports continue after the snapshot has been abandoned, since the next snapshot waits for this one's end.
     fn watch(&self, probe: ProgressProbe) -> crossbeam_channel::Sender<()> {
         let (watching, ended) = crossbeam_channel::bounded(0);
         let group = self.group;
@@ -74,8 +74,8 @@ impl ChunkSender {
         let mut credit = 0u64;
         let mut is_abandoned = false;
         let written = stream.write_to(&mut |chunk| {
-            // This comes before the wait for credit, so that it overlaps with the upload of earlier chunks.
-            let compressed = self.compresses.then(|| compress(&chunk)).flatten();
+            // Compress before the wait for credit, so that the work overlaps with the upload of earlier chunks.
+            let compressed = if self.compresses { compress(&chunk) } else { None };
             while credit == 0 {
                 match self.credits.recv() {
                     Ok(more) => credit += u64::from(more),

@@ -108,7 +108,7 @@ pub(super) struct Shared {
     pub(super) upload: Mutex<Option<Upload>>,
     pub(super) state_bytes: Mutex<Option<u64>>,
     pub(super) changes: watch::Sender<ChangeLog>,
-    /// The core has been told that the state machine does not respond.
+    /// The core has been notified that the state machine does not respond.
     pub(super) was_silent: AtomicBool,
     pub(super) declared: OnceLock<Declared>,
 }
@@ -310,9 +310,12 @@ impl Worker {
         };
         let mut indexes = Vec::with_capacity(answers.len());
         let mut totals = self.totals;
+        // The applier may end the batch early, so the entries are counted as it takes them.
         let entries = entries.inspect(|apply| {
             totals.add(apply.entry.data.len());
-            indexes.extend(apply.token.map(|_| (apply.entry.index, totals)));
+            if apply.token.is_some() {
+                indexes.push((apply.entry.index, totals));
+            }
         });
         let mut changes = Recorder::new(&self.shared.changes);
         match applier
@@ -368,7 +371,10 @@ impl Worker {
         self.postponed = None;
         let stream = match applier.snapshot() {
             Ok(stream) => stream,
-            Err(error) => return report_failure(&self.inbox, self.group, upload, &error),
+            Err(error) => {
+                report_failure(&self.inbox, self.group, upload, &error);
+                return;
+            }
         };
         // The core judges the snapshot by the state's size, which must not wait for the next poll.
         self.report_work();
@@ -406,9 +412,11 @@ impl Worker {
         let mut has_chunk = false;
         let mut is_disturbed = false;
         let loaded = replay::load(applier, &mut || {
-            if std::mem::replace(&mut has_chunk, true) {
+            // A request for a further piece shows that the previous chunk has been consumed.
+            if has_chunk {
                 self.report(MachineEvent::RestoreTook { restore });
             }
+            has_chunk = true;
             self.next_piece(restore, before, &mut leading, &mut is_disturbed)
         });
         if loaded.is_err() && applier.applied() != before {
@@ -443,12 +451,16 @@ impl Worker {
         if let Some(leading) = leading {
             self.notify_leadership(applier, leading);
         }
-        if std::mem::take(&mut self.poll_deferred) {
+        if self.poll_deferred {
+            self.poll_deferred = false;
             self.next.push_back(MachineJob::Poll);
         }
     }
 
     /// Waits for the next piece of a snapshot. Returns `None` if the restore cannot continue.
+    ///
+    /// Stores a change of leadership in `leading`. Sets `is_disturbed` if a job has ended the restore although the core
+    /// has not abandoned it, so that the core must be notified of a failure.
     fn next_piece(
         &mut self,
         restore: u64,
@@ -510,7 +522,9 @@ impl Worker {
     fn refuse(&self, job: MachineJob) {
         match job {
             MachineJob::Query(queries, _places) => {
-                queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(restoring_now()))));
+                for (_, answer) in queries {
+                    let _ = answer.send(Err(restoring_now()));
+                }
             }
             MachineJob::QueryStale { answer, permit, .. } => {
                 drop(answer.send(Err(restoring_now())));
@@ -526,7 +540,7 @@ impl Worker {
 
     fn notify_leadership(&mut self, applier: &mut Applier, leading: bool) {
         self.leads = leading;
-        // Otherwise a leader with a failed state machine would appear healthy.
+        // A panic here stops the group, or a leader with a failed state machine would appear healthy.
         if let Err(error) = applier.leadership(leading) {
             self.fail(error);
         }
@@ -542,7 +556,8 @@ impl Worker {
             }
             Err(error) => self.fail(error),
         }
-        if std::mem::replace(&mut self.version, applier.version()) != self.version {
+        if self.version != applier.version() {
+            self.version = applier.version();
             self.inbox.put(Input::Machine(self.group, MachineReport::Version(self.version)));
         }
         if let Some(index) = applier.take_snapshot_floor() {

@@ -37,7 +37,7 @@ pub(crate) enum Call {
         deadline: Instant,
         answer: ProposeAnswer,
     },
-    /// A read in any role. The query's bytes own its room.
+    /// A read in any role. The read keeps its room in the admission window or quota until `query` is dropped.
     Query {
         group: GroupNumber,
         query: Bytes,

@@ -78,7 +78,9 @@ impl Callers {
     }
 
     pub(super) fn answer_rebuild(&mut self, token: Token, result: Result<u64, RebuildError>) {
-        self.rebuilds.remove(&token).map(|answer| answer.send(result));
+        if let Some(answer) = self.rebuilds.remove(&token) {
+            let _ = answer.send(result);
+        }
     }
 
     pub(super) fn answer_member_requests(&mut self, details: &BTreeMap<GroupNumber, GroupDetails>) {

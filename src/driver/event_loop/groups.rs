@@ -86,7 +86,9 @@ impl Groups {
         inputs.push(Input::Machine(group, MachineReport::Supports(machine.declared().versions.clone())));
         inputs.push(Input::Machine(group, MachineReport::Flushed(applied)));
         let mut reports = ReportCustody::default();
-        inputs.extend(report.map(|report| Input::Machine(group, reports.found(report))));
+        if let Some(report) = report {
+            inputs.push(Input::Machine(group, reports.found(report)));
+        }
         if uses_time {
             inputs.push(Input::Group(group, GroupInput::UseTime));
         }
@@ -119,7 +121,8 @@ impl Groups {
         self.groups.remove(&number);
     }
 
-    /// Returns the input for an application's corruption report. Without a replica, the next join finds its file.
+    /// Returns the input for an application's corruption report. Returns `None` if the group has no replica here;
+    /// the next join then finds the report's file.
     pub(super) fn take_report(&mut self, number: GroupNumber, report: FiledReport) -> Option<Input> {
         let group = self.groups.get_mut(&number)?;
         Some(Input::Machine(number, group.reports.made(report)))
@@ -182,7 +185,7 @@ impl Groups {
         let audit = group.audit.as_ref()?;
         let mut entries = persist.entries.iter().map(|(entry, _)| entry);
         let error = entries.try_for_each(|entry| audit.check_entry(entry.index, entry.kind, &entry.data)).err()?;
-        // The core learns of it in the next turn. No later entry may be applied in this one.
+        // The core learns of the failure only in the next turn, and no later entry may be applied in this one.
         group.machine.submit(MachineJob::Stop);
         let failed = Event::Machine(number, MachineEvent::Failed { message: error.to_string() });
         group.audit = None;
@@ -234,7 +237,9 @@ impl Groups {
             }
             Effect::SnapshotAbandon { group, upload } => (group, MachineJob::SnapshotAbandon { upload }),
             Effect::RestoreBegin { group, restore } => {
-                self.groups.get(&group).into_iter().for_each(|group| group.save(Occasion::Restore));
+                if let Some(group) = self.groups.get(&group) {
+                    group.save(Occasion::Restore);
+                }
                 (group, MachineJob::RestoreBegin { restore })
             }
             Effect::RestoreChunk { group, restore, chunk } => (group, MachineJob::RestoreChunk { restore, chunk }),
@@ -284,9 +289,11 @@ impl Group {
         self.mark_if_caught_up();
     }
 
-    /// Has the state saved, if it may be the only right one.
+    /// Queues a job that saves a copy of the state, if that may be the only right one.
     fn save(&self, occasion: Occasion) {
-        self.safekeeping.copy(occasion).into_iter().for_each(|copy| self.machine.submit(MachineJob::Save(copy)));
+        if let Some(copy) = self.safekeeping.copy(occasion) {
+            self.machine.submit(MachineJob::Save(copy));
+        }
     }
 
     fn stop_machine(&self) {

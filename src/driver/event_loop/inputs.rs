@@ -109,7 +109,9 @@ mod tests {
         for group in 0..3 {
             assert!(calls.send(Call::HandOver { group: GroupNumber(group) }));
         }
-        (0..3).for_each(|_| inbox.event(Event::Tick));
+        for _ in 0..3 {
+            inbox.event(Event::Tick);
+        }
         assert!(is_event(async_io::block_on(inputs.recv())) && is_event(inputs.next(1)));
         assert!(is_call(inputs.next(INBOX_FIRST), 0), "calls have their part");
         assert!(is_event(inputs.next(2)) && is_call(inputs.next(3), 1));

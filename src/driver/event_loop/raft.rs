@@ -154,7 +154,7 @@ struct EventLoop<'a> {
     inputs: Vec<CoreInput>,
     permits: Vec<OwnedSemaphorePermit>,
     call_permits: Option<Permits>,
-    /// For the disk thread.
+    /// The jobs that go to the disk thread after this turn.
     writes: Vec<DiskJob>,
     groups: Groups,
     callers: Callers,
@@ -227,12 +227,22 @@ impl EventLoop<'_> {
         // Details go first, so that whoever a status wakes finds those that belong to it.
         self.groups.set_details(&output.groups, &mut self.writes);
         let end = self.execute(output.effects, &output.groups);
-        output.flushes.into_iter().for_each(|group| self.groups.flush(group));
-        output.unwatched.into_iter().for_each(|path| self.keeper.unwatch(path));
-        output.forgotten_peers.into_iter().for_each(|peer| self.peers.forget(peer));
+        for group in output.flushes {
+            self.groups.flush(group);
+        }
+        for path in output.unwatched {
+            self.keeper.unwatch(path);
+        }
+        for peer in output.forgotten_peers {
+            self.peers.forget(peer);
+        }
         #[cfg(feature = "object-store")]
-        output.store_calls.into_iter().for_each(|call| self.stores.submit(call));
-        output.rebuilds.into_iter().for_each(|(token, result)| self.callers.answer_rebuild(token, result));
+        for call in output.store_calls {
+            self.stores.submit(call);
+        }
+        for (token, result) in output.rebuilds {
+            self.callers.answer_rebuild(token, result);
+        }
         self.callers.answer_member_requests(&output.groups);
         end
     }
@@ -245,7 +255,7 @@ impl EventLoop<'_> {
         Now(self.began.elapsed())
     }
 
-    /// Collects the queued inputs and calls for this turn.
+    /// Collects the queued inputs and calls for this turn. Returns the final state if one of them stops the node.
     fn collect_inputs(&mut self, first: Option<Received>) -> Option<NodeState> {
         let mut next = first;
         while let Some(input) = next {
@@ -323,8 +333,11 @@ impl EventLoop<'_> {
             }
             Call::ReportCorruption { group, report } => self.inputs.extend(self.groups.take_report(group, report)),
             Call::Join(join) => {
-                self.writes.extend(join.local.as_ref().map(|local| DiskJob::Attach(join.group, local.uuid)));
-                self.watchdog.add_group(&self.groups.join(*join, &mut self.inputs));
+                if let Some(local) = &join.local {
+                    self.writes.push(DiskJob::Attach(join.group, local.uuid));
+                }
+                let publisher = self.groups.join(*join, &mut self.inputs);
+                self.watchdog.add_group(&publisher);
             }
             Call::Release { group, answer } => {
                 self.groups.release(group);
@@ -341,11 +354,16 @@ impl EventLoop<'_> {
     /// Holds a call's permits until the turn ends. They are merged because each release takes a lock.
     fn keep(&mut self, permits: Permits) {
         match &mut self.call_permits {
-            Some(kept) => kept.iter_mut().zip(permits).for_each(|(kept, permit)| kept.merge(permit)),
-            none => *none = Some(permits),
+            Some(kept) => {
+                for (kept, permit) in kept.iter_mut().zip(permits) {
+                    kept.merge(permit);
+                }
+            }
+            None => self.call_permits = Some(permits),
         }
     }
 
+    /// Carries out the effects in order. Returns the final state at the first one that stops the node.
     fn execute(&mut self, effects: Vec<Effect>, details: &BTreeMap<GroupNumber, GroupDetails>) -> Option<NodeState> {
         // Audit first: the core may emit entries to apply before it emits them to persist.
         for effect in &effects {

@@ -76,8 +76,10 @@ impl FailoverLog {
     pub(super) fn observe(&mut self, status: &GroupStatus, cause: Option<FailoverCause>) {
         let Some(leader) = status.leader.as_ref().map(|leader| leader.node.0) else { return };
         let is_following = status.role == Role::Follower && matches!(status.mode, Mode::Full | Mode::Solo);
-        let takeover = cause.filter(|_| status.successions > self.takeovers);
-        let takeover = takeover.map(|cause| Takeover { cause, report: status.succession });
+        let takeover = match cause {
+            Some(cause) if status.successions > self.takeovers => Some(Takeover { cause, report: status.succession }),
+            _ => None,
+        };
         if let Some(takeover) = takeover {
             self.takeovers = status.successions;
             self.count(takeover);
@@ -85,7 +87,9 @@ impl FailoverLog {
             return;
         }
         // The leader that a starting follower finds is no change.
-        if self.term.replace(status.term).is_some() || takeover.is_some() {
+        let is_change = self.term.is_some() || takeover.is_some();
+        self.term = Some(status.term);
+        if is_change {
             self.recent.truncate(RECENT_MAX - 1);
             self.recent.push_front(Failover { at: Instant::now(), term: status.term, leader, takeover });
         }
@@ -93,11 +97,14 @@ impl FailoverLog {
 
     /// Returns the number of takeovers for every cause.
     pub(crate) fn counts(&self) -> [(FailoverCause, u64); CAUSES.len()] {
-        CAUSES.map(|cause| (cause, self.by_cause.iter().find(|seen| seen.0 == cause).map_or(0, |seen| seen.1)))
+        CAUSES.map(|cause| {
+            let recorded = self.by_cause.iter().find(|(seen, ..)| *seen == cause);
+            (cause, recorded.map_or(0, |(_, count, _)| *count))
+        })
     }
 
     fn count(&mut self, takeover: Takeover) {
-        let at = self.by_cause.iter().position(|seen| seen.0 == takeover.cause).unwrap_or_else(|| {
+        let at = self.by_cause.iter().position(|(seen, ..)| *seen == takeover.cause).unwrap_or_else(|| {
             self.by_cause.push((takeover.cause, 0, latency_histogram()));
             self.by_cause.len() - 1
         });
@@ -132,7 +139,9 @@ mod tests {
         }
         let seen: Vec<_> = log.recent.iter().map(|seen| (seen.term, seen.leader, seen.takeover.is_some())).collect();
         assert_eq!(seen, [(5, 1, false), (4, 2, true)]);
-        (2..100).for_each(|count| log.observe(&status(Role::Leader, count + 4, 2, count), died));
+        for count in 2..100 {
+            log.observe(&status(Role::Leader, count + 4, 2, count), died);
+        }
         assert_eq!((log.recent.len(), log.recent[0].term), (RECENT_MAX, 103));
         assert!(log.counts().contains(&(FailoverCause::LeaderDied, 99)));
     }

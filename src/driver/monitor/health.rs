@@ -76,6 +76,7 @@ impl Observations {
         &self.reported.limits
     }
 
+    /// The current tenure, or `None` unless this node leads, has caught up in this term, and its core responds.
     pub(crate) fn tenure(&self) -> Option<Tenure> {
         let (term, token) = self.caught_up?;
         let leads = self.role() == ReplicaRole::Leader && self.reported.term == term && !self.core_stalled;

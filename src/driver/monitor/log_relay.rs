@@ -26,11 +26,17 @@ static RELAY: OnceLock<Dispatch> = OnceLock::new();
 /// Does nothing without a global subscriber, because any subscriber would disable the fallback of `tracing` to `log`.
 pub(crate) fn install() {
     let relay = RELAY.get().or_else(|| {
-        let global = Some(Dispatch::default()).filter(|global| !global.is::<NoSubscriber>())?;
+        let global = Dispatch::default();
+        if global.is::<NoSubscriber>() {
+            return None;
+        }
         let relay = Relay::start(global).ok()?;
         Some(RELAY.get_or_init(|| Dispatch::new(relay)))
     });
-    std::mem::forget(relay.map(dispatcher::set_default));
+    if let Some(relay) = relay {
+        // Dropping the guard would uninstall the relay.
+        std::mem::forget(dispatcher::set_default(relay));
+    }
 }
 
 /// Waits briefly for queued events to be delivered, so that a process that exits next has logged the cause.
@@ -187,7 +193,9 @@ mod tests {
         let relay = Relay::start(Dispatch::new(target)).expect("a thread");
         tracing::subscriber::with_default(relay, || {
             tracing::debug!("filtered out");
-            (0..EVENTS).for_each(|_| tracing::info!(term = 5, group = "g", ok = true, ids = ?[1], "became leader"));
+            for _ in 0..EVENTS {
+                tracing::info!(term = 5, group = "g", ok = true, ids = ?[1], "became leader");
+            }
         });
         let expected = r#"{"message":"became leader","term":5,"group":"g","ok":true,"ids":"[1]"}"#;
         let (delivered, other): (Vec<_>, Vec<_>) = lines.iter().partition(|line| line.contains(expected));

@@ -202,14 +202,22 @@ impl Publisher {
         let cause =
             lock(&self.overload).sample(now, &self.name, |cause| self.sender.borrow().statistics.busy_count(cause));
         self.sender.send_if_modified(|Observations { reported, .. }| {
-            reported.role != ReplicaRole::Stopped && std::mem::replace(&mut reported.overload, cause) != cause
+            if reported.role == ReplicaRole::Stopped || reported.overload == cause {
+                return false;
+            }
+            reported.overload = cause;
+            true
         });
     }
 
     pub(super) fn set_core_stalled(&self, stalled: bool) {
         self.sender.send_if_modified(|current| {
-            current.stalls += u64::from(stalled);
-            std::mem::replace(&mut current.core_stalled, stalled) != stalled
+            if stalled {
+                current.stalls += 1;
+            }
+            let is_changed = current.core_stalled != stalled;
+            current.core_stalled = stalled;
+            is_changed
         });
     }
 }

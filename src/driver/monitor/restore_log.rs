@@ -37,7 +37,10 @@ impl RestoreLog {
             self.0 = Some(latest);
             return Some(Line::Began { total_bytes: progress.total_bytes });
         };
-        let elapsed = Some(now - previous.logged_at).filter(|elapsed| *elapsed >= INTERVAL)?;
+        let elapsed = now - previous.logged_at;
+        if elapsed < INTERVAL {
+            return None;
+        }
         self.0 = Some(Running { began: previous.began, ..latest });
         if progress.phase == RestorePhase::Installing {
             return Some(Line::Installing { elapsed: now - previous.began });
@@ -45,9 +48,10 @@ impl RestoreLog {
         // A restore starts again from zero if it falls back to an older snapshot.
         let mib = progress.done_bytes.saturating_sub(previous.logged_bytes) as f64 / f64::from(1 << 20);
         // A store that refuses only writes does not delay a restore.
-        Some(match store.problem.clone().filter(|_| progress.done_bytes == previous.logged_bytes) {
-            Some(cause) => Line::Waiting { progress, cause },
-            None => Line::Progress { progress, mib_per_second: (mib / elapsed.as_secs_f64()).round() as u64 },
+        let is_stuck = progress.done_bytes == previous.logged_bytes;
+        Some(match &store.problem {
+            Some(cause) if is_stuck => Line::Waiting { progress, cause: cause.clone() },
+            _ => Line::Progress { progress, mib_per_second: (mib / elapsed.as_secs_f64()).round() as u64 },
         })
     }
 }

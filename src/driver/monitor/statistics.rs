@@ -63,7 +63,8 @@ impl GroupStatistics {
     }
 
     pub(super) fn busy_count(&self, cause: BusyCause) -> u64 {
-        self.busy.0[cause as usize].1.load(Ordering::Relaxed)
+        let (_, count) = &self.busy.0[cause as usize];
+        count.load(Ordering::Relaxed)
     }
 
     pub(crate) fn count_busy(&self, cause: Option<BusyCause>) {

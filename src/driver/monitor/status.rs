@@ -202,7 +202,10 @@ impl Status {
 
     /// Returns the leader, or `None` during a failover or without ZooKeeper. This is a routing hint, not a lock.
     pub fn serving_leader(&self) -> Option<&Leader> {
-        self.leader.as_ref().filter(|_| matches!(self.mode, Mode::Full | Mode::Solo))
+        match self.mode {
+            Mode::Full | Mode::Solo => self.leader.as_ref(),
+            _ => None,
+        }
     }
 
     /// Returns whether a leader serves, and every other member is linked to this node and in working order.

@@ -42,7 +42,9 @@ impl Watchdog {
                 stalled = shared.check(stalled);
                 let groups = lock(&shared.groups).clone();
                 let now = Instant::now();
-                groups.iter().filter_map(Weak::upgrade).for_each(|group| group.sample_overload(now));
+                for group in groups.iter().filter_map(Weak::upgrade) {
+                    group.sample_overload(now);
+                }
             }
         })?;
         Ok(watchdog)
@@ -68,7 +70,9 @@ impl Shared {
         let stalled = running && self.checks_missed.fetch_add(1, Ordering::Relaxed) >= CHECKS_MISSED_MAX;
         if stalled != was_stalled {
             let groups = lock(&self.groups).clone();
-            groups.iter().filter_map(Weak::upgrade).for_each(|group| group.set_core_stalled(stalled));
+            for group in groups.iter().filter_map(Weak::upgrade) {
+                group.set_core_stalled(stalled);
+            }
             // Logged last, in case the subscriber is what blocks the event loop.
             match stalled {
                 true => tracing::error!("raft thread is not responding"),

@@ -28,7 +28,7 @@ pub(crate) struct ZooKeeperStatistics {
     pub(crate) recent_write_us: AtomicU64,
     /// For how long the caps on bytes and on transactions have delayed requests.
     pub(crate) capped_us: [AtomicU64; 2],
-    /// The client's own transactions, until the core is told of them.
+    /// The client's own transactions, until they are reported to the core.
     pub(crate) client_transactions: Arc<AtomicU64>,
 }
 
@@ -109,7 +109,9 @@ impl ZooKeeperMeter {
                 if self.session == Some(session) =>
             {
                 let was_connected = statistics.session_timeout_ms.swap(0, Ordering::Relaxed) != 0;
-                statistics.disconnects.inc_by(was_connected.into());
+                if was_connected {
+                    statistics.disconnects.inc();
+                }
             }
             _ => {}
         }
@@ -123,12 +125,13 @@ impl ZooKeeperMeter {
             statistics.unanswered.inc();
         } else if is_write {
             statistics.write_latency.observe(latency.as_secs_f64());
-            // An earlier request has also waited for the connection.
+            // A request from before this connection has also waited for it, so the average leaves that request out.
             if sent >= self.connected_at {
                 let old = statistics.recent_write_us.load(Ordering::Relaxed);
                 let new = latency.as_micros() as u64;
-                let is_current = std::mem::replace(&mut self.is_average_current, true);
-                statistics.recent_write_us.store(if is_current { (old * 7 + new) / 8 } else { new }, Ordering::Relaxed);
+                let average = if self.is_average_current { (old * 7 + new) / 8 } else { new };
+                statistics.recent_write_us.store(average, Ordering::Relaxed);
+                self.is_average_current = true;
             }
         } else {
             statistics.read_latency.observe(latency.as_secs_f64());

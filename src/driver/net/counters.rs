@@ -49,11 +49,12 @@ impl Counters {
         self.messages_dropped.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A peer is reachable, but runs a release that accepts no link from a lower ID.
+    /// Records that a peer is reachable, but runs a release that accepts no link from a lower ID.
     pub(crate) fn refused_by_older_peer(&self) {
         *lock(&self.refused_by_older_peer_at) = Some(Instant::now());
     }
 
+    /// Whether such a peer has refused a link within [`OLDER_PEER_WAIT`], so that this node must wait to be dialed.
     pub(crate) fn awaits_older_peer(&self) -> bool {
         lock(&self.refused_by_older_peer_at).is_some_and(|at| at.elapsed() < OLDER_PEER_WAIT)
     }

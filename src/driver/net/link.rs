@@ -126,12 +126,11 @@ async fn write(mut writer: impl AsyncWrite + Unpin, mut queued: Queued) -> Frame
             }
         }
         // TLS buffers what the socket did not accept until it is flushed.
-        if let Err(error) = async {
+        let written = async {
             writer.write_all(&buffer).await?;
             writer.flush().await
-        }
-        .await
-        {
+        };
+        if let Err(error) = written.await {
             return FrameError::Ended(error);
         }
         buffer.clear();

@@ -19,20 +19,21 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Accepts connections forever.
 pub(crate) async fn listen(peers: Peers, listener: TcpListener) {
     let handshakes = Handshakes::new(HANDSHAKES_MAX, HANDSHAKE_LIMIT);
-    let mut refused = false;
+    let mut has_warned = false;
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 // Warn once per shortage, because it may last and the warnings could fill a disk.
-                if !std::mem::replace(&mut refused, true) {
+                if !has_warned {
+                    has_warned = true;
                     tracing::warn!(%error, "cannot accept peer connections, retrying");
                 }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
-        refused = false;
+        has_warned = false;
         let slot = handshakes.admit(address.ip());
         let peers = peers.clone();
         tokio::spawn(async move {
@@ -52,7 +53,9 @@ pub(crate) async fn listen(peers: Peers, listener: TcpListener) {
 async fn accept(peers: &Peers, stream: TcpStream, address: SocketAddr) {
     let Some(mut stream) = start_tls(peers, stream, address).await else { return };
     match welcome(peers, &mut stream, address).await {
-        Ok(Some(hello)) => drop(peers.establish(hello.node(), hello.incarnation(), hello.lifeline(), stream)),
+        Ok(Some(hello)) => {
+            peers.establish(hello.node(), hello.incarnation(), hello.lifeline(), stream);
+        }
         Ok(None) => {}
         Err(error) => {
             // Count it before closing, so that a client that sees the close also sees the count.
@@ -71,7 +74,10 @@ async fn accept(peers: &Peers, stream: TcpStream, address: SocketAddr) {
     }
 }
 
-/// Plaintext passes here, because a node with TLS still answers probes and tells other peers why it refuses them.
+/// Accepts TLS if both sides use it. Returns `None` if the connection or its TLS handshake fails.
+///
+/// Plaintext passes here, because a node with TLS still answers probes, and sends other peers its reason for refusing
+/// them.
 async fn start_tls(peers: &Peers, stream: TcpStream, address: SocketAddr) -> Option<Stream> {
     stream.set_nodelay(true).ok()?;
     match &peers.shared.tls {
@@ -88,7 +94,8 @@ async fn welcome(peers: &Peers, stream: &mut Stream, address: SocketAddr) -> Res
     let identity = peers.identity();
     if hello.is_probe() {
         // Probes are not authenticated, so a node with TLS does not reveal its cluster.
-        stream.write(&Welcome::new(me, nonce, identity.filter(|_| peers.shared.tls.is_none()), None)).await?;
+        let revealed = if peers.shared.tls.is_none() { identity } else { None };
+        stream.write(&Welcome::new(me, nonce, revealed, None)).await?;
         return Ok(None);
     }
     let peer = hello.node();
@@ -101,10 +108,10 @@ async fn welcome(peers: &Peers, stream: &mut Stream, address: SocketAddr) -> Res
             return Ok(None);
         }
     }
-    let objection = hello.objection(me, identity).or_else(|| {
-        let takes = peers.would_establish(peer, incarnation);
-        (!takes).then_some("an incarnation that has ended")
-    });
+    let mut objection = hello.objection(me, identity);
+    if objection.is_none() && !peers.would_establish(peer, incarnation) {
+        objection = Some("an incarnation that has ended");
+    }
     if let Some(objection) = objection {
         peers.shared.counters.count_handshake_refused();
         tracing::debug!(peer = peer.0, objection, "peer handshake rejected");

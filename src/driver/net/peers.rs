@@ -77,9 +77,11 @@ struct Peer {
     links: u64,
     // The peer's end of the newest link.
     linked_ip: Option<IpAddr>,
-    dialer: bool,
+    // Whether the task that keeps dialling the peer has been started.
+    has_dialer: bool,
     // Whether to report a refused connection. That is done once before the first handshake, and once after each.
-    armed: bool,
+    may_report_refusal: bool,
+    // The task that checks, after the newest link has ended, whether the peer's process is dead.
     suspicion: Option<AbortHandle>,
 }
 
@@ -135,8 +137,8 @@ impl Peers {
         if entry.link.as_ref().is_some_and(|link| link.incarnation < incarnation) {
             self.close(peer, entry);
         }
-        if self.shared.me != peer && !entry.dialer {
-            entry.dialer = true;
+        if self.shared.me != peer && !entry.has_dialer {
+            entry.has_dialer = true;
             let targets = entry.target.subscribe();
             self.shared.runtime.spawn(self.clone().keep_dialling(peer, targets));
         }
@@ -146,7 +148,9 @@ impl Peers {
     pub(crate) fn forget(&self, peer: NodeId) {
         let mut table = self.table();
         if table.get(&peer).is_some_and(|entry| entry.link.is_none()) {
-            table.remove(&peer).and_then(|entry| entry.suspicion).inspect(AbortHandle::abort);
+            if let Some(suspicion) = table.remove(&peer).and_then(|entry| entry.suspicion) {
+                suspicion.abort();
+            }
         }
     }
 
@@ -237,7 +241,9 @@ impl Peers {
                 Err(error) => {
                     self.report_progress(peer, LinkProgress::Failed);
                     if is_refused(&error) && !is_lower {
-                        self.table().get_mut(&peer).into_iter().for_each(|entry| self.report_refused(peer, entry));
+                        if let Some(entry) = self.table().get_mut(&peer) {
+                            self.report_refused(peer, entry);
+                        }
                     }
                     if fast_retries > 0 && is_reset(&error) {
                         fast_retries -= 1;
@@ -307,7 +313,7 @@ impl Peers {
         if let Some(suspicion) = entry.suspicion.take() {
             suspicion.abort();
         }
-        entry.armed = true;
+        entry.may_report_refusal = true;
         entry.links += 1;
         entry.linked_ip = stream.peer_addr().ok().map(|address| address.ip());
         let number = entry.links;
@@ -331,6 +337,8 @@ impl Peers {
         Some(watcher)
     }
 
+    /// Passes a message to the event loop. Returns `false` if its link is no longer current, or the event loop has
+    /// exited.
     fn deliver(&self, peer: NodeId, number: u64, message: Bytes, permit: tokio::sync::OwnedSemaphorePermit) -> bool {
         let table = self.table();
         let current = table.get(&peer).and_then(|peer| peer.link.as_ref()).is_some_and(|link| link.number == number);
@@ -349,8 +357,13 @@ impl Peers {
         tracing::debug!(peer = peer.0, %error, "peer disconnected");
         self.report(peer, LinkEvent::Down);
         let target = entry.target.borrow().clone();
-        // The higher ID finds out by dialing again.
-        if let Some(target) = target.filter(|_| self.shared.me < peer) {
+        // The node with the higher ID dials again at once, which shows whether the peer is dead. The other one must
+        // probe.
+        let is_lower = self.shared.me < peer;
+        if !is_lower {
+            return;
+        }
+        if let Some(target) = target {
             let suspicion = self.shared.runtime.spawn(self.clone().suspect(peer, number, target));
             entry.suspicion = Some(suspicion.abort_handle());
         }
@@ -413,7 +426,8 @@ impl Peers {
 
     fn report_refused(&self, peer: NodeId, entry: &mut Peer) {
         // A link that has come up meanwhile shows that the peer is alive.
-        if entry.link.is_none() && std::mem::take(&mut entry.armed) {
+        if entry.link.is_none() && entry.may_report_refusal {
+            entry.may_report_refusal = false;
             tracing::debug!(peer = peer.0, "connection refused");
             self.report(peer, LinkEvent::Refused);
         }
@@ -441,6 +455,7 @@ impl Peers {
 }
 
 impl Peer {
+    /// Whether this incarnation is at least as new as the one that is dialed, and as the one that is linked.
     fn accepts(&self, incarnation: Incarnation) -> bool {
         let dialed = self.target.borrow().as_ref().map_or(Incarnation(0), |target| target.incarnation);
         let linked = self.link.as_ref().map_or(Incarnation(0), |link| link.incarnation);
@@ -448,6 +463,7 @@ impl Peer {
     }
 }
 
+/// Returns the peer's entry, and creates it if necessary. Returns `None` if the table has no room for it.
 fn entry(table: &mut HashMap<NodeId, Peer>, peer: NodeId) -> Option<&mut Peer> {
     if table.len() >= PEERS_MAX && !table.contains_key(&peer) {
         return None;
@@ -458,8 +474,8 @@ fn entry(table: &mut HashMap<NodeId, Peer>, peer: NodeId) -> Option<&mut Peer> {
         link: None,
         links: 0,
         linked_ip: None,
-        dialer: false,
-        armed: true,
+        has_dialer: false,
+        may_report_refusal: true,
         suspicion: None,
     };
     Some(table.entry(peer).or_insert_with(new))
@@ -475,7 +491,9 @@ struct FailureLog {
 impl FailureLog {
     /// Returns whether the cause has changed.
     fn record(&mut self, NodeId(peer): NodeId, address: &str, error: &HandshakeError) -> bool {
-        let is_new = self.last.replace(error.to_string()) != self.last;
+        let cause = error.to_string();
+        let is_new = self.last.as_ref() != Some(&cause);
+        self.last = Some(cause);
         match error {
             HandshakeError::Lookup(_) => {
                 if self.lookup_logged_at.is_none_or(|at| at.elapsed() >= LOOKUP_LOG_INTERVAL) {
@@ -491,7 +509,8 @@ impl FailureLog {
     }
 }
 
-/// Only a closed port shows that a process is dead. A failed TLS handshake shows that one is running.
+/// Whether the peer's host refused the connection. Only such a closed port shows that a process is dead. A failed TLS
+/// handshake shows that one is running.
 fn is_refused(error: &HandshakeError) -> bool {
     matches!(error, HandshakeError::Frame(FrameError::Ended(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)
 }

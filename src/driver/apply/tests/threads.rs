@@ -47,7 +47,9 @@ fn a_machine_that_returns_after_its_pool_is_dropped_stops_and_closes_its_queue()
     assert_eq!(started.ended.recv_timeout(LIMIT), Err(RecvTimeoutError::Disconnected));
     dropper.join().expect("no panic");
     drop(applied.blocking_recv());
-    queries.into_iter().for_each(|query| drop(query.blocking_recv()));
+    for query in queries {
+        let _ = query.blocking_recv();
+    }
     let (apply, applied) = job(2, b"b");
     machine.submit(apply);
     assert!(applied.blocking_recv().is_err(), "its queue is closed");
@@ -96,8 +98,12 @@ fn a_blocked_machine_does_not_block_others() {
     let last = answers.next().expect("six of them");
     assert_eq!(last.blocking_recv(), Ok(Ok((1, Answer::Machine(Bytes::new())))), "five others keep their threads");
     drop(closed);
-    answers.for_each(|answer| assert_eq!(answer.blocking_recv(), Ok(Ok((1, Answer::Machine(Bytes::new()))))));
-    machines.iter().for_each(|(machine, ..)| machine.submit(MachineJob::Stop));
+    for answer in answers {
+        assert_eq!(answer.blocking_recv(), Ok(Ok((1, Answer::Machine(Bytes::new())))));
+    }
+    for (machine, ..) in &machines {
+        machine.submit(MachineJob::Stop);
+    }
     for (_, ended, _) in &machines {
         assert_eq!(ended.recv_timeout(LIMIT), Err(RecvTimeoutError::Disconnected));
     }
@@ -149,6 +155,8 @@ fn jobs_run_in_order_with_several_submitters_and_many_groups() {
         }
         drop(pass);
     });
-    machines.iter().for_each(|(machine, _)| machine.submit(MachineJob::Stop));
+    for (machine, _) in &machines {
+        machine.submit(MachineJob::Stop);
+    }
     drop(pool);
 }

@@ -132,7 +132,9 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, u64> {
     for entry in std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path()) {
         match entry.metadata() {
             Ok(metadata) if metadata.is_dir() => found.extend(files(&entry)),
-            Ok(metadata) => drop(found.insert(entry, metadata.len())),
+            Ok(metadata) => {
+                found.insert(entry, metadata.len());
+            }
             Err(_) => {}
         }
     }
@@ -297,9 +299,11 @@ fn change(random: &mut StdRng, group: usize, log: Option<&LocalGroup>) -> Persis
         let last = entries.last().index;
         (base < last).then(|| random.random_range(base + 1..=last))
     };
-    if let Some(from) = any(random, &entries).filter(|_| random.random_bool(0.15)) {
-        persist.truncate_from = Some(from);
-        entries.truncate(from);
+    if let Some(from) = any(random, &entries) {
+        if random.random_bool(0.15) {
+            persist.truncate_from = Some(from);
+            entries.truncate(from);
+        }
     }
     let mut end = entries.last();
     for _ in 0..random.random_range(0..6) {
@@ -314,8 +318,10 @@ fn change(random: &mut StdRng, group: usize, log: Option<&LocalGroup>) -> Persis
     if random.random_bool(0.5) {
         persist.hard_state = Some((end.term.max(term), end.index.min(commit + random.random_range(0..9))));
     }
-    if let Some(to) = any(random, &entries).filter(|_| random.random_bool(0.1)) {
-        persist.compact = entries.position(to);
+    if let Some(to) = any(random, &entries) {
+        if random.random_bool(0.1) {
+            persist.compact = entries.position(to);
+        }
     }
     if random.random_bool(0.3) {
         persist.known = Some(event::Known { term, position: end });
@@ -405,7 +411,9 @@ fn run(seed: u64, seen: &mut Seen) {
                 let State { pairs, .. } = disk.group(1 - group).machine;
                 let applied = disk.group(group).machine.applied + 10;
                 let mut restore = real.machines[group].restore().expect("begins");
-                chunks.iter().for_each(|chunk| restore.write(chunk).expect("takes"));
+                for chunk in &chunks {
+                    restore.write(chunk).expect("takes");
+                }
                 restore.finish(applied, &[]).expect("finishes");
                 real.reopen(group);
                 real.note_synced();
