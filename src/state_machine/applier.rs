@@ -141,7 +141,10 @@ impl Applier {
         let version = GroupVersion::take_from(&mut recovered.rows, recovered.applied, supported)?;
         let sessions = SessionTable::from_rows(&recovered.rows, recovered.applied).map_err(|error| failure(&error))?;
         let applied = if planted!(AppliedIndexLost) { 0 } else { recovered.applied };
-        let audit = bind_to.map_or(Ok(None), |group| binding::verify(stored, group, applied, &sessions))?;
+        let audit = match bind_to {
+            Some(group) => binding::verify(stored, group, applied, &sessions)?,
+            None => None,
+        };
         let audit = audit.map(|audit| audit.with_rows(time.now().is_some(), version.current()));
         let has_found_data = bind_to.is_some()
             && guard("has_data", || machine.secure_found_data(applied))?.map_err(|error| failure(&error))?;
@@ -175,7 +178,8 @@ impl Applier {
         self.applied.max(self.copied)
     }
 
-    /// The index for commits and snapshots. It excludes an unfinished run, which has had no effect yet.
+    /// The index for commits and snapshots. It excludes the parts of an unfinished [`Run`], which have had no effect
+    /// yet.
     pub(crate) fn resumable(&self) -> u64 {
         self.applied - self.run.entries()
     }
@@ -287,7 +291,9 @@ impl Applier {
             if entry.index > self.copied || planted!(LateCopyIsAppliedAgain) {
                 let answer = self.apply_entry(&entry, observe)?;
                 self.record_digest(entry.index, &answer)?;
-                answers.extend(token.map(|token| (token, answer)));
+                if let Some(token) = token {
+                    answers.push((token, answer));
+                }
             } else {
                 assert!(token.is_none(), "a caller waits for an entry that a stored snapshot has: index={expected}");
             }
@@ -394,7 +400,9 @@ impl Applier {
                 .map_err(|error| GroupError::Failed { message: format!("error in {}: {error}", place()) })?;
             self.version.row.set(version.into());
             // The second entry sets the version of a new group, which has no older state.
-            self.snapshot_floor = self.snapshot_floor.max((index > 2).then_some(index));
+            if index > 2 {
+                self.snapshot_floor = self.snapshot_floor.max(Some(index));
+            }
         }
         Ok(())
     }
@@ -402,11 +410,13 @@ impl Applier {
     /// Gives the state machine the limit and the time that hold at `index`.
     fn update_machine(&mut self, index: u64) -> Result<(), GroupError> {
         self.version.require(self.version.current(), index)?;
-        // Not at recovery: a starting replica may still restore an older snapshot that has no limit.
+        // The limit is passed on here and not at recovery, because a starting replica may still restore an older
+        // snapshot that has no limit.
         if let Some(bytes) = self.state_limit.take_unannounced() {
             guard("set_state_limit", || self.machine.set_state_limit(bytes))?;
         }
-        // Even if the time is unchanged, because a replica that has just recovered must make the same calls as the others.
+        // The time is passed on even if it is unchanged, because a replica that has just recovered must make the same
+        // calls as the others.
         let Some(now) = self.time.now() else { return Ok(()) };
         guard_with(|| format!("advance_time: index={index}"), || self.machine.advance_time(index, now))?
             .map_err(|error| GroupError::Failed { message: format!("cannot advance time at index={index}: {error}") })
@@ -449,17 +459,23 @@ impl Applier {
             guard("set_stamp", || self.machine.set_stamp(stamp.unwrap_or_else(|| Stamp::fallback(index))))?;
         }
         let applied = guard_with(|| format!("apply: index={index}"), || self.machine.try_apply(index, data));
-        applied
-            .map_err(|panic| panic.to_string())
-            .and_then(|answer| answer.map_err(|error| format!("cannot apply index={index}: {error}")))
-            .map_err(|cause| GroupError::Failed { message: format!("{cause}; {POISON_REMEDY}") })
-            .inspect(|answer| observe(index, data, answer))
+        let cause = match applied {
+            Ok(Ok(answer)) => {
+                observe(index, data, &answer);
+                return Ok(answer);
+            }
+            Ok(Err(error)) => format!("cannot apply index={index}: {error}"),
+            Err(panic) => panic.to_string(),
+        };
+        Err(GroupError::Failed { message: format!("{cause}; {POISON_REMEDY}") })
     }
 
     /// Ends the [replay](super::replay) of a backup: closes every client session, and continues at `index`.
     pub(super) fn jump_to(&mut self, index: u64) -> Result<(), GroupError> {
         let sessions: Vec<_> = self.sessions.uses().map(|(session, _)| session).collect();
-        sessions.into_iter().for_each(|session| self.sessions.close(session));
+        for session in sessions {
+            self.sessions.close(session);
+        }
         // Like a new leader's no-op, this ends whatever the source left unfinished, and commits.
         self.applied = index - 1;
         let entry = Entry { index, ..Entry::default() };
@@ -476,17 +492,20 @@ impl Applier {
         }
         // A query cannot change the state, so its panic does not stop the applier.
         let answer = guard("query", || self.machine.query(query));
-        answer.map_err(|error| ReadError::Query { message: error.to_string() })?.map_err(|error| {
-            match (error.is_unreadable(), error.to_string()) {
-                (true, message) => ReadError::Unreadable { message },
-                (false, message) => ReadError::Query { message },
-            }
-        })
+        match answer {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(error)) if error.is_unreadable() => Err(ReadError::Unreadable { message: error.to_string() }),
+            Ok(Err(error)) => Err(ReadError::Query { message: error.to_string() }),
+            Err(panic) => Err(ReadError::Query { message: panic.to_string() }),
+        }
     }
 
     /// Returns the applied index, unless a failure has left a batch uncommitted.
     pub(crate) fn committed_index(&self) -> Result<u64, ReadError> {
-        self.failed.clone().map_or(Ok(self.state_index()), |error| Err(ReadError::Stopped(error)))
+        match &self.failed {
+            Some(error) => Err(ReadError::Stopped(error.clone())),
+            None => Ok(self.state_index()),
+        }
     }
 
     /// Returns the job that makes the state durable, if it needs one.
@@ -516,11 +535,11 @@ impl Applier {
     /// If the state machine panics, and had not already failed.
     pub fn leadership(&mut self, leading: bool) -> Result<(), GroupError> {
         // A failed state machine is still notified, because its service may advertise leadership.
-        let told = guard("leadership", || self.machine.leadership(leading));
+        let notified = guard("leadership", || self.machine.leadership(leading));
         if self.failed.is_some() {
             return Ok(());
         }
-        told.inspect_err(|error| self.failed = Some(error.clone()))
+        notified.inspect_err(|error| self.failed = Some(error.clone()))
     }
 
     /// Captures the current state, including the client sessions, so that another thread can write it out.
@@ -537,7 +556,7 @@ impl Applier {
         let header = Header {
             applied: if planted!(SnapshotInMidRun) { self.applied } else { self.resumable() },
             state_limit: self.state_limit.row.get(),
-            time_nanos: self.time.row.get().filter(|_| !planted!(SnapshotWithoutTime)),
+            time_nanos: if planted!(SnapshotWithoutTime) { None } else { self.time.row.get() },
             version: if planted!(SnapshotWithoutVersion) { FIRST_VERSION } else { self.version.current() },
         };
         Ok(SnapshotStream { header, rows: encode_rows(&rows), machine })

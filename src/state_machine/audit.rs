@@ -68,9 +68,14 @@ impl SessionAudit {
     /// Checks the claim against the session table of a snapshot at any index.
     pub(crate) fn check_snapshot(&self, table: &SessionTable) -> Result<(), GroupError> {
         // A session's id is the index that opened it.
-        table.uses().try_for_each(|(opened, used)| self.check_change(opened).and(self.check_change(used)))
+        for (opened, used) in table.uses() {
+            self.check_change(opened)?;
+            self.check_change(used)?;
+        }
+        Ok(())
     }
 
+    /// Fails if the claim covers `index`, at which the history shows a change that the rows lack.
     fn check_change(&self, index: u64) -> Result<(), GroupError> {
         match self.indexes().contains(&index) {
             true => Err(GroupError::RowsLost { applied: self.applied }),

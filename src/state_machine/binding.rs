@@ -32,7 +32,9 @@ impl Binding {
         value.put_u8(FORMAT);
         value.put_slice(&self.group.0);
         value.put_u64(self.applied);
-        self.fingerprint.iter().for_each(|part| value.put_u64(*part));
+        for part in &self.fingerprint {
+            value.put_u64(*part);
+        }
         (Bytes::from_static(KEY), value.into())
     }
 

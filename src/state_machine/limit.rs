@@ -26,8 +26,12 @@ impl StateLimit {
         }
     }
 
+    /// Returns the limit if the state machine does not know it yet. The caller must pass it on.
     pub(super) fn take_unannounced(&mut self) -> Option<u64> {
-        let announced = std::mem::replace(&mut self.announced, true);
-        self.row.get().filter(|_| !announced)
+        if self.announced {
+            return None;
+        }
+        self.announced = true;
+        self.row.get()
     }
 }

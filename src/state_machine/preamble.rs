@@ -41,11 +41,13 @@ impl Header {
             (Some(_), _) => 3,
         });
         let fields = [Some(self.applied), Some(rows_bytes as u64), self.time_nanos, self.state_limit];
-        fields.into_iter().flatten().for_each(|field| bytes.put_u64_le(field));
+        for field in fields.into_iter().flatten() {
+            bytes.put_u64_le(field);
+        }
         bytes
     }
 
-    /// Also returns the length of the rows.
+    /// Returns the header and the length of the rows.
     fn decode(bytes: &[u8]) -> Result<(Self, u64), MachineError> {
         let mut fields = bytes.strip_prefix(HEADER_MAGIC).unwrap_or_default();
         let mut format = fields.try_get_u8().unwrap_or(0);
@@ -59,7 +61,7 @@ impl Header {
         }
         let applied = fields.get_u64_le();
         let rows_bytes = fields.get_u64_le();
-        let time_nanos = (format == 3).then(|| fields.get_u64_le());
+        let time_nanos = if format == 3 { Some(fields.get_u64_le()) } else { None };
         Ok((Self { applied, state_limit: fields.try_get_u64_le().ok(), time_nanos, version }, rows_bytes))
     }
 }
@@ -88,7 +90,8 @@ impl Preamble {
     /// Returns the state machine's version, if the chunk is a header.
     #[cfg(feature = "node-lite")]
     pub(crate) fn version(chunk: &[u8]) -> Option<u32> {
-        Some(verify_crc(chunk).and_then(Header::decode).ok()?.0.version)
+        let (header, _) = verify_crc(chunk).and_then(Header::decode).ok()?;
+        Some(header.version)
     }
 
     /// Reads the next chunk. Does nothing once the preamble is complete.

@@ -59,7 +59,7 @@ pub(crate) fn load(applier: &mut Applier, next: &mut dyn FnMut() -> Option<Piece
     } else {
         // The source had no snapshot, so the old state remains. It is empty, or what an interrupted replay left.
         drop(restoring);
-        check_on_the_way(&tails, applier.applied())?;
+        check_replay_passes(&tails, applier.applied())?;
     }
     for mut tail in tails.into_iter().rev() {
         tail.apply(applier, &mut source)?;
@@ -73,7 +73,8 @@ pub(crate) fn load(applier: &mut Applier, next: &mut dyn FnMut() -> Option<Piece
     Ok(())
 }
 
-fn check_on_the_way(tails: &[Tail], applied: u64) -> Result<(), MachineError> {
+/// Fails unless replaying the tails passes through the index `applied`, so that the replay can continue from there.
+fn check_replay_passes(tails: &[Tail], applied: u64) -> Result<(), MachineError> {
     if tails.iter().any(|tail| (tail.after..=tail.last).contains(&applied) || tail.resume_at == applied) {
         return Ok(());
     }
@@ -131,14 +132,15 @@ struct Front {
 impl Front {
     /// Passes the innermost snapshot to `restoring`.
     fn read(source: &mut Source<'_>, restoring: &mut Restoring<'_>) -> Result<Self, Interruption> {
-        // The number of chunks that the innermost header has announced, and that have not arrived yet.
         let mut front = Self::default();
+        // The number of chunks that the innermost header has announced, and that have not arrived yet.
         let mut announced = None::<u64>;
         while announced != Some(0) {
             let chunk = if announced.is_some() { Some(source.announced_chunk()?) } else { source.chunk()? };
             let Some(chunk) = chunk else { break };
             announced = announced.map(|count| count - 1);
-            match if front.has_snapshot { None } else { ReplayPart::open(&chunk).map_err(failure)? } {
+            let part = if front.has_snapshot { None } else { ReplayPart::open(&chunk).map_err(failure)? };
+            match part {
                 Some(ReplayPart::Header(ReplayHeader { after, last, resume_at, chunks })) => {
                     front.nest(Tail { after, last, resume_at, buffered: None })?;
                     announced = Some(chunks);
@@ -186,7 +188,10 @@ struct Tail {
 impl Tail {
     fn apply(&mut self, applier: &mut Applier, source: &mut Source<'_>) -> Result<(), Interruption> {
         if let Some(batches) = self.buffered.take() {
-            return Ok(batches.into_iter().try_for_each(|batch| apply_new(applier, batch))?);
+            for batch in batches {
+                apply_new(applier, batch)?;
+            }
+            return Ok(());
         }
         let mut reached = self.after;
         while reached < self.last {
@@ -205,7 +210,7 @@ impl Tail {
     }
 }
 
-/// Skips what an interrupted replay has applied.
+/// Applies the entries, except those that an interrupted replay has already applied.
 fn apply_new(applier: &mut Applier, entries: Vec<Entry>) -> Result<(), MachineError> {
     let applied = applier.applied();
     let entries = entries.into_iter().filter(|entry| entry.index > applied);

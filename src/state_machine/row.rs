@@ -59,13 +59,20 @@ impl Row {
         self.is_changed = true;
     }
 
+    /// Returns the row's key and value, or `None` if the number is unset or too small to have a row.
     pub(super) fn encode(&self) -> Option<(Bytes, Bytes)> {
         let Layout { key, format, width, min } = *self.layout;
         let bytes = self.number.filter(|number| *number >= min)?.to_be_bytes();
         Some((key.into(), [format, &bytes[bytes.len() - width..]].concat().into()))
     }
 
+    /// Returns the row to store, if the number has been set since the last call.
     pub(super) fn take_change(&mut self) -> Option<RowChange> {
-        std::mem::take(&mut self.is_changed).then(|| self.encode())?.map(|(key, value)| (key, Some(value)))
+        if !self.is_changed {
+            return None;
+        }
+        self.is_changed = false;
+        let (key, value) = self.encode()?;
+        Some((key, Some(value)))
     }
 }

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use super::stamp::Stamp;
 use crate::command::{Command, Part, SPLIT_COMMAND_BYTES_MAX};
 
+/// The parts of a large command that have been applied so far. A *run* is the consecutive entries of one such command.
 #[derive(Debug, Default)]
 pub(crate) struct Run {
     count: u32,
@@ -51,7 +52,9 @@ impl Run {
         }
         let Self { parts, bytes, .. } = std::mem::take(self);
         let mut command = BytesMut::with_capacity(bytes);
-        parts.into_iter().for_each(|part| command.extend_from_slice(&part));
+        for part in parts {
+            command.extend_from_slice(&part);
+        }
         Command::decode_stamped(&command.freeze()).map(Some).map_err(|error| error.to_string())
     }
 }

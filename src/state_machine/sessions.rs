@@ -187,7 +187,8 @@ impl SessionTable {
                 Some(sequence) => answers.push((key.session, sequence, value, row)),
                 None => {
                     let session = ClientSession::decode(value).ok_or_else(|| error("unknown value"))?;
-                    // Otherwise a later entry could open it again, or use an index that is already taken.
+                    // The session's indexes must have been applied. If not, a later entry could open it again, or use
+                    // an index that is already taken.
                     if !(1..=session.used).contains(&key.session) || session.used > applied {
                         return Err(error("of an entry that was not applied"));
                     }

@@ -90,7 +90,9 @@ impl<'a> Restoring<'a> {
         *self.state_limit = StateLimit::new(library.state_limit);
         self.time.row = library.time;
         self.version.row = library.version;
-        self.digests.iter_mut().for_each(|recorded| *recorded = Digests::default());
+        if let Some(recorded) = self.digests {
+            *recorded = Digests::default();
+        }
         if !planted!(RunSurvivesRestore) {
             self.run.discard();
         }

@@ -83,7 +83,10 @@ impl<M: DurableStateMachine> Durable<M> {
     }
 
     fn staging(&mut self) -> Result<Staging, MachineError> {
-        let staging = self.staging.take().map_or_else(|| Staging::open_without_waiting(&self.dir), Ok)?;
+        if let Some(staging) = &self.staging {
+            return Ok(staging.clone());
+        }
+        let staging = Staging::open_without_waiting(&self.dir)?;
         Ok(self.staging.insert(staging).clone())
     }
 
@@ -97,14 +100,16 @@ impl<M: DurableStateMachine> Durable<M> {
 
 impl<M: DurableStateMachine> StateMachine for Durable<M> {
     fn recover(&mut self) -> Result<Recovered, MachineError> {
-        // Removes what a crash left behind.
+        // Opening the staging directory removes what a crash left there.
         self.staging()?;
         rows::recover(&self.machine).map_err(machine_error)
     }
 
     fn secure_found_data(&mut self, applied: u64) -> Result<bool, MachineError> {
         let kept = self.dir.join("bequest-found");
-        match if applied == 0 { self.machine.has_data().map_err(machine_error)? } else { Some(false) } {
+        let has_unlogged_data =
+            if applied == 0 { self.machine.has_data().map_err(machine_error)? } else { Some(false) };
+        match has_unlogged_data {
             Some(true) => {
                 return Err(MachineError::new(
                     "the state has data that the group does not know; move it away. To start from it, create the \
@@ -141,7 +146,8 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
         let (key, value) = index_row(applied);
         let changes = [rows, &[(key, Some(value))]].concat();
         self.machine.commit(&changes).map_err(machine_error)?;
-        if !std::mem::replace(&mut self.has_checked_rows, true) {
+        if !self.has_checked_rows {
+            self.has_checked_rows = true;
             rows::check_commit(&self.machine, &changes).map_err(machine_error)?;
         }
         Ok(())

@@ -9,15 +9,18 @@ use rustix::fs::{renameat_with, RenameFlags, CWD};
 
 use super::{failed, sync, walk, Result, COPY_NAME, FILE, STAGING_NAME};
 
-/// `copy` must be synced. Whatever is left there afterwards is garbage.
+/// Replaces `target` with `copy`, which must be synced. Whatever is left at `copy` afterwards is garbage.
 pub(super) fn install(copy: &Path, target: &Path) -> Result<()> {
-    // Without a trailing slash, which would hide a link.
+    // Collecting the components removes a trailing slash, which would hide a link.
     let mut target: PathBuf = std::path::absolute(target)?.components().collect();
     if target.is_symlink() {
         target = target.canonicalize().map_err(failed("follow the symbolic link", &target))?;
     }
-    if let (true, Err(error)) = (target.is_dir(), walk(&target, "", &mut |_, _, _| Ok(()))) {
-        tracing::warn!(%error, "a restore replaces the links inside a state with files; link the whole state instead");
+    if target.is_dir() {
+        // The walk fails at a symbolic link.
+        if let Err(error) = walk(&target, "", &mut |_, _, _| Ok(())) {
+            tracing::warn!(%error, "a restore replaces the links inside a state with files; link the whole state instead");
+        }
     }
     match replace(copy, &target) {
         Err(error) if error.kind() == ErrorKind::CrossesDevices => replace_across_devices(copy, &target),
@@ -34,7 +37,8 @@ fn replace(copy: &Path, target: &Path) -> io::Result<()> {
     }
 }
 
-/// The temporary name is fixed, so the next restore deletes what a crash leaves.
+/// Copies `copy` to a directory beside `target`, and replaces `target` from there. That directory's name is fixed, so
+/// the next restore deletes what a crash leaves.
 fn replace_across_devices(copy: &Path, target: &Path) -> Result<()> {
     let mut dir = target.to_owned();
     dir.as_mut_os_string().push(format!(".{STAGING_NAME}"));
@@ -43,7 +47,8 @@ fn replace_across_devices(copy: &Path, target: &Path) -> Result<()> {
     let beside = dir.join(COPY_NAME);
     let moved = walk(copy, COPY_NAME, &mut |from, name, kind| {
         let to = dir.join(name);
-        if kind == FILE { copy_file(from, &to) } else { fs::create_dir(&to) }.map_err(failed("write", &to))
+        let written = if kind == FILE { copy_file(from, &to) } else { fs::create_dir(&to) };
+        written.map_err(failed("write", &to))
     })
     .and_then(|()| walk(&beside, "", &mut |path, _, _| sync(path)))
     .and_then(|()| replace(&beside, target).map_err(failed("move a received snapshot to", target)))

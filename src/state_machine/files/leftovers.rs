@@ -42,7 +42,7 @@ impl Purpose {
         tempfile::Builder::new().prefix(&prefix).rand_bytes(RANDOM_CHARS).tempdir_in(dir)
     }
 
-    /// Also returns the rest of the name.
+    /// Returns the purpose whose prefix begins the last name in `path`, and the rest of that name.
     fn of(path: &Path) -> Option<(Self, &str)> {
         let name = path.file_name()?.to_str()?;
         let all = [Self::Snapshot, Self::Restore, Self::Deletion];
@@ -64,7 +64,8 @@ fn is_marked(path: &Path) -> bool {
     random.is_some_and(|random| is_random(random, RANDOM_CHARS))
 }
 
-/// A name such as `snapshot-backup` looks like one of those, so the contents must fit too.
+/// Whether this is a temporary directory of a release that did not mark them. An operator's `snapshot-backup` has the
+/// same form of name, so the contents must fit too.
 fn is_of_older_release(path: &Path) -> bool {
     let Some((purpose, rest)) = Purpose::of(path) else { return false };
     let Ok(contents) = list(path) else { return false };
@@ -148,14 +149,18 @@ mod tests {
 
     fn fill(dir: &Path, files: usize) {
         fs::create_dir_all(dir).expect("writable");
-        (0..files).for_each(|file| fs::write(dir.join(file.to_string()), "x").expect("writable"));
+        for file in 0..files {
+            fs::write(dir.join(file.to_string()), "x").expect("writable");
+        }
     }
 
     #[test]
     fn a_copy_begins_only_after_the_leftovers_of_any_number_of_crashes_are_gone() {
         let parent = TempDir::new().expect("a directory");
         let dir = parent.path().join(STAGING_NAME);
-        OURS.iter().chain(&OF_OLDER_RELEASES).for_each(|name| fill(&dir.join(name), 300));
+        for name in OURS.iter().chain(&OF_OLDER_RELEASES) {
+            fill(&dir.join(name), 300);
+        }
         let staging = Staging::open_without_waiting(parent.path()).expect("writable");
         let listed = dir.clone();
         let job = move |to| {
@@ -175,7 +180,9 @@ mod tests {
                 let parent = TempDir::new().expect("a directory");
                 let staging = parent.path().join(STAGING_NAME);
                 let dir = if is_linked { parent.path().join("other-disk") } else { staging.clone() };
-                OURS.iter().chain(&foreign).for_each(|name| fill(&dir.join(name), 1));
+                for name in OURS.iter().chain(&foreign) {
+                    fill(&dir.join(name), 1);
+                }
                 fs::write(dir.join("restore-script"), "x").expect("writable");
                 symlink("snapshot-2026", dir.join("snapshot-latest")).expect("a link");
                 if is_linked {

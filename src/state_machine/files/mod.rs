@@ -228,12 +228,16 @@ impl Snapshot for FileSnapshot {
                 bytes += fs::metadata(path)?.len();
                 Ok(())
             }));
-            dir.exists().then(|| bytes + began.elapsed().as_secs().min(bytes >> 20))
+            if !dir.exists() {
+                return None;
+            }
+            let extra_seconds = began.elapsed().as_secs().min(bytes >> 20);
+            Some(bytes + extra_seconds)
         }))
     }
 }
 
-/// A journal beside the copy would hold data that the snapshot lacks.
+/// Fails if `dir` has anything with content beside the copy. A journal there would hold data that the snapshot lacks.
 fn check_alone(dir: &Path) -> Result<()> {
     for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
         let entry = entry?;

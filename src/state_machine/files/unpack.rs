@@ -60,10 +60,17 @@ impl Unpacker {
     /// Consumes what `input` has of the `expected` part, and returns what is expected next.
     fn read(&mut self, expected: Part, input: &mut &[u8]) -> Result<Part> {
         match expected {
-            Part::Magic => self.gather(input, MAGIC.len() + 1).map_or(Ok(expected), |bytes| self.magic(&bytes)),
-            Part::Header => self.gather(input, ENTRY_HEADER_BYTES).map_or(Ok(expected), |bytes| self.header(&bytes)),
+            Part::Magic => {
+                let Some(bytes) = self.accumulate(input, MAGIC.len() + 1) else { return Ok(expected) };
+                self.magic(&bytes)
+            }
+            Part::Header => {
+                let Some(bytes) = self.accumulate(input, ENTRY_HEADER_BYTES) else { return Ok(expected) };
+                self.header(&bytes)
+            }
             Part::Name { kind, name_bytes, data_bytes } => {
-                self.gather(input, name_bytes).map_or(Ok(expected), |name| self.create(kind, &name, data_bytes))
+                let Some(name) = self.accumulate(input, name_bytes) else { return Ok(expected) };
+                self.create(kind, &name, data_bytes)
             }
             Part::Data { mut file, path, missing } => {
                 let data = take(input, usize::try_from(missing).unwrap_or(usize::MAX));
@@ -78,9 +85,12 @@ impl Unpacker {
     }
 
     /// Returns a part of `bytes` bytes once all of it has arrived.
-    fn gather(&mut self, input: &mut &[u8], bytes: usize) -> Option<Vec<u8>> {
+    fn accumulate(&mut self, input: &mut &[u8], bytes: usize) -> Option<Vec<u8>> {
         self.partial.extend_from_slice(take(input, bytes - self.partial.len()));
-        (self.partial.len() == bytes).then(|| std::mem::take(&mut self.partial))
+        if self.partial.len() < bytes {
+            return None;
+        }
+        Some(std::mem::take(&mut self.partial))
     }
 
     fn magic(&mut self, bytes: &[u8]) -> Result<Part> {
@@ -117,9 +127,11 @@ impl Unpacker {
     fn create(&mut self, kind: u8, name: &[u8], data_bytes: u64) -> Result<Part> {
         self.crc = crc32c::crc32c_append(self.crc, name);
         let is_below_root = |name: &str| name.split('/').all(|part| !["", ".", ".."].contains(&part));
-        let path = match (std::mem::replace(&mut self.has_root, true), std::str::from_utf8(name)) {
-            (false, Ok("")) => self.root.clone(),
-            (true, Ok(name)) if is_below_root(name) => self.root.join(name),
+        let is_first = !self.has_root;
+        self.has_root = true;
+        let path = match std::str::from_utf8(name) {
+            Ok("") if is_first => self.root.clone(),
+            Ok(name) if !is_first && is_below_root(name) => self.root.join(name),
             _ => {
                 let name = name.escape_ascii().to_string();
                 return Err(format!("file snapshot has a name that is not below its root: \"{name:.200}\"").into());

@@ -71,13 +71,17 @@ mod tests {
             io::Error::other("IO error: While appending to file: LOG: No space left on device").into(),
             descriptors.into(),
         ];
-        unchecked.iter().for_each(|error| assert!(!is_corruption(&**error), "{error}"));
+        for error in &unchecked {
+            assert!(!is_corruption(&**error), "{error}");
+        }
         let corrupt: [Error; 4] = [
             "Corruption: block checksum mismatch".into(),
             io::Error::other("bad page").into(),
             io::Error::from(Errno::NOENT).into(),
             io::Error::from(io::ErrorKind::UnexpectedEof).into(),
         ];
-        corrupt.iter().for_each(|error| assert!(is_corruption(&**error), "{error}"));
+        for error in &corrupt {
+            assert!(is_corruption(&**error), "{error}");
+        }
     }
 }

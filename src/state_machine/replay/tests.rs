@@ -224,7 +224,8 @@ fn a_later_state_is_replaced_by_a_snapshot_or_refused_without_one() {
             let state = Stored { applied: first + 9, indexes: "later".into(), ..Stored::default() };
             let mut applier = recover(Indexes { state, ..Indexes::default() });
             let result = feed(&mut applier, &restored_once(layout, base), Some(first));
-            assert_eq!(result.map_err(|error| error.contains("cannot rewind")), is_loaded.then_some(()).ok_or(true));
+            let expected = if is_loaded { Ok(()) } else { Err(true) };
+            assert_eq!(result.map_err(|error| error.contains("cannot rewind")), expected);
         }
     }
 }

@@ -21,7 +21,8 @@ fn encode(value: impl Serialize) -> Result<Vec<u8>, Error> {
     value.serialize(&mut encoder).map(|()| encoder.0)
 }
 
-/// serde does not say whether a collection is ordered. An unrecognized name only makes equal states look different.
+/// Whether `T` is a `HashMap` or `HashSet`, judged by its name, because serde does not say whether a collection is
+/// ordered. An unrecognized name only makes equal states look different.
 fn is_hash_table<T>() -> bool {
     let path = type_name::<T>().split('<').next().unwrap_or_default();
     path.ends_with("::HashMap") || path.ends_with("::HashSet")
@@ -48,7 +49,9 @@ impl Encoder {
             encoded.sort_unstable();
             self.0.extend(encoded.into_iter().flatten());
         } else {
-            items.into_iter().try_for_each(|item| item.serialize(&mut *self))?;
+            for item in items {
+                item.serialize(&mut *self)?;
+            }
         }
         self.close()
     }

@@ -11,7 +11,10 @@ use super::codec;
 
 /// Returns `None` unless the bytes are a typed value.
 pub(crate) fn fingerprint(answer: &[u8]) -> Option<[u8; 8]> {
-    let Hash { value, .. } = codec::is_marked(answer).then(|| codec::decode(answer).ok())??;
+    if !codec::is_marked(answer) {
+        return None;
+    }
+    let Hash { value, .. } = codec::decode(answer).ok()?;
     Some(value.to_le_bytes())
 }
 
@@ -19,7 +22,7 @@ pub(crate) fn fingerprint(answer: &[u8]) -> Option<[u8; 8]> {
 struct Hash {
     value: u64,
     is_default: bool,
-    /// It is a text that could name a field. A variant, such as `Ok`, is also a key, but begins with a capital.
+    /// The value is a text that could name a field. A variant, such as `Ok`, is also a key, but begins with a capital.
     is_field: bool,
 }
 
