@@ -208,6 +208,9 @@ pub mod unstable {
     pub use crate::ops::monitor::{doctor::quorum::Ensemble, drill::transfer_obstacle};
     #[cfg(feature = "http")]
     pub use crate::port::{announce_shutdown, follow_leadership};
+    pub use crate::replica::group::{
+        Consequences, CorruptionReports, LocalState, NotesRequest, NotesView, RestorePurpose, RestoreVerdict,
+    };
     pub use crate::replica::link_setup::LinkProgress;
     pub use crate::replica::report_custody::{FiledReport, ReportCustody};
     pub use crate::replica::safeguard::Safeguard;

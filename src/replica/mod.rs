@@ -106,7 +106,7 @@ mod context;
 pub mod event;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
-mod group;
+pub(crate) mod group;
 pub mod input;
 pub(crate) mod link_setup;
 mod liveness;

@@ -23,10 +23,10 @@ impl FiledReport {
 }
 
 /// The reports that one replica has received.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct ReportCustody {
-    /// The number of the latest one, until its file may be removed.
+    /// The number of the latest report, until its file may be removed.
     latest: Option<u64>,
 }
 
@@ -46,7 +46,12 @@ impl ReportCustody {
     /// Returns the number of a report whose file may now be removed. The core must have taken all inputs from this
     /// custody by the step of these details.
     pub fn release(&mut self, details: &GroupDetails) -> Option<u64> {
-        if details.needs_report_file {
+        self.release_unless(details.needs_report_file)
+    }
+
+    /// Like [`release`](Self::release), for a caller that has asked the rules themselves whether they need the file.
+    pub fn release_unless(&mut self, is_needed: bool) -> Option<u64> {
+        if is_needed {
             return None;
         }
         self.latest.take()

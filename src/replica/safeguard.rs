@@ -1,7 +1,7 @@
-//! The copy that the driver makes of a replica's state before a snapshot replaces it. `group/integrity/trust.rs` chooses it.
+//! The copy that the driver makes of a replica's state before a snapshot replaces it. `group/integrity/corruption.rs` chooses it.
 
 /// Why a state is saved. Each index names one file, which is never overwritten.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Safeguard {
     /// The state may be the last right one, so the restore fails without the copy.

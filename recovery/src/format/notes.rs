@@ -26,7 +26,7 @@ const ANONYMOUS: u64 = 1 << 63;
 const TERMS_MAX: usize = 32;
 
 /// The contents of the znode. A group without it has the default.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
 #[non_exhaustive]
 pub struct Notes {
     #[prost(uint32, tag = "1")]
@@ -77,7 +77,7 @@ pub struct Notes {
 }
 
 /// An entry after which two replicas differ.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 #[non_exhaustive]
 pub struct Difference {
     /// The entry's index.
@@ -102,7 +102,7 @@ impl Difference {
 }
 
 /// The failure of a replica.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
 #[non_exhaustive]
 pub struct Failure {
     /// The error, without control characters.

@@ -268,7 +268,7 @@ pub struct ProbeAnswer {
 }
 
 /// A snapshot named by the pointer.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
 pub struct SnapshotName {
     /// Index it covers.
     #[prost(uint64, tag = "1")]

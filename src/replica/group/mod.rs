@@ -17,6 +17,7 @@ mod operations;
 mod pacing;
 mod protocol;
 mod shared;
+mod step_end;
 
 use std::ops::ControlFlow::Break;
 
@@ -30,7 +31,9 @@ use super::context::plan::Plan;
 use super::context::{
     BallotCall, Context, Environment, GroupCall, NotesCall, Purpose, StoreOwner, StorePurpose, Usage,
 };
-use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token, ENTRY_MEMORY};
+use super::event::{
+    Config, Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token, ENTRY_MEMORY,
+};
 use super::input::{GroupInput, MachineReport};
 use super::liveness::{Claim, SuspicionChange, Verdict, RESTORE_PROGRESS_MIN};
 use super::message::{
@@ -41,10 +44,14 @@ use super::status::{Need, Role, StoreStatus};
 use crate::error::{GroupError, ProposeError};
 use health::condition::Condition;
 use health::watchdog::Fitness;
+pub use integrity::corruption::{
+    Consequences, CorruptionReports, LocalState, RestorePurpose, Verdict as RestoreVerdict,
+};
 use integrity::notes::Change;
+pub use integrity::notes::{NotesRequest, NotesView};
 #[cfg(any(test, fuzzing))]
 pub(crate) use integrity::repair_request::RepairRequest;
-use integrity::{divergence, reported_state, self_repair, trust};
+use integrity::{divergence, notes_calls, self_repair, trust};
 use pacing::backlog::Proposal;
 use pacing::late_disk;
 pub(crate) use protocol::role::HolderNews;
@@ -64,8 +71,14 @@ pub(crate) struct Replica {
 
 impl Replica {
     /// Creates a replica from what the disk has. `applied` is the index that the state machine has recovered.
-    pub(crate) fn new(nonce: u64, number: GroupNumber, name: String, local: Option<LocalGroup>, applied: u64) -> Self {
-        Self { role: CurrentRole::new(), shared: Shared::new(nonce, number, name, local, applied) }
+    pub(crate) fn new(
+        config: &Config,
+        number: GroupNumber,
+        name: String,
+        local: Option<LocalGroup>,
+        applied: u64,
+    ) -> Self {
+        Self { role: CurrentRole::new(), shared: Shared::new(config, number, name, local, applied) }
     }
 
     /// Runs a handler of the role, and then the transition that it returns.
@@ -186,12 +199,11 @@ impl Replica {
 
     /// A starting replica waits for the notes as it does for the ballot.
     fn notes_outcome(&mut self, cx: &mut Context<'_>, call: NotesCall, outcome: Outcome) {
-        let Shared { notes, info, .. } = &mut self.shared;
-        let were_known = notes.are_known(cx);
+        let were_known = self.shared.knows_notes(cx);
         let is_refused = matches!(outcome, Outcome::Refused(_));
-        notes.outcome(cx, info, call, outcome);
+        notes_calls::outcome(&mut self.shared.notes, cx, &self.shared.info, call, outcome);
         self_repair::note_report(&mut self.shared, cx);
-        self.run(cx, |role, shared, cx| match shared.notes.are_known(cx) {
+        self.run(cx, |role, shared, cx| match shared.knows_notes(cx) {
             false if is_refused => Break(Transition::Fail(GroupError::Denied { path: shared.info.paths().notes() })),
             false => role.ballot_unreadable(shared, cx, false),
             true if !were_known && shared.ballot.get().is_some() => role.ballot_changed(shared, cx),
@@ -275,7 +287,7 @@ impl Replica {
                 self.shared.reports_mut().snapshot_taken(applied);
                 self.shared.apply.clear_work();
             }
-            MachineEvent::SnapshotEnd { .. } => self.shared.rebuild.copy_is_sound(),
+            MachineEvent::SnapshotEnd { .. } => trust::verification_passed(&mut self.shared),
             _ => {}
         }
         self.run(cx, |role, shared, cx| match event {
@@ -302,11 +314,11 @@ impl Replica {
                 self.run(cx, |role, shared, cx| role.compressed_chunk(shared, cx, event, compressed));
             }
             MachineReport::ReportedCorrupt(cause) => {
-                reported_state::received(&mut self.shared, cx, &cause);
+                trust::report_received(&mut self.shared, cx, &cause);
                 self_repair::note_report(&mut self.shared, cx);
             }
             MachineReport::ReportedBeforeJoin(cause) => {
-                reported_state::found(&mut self.shared, cx, &cause);
+                trust::report_found(&mut self.shared, cx, &cause);
                 self_repair::note_report(&mut self.shared, cx);
             }
             MachineReport::Corrupt(cause) => self_repair::state_is_corrupt(&mut self.shared, cx, &cause),
@@ -496,7 +508,8 @@ impl Replica {
         if self.role.error().is_none() {
             self.shared.probe_store(cx);
         }
-        self.shared.publish_status(cx, self.role.status(cx));
+        let role = self.role.status(cx);
+        step_end::make_known(&mut self.shared, cx, role);
         if invariants::are_enabled() {
             self.role.check_invariants(&self.shared);
         }
@@ -579,7 +592,7 @@ impl Replica {
 
     /// The details without the members, which cost several allocations.
     pub(crate) fn details(&self, env: &Environment) -> GroupDetails {
-        let Shared { apply, ballot, info, notes, reports, status, .. } = &self.shared;
+        let Shared { apply, ballot, corruption, info, notes, reports, status, .. } = &self.shared;
         let caps = env.calls.cap.rates();
         GroupDetails {
             reason_code: status.code(),
@@ -588,15 +601,15 @@ impl Replica {
             version: apply.version(),
             version_min: *apply.supported_versions().start(),
             version_hold: notes.get().version_hold,
-            divergence: notes.divergence(env.config.node),
+            divergence: notes.divergence(),
             bottleneck: reports.bottleneck(&env.facts).map(Into::into),
             recovered: self.shared.recovered,
             rate_caps: [caps.bytes_per_second, caps.transactions_per_second],
-            marks: notes.marks(env.config.node),
+            marks: notes.marks(),
             service: self.shared.service.view(env),
-            needs_report_file: reported_state::needs_file(&self.shared, env.config.node),
-            safeguard: self.shared.rebuild.restoring.and_then(|restoring| restoring.safeguard),
-            saves_at_stop: trust::saves_at_stop(&self.shared, env.config.node),
+            needs_report_file: corruption.needs_file(notes),
+            safeguard: corruption.safeguard(),
+            saves_at_stop: CorruptionReports::saves_at_stop(notes),
             store: self.store_status(),
             compresses_chunks: ballot.get().is_some_and(|it| it.is_compressed() && it.snapshot_store().is_none()),
             members: None,
@@ -698,7 +711,7 @@ impl Replica {
     }
 
     pub(crate) fn awaits_stored_report(&self, cx: &Context<'_>) -> bool {
-        reported_state::awaits_storage(&self.shared, cx)
+        trust::awaits_storage(&self.shared, cx)
     }
 
     /// Whether a forwarded write has an open outcome, and a leader that can decide it is linked and sends heartbeats.

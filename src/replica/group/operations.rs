@@ -6,7 +6,7 @@
 
 use std::ops::ControlFlow::Break;
 
-use super::integrity::{reported_state, self_repair, trust};
+use super::integrity::{self_repair, trust};
 use super::protocol::role::{RoleState, Step, Transition, STAY};
 use super::protocol::transitions::CurrentRole;
 use super::shared::Shared;
@@ -19,7 +19,7 @@ use crate::replica::status::{Need, Role};
 /// any corruption report or its end. The driver limits the wait.
 pub(super) fn finish_leaving(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Step {
     let is_drained = !role.may_hold_ballot() && !shared.forwarder.writes.has_open_attempts();
-    if shared.is_leaving && is_drained && !reported_state::awaits_storage(shared, cx) {
+    if shared.is_leaving && is_drained && !trust::awaits_storage(shared, cx) {
         return Break(Transition::Fail(GroupError::Left));
     }
     STAY
@@ -57,26 +57,25 @@ pub(super) fn replace_corrupt_state(
     shared: &mut Shared,
     cx: &mut Context<'_>,
 ) -> Step {
-    if !cx.facts.sends_reports || !trust::is_in_doubt(shared, cx) {
+    if !cx.facts.sends_reports || !shared.corruption.is_in_doubt(&shared.notes) {
         return STAY;
     }
     if role.kind() == Role::Leader {
-        let peer = trust::better_leader(shared, cx).filter(|_| role.is_steady());
-        if let Some(peer) = peer.filter(|_| shared.rebuild.take_transfer_retry(cx.now)) {
+        let Some(peer) = trust::better_leader(shared, cx) else { return STAY };
+        if role.is_steady() && shared.rebuild.take_transfer_retry(cx.now) {
             role.transfer_to(shared, cx, peer);
         }
         return STAY;
     }
     if trust::leader_is_reported(shared, cx) {
-        // That explains an attempt that has failed, so it need not delay the next.
+        // The leader's report explains why the last attempt failed, so that failure need not delay the next attempt.
         shared.rebuild.reset_retry();
     }
     let Ok(leader) = source(role, shared, cx) else { return STAY };
     if shared.forwarding_term().is_some() {
         shared.rebuild.transfer_succeeded();
     }
-    let fails_verification = shared.rebuild.corruption().is_some() && shared.rebuild.report().is_none();
-    let helps = fails_verification || trust::prevails(shared, cx, leader);
+    let helps = shared.corruption.fails_verification() || trust::prevails(shared, leader);
     if helps && self_repair::is_allowed(shared, cx) && shared.rebuild.take_retry(cx.now) {
         shared.rebuild.begin(cx, None);
         return Break(Transition::Follow);
@@ -110,8 +109,8 @@ fn source(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Result<Nod
 fn next_leader(shared: &Shared, cx: &Context<'_>) -> Result<NodeId, RebuildError> {
     let repairs = |peer: &NodeId| shared.notes.get().is_repaired_by(cx.config.node.0, peer.0);
     // A peer that shares this node's state is a source only if no member is known to have another.
-    let is_any = !shared.info.peers(cx.config.node).any(|peer| repairs(&peer));
-    let is_source = |peer: &NodeId| trust::is_source(shared, *peer) && (is_any || repairs(peer));
+    let is_any_peer_enough = !shared.info.peers(cx.config.node).any(|peer| repairs(&peer));
+    let is_source = |peer: &NodeId| trust::is_source(shared, *peer) && (is_any_peer_enough || repairs(peer));
     let best = shared.log.engine().most_caught_up(shared.peers_for(cx, Need::Rebuild).filter(is_source));
     if let Some((peer, 1..)) = best {
         return Ok(peer);

@@ -12,6 +12,7 @@ use super::health::status_publisher::{Observed, RoleStatus, StatusPublisher};
 use super::health::store_probe::StoreProbe;
 use super::health::watchdog::Watchdog;
 use super::health::yields::Yields;
+use super::integrity::corruption::CorruptionReports;
 use super::integrity::notes::{Change, NotesView};
 use super::integrity::rebuild::Rebuild;
 use super::integrity::repair_request::Findings;
@@ -31,9 +32,9 @@ use super::protocol::writes::waiters::Waiters;
 use crate::busy::Busy;
 use crate::error::{GroupError, ProposeError};
 use crate::replica::context::{Context, Facts, StorePurpose};
-use crate::replica::event::{GroupNumber, LocalGroup, NodeId, Now};
+use crate::replica::event::{Config, GroupNumber, LocalGroup, NodeId, Now};
 use crate::replica::message::{ReplicaReport, Standing};
-use crate::replica::status::{Divergence, Need, Readiness, RecoveredEntries, Role, Unready};
+use crate::replica::status::{Need, Readiness, RecoveredEntries, Role, Unready};
 
 /// A replica with fewer unapplied entries than this can take over without a noticeable delay.
 pub(super) const CAUGHT_UP_ENTRIES: u64 = 8_192;
@@ -59,6 +60,7 @@ pub(crate) struct Shared {
     /// The cause of its stop has been noted.
     pub(super) has_failed: bool,
     pub(super) notes: NotesView,
+    pub(super) corruption: CorruptionReports,
     pub(super) lag: Lag,
     /// The first index of the last term in which this replica led.
     pub(super) led_from: u64,
@@ -78,7 +80,13 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(nonce: u64, number: GroupNumber, name: String, local: Option<LocalGroup>, applied: u64) -> Self {
+    pub(super) fn new(
+        config: &Config,
+        number: GroupNumber,
+        name: String,
+        local: Option<LocalGroup>,
+        applied: u64,
+    ) -> Self {
         Self {
             info: GroupInfo::new(number, name),
             ballot: BallotView::default(),
@@ -94,7 +102,8 @@ impl Shared {
             is_leaving: false,
             was_never_candidate: false,
             has_failed: false,
-            notes: NotesView::default(),
+            notes: NotesView::new(config.node),
+            corruption: CorruptionReports::default(),
             lag: Lag::default(),
             led_from: 0,
             store_probe: StoreProbe::default(),
@@ -103,7 +112,7 @@ impl Shared {
             reports: PeerReports::default(),
             backlog: Backlog::default(),
             batch: ProposalBatch::default(),
-            forwarder: Forwarder::new(nonce, number),
+            forwarder: Forwarder::new(config.nonce, number),
             detector: FailureDetector::default(),
             watchdog: Watchdog::default(),
             append_failures: AppendFailures::default(),
@@ -365,7 +374,7 @@ impl Shared {
         let is_recovering =
             role == Role::Birth || self.has_failed || !self.log.is_running() || self.is_replaying(facts);
         let causes = [
-            (self.rebuild.corruption().is_some(), Unready::Corrupt),
+            (self.corruption.defect().is_some(), Unready::Corrupt),
             (is_recovering, Unready::Recovering),
             (self.lag.is_excessive(), Unready::Lagging),
             (self.watchdog.stall_at(facts, now).is_some(), Unready::Stalled),
@@ -388,42 +397,31 @@ impl Shared {
         self.log.running().map_or(0, |engine| engine.commit())
     }
 
-    pub(super) fn divergence(&self, cx: &Context<'_>) -> Option<Divergence> {
-        self.notes.divergence(cx.config.node)
+    /// Whether the notes have been read, or this core does not use them.
+    pub(super) fn knows_notes(&self, cx: &Context<'_>) -> bool {
+        self.notes.are_known(cx.facts.sends_reports)
     }
 
+    /// Makes a change to the notes, which is stored in the background.
     pub(super) fn note(&mut self, cx: &mut Context<'_>, change: Change) {
-        self.notes.change(cx, &self.info, change);
+        if self.notes.change(change) {
+            cx.add_details(self.info.number(), false);
+        }
     }
 
-    /// Tells the peers and the notes what this step has changed.
-    fn share_condition(&mut self, cx: &mut Context<'_>, role: &RoleStatus<'_>) {
+    /// Measures how far the state machine is behind the commit index, including the one that the leader has reported.
+    pub(super) fn update_lag(&mut self, cx: &Context<'_>, role: Role) {
+        let commit = self.commit();
+        let applies = matches!(role, Role::Follower | Role::Successor | Role::Leader);
+        let reported = self.reports.commit(cx.facts, self.ballot.holder().map(|holder| NodeId(holder.node)));
+        let group_commit = if applies { commit.max(reported) } else { 0 };
+        self.lag.update(cx.now, self.apply.applied(), commit, group_commit);
+    }
+
+    /// Sends this replica's condition to the peers, if it has changed or a repetition is due.
+    pub(super) fn report_to_peers(&mut self, cx: &mut Context<'_>, role: &RoleStatus<'_>, readiness: Readiness) {
         let applied = self.apply.applied();
         let commit = self.commit();
-        let applies = matches!(role.kind, Role::Follower | Role::Successor | Role::Leader);
-        let reported = self.reports.commit(cx.facts, self.ballot.holder().map(|holder| NodeId(holder.node)));
-        self.lag.update(cx.now, applied, commit, if applies { commit.max(reported) } else { 0 });
-        let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
-        let works = readiness.meets(Need::Working) && !self.apply.is_replaying();
-        if works && self.notes.get().failures.contains_key(&cx.config.node.0) && role.kind != Role::Successor {
-            self.note(cx, Change::Recovered);
-        }
-        while let Some(found) = self.reports_mut().take_divergence() {
-            self.note(cx, Change::Diverged(found));
-        }
-        // The restore may have ended before this replica learned of the divergence.
-        let snapshot = self.apply.last_restored();
-        if self.notes.get().divergence().is_some_and(|first| first.index <= snapshot.index) {
-            self.note(cx, Change::Restored { snapshot, is_requested: false });
-        }
-        // Under release 0.1.1, the version may have risen without a snapshot.
-        let lacks_old_versions = (2..=self.apply.version()).contains(self.apply.supported_versions().start());
-        if lacks_old_versions && self.led_from > 2 && self.notes.get().snapshot_floor <= 1 && works {
-            self.note(cx, Change::ReplaceSnapshotsBelow(self.led_from));
-        }
-        if role.error.is_none() || !self.notes.are_stored() {
-            self.notes.advance(cx, &self.info);
-        }
         let standing = Standing {
             // Peers take a divergence from the notes.
             unready: readiness.unready.filter(|cause| *cause != Unready::Diverged).map(Into::into),
@@ -460,15 +458,12 @@ impl Shared {
     }
 
     pub(super) fn publish_status(&mut self, cx: &mut Context<'_>, role: RoleStatus<'_>) {
-        if cx.facts.sends_reports {
-            self.share_condition(cx, &role);
-        }
         let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
         let obstacle = service::judge(self, cx, role.kind, readiness);
         let observed = Observed {
             role: RoleStatus {
                 store_problem: role.store_problem.or(self.store_probe.problem()),
-                snapshot_problem: self.rebuild.corruption().or(role.snapshot_problem),
+                snapshot_problem: self.corruption.defect().or(role.snapshot_problem),
                 ..role
             },
             info: &self.info,

@@ -200,7 +200,7 @@ impl Core {
             Event::Join { group, name, local, applied } => {
                 // The replica that this one replaces may have challenges to end.
                 self.update_challenges();
-                let replica = Replica::new(self.env.config.nonce, group, name, local.map(|local| *local), applied);
+                let replica = Replica::new(&self.env.config, group, name, local.map(|local| *local), applied);
                 self.replicas.insert(&mut self.env, replica);
             }
             Event::Persisted { group, number } => {

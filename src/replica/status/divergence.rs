@@ -6,7 +6,7 @@ use crate::node_id::NodeId;
 ///
 /// Every member reports it until all of them, and the group's snapshots, have the state that an operator has chosen by a
 /// [rebuild](crate::Client::rebuild) or with [`accept_state`](crate::Admin::accept_state).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Divergence {
     /// The entry's index.

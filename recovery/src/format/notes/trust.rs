@@ -10,13 +10,13 @@ use super::Notes;
 use crate::format::record::SnapshotName;
 use crate::planted;
 
-/// Enough for the snapshots of both manifests, and for older ones that readers have pinned.
+/// How many authors are kept: enough for the snapshots of both manifests, and for older ones that readers have pinned.
 const AUTHORS_MAX: usize = 8;
 /// The author of a snapshot that the restore of a backup has written.
 const NO_MEMBER: u64 = 0;
 
 /// How much speaks against a state or a snapshot. Of two, the one with the lower doubt is kept.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
 pub struct Doubt {
     /// An application has reported this state, or the one that it is a copy of.
     #[prost(bool, tag = "1")]
@@ -28,12 +28,12 @@ pub struct Doubt {
 }
 
 impl Doubt {
-    /// Nothing speaks against it.
+    /// The doubt of a state or snapshot that no report concerns.
     pub const NONE: Self = Self { is_reported: false, recovered_from: 0 };
 }
 
 /// A leader that has taken snapshots.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub(super) struct Author {
     #[prost(uint64, tag = "1")]
     node: u64,
@@ -44,7 +44,7 @@ pub(super) struct Author {
 }
 
 /// A report against a node's state. While it lasts, no replica is rebuilt from that state.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub(super) struct Corruption {
     #[prost(string, tag = "1")]
     pub(super) cause: String,
@@ -121,17 +121,19 @@ pub trait Trust {
 
 impl Trust for Notes {
     fn state_doubt(&self, node: u64) -> Doubt {
-        let report = open_report(self, node);
         let recovered_from = self.recovered_from.get(&node).copied().unwrap_or(0);
-        report.and_then(|report| report.taken_over).unwrap_or(Doubt { is_reported: report.is_some(), recovered_from })
+        match open_report(self, node) {
+            Some(Corruption { taken_over: Some(doubt), .. }) => *doubt,
+            Some(_) => Doubt { is_reported: true, recovered_from },
+            None => Doubt { is_reported: false, recovered_from },
+        }
     }
 
     fn snapshot_doubt(&self, snapshot: SnapshotName) -> Doubt {
-        let author = self.authors.range(..=snapshot.index).next_back().map(|(_, author)| author);
-        match author.filter(|author| snapshot.term <= author.term && !planted!(AuthorIsGuessed)) {
-            Some(author) => author.doubt,
-            // An older release or a restore has written it, so it may be a copy of any state that got so far.
-            None => Doubt { is_reported: (1..=self.reported_until()).contains(&snapshot.index), recovered_from: 0 },
+        match self.authors.range(..=snapshot.index).next_back() {
+            Some((_, author)) if snapshot.term <= author.term && !planted!(AuthorIsGuessed) => author.doubt,
+            // An older release or a restore has written the snapshot, so it may be a copy of any state that got so far.
+            _ => Doubt { is_reported: (1..=self.reported_until()).contains(&snapshot.index), recovered_from: 0 },
         }
     }
 
@@ -162,7 +164,7 @@ impl Trust for Notes {
         if self.authors.last_key_value().is_some_and(|(_, last)| *last == author || last.term > term) {
             return;
         }
-        // What an earlier leader had not published by its end, it never will.
+        // A deposed leader cannot publish, so the authors of its unpublished snapshots are dropped.
         self.authors.retain(|first, earlier| *first < index && (*first <= newest || earlier.term == term));
         self.authors.insert(index, author);
         while self.authors.len() > AUTHORS_MAX {
@@ -180,7 +182,7 @@ impl Trust for Notes {
 
     fn report_snapshots(&mut self, node: u64, until: u64) {
         self.reported_until = self.reported_until.max(until);
-        // Nobody knows when the fault began.
+        // Nobody knows when the fault began, so the report concerns every snapshot of the node.
         for author in self.authors.values_mut().filter(|author| author.node == node) {
             author.doubt.is_reported = !planted!(SnapshotsOutliveTheirDoubt);
         }
@@ -208,11 +210,13 @@ impl Trust for Notes {
     fn relieve(&mut self, node: u64, snapshot: SnapshotName) {
         let doubt = self.snapshot_doubt(snapshot);
         if !doubt.is_reported && doubt < self.state_doubt(node) {
-            let remaining = open_report(self, node)
-                .filter(|report| report.taken_over.is_some() && doubt != Doubt::NONE)
-                .map(|report| (node, Corruption { taken_over: Some(doubt), ..report.clone() }));
+            let old = open_report(self, node).cloned();
             self.remove_report(node, snapshot.index.saturating_sub(1));
-            self.corruptions.extend(remaining);
+            if let Some(report) = old {
+                if report.taken_over.is_some() && doubt != Doubt::NONE {
+                    self.corruptions.insert(node, Corruption { taken_over: Some(doubt), ..report });
+                }
+            }
             set_recovered_from(self, node, doubt.recovered_from);
             let floor = self.rebuilt.entry(node).or_default();
             *floor = snapshot.index.max(*floor);
@@ -239,7 +243,9 @@ impl Trust for Notes {
 ///
 /// The snapshots that were reported stay so, because the node's engine may have repaired its state since.
 pub(super) fn overrule(notes: &mut Notes, node: u64) {
-    notes.corruptions.entry(node).and_modify(|report| report.is_accepted = true);
+    if let Some(report) = notes.corruptions.get_mut(&node) {
+        report.is_accepted = true;
+    }
     let Some(accepted) = notes.recovered_from.get(&node).copied() else { return };
     notes.recovered_from.retain(|_, index| *index > accepted);
     for author in notes.authors.values_mut().filter(|author| author.doubt.recovered_from <= accepted) {
@@ -258,8 +264,11 @@ fn open_report(notes: &Notes, node: u64) -> Option<&Corruption> {
 }
 
 fn set_recovered_from(notes: &mut Notes, node: u64, index: u64) {
-    notes.recovered_from.remove(&node);
-    notes.recovered_from.extend((index > 0).then_some((node, index)));
+    if index > 0 {
+        notes.recovered_from.insert(node, index);
+    } else {
+        notes.recovered_from.remove(&node);
+    }
 }
 
 #[cfg(test)]

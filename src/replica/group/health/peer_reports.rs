@@ -199,7 +199,7 @@ impl PeerReports {
             let features = cx.facts.peers.get(&node).and_then(|peer| peer.features).unwrap_or(0);
             let waited = cx.now.since(*peer.asked_at.get_or_insert(cx.now));
             peer.is_overdue = features & REPORTS != 0 && waited >= poll * POLLS_MISSED;
-            let divergence = notes.divergences(cx.config.node).find(|found| found.peer == node);
+            let divergence = notes.divergences().find(|found| found.peer == node);
             let wants_progress = peer.standing().is_some_and(|theirs| theirs.wants_progress);
             let report = ReplicaReport {
                 wants_report: peer.report.is_none(),

@@ -277,7 +277,7 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
         health.code = ReasonCode::PeerNotReady;
         health.reason = format!("{}; {reason}", health.reason).into();
     }
-    if let Some(divergence) = observed.notes.divergence(cx.config.node) {
+    if let Some(divergence) = observed.notes.divergence() {
         let members = Vec::from_iter(observed.info.voters().iter().map(|node| node.0));
         let index = divergence.index;
         let remedy = observed.notes.get().next_step(&members);

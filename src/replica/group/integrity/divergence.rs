@@ -6,7 +6,7 @@ use super::notes::Change;
 use crate::replica::context::Context;
 use crate::replica::group::shared::Shared;
 
-/// The state machine reports a new applied index. A state that passes the divergence by itself is no copy of another.
+/// Takes the state machine's new applied index. A state that passes the divergence by itself is no copy of another.
 pub(crate) fn applied(shared: &mut Shared, cx: &mut Context<'_>, index: u64) {
     let Some(first) = shared.notes.get().divergence() else { return };
     let before = shared.apply.applied().max(shared.apply.last_restored().index);
@@ -18,7 +18,7 @@ pub(crate) fn applied(shared: &mut Shared, cx: &mut Context<'_>, index: u64) {
 /// A leader records the side of its snapshots. If that is the chosen one, it replaces the older snapshots and then ends
 /// the divergence. `oldest` is the index of the oldest stored state.
 ///
-/// Returns whether it may take a snapshot. One of an earlier term would be attributed to that term's leader.
+/// Returns whether the leader may take a snapshot. A snapshot of an earlier term would be attributed to that term's leader.
 pub(crate) fn lead(shared: &mut Shared, cx: &mut Context<'_>, term: u64, oldest: u64) -> bool {
     let Some(last) = shared.notes.get().divergences.iter().map(|known| known.index).max() else { return true };
     shared.note(cx, Change::Led { term });
@@ -26,10 +26,11 @@ pub(crate) fn lead(shared: &mut Shared, cx: &mut Context<'_>, term: u64, oldest:
         let floor = last.max(shared.led_from);
         let members = shared.info.voters().iter().map(|node| node.0).collect();
         let is_clean = oldest >= floor || planted!(DivergenceIgnoresSnapshots);
-        shared.note(
-            cx,
-            if is_clean { Change::Resolve { members, term, floor } } else { Change::ReplaceSnapshotsBelow(floor) },
-        );
+        if is_clean {
+            shared.note(cx, Change::Resolve { members, term, floor });
+        } else {
+            shared.note(cx, Change::ReplaceSnapshotsBelow(floor));
+        }
     }
     shared.apply.applied() >= shared.led_from
 }

@@ -1,17 +1,15 @@
 //! This replica's view of the group's [`Notes`]: the stored ones, with its own changes that are not stored yet.
 //!
 //! Every change is idempotent. It is applied to each version that is read, and written, until a version contains it.
+//! The view does no I/O: `notes_calls.rs` sends its requests.
 
 use bequest_recovery::backup::Marks;
-use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::notes::{Failure, Notes};
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 use bequest_recovery::unstable::{Doubt, Trust};
 
-use crate::replica::context::{Context, NotesCall};
 use crate::replica::event::NodeId;
-use crate::replica::group::protocol::stored::info::GroupInfo;
 use crate::replica::status::{Divergence, Unready};
 use crate::state_machine::version::FIRST_VERSION;
 
@@ -22,7 +20,7 @@ const RETURNED: &str =
     "it was reported, but a crash brought back an earlier state, which a restore saves in `diverged`";
 
 /// A snapshot that replaces this replica's state.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Replacement {
     pub(crate) snapshot: SnapshotName,
     /// The index of the state that it replaces.
@@ -31,23 +29,40 @@ pub(crate) struct Replacement {
     pub(crate) is_requested: bool,
 }
 
-#[derive(Clone, Debug)]
+/// A change that a replica makes to the notes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Change {
+    /// This replica and a peer have applied an entry with different results.
     Diverged(Divergence),
+    /// This replica takes the snapshots of `term` during a divergence.
     Led { term: u64 },
+    /// This replica has taken the snapshot at `index`. The last published one is at `newest`.
     Authored { term: u64, index: u64, newest: u64 },
+    /// A restore is about to begin.
     Restoring(Replacement),
+    /// The snapshot at `index` is about to replace a state that is not known to be corrupt.
     Installing { index: u64 },
+    /// The state now has the snapshot's doubt.
     Installed(Replacement),
+    /// The replica has started with a report, and with a state at `applied`.
     Started { applied: u64 },
+    /// The state now has the snapshot's side.
     Restored { snapshot: SnapshotName, is_requested: bool },
+    /// The state has applied the first differing entry again.
     Replayed,
+    /// Both snapshots are of the chosen side, so the divergence ends if all `members` are too.
     Resolve { members: Vec<u64>, term: u64, floor: u64 },
+    /// The leader must replace the snapshots below this index.
     ReplaceSnapshotsBelow(u64),
+    /// The replica has failed.
     Failed(Failure),
+    /// The replica works again after a failure.
     Recovered,
+    /// The application has reported the state at `index`.
     Reported { cause: String, index: u64 },
+    /// This node's snapshots are in doubt, and so are those without an author up to the index `until`.
     SnapshotsReported { until: u64 },
+    /// The report against a state that has reached `index` is over.
     ReportEnded { index: u64 },
 }
 
@@ -77,25 +92,45 @@ impl Change {
             Self::Replayed => notes.replayed(own.0),
             Self::Resolve { members, term, floor } => notes.resolve(members, *term, *floor),
             Self::ReplaceSnapshotsBelow(index) => notes.snapshot_floor = notes.snapshot_floor.max(*index),
-            Self::Failed(failure) => drop(notes.failures.insert(own.0, failure.clone())),
+            Self::Failed(failure) => {
+                notes.failures.insert(own.0, failure.clone());
+            }
             Self::Reported { cause, index } => notes.add_report(own.0, cause, *index),
             Self::SnapshotsReported { until } => notes.report_snapshots(own.0, *until),
             Self::ReportEnded { index } => notes.remove_report(own.0, *index),
-            Self::Recovered => drop(notes.failures.remove(&own.0)),
+            Self::Recovered => {
+                notes.failures.remove(&own.0);
+            }
         }
     }
 }
 
 /// The progress of a read that follows a transaction, because the server may lag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum SyncStep {
     Due,
     Sent,
     Reading,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct NotesView {
+/// A request to ZooKeeper about the notes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum NotesRequest {
+    /// An empty transaction, after which the server no longer lags.
+    Sync,
+    /// A read of the znode.
+    Read,
+    /// A compare-and-set of [`NotesView::get`] against [`NotesView::version`].
+    Write,
+}
+
+/// The notes as one replica knows them. It has at most one request in flight.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct NotesView {
+    own: NodeId,
+    /// The stored notes, with the unstored changes applied.
     view: Notes,
     stored: Notes,
     unstored: Vec<Change>,
@@ -115,7 +150,31 @@ pub(crate) struct NotesView {
 }
 
 impl NotesView {
-    pub(crate) fn get(&self) -> &Notes {
+    /// Creates the view of the replica on node `own`, which has read nothing yet.
+    pub fn new(own: NodeId) -> Self {
+        Self {
+            own,
+            view: Notes::default(),
+            stored: Notes::default(),
+            unstored: Vec::new(),
+            version: None,
+            has_read: false,
+            needs_read: false,
+            sync: None,
+            has_just_read: false,
+            is_outdated: false,
+            is_corrupt: false,
+            is_paused: false,
+            in_flight: false,
+        }
+    }
+
+    pub(super) fn own(&self) -> NodeId {
+        self.own
+    }
+
+    /// The notes as last read, with this replica's pending changes.
+    pub fn get(&self) -> &Notes {
         &self.view
     }
 
@@ -128,13 +187,15 @@ impl NotesView {
         self.is_corrupt
     }
 
-    pub(crate) fn version(&self) -> Option<i32> {
+    /// The version of the znode as last read, if it existed.
+    pub fn version(&self) -> Option<i32> {
         self.version
     }
 
-    /// A replica restores nothing before this, because its state may be the only right one.
-    pub(crate) fn are_known(&self, cx: &Context<'_>) -> bool {
-        self.has_read || !cx.facts.sends_reports
+    /// Whether the notes have been read, or are not used. A replica restores nothing before this, because its state may
+    /// be the only right one.
+    pub fn are_known(&self, are_used: bool) -> bool {
+        self.has_read || !are_used
     }
 
     /// Whether the last [`refresh`](Self::refresh) has completed.
@@ -142,12 +203,13 @@ impl NotesView {
         !(self.needs_read || self.in_flight || self.is_paused)
     }
 
-    pub(crate) fn are_stored(&self) -> bool {
+    /// Whether ZooKeeper has all changes of this replica.
+    pub fn are_stored(&self) -> bool {
         self.unstored.is_empty()
     }
 
     /// Whether a change that may concern the side or the doubt of a state or a snapshot has yet to be stored.
-    pub(crate) fn has_unstored_origins(&self) -> bool {
+    pub fn has_unstored_origins(&self) -> bool {
         let is_origin = |change: &Change| {
             matches!(change, Change::Authored { .. } | Change::Restoring(_) | Change::Installing { .. })
         };
@@ -156,41 +218,49 @@ impl NotesView {
     }
 
     /// The group's divergence. It counts from when it is found until its end is stored.
-    pub(crate) fn divergence(&self, own: NodeId) -> Option<Divergence> {
+    pub(crate) fn divergence(&self) -> Option<Divergence> {
+        let own = self.own.0;
         let all = self.view.divergences.iter().chain(&self.stored.divergences);
-        let first = all.min_by_key(|known| (known.index, known.peer_of(own.0).is_none()))?;
-        let peer = NodeId(first.peer_of(own.0).unwrap_or(first.low));
+        let first = all.min_by_key(|known| (known.index, known.peer_of(own).is_none()))?;
+        let peer = NodeId(first.peer_of(own).unwrap_or(first.low));
         Some(Divergence { index: first.index, peer, of_state: first.of_state })
     }
 
-    pub(crate) fn marks(&self, own: NodeId) -> Option<Marks> {
+    /// What a copy of this replica's state must carry, once the notes have been read.
+    pub(crate) fn marks(&self) -> Option<Marks> {
         let mut marks = Marks::of(&self.view);
         // A copy of this replica's state contains no stored snapshot.
         marks.snapshot_floor = 0;
-        marks.is_in_doubt = self.view.state_doubt(own.0) != Doubt::NONE;
+        marks.is_in_doubt = self.view.state_doubt(self.own.0) != Doubt::NONE;
         self.has_read.then_some(marks)
     }
 
+    /// Why `node` is not ready, if its state is of a side that an operator has not chosen.
     pub(crate) fn distrust(&self, node: NodeId) -> Option<Unready> {
         (!self.view.is_trusted(node.0)).then_some(Unready::Diverged)
     }
 
-    pub(crate) fn divergences(&self, own: NodeId) -> impl Iterator<Item = Divergence> + '_ {
-        self.view.divergences.iter().filter_map(move |known| {
-            Some(Divergence { index: known.index, peer: NodeId(known.peer_of(own.0)?), of_state: known.of_state })
+    /// The differences between this replica and each of its peers.
+    pub(crate) fn divergences(&self) -> impl Iterator<Item = Divergence> + '_ {
+        self.view.divergences.iter().filter_map(|known| {
+            let peer = NodeId(known.peer_of(self.own.0)?);
+            Some(Divergence { index: known.index, peer, of_state: known.of_state })
         })
     }
 
-    pub(crate) fn change(&mut self, cx: &mut Context<'_>, info: &GroupInfo, change: Change) {
+    /// Applies a change to the view, and keeps it until it is stored. Returns whether it has altered the view.
+    pub(crate) fn change(&mut self, change: Change) -> bool {
         let before = self.view.clone();
-        change.apply(cx.config.node, &mut self.view);
-        if self.view != before {
+        change.apply(self.own, &mut self.view);
+        let is_altered = self.view != before;
+        if is_altered {
             self.unstored.push(change);
-            cx.add_details(info.number(), false);
         }
+        is_altered
     }
 
-    pub(crate) fn refresh(&mut self) {
+    /// Has the notes read again.
+    pub fn refresh(&mut self) {
         self.needs_read = true;
         self.is_paused = false;
     }
@@ -206,7 +276,7 @@ impl NotesView {
         self.sync.is_none()
     }
 
-    /// A peer has seen a newer version.
+    /// Records that a peer has seen a newer version.
     pub(crate) fn mark_outdated(&mut self) {
         self.is_outdated = true;
         self.refresh();
@@ -216,82 +286,92 @@ impl NotesView {
         self.is_outdated
     }
 
-    /// Reads or writes the znode, if that is due.
-    pub(crate) fn advance(&mut self, cx: &mut Context<'_>, info: &GroupInfo) {
-        if self.in_flight || self.is_paused || !cx.facts.sends_reports || !cx.facts.usable() || !info.is_identified() {
-            return;
+    /// Returns the request that is due, if any. The caller must send it.
+    pub fn next_request(&mut self) -> Option<NotesRequest> {
+        if self.in_flight || self.is_paused {
+            return None;
         }
         let can_write = self.has_read && !self.are_stored() && !planted!(NotesStayInMemory);
-        let write_is_next = std::mem::take(&mut self.has_just_read) && can_write;
-        if self.sync == Some(SyncStep::Due) {
+        let write_is_next = self.has_just_read && can_write;
+        self.has_just_read = false;
+        let request = if self.sync == Some(SyncStep::Due) {
             self.sync = Some(SyncStep::Sent);
-            self.in_flight = true;
-            // Like every transaction, this one gets a check of the group's anchor.
-            info.call_notes(cx, NotesCall::Sync, Request::Multi(Vec::new()));
+            NotesRequest::Sync
         } else if self.needs_read && !write_is_next {
             self.needs_read = false;
-            self.in_flight = true;
-            info.call_notes(cx, NotesCall::Read, Request::Get { path: info.paths().notes(), watch: false });
+            NotesRequest::Read
         } else if can_write {
-            let path = info.paths().notes();
-            let data = self.view.encode_for(info.uuid());
-            let write = match self.version {
-                Some(version) => Op::Set { path, data, version },
-                None => Op::Create { path, data, ephemeral: false },
-            };
-            self.in_flight = true;
-            info.call_notes(cx, NotesCall::Write, Request::Multi(vec![write]));
-        }
+            NotesRequest::Write
+        } else {
+            return None;
+        };
+        self.in_flight = true;
+        Some(request)
     }
 
-    pub(crate) fn outcome(&mut self, cx: &mut Context<'_>, info: &GroupInfo, call: NotesCall, outcome: Outcome) {
+    /// Takes the result of a read. `stored` is `None` if the znode is corrupt. Returns whether the notes have changed,
+    /// or the last pending change has turned out to be stored.
+    pub fn read_ended(&mut self, version: Option<i32>, stored: Option<Notes>) -> bool {
+        let is_first_read = !self.has_read;
         self.in_flight = false;
-        match (call, outcome) {
-            (NotesCall::Read, Outcome::Ok(Reply::Data(found))) => {
-                if self.sync == Some(SyncStep::Reading) {
-                    self.sync = None;
-                }
-                self.has_just_read = true;
-                self.is_outdated = false;
-                let had_read = std::mem::replace(&mut self.has_read, true);
-                self.version = found.as_ref().map(|(_, stat)| stat.version);
-                // Corrupt notes erase nothing that this replica knows. Its next change overwrites them.
-                let decoded = found.map(|(bytes, _)| Notes::decode_for(&bytes, info.uuid())).transpose();
-                self.is_corrupt = decoded.is_err();
-                if let Ok(stored) = decoded {
-                    self.merge(cx, info, stored.unwrap_or_default());
-                } else if !had_read {
-                    // They may have held the version.
-                    self.view.version_hold = Some(FIRST_VERSION);
-                }
-            }
-            (
-                NotesCall::Write,
-                Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion | Reason::NodeExists, .. }),
-            ) => self.needs_read = true,
-            (NotesCall::Sync, Outcome::Ok(_)) => {
-                // A sync that was requested meanwhile needs a transaction of its own.
-                self.sync = self.sync.map(|step| if step == SyncStep::Sent { SyncStep::Reading } else { step });
-                self.needs_read = true;
-            }
-            (NotesCall::Sync, _) => {
-                self.sync = Some(SyncStep::Due);
-                self.is_paused = !self.needs_read;
-            }
-            _ => self.is_paused = !self.needs_read,
+        self.has_read = true;
+        self.has_just_read = true;
+        self.is_outdated = false;
+        self.is_corrupt = stored.is_none();
+        self.version = version;
+        if self.sync == Some(SyncStep::Reading) {
+            self.sync = None;
+        }
+        if let Some(stored) = stored {
+            return self.merge(stored);
+        }
+        // Corrupt notes erase nothing that this replica knows, and its next change overwrites them. A replica that knows
+        // nothing assumes a version hold, because the notes may have had one.
+        if is_first_read {
+            self.view.version_hold = Some(FIRST_VERSION);
+        }
+        false
+    }
+
+    /// Takes the end of a write that has succeeded, or has lost against another. The next read shows which.
+    pub fn write_ended(&mut self) {
+        self.in_flight = false;
+        self.needs_read = true;
+    }
+
+    /// Takes the success of the transaction that precedes a synced read.
+    pub fn sync_ended(&mut self) {
+        self.in_flight = false;
+        self.needs_read = true;
+        // A sync that was requested meanwhile is still due, because it needs a transaction of its own.
+        if self.sync == Some(SyncStep::Sent) {
+            self.sync = Some(SyncStep::Reading);
         }
     }
 
-    fn merge(&mut self, cx: &mut Context<'_>, info: &GroupInfo, stored: Notes) {
+    pub(super) fn sync_failed(&mut self) {
+        self.sync = Some(SyncStep::Due);
+        self.request_failed();
+    }
+
+    /// Takes a refusal or an unknown outcome. The next request waits for a poll, unless one has come meanwhile.
+    pub(super) fn request_failed(&mut self) {
+        self.in_flight = false;
+        self.is_paused = !self.needs_read;
+    }
+
+    /// Applies the pending changes to newly read notes. Returns what [`read_ended`](Self::read_ended) returns.
+    fn merge(&mut self, stored: Notes) -> bool {
         let before = std::mem::replace(&mut self.view, stored.clone());
-        self.unstored.iter().for_each(|change| change.apply(cx.config.node, &mut self.view));
+        for change in &self.unstored {
+            change.apply(self.own, &mut self.view);
+        }
         let completes_changes = !self.unstored.is_empty() && self.view == stored;
         if completes_changes {
             self.unstored.clear();
         }
-        if completes_changes || self.view != before || self.stored != stored {
-            cx.add_details(info.number(), false);
-        }
+        let has_news = completes_changes || self.view != before || self.stored != stored;
         self.stored = stored;
+        has_news
     }
 }

@@ -5,29 +5,27 @@
 //! 3. The leader publishes one beyond the end of its log at that time (`group/integrity/snapshot_requests.rs`).
 //! 4. The replica catches up like a follower that has fallen behind, but only from that snapshot or a later one.
 //!
-//! The old state stays whole until the snapshot is installed, so the rebuild can give up at any earlier point. It does
-//! so rather than keep the group without a leader (I8).
+//! The old state stays whole until the snapshot is installed, so the rebuild can give up at any earlier point. A replica
+//! gives up rather than keep the group without a leader (I8).
 
 use std::time::Duration;
 
 use bequest_recovery::backoff::Backoff;
-use bequest_recovery::unstable::Doubt;
 
-use super::notes::Replacement;
+use super::corruption::RestorePurpose;
 use super::repair_wait::RepairWait;
 use crate::error::RebuildError;
 use crate::replica::context::Context;
 use crate::replica::event::{Now, Token};
-use crate::replica::safeguard::Safeguard;
 
 /// How long a rebuild waits for a leader or a snapshot store that does not work.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a corrupt state has been replaced. It grows, in case the application finds every state corrupt.
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 #[derive(Debug)]
 struct Attempt {
-    /// The call of an operator. An automatic rebuild has none.
+    /// The operator's call that has begun the rebuild. An automatic rebuild has none.
     token: Option<Token>,
     /// The index of the fresh snapshot, once it is published.
     snapshot: Option<u64>,
@@ -36,54 +34,22 @@ struct Attempt {
     has_evidence: bool,
 }
 
-/// What was decided before a restore (`group/integrity/trust.rs`).
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Restoring {
-    pub(crate) replacement: Replacement,
-    /// The snapshot's doubt at that time.
-    pub(crate) doubt: Doubt,
-    pub(crate) safeguard: Option<Safeguard>,
-    /// The snapshot is loaded, and the notes are being read once more.
-    pub(crate) is_rechecked: bool,
-}
-
-/// An application's report that has not yet put this node's snapshots in doubt, because the notes have not been read.
-#[derive(Debug)]
-pub(crate) enum UnnotedReport {
-    OfPresentState,
-    /// The replica has started empty.
-    OfLostState {
-        cause: String,
-    },
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Rebuild {
     attempt: Option<Attempt>,
     /// The term in which the last automatic rebuild began.
     automatic_term: u64,
-    /// Why the state must be replaced.
-    corruption: Option<String>,
     /// When to try the next automatic rebuild, after one that has failed.
     retry: Option<RepairWait>,
     /// When to try the next transfer to a sounder member, after one that has failed.
     transfer_retry: Option<RepairWait>,
-    /// The last restore that this replica has prepared, whether or not for a rebuild.
-    pub(crate) restoring: Option<Restoring>,
-    /// The cause that the application has reported. No check of a copy can refute it.
-    report: Option<String>,
-    /// This replica has dealt with a report, even if that has ended or was of a lost state.
-    pub(crate) has_had_report: bool,
-    pub(crate) unnoted_report: Option<UnnotedReport>,
-    /// The report has been repeated since the notes were last read.
-    pub(crate) is_report_repeated: bool,
     /// When a corrupt state was last replaced, and the pause after that.
     pause: Option<(Now, Duration)>,
 }
 
 impl Rebuild {
     pub(crate) fn begin(&mut self, cx: &Context<'_>, token: Option<Token>) {
-        self.attempt = Some(Attempt { token, snapshot: None, gives_up_at: cx.now + PATIENCE, has_evidence: false });
+        self.attempt = Some(Attempt { token, snapshot: None, gives_up_at: cx.now + TIMEOUT, has_evidence: false });
     }
 
     pub(crate) fn begin_automatic(&mut self, cx: &Context<'_>, term: u64) {
@@ -95,46 +61,21 @@ impl Rebuild {
         self.automatic_term
     }
 
-    pub(crate) fn state_is_corrupt(&mut self, cause: String) {
-        self.corruption.get_or_insert(cause);
-        self.attempt.iter_mut().for_each(|attempt| attempt.has_evidence = true);
+    /// Records that the state has been found corrupt. A running attempt may then replace it.
+    pub(crate) fn add_evidence(&mut self) {
+        if let Some(attempt) = &mut self.attempt {
+            attempt.has_evidence = true;
+        }
     }
 
     pub(crate) fn has_evidence(&self) -> bool {
         self.attempt.as_ref().is_some_and(|attempt| attempt.has_evidence)
     }
 
-    /// Takes the application's report. `status` describes it with its remedy.
-    pub(crate) fn reported(&mut self, cause: String, status: String) {
-        self.report = Some(cause);
-        self.has_had_report = true;
-        self.corruption = None;
+    /// Ends the back-off after failed rebuilds and transfers, because their cause has ended or a new one has begun.
+    pub(crate) fn reset_retries(&mut self) {
         self.retry = None;
         self.transfer_retry = None;
-        self.state_is_corrupt(status);
-    }
-
-    pub(crate) fn report(&self) -> Option<&str> {
-        self.report.as_deref()
-    }
-
-    pub(crate) fn end_report(&mut self) {
-        self.has_had_report = true;
-        self.report = None;
-        self.corruption = None;
-    }
-
-    /// A copy of the state has passed its check.
-    pub(crate) fn copy_is_sound(&mut self) {
-        if self.corruption.is_some() && self.report.is_none() {
-            self.corruption = None;
-            self.retry = None;
-            self.transfer_retry = None;
-        }
-    }
-
-    pub(crate) fn corruption(&self) -> Option<&str> {
-        self.corruption.as_deref()
     }
 
     /// Returns whether to try an automatic rebuild now.
@@ -152,7 +93,7 @@ impl Rebuild {
         self.transfer_retry.get_or_insert(RepairWait::due(now)).take_retry(now)
     }
 
-    /// Another member serves as leader, so transfers can succeed.
+    /// Records that another member serves as leader, which shows that transfers can succeed.
     pub(crate) fn transfer_succeeded(&mut self) {
         self.transfer_retry = None;
     }
@@ -162,7 +103,9 @@ impl Rebuild {
     }
 
     pub(crate) fn progressed(&mut self, cx: &Context<'_>) {
-        self.attempt.iter_mut().for_each(|attempt| attempt.gives_up_at = cx.now + PATIENCE);
+        if let Some(attempt) = &mut self.attempt {
+            attempt.gives_up_at = cx.now + TIMEOUT;
+        }
     }
 
     pub(crate) fn is_overdue(&self, cx: &Context<'_>) -> bool {
@@ -170,7 +113,9 @@ impl Rebuild {
     }
 
     pub(crate) fn published(&mut self, index: u64) {
-        self.attempt.iter_mut().for_each(|attempt| attempt.snapshot = Some(index));
+        if let Some(attempt) = &mut self.attempt {
+            attempt.snapshot = Some(index);
+        }
     }
 
     /// The lowest index of a snapshot that completes the rebuild, once one is published.
@@ -183,15 +128,34 @@ impl Rebuild {
         self.attempt.as_ref().is_some_and(|attempt| attempt.token.is_some())
     }
 
-    /// The state machine has installed the snapshot of this index. Returns whether that ends a rebuild.
-    pub(crate) fn restored(&mut self, cx: &mut Context<'_>, index: u64) -> bool {
-        if self.corruption.is_some() {
-            let recent = self.pause.filter(|(since, _)| cx.now.since(*since) < 2 * PAUSE.max);
-            self.pause = Some((cx.now, recent.map_or(PAUSE.min, |(_, pause)| PAUSE.after(pause))));
+    /// Why a restore that begins now is needed.
+    pub(super) fn restore_purpose(&self) -> RestorePurpose {
+        if self.is_requested() {
+            RestorePurpose::RequestedRebuild
+        } else if self.is_running() {
+            RestorePurpose::AutomaticRebuild
+        } else {
+            RestorePurpose::CatchUp
         }
-        self.copy_is_sound();
+    }
+
+    /// Delays the next automatic rebuild, because a corrupt state has just been replaced.
+    pub(super) fn pause(&mut self, now: Now) {
+        let pause = match self.pause {
+            Some((since, last)) if now.since(since) < 2 * PAUSE.max => PAUSE.after(last),
+            _ => PAUSE.min,
+        };
+        self.pause = Some((now, pause));
+    }
+
+    /// Records that the state machine has installed the snapshot of this index. Returns whether that ends a rebuild.
+    pub(super) fn restored(&mut self, cx: &mut Context<'_>, index: u64) -> bool {
         self.retry = None;
-        self.floor().inspect(|_| self.end(cx, Ok(index))).is_some()
+        let ends_rebuild = self.floor().is_some();
+        if ends_rebuild {
+            self.end(cx, Ok(index));
+        }
+        ends_rebuild
     }
 
     pub(crate) fn interrupt(&mut self, cx: &mut Context<'_>, cause: &str) {

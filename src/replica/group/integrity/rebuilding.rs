@@ -1,7 +1,7 @@
 //! A replica whose state is suspect waits for a fresh snapshot from the leader. `group/integrity/rebuild.rs` has all steps.
 //!
-//! It takes no entries meanwhile. The snapshot is therefore ahead of its state, whose index never goes back (I5). It
-//! still watches the leader, and takes over with its old state if that fails.
+//! The replica takes no entries meanwhile. The snapshot is therefore ahead of its state, whose index never goes back (I5).
+//! The replica still watches the leader, and takes over with its old state if that fails.
 //!
 //! A state is discarded without an operator only if the leader's has less doubt, or if a copy of it fails verification
 //! now. An earlier fault of a copy may have passed.
@@ -27,7 +27,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(crate) struct Rebuilding {
-    /// Tells the answers to this request from those to an earlier one.
+    /// Distinguishes the answers to this request from those to an earlier one.
     nonce: u64,
     request_at: Now,
     /// Why the leader's snapshot does not advance.
@@ -43,14 +43,14 @@ impl Rebuilding {
 
     /// Like [`new`](Self::new), but keeps a state that is sound, unless an operator or a report speaks against it.
     pub(crate) fn checked(shared: &mut Shared, cx: &mut Context<'_>) -> Self {
-        let is_outranked =
-            shared.ballot.other_leader(cx).is_some_and(|leader| trust::prevails(shared, cx, leader.node));
+        let is_outranked = shared.ballot.other_leader(cx).is_some_and(|leader| trust::prevails(shared, leader.node));
         let is_at_risk = shared.apply.applied() > 0 && !shared.rebuild.is_requested() && !is_outranked;
-        let check = (is_at_risk && !planted!(RebuildNeedsNoEvidence)).then(|| shared.snapshots.next_upload_id());
-        if let Some(upload) = check {
-            cx.push(Effect::SnapshotTake { group: shared.info.number(), upload, credit: 1 });
+        if !is_at_risk || planted!(RebuildNeedsNoEvidence) {
+            return Self::new(cx);
         }
-        Self { check, ..Self::new(cx) }
+        let upload = shared.snapshots.next_upload_id();
+        cx.push(Effect::SnapshotTake { group: shared.info.number(), upload, credit: 1 });
+        Self { check: Some(upload), ..Self::new(cx) }
     }
 
     fn request(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {

@@ -1,10 +1,10 @@
 //! Decides when a replica rebuilds its state (`group/integrity/rebuild.rs`) without an operator.
 //!
-//! It does so if a copy of its state fails verification, if the leader's state has less doubt (`trust.rs`), or if it
+//! A replica rebuilds itself if a copy of its state fails verification, if the leader's state has less doubt (`trust.rs`), or if it
 //! cannot restore a snapshot.
 //!
-//! A failure that the state may have caused only has it verified at the next start, because a full disk looks
-//! the same. It never rebuilds itself during a divergence, when its state may be the only right one.
+//! A failure that the state may have caused only has the state verified at the next start, because a full disk looks
+//! the same. A replica never rebuilds itself during a divergence, when its state may be the only right one.
 //!
 //! A failed verification is repeated just before the request for a snapshot, because the fault may have passed. The
 //! check at the start follows two failures in a row on the state from the disk, or one after a restore. That check and
@@ -14,7 +14,7 @@ use bequest_recovery::notes::Failure;
 use bequest_recovery::planted;
 
 use super::notes::Change;
-use super::{reported_state, trust};
+use super::trust;
 use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::group::health::peer_reports::CAUSE_CHARS_MAX;
@@ -29,13 +29,10 @@ pub(crate) fn note_stop(shared: &mut Shared, cx: &mut Context<'_>, error: &Group
             error,
             GroupError::UnknownEntry { .. } | GroupError::Damaged { .. } | GroupError::ObjectUnreadable { .. }
         );
-    if !is_noted
-        || !cx.facts.sends_reports
-        || !shared.notes.are_known(cx)
-        || std::mem::replace(&mut shared.has_failed, true)
-    {
+    if !is_noted || !cx.facts.sends_reports || !shared.knows_notes(cx) || shared.has_failed {
         return false;
     }
+    shared.has_failed = true;
     if is_local {
         replace_own_snapshots(shared, cx);
     }
@@ -47,26 +44,30 @@ pub(crate) fn note_stop(shared: &mut Shared, cx: &mut Context<'_>, error: &Group
     true
 }
 
-/// Whatever is wrong with this state may also be in the snapshots that were taken of it.
+/// Has this replica's snapshots replaced, because whatever is wrong with its state may also be in them.
 fn replace_own_snapshots(shared: &mut Shared, cx: &mut Context<'_>) {
-    if let Some(taken) = shared.reports.last_taken().filter(|_| shared.divergence(cx).is_none()) {
+    if shared.notes.divergence().is_some() {
+        return;
+    }
+    if let Some(taken) = shared.reports.last_taken() {
         shared.note(cx, Change::ReplaceSnapshotsBelow(taken + 1));
     }
 }
 
-/// Keeps the application's report in the notes. It also counts as a failure, so that a start asks for a fresh snapshot.
+/// Keeps the application's report in the notes. The report also counts as a failure, so that a start asks for a fresh snapshot.
 pub(crate) fn note_report(shared: &mut Shared, cx: &mut Context<'_>) {
-    if let Some(cause) = reported_state::reconcile(shared, cx) {
+    if let Some(cause) = trust::reconcile(shared, cx) {
         note_failure(shared, cx, &format!("the state is corrupt: {cause}"), true);
         replace_own_snapshots(shared, cx);
     }
 }
 
-/// A copy of the state has failed the state machine's check.
+/// Records that a copy of the state has failed the state machine's check.
 pub(crate) fn state_is_corrupt(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
     let cause = format!("the state is corrupt: {cause:.CAUSE_CHARS_MAX$}");
     note_failure(shared, cx, &cause, true);
-    shared.rebuild.state_is_corrupt(format!("{cause}; it is rebuilt once another node can lead"));
+    shared.corruption.verification_failed(format!("{cause}; it is rebuilt once another node can lead"));
+    shared.rebuild.add_evidence();
 }
 
 fn note_failure(shared: &mut Shared, cx: &mut Context<'_>, cause: &str, is_suspect: bool) {
@@ -81,12 +82,14 @@ fn failure<'a>(shared: &'a Shared, cx: &Context<'_>) -> Option<&'a Failure> {
     shared.notes.get().failures.get(&cx.config.node.0)
 }
 
+/// Whether this replica's last failure may have been caused by its state.
 pub(crate) fn is_suspect(shared: &Shared, cx: &Context<'_>) -> bool {
     failure(shared, cx).is_some_and(|failure| failure.is_suspect)
 }
 
+/// Whether this replica may begin a rebuild without an operator now.
 pub(crate) fn is_allowed(shared: &Shared, cx: &Context<'_>) -> bool {
-    let is_safe = shared.divergence(cx).is_none() || planted!(DivergedStateIsRepaired);
+    let is_safe = shared.notes.divergence().is_none() || planted!(DivergedStateIsRepaired);
     cx.facts.sends_reports && is_safe && !shared.rebuild.is_running()
 }
 

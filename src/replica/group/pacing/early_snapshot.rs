@@ -112,7 +112,7 @@ impl EarlySnapshot {
         let is_affordable = archive.catalog().is_some() || archive.newest_bytes() <= growth.allowance();
         let is_long = is_affordable && growth.replay_cost() > archive.newest_bytes().max(rule.floor_bytes);
         // While replicas differ, the log is kept for as long as it fits, because it leads to the right state.
-        if !can_start || !(is_long || is_costly(shared, archive)) || shared.divergence(cx).is_some() {
+        if !can_start || !(is_long || is_costly(shared, archive)) || shared.notes.divergence().is_some() {
             return false;
         }
         let mut at = not_before;

@@ -25,7 +25,7 @@ use crate::replica::context::anchor::{self, Install, Next};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
 use crate::replica::event::{MachineEvent, Now};
 use crate::replica::group::health::condition::Condition;
-use crate::replica::group::integrity::self_repair;
+use crate::replica::group::integrity::{notes_calls, self_repair};
 use crate::replica::group::shared::Shared;
 use crate::replica::status::{Role, StoreStatus};
 
@@ -80,7 +80,7 @@ impl Starting {
                 shared.info.identify(cx, &bytes, stat.czxid, is_original, shared.log.stored())?;
                 peers::greet_all(shared, cx);
                 shared.notes.refresh();
-                shared.notes.advance(cx, &shared.info);
+                notes_calls::advance(&mut shared.notes, cx, &shared.info);
                 shared.read_ballot(cx);
                 return Ok(());
             }
@@ -247,7 +247,7 @@ impl RoleState for Starting {
             peers::greet_all(shared, cx);
         }
         self.check_leader(shared, cx)?;
-        let has_notes = shared.notes.are_known(cx);
+        let has_notes = shared.knows_notes(cx);
         if matches!(self, Self::CatchingUp(_)) || !shared.info.is_member(cx) || !has_notes {
             return STAY;
         }
@@ -269,7 +269,7 @@ impl RoleState for Starting {
     }
 
     fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if !self.goes_first(shared, cx) || !shared.notes.are_known(cx) {
+        if !self.goes_first(shared, cx) || !shared.knows_notes(cx) {
             return STAY;
         }
         match Failover::detect(shared, cx) {

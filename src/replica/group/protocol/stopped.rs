@@ -7,6 +7,7 @@ use crate::replica::context::Context;
 use crate::replica::event::{Effect, Token};
 use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::shared::Shared;
+use crate::replica::group::step_end;
 use crate::replica::status::Role;
 
 #[derive(Debug)]
@@ -41,7 +42,8 @@ impl RoleState for Stopped {
         if shared.info.is_identified() {
             shared.detector.end_challenges(&shared.info);
         }
-        shared.publish_status(cx, self.status(cx));
+        let role = self.status(cx);
+        step_end::make_known(shared, cx, role);
         cx.push(Effect::StopGroup(shared.info.number(), self.error.clone()));
     }
 

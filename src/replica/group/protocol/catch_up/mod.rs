@@ -26,7 +26,8 @@ use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
 use crate::replica::event::{MachineEvent, Now};
 use crate::replica::group::health::condition::Condition;
-use crate::replica::group::integrity::trust::{self, Verdict};
+use crate::replica::group::integrity::corruption::Verdict;
+use crate::replica::group::integrity::trust;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::StoreStatus;
 pub(crate) use authority::Authority;
@@ -258,8 +259,8 @@ impl CatchUp {
         let Some(restore) = self.restore.as_mut().filter(|restore| restore.is_loaded()) else { return };
         match trust::may_install(shared, cx) {
             Verdict::Wait => {}
-            Verdict::Install => restore.install(shared, cx),
-            Verdict::StartOver => {
+            Verdict::Proceed => restore.install(shared, cx),
+            Verdict::Abandon => {
                 self.cancel_restore(shared, cx);
                 self.read.retry_later(cx);
             }

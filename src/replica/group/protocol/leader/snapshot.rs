@@ -218,10 +218,7 @@ impl Snapshotter {
 
     /// I15: abandons the snapshot of a state that has been reported as corrupt, and allows no other while that lasts.
     pub(super) fn withhold_reported_state(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
-        if planted!(ReportedStateIsPublished) {
-            return Ok(());
-        }
-        self.is_withheld = trust::is_reported(shared, cx);
+        self.is_withheld = shared.corruption.withholds_snapshots(&shared.notes);
         let is_affected = match &mut self.offloader {
             Some(offloader) => offloader.withhold_snapshots(shared, cx, self.is_withheld),
             None => self.is_withheld,

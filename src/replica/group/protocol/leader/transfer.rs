@@ -39,8 +39,8 @@ impl Transfer {
         let cause = first_cause([
             (cx.facts.shutting_down, StepDownCause::Shutdown),
             (shared.is_leaving || !shared.apply.is_candidate(), StepDownCause::Withdrawn),
-            (shared.rebuild.corruption().is_some(), StepDownCause::Corrupt),
-            (target.is_some_and(|peer| trust::prevails(shared, cx, peer)), StepDownCause::Rebuild),
+            (shared.corruption.defect().is_some(), StepDownCause::Corrupt),
+            (target.is_some_and(|peer| trust::prevails(shared, peer)), StepDownCause::Rebuild),
             (shared.rebuild.is_running(), StepDownCause::Rebuild),
             (shared.placement.is_transferring(shared.ballot.current().version), StepDownCause::Placement),
         ]);
