@@ -13,8 +13,8 @@ use crate::zk::keeper::{Op, Reason, Refusal, Request};
 pub enum SealRefused {
     /// Another process has registered as this node.
     Superseded,
-    /// The ballot has another version. The candidate must read it: its own nonce there means that an earlier attempt
-    /// has won.
+    /// The ballot has another version. The candidate must read the ballot: its own nonce there means that an earlier
+    /// attempt has won.
     Moved,
     /// The ballot does not exist.
     BallotMissing,
@@ -45,8 +45,10 @@ pub fn wal_header(ballot: &Ballot) -> Bytes {
 
 /// The transaction that takes the ballot and creates its WAL. Once it succeeds, no lower term can append (I2).
 ///
-/// A crash right after it is safe: the ballot names an incarnation that never appends, and the next candidate seals
-/// over it.
+/// The ballot must have the version `expected`, and the node's registration must have the version `registration`.
+///
+/// A crash right after the transaction is safe: the ballot names an incarnation that never appends, and the next
+/// candidate seals over it.
 pub fn seal(paths: &GroupPaths, ballot: &Ballot, expected: i32, registration: i32) -> Request {
     seal_stored(paths, &StoredBallot { record: ballot.clone(), config: None }, expected, registration)
 }
@@ -79,7 +81,7 @@ pub fn seal_refused(paths: &GroupPaths, wal: WalName, refusal: Refusal) -> SealR
 
 /// The transaction that marks the ballot as vacant, and keeps its term.
 ///
-/// A crash right after it is safe: the ballot has no active holder, and the next seal uses a higher term.
+/// A crash right after the transaction is safe: the ballot has no active holder, and the next seal uses a higher term.
 pub fn vacate(paths: &GroupPaths, ballot: &Ballot, expected: i32, served: bool) -> Request {
     vacate_stored(paths, &StoredBallot { record: ballot.clone(), config: None }, expected, served)
 }

@@ -9,6 +9,7 @@ use crate::wal::place::Place;
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub(crate) wal: WalName,
+    /// The index in its name, which is that of its first entry.
     pub(crate) first: u64,
     pub(crate) bucket: u64,
     /// Whether it is the last item of its WAL.
@@ -24,7 +25,9 @@ pub(crate) struct Item {
 pub(crate) struct Chain {
     base: Position,
     entries: Vec<(Entry, EntryHash)>,
+    /// The position at which the last item ends, or `None` before the first item.
     end: Option<Position>,
+    /// The place after the last item.
     last: Place,
     /// Whether the hash at the base has been verified, which proves that these entries continue the reader's log.
     anchored: bool,
@@ -45,8 +48,11 @@ pub(crate) struct Verified {
 /// Why the segments do not form a log that continues the base.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Break {
+    /// The WALs end at `found`, before the base.
     Behind { found: Position },
+    /// The WALs have another hash than the base has at its index.
     Diverged { index: u64 },
+    /// The item at this place breaks the chain. `index` is the first affected index.
     At { wal: WalName, bucket: u64, first: u64, index: u64, what: String },
 }
 
@@ -142,6 +148,7 @@ impl Chain {
         Ok(())
     }
 
+    /// Checks that `hash`, which the WALs have at the base's index, is the base's own hash.
     fn anchor(&mut self, hash: EntryHash) -> Result<(), Break> {
         if hash != self.base.hash {
             return Err(Break::Diverged { index: self.base.index });

@@ -49,11 +49,15 @@ use window::Window;
 pub struct Reader {
     pass: Pass,
     session: Option<SessionNumber>,
+    /// The number of requests sent so far, which is also the last tag.
     tags: u64,
     /// The highest tag of the requests that were sent ahead.
     tags_ahead: u64,
+    /// The number of outcomes received so far.
     answers: u64,
+    /// The queries in flight, by tag.
     waiting: BTreeMap<u64, Query>,
+    /// The queries that wait for room in the window.
     queue: VecDeque<Query>,
     window: Window,
     pointer: Option<(Pointer, i32)>,
@@ -63,12 +67,15 @@ pub struct Reader {
     base: Position,
     snapshot: Option<Manifest>,
     catalog: Option<Catalog>,
+    /// The segments and end markers to read, in the order of the log.
     plan: Vec<Item>,
+    /// The number of the plan's items that have not been read yet.
     unread: usize,
-    /// The chain of the plan's first `joined` items. `broken` says why it cannot be extended.
+    /// The chain of the plan's first `chained` items. `broken` says why it cannot be extended.
     chain: Chain,
-    joined: usize,
+    chained: usize,
     broken: Option<Break>,
+    /// The plain size of the segments that have been read.
     bytes: u64,
     /// The result of the pass, which is returned if the closing check succeeds.
     verdict: Option<End>,
@@ -87,7 +94,7 @@ impl Reader {
             _ => vec![Query::Pointer, Query::Wals],
         };
         let mut reader = Self::begin(pass, opened, first);
-        let asks = reader.ask(&mut VecDeque::new());
+        let asks = reader.send_queued(&mut VecDeque::new());
         (reader, asks)
     }
 
@@ -97,14 +104,16 @@ impl Reader {
     /// needs no further reads. The caller must not pass in any outcome before it calls [`Reader::open`].
     pub fn ahead(pass: Pass, newest: WalName, places: &[Place]) -> (Self, Vec<Ask>) {
         let mut reader = Self::begin(pass, None, vec![Query::Pointer, Query::Wals]);
-        let mut asks = reader.ask(&mut VecDeque::new());
-        let buckets = reader.request(&Query::Buckets(newest));
-        let names = places.first().map(|last| Query::Names(newest, last.ordinal / path::BUCKET_SEGMENTS));
-        let names = names.map(|names| reader.request(&names));
-        let paths = reader.pass.paths.clone();
-        let segment = |place: &Place| paths.segment(place.wal, place.ordinal, place.index);
-        let segments = places.iter().map(|place| Request::Get { path: segment(place), watch: false });
-        for request in [buckets].into_iter().chain(names).chain(segments) {
+        let mut asks = reader.send_queued(&mut VecDeque::new());
+        let mut requests = vec![reader.request(&Query::Buckets(newest))];
+        if let Some(place) = places.first() {
+            requests.push(reader.request(&Query::Names(newest, place.ordinal / path::BUCKET_SEGMENTS)));
+        }
+        for place in places {
+            let path = reader.pass.paths.segment(place.wal, place.ordinal, place.index);
+            requests.push(Request::Get { path, watch: false });
+        }
+        for request in requests {
             asks.push(reader.send(Query::Ahead(request.clone()), request));
         }
         reader.tags_ahead = reader.tags;
@@ -130,7 +139,7 @@ impl Reader {
             plan: Vec::new(),
             unread: 0,
             chain: Chain::new(Position::START),
-            joined: 0,
+            chained: 0,
             broken: None,
             bytes: 0,
             verdict: None,
@@ -146,8 +155,8 @@ impl Reader {
         self.session = Some(session);
     }
 
-    /// Lets the pass read small segments with the free part of the session's window. By default it uses only a small
-    /// share. `outstanding` counts all of the session's requests in flight, including those of this pass.
+    /// Lets the pass read small segments with the free part of the session's window. By default the pass uses only a
+    /// small share. `outstanding` counts all of the session's requests in flight, including those of this pass.
     pub fn widen(&mut self, outstanding: usize) {
         self.window.set_other_requests(outstanding.saturating_sub(self.waiting.len()));
     }
@@ -163,10 +172,10 @@ impl Reader {
         }
         let mut asks = Vec::new();
         while let Some((query, session, outcome)) = answered.pop_front() {
-            if let Some(end) = self.advance(query, session, outcome) {
+            if let Some(end) = self.on_outcome(query, session, outcome) {
                 return (Vec::new(), Some(end));
             }
-            asks.extend(self.ask(&mut answered));
+            asks.extend(self.send_queued(&mut answered));
         }
         (asks, None)
     }
@@ -192,7 +201,8 @@ impl Reader {
         self.snapshot.as_ref().map(|manifest| (self.base, manifest))
     }
 
-    /// The first index of the last segment or end marker, between the listing and the end of the pass.
+    /// The first index of the last listed segment or end marker. `None` until the reads have been planned, and once all
+    /// of them have been verified.
     pub(crate) fn last_listed(&self) -> Option<u64> {
         self.plan.last().map(|item| item.first)
     }
@@ -216,7 +226,7 @@ impl Reader {
 
     /// Sends queued queries while the window has room. A request that was sent ahead is not repeated: its outcome goes
     /// to `answered` if it has arrived, and is otherwise awaited.
-    fn ask(&mut self, answered: &mut VecDeque<(Query, SessionNumber, Outcome)>) -> Vec<Ask> {
+    fn send_queued(&mut self, answered: &mut VecDeque<(Query, SessionNumber, Outcome)>) -> Vec<Ask> {
         let mut asks = Vec::new();
         let most = self.window.fill_to(self.waiting.len());
         while self.waiting.len() < most && !self.window.holds_back(self.next_entries(), self.waiting.len()) {
@@ -225,18 +235,19 @@ impl Reader {
             if let Some(at) = self.ahead.iter().position(|(ahead, ..)| *ahead == request) {
                 let (_, session, outcome) = self.ahead.swap_remove(at);
                 answered.push_back((query, session, outcome));
-            } else if let Some(ahead) = self
-                .waiting
-                .range_mut(..=self.tags_ahead)
-                .map(|(_, waiting)| waiting)
-                .find(|waiting| matches!(waiting, Query::Ahead(ahead) if *ahead == request))
-            {
+            } else if let Some(ahead) = self.ahead_in_flight(&request) {
                 *ahead = query;
             } else {
                 asks.push(self.send(query, request));
             }
         }
         asks
+    }
+
+    /// Returns the query under which `request` was sent ahead, if that request is still in flight.
+    fn ahead_in_flight(&mut self, request: &Request) -> Option<&mut Query> {
+        let mut sent_ahead = self.waiting.range_mut(..=self.tags_ahead).map(|(_, query)| query);
+        sent_ahead.find(|query| matches!(query, Query::Ahead(ahead) if ahead == request))
     }
 
     /// The number of entries in the next queued segment, judging by its name and that of its successor.
@@ -273,6 +284,7 @@ impl Reader {
         self.pass.paths.segment(item.wal, item.bucket * path::BUCKET_SEGMENTS, item.first)
     }
 
+    /// The snapshot that this pass would restore. `None` if the pointer names none, or has not been read yet.
     fn snapshot_name(&self) -> Option<SnapshotName> {
         let (pointer, _) = self.pointer.as_ref()?;
         if self.pass.previous {
@@ -282,7 +294,8 @@ impl Reader {
         }
     }
 
-    fn advance(&mut self, query: Query, session: SessionNumber, outcome: Outcome) -> Option<End> {
+    /// Handles the outcome of a query. Returns the end of the pass, or `None` if the pass continues.
+    fn on_outcome(&mut self, query: Query, session: SessionNumber, outcome: Outcome) -> Option<End> {
         let reply = match outcome {
             Outcome::Ok(reply) => reply,
             Outcome::Unknown(cause) => return Some(End::Again(cause)),
@@ -315,6 +328,7 @@ impl Reader {
         self.found.take().map(End::Done)
     }
 
+    /// Returns how the pass ends after ZooKeeper has refused `query`.
     fn refused(&self, query: &Query, reason: Reason) -> End {
         let request = self.request(query);
         let path = match &request {
@@ -334,24 +348,28 @@ impl Reader {
     fn on_pointer_read(&mut self, data: Option<(Bytes, i32)>) {
         let path = self.pass.paths.pointer();
         match data {
-            None => self.damaged(path, 0, "pointer missing", true),
+            None => self.report_corrupt_snapshot(path, 0, "pointer missing"),
             Some((bytes, version)) => match record::open(&bytes, Some(self.pass.uuid)) {
                 Ok(pointer) => {
                     self.pointer = Some((pointer, version));
-                    self.listed();
+                    self.choose_base();
                 }
-                Err(error) => self.damaged(path, 0, error, false),
+                Err(error) => self.report_corrupt(path, 0, error),
             },
         }
     }
 
     fn on_wals_read(&mut self, names: Option<Vec<String>>) {
         let path = self.pass.paths.wals();
-        let Some(names) = names else { return self.damaged(path, 0, "missing", false) };
+        let Some(names) = names else {
+            self.report_corrupt(path, 0, "missing");
+            return;
+        };
         let mut wals = Vec::new();
         for name in names {
             let Some(wal) = WalName::parse(&name) else {
-                return self.damaged(format!("{path}/{name}"), 0, "name not understood", false);
+                self.report_corrupt(format!("{path}/{name}"), 0, "name not understood");
+                return;
             };
             // A WAL of the seal's term or a higher one belongs to this candidate, or to a node that has fenced it.
             if self.pass.sealed.is_none_or(|term| wal.term < term) {
@@ -360,65 +378,70 @@ impl Reader {
         }
         wals.sort_unstable();
         // If a snapshot may have to be restored, the base is not known yet, so list everything.
-        let all = self.pass.restore || self.pass.committed.index == 0;
-        let covered = (!all).then_some(self.pass.committed.index);
+        let lists_all = self.pass.restore || self.pass.committed.index == 0;
+        let covered = if lists_all { None } else { Some(self.pass.committed.index) };
         let (listing, next) = Listing::new(wals, covered);
         self.listing = Some(listing);
         self.queue.extend(next);
-        self.listed();
+        self.choose_base();
     }
 
     fn on_buckets_read(&mut self, wal: WalName, names: Option<Vec<String>>) {
         let path = self.pass.paths.wal(wal);
         let (Some(names), Some(listing)) = (names, &mut self.listing) else {
-            return self.damaged(path, 0, "missing", false);
+            self.report_corrupt(path, 0, "missing");
+            return;
         };
         let mut buckets = BTreeSet::new();
         for name in names {
-            match path::number(&name, 10) {
-                Some(bucket) => buckets.insert(bucket),
-                None => return self.damaged(format!("{path}/{name}"), 0, "name not understood", false),
+            let Some(bucket) = path::number(&name, 10) else {
+                self.report_corrupt(format!("{path}/{name}"), 0, "name not understood");
+                return;
             };
+            buckets.insert(bucket);
         }
         let next = listing.buckets(wal, buckets);
         self.queue.extend(next);
-        self.listed();
+        self.choose_base();
     }
 
     fn on_names_read(&mut self, wal: WalName, bucket: u64, names: Option<Vec<String>>) {
         let path = self.pass.paths.bucket(wal, bucket * path::BUCKET_SEGMENTS);
         let (Some(names), Some(listing)) = (names, &mut self.listing) else {
-            return self.damaged(path, 0, "missing", false);
+            self.report_corrupt(path, 0, "missing");
+            return;
         };
         let mut firsts = Vec::new();
         for name in names {
-            match path::number(&name, 20).filter(|first| *first > 0) {
-                Some(first) => firsts.push(first),
-                None => return self.damaged(format!("{path}/{name}"), 0, "name not understood", false),
-            }
+            let Some(first @ 1..) = path::number(&name, 20) else {
+                self.report_corrupt(format!("{path}/{name}"), 0, "name not understood");
+                return;
+            };
+            firsts.push(first);
         }
         let next = listing.names(wal, bucket, firsts);
         self.queue.extend(next);
-        self.listed();
+        self.choose_base();
     }
 
     /// Chooses the base, once the pointer has been read and the listing is complete.
-    fn listed(&mut self) {
+    fn choose_base(&mut self) {
         let Some(listing) = self.listing.as_ref().filter(|listing| listing.is_complete()) else { return };
         if self.pointer.is_none() || !self.plan.is_empty() {
             return;
         }
         let first = listing.first().unwrap_or(1);
         let newest = self.snapshot_name();
-        let needed = self.pass.restore
-            || self.pass.committed.index + 1 < first
-            || (self.pass.committed.index == 0 && newest.is_some());
-        match (needed, newest) {
+        let committed = self.pass.committed.index;
+        let starts_empty = committed == 0 && newest.is_some();
+        // The WALs no longer continue the local log if they begin after its next index.
+        let needs_snapshot = self.pass.restore || committed + 1 < first || starts_empty;
+        match (needs_snapshot, newest) {
             (false, _) => self.plan_reads(),
             (true, Some(_)) => self.queue.push_back(Query::Manifest),
             (true, None) => {
                 let what = format!("no snapshot, but the WALs begin at index {first}");
-                self.damaged(self.pass.paths.pointer(), self.pass.committed.index + 1, what, true);
+                self.report_corrupt_snapshot(self.pass.paths.pointer(), committed + 1, what);
             }
         }
     }
@@ -426,10 +449,16 @@ impl Reader {
     fn on_manifest_read(&mut self, data: Option<Bytes>) {
         let name = self.snapshot_name().unwrap_or_default();
         let path = self.pass.paths.manifest(name.index, name.term);
-        let Some(bytes) = data else { return self.damaged(path, name.index, "manifest missing", true) };
+        let Some(bytes) = data else {
+            self.report_corrupt_snapshot(path, name.index, "manifest missing");
+            return;
+        };
         let (manifest, catalog) = match catalog::open_manifest(&bytes, Some(self.pass.uuid)) {
             Ok(opened) => opened,
-            Err(error) => return self.damaged(path, name.index, error, true),
+            Err(error) => {
+                self.report_corrupt_snapshot(path, name.index, error);
+                return;
+            }
         };
         match EntryHash::from_slice(&manifest.hash) {
             Some(hash) if (manifest.index, manifest.term) == (name.index, name.term) => {
@@ -438,7 +467,7 @@ impl Reader {
                 self.catalog = catalog;
                 self.plan_reads();
             }
-            _ => self.damaged(path, name.index, "manifest does not fit its name", true),
+            _ => self.report_corrupt_snapshot(path, name.index, "manifest does not fit its name"),
         }
     }
 
@@ -460,11 +489,11 @@ impl Reader {
         }
         self.unread = self.plan.len();
         self.chain = Chain::new(self.base);
-        match self.unread {
-            0 => self.finish(),
+        if self.unread == 0 {
+            self.finish();
+        } else if self.needs_closing_check() {
             // ZooKeeper serves requests in order, so the check need not wait for the responses to the reads.
-            _ if self.needs_closing_check() => self.queue.push_back(Query::Close),
-            _ => {}
+            self.queue.push_back(Query::Close);
         }
     }
 
@@ -482,26 +511,28 @@ impl Reader {
                 let wal = item.wal;
                 let first = item.first;
                 self.plan.retain(|item| item.wal < wal || (item.wal == wal && item.first < first));
-                return self.finish();
+                self.finish();
+                return;
             }
-            return self.damaged(path(self), index, "segment missing", false);
+            self.report_corrupt(path(self), index, "segment missing");
+            return;
         };
         match segment::decode(&bytes, self.pass.uuid, item.wal.term, item.first) {
             Ok(decoded) if decoded.ordinal / path::BUCKET_SEGMENTS == item.bucket => {
                 let plain_bytes = plain_len(&bytes);
                 self.bytes += plain_bytes as u64;
-                self.window.note(plain_bytes, decoded.end().index - decoded.prev.index);
+                self.window.record_segment(plain_bytes, decoded.end().index - decoded.prev.index);
                 item.decoded = Some(decoded);
                 self.unread -= 1;
-                self.join();
+                self.extend_chain();
                 if self.unread == 0 {
                     self.finish();
                 }
             }
             Ok(decoded) => {
-                self.damaged(path(self), index, format!("in the wrong bucket: ordinal={}", decoded.ordinal), false);
+                self.report_corrupt(path(self), index, format!("in the wrong bucket: ordinal={}", decoded.ordinal));
             }
-            Err(error) => self.damaged(path(self), index, error, false),
+            Err(error) => self.report_corrupt(path(self), index, error),
         }
     }
 }

@@ -44,13 +44,18 @@ enum State {
     Done,
 }
 
+/// An append that the writer has not acknowledged yet.
 #[derive(Debug)]
 struct Flight {
     ordinal: u64,
+    /// The index of the segment's first entry.
     first: u64,
     end: Position,
+    /// The segment as it is stored.
     record: Bytes,
+    /// The tag of the latest request for this append.
     tag: u64,
+    /// The number of the fenced transaction that made the latest attempt.
     fence: u64,
     state: State,
 }
@@ -105,12 +110,16 @@ pub struct Writer {
     paths: GroupPaths,
     uuid: Uuid,
     wal: WalName,
+    /// The version of the ballot, which every append checks.
     version: i32,
+    /// The place of the previous WAL's end marker.
     previous: Place,
+    /// The position that this WAL's first segment follows.
     begin: Position,
     /// The position that the next segment will follow.
     end: Position,
     acknowledged: Position,
+    /// The ordinal of the next segment.
     ordinal: u64,
     /// The first index of the last acknowledged segment, which is the predecessor of the first flight.
     predecessor: Option<u64>,
@@ -162,7 +171,8 @@ impl Writer {
         }
     }
 
-    /// Compresses the segments that gain from it, if the ballot allows that. Only tests give a smallest size.
+    /// Makes the writer compress the segments that gain from it, if the ballot allows that. Only tests set
+    /// `compression_bytes_min`, the size from which a segment is compressed.
     #[doc(hidden)]
     #[must_use]
     pub fn under(self, ballot: &StoredBallot, compression_bytes_min: Option<usize>) -> Self {
@@ -196,10 +206,11 @@ impl Writer {
 
     /// The places of the last acknowledged segment, of the unacknowledged ones, and of the next one, in that order.
     pub fn last_places(&self) -> impl Iterator<Item = Place> + '_ {
-        let firsts = self.predecessor.into_iter().chain(self.flights.iter().map(|flight| flight.first));
-        let from = self.ordinal - self.flights.len() as u64 - u64::from(self.predecessor.is_some());
-        let firsts = firsts.chain([self.end.index + 1]).zip(from..);
-        firsts.map(|(index, ordinal)| Place { wal: self.wal, ordinal, index })
+        let unacknowledged = self.flights.iter().map(|flight| flight.first);
+        let next = self.end.index + 1;
+        let first_indexes = self.predecessor.into_iter().chain(unacknowledged).chain([next]);
+        let first_ordinal = self.ordinal - self.flights.len() as u64 - u64::from(self.predecessor.is_some());
+        first_indexes.zip(first_ordinal..).map(|(index, ordinal)| Place { wal: self.wal, ordinal, index })
     }
 
     /// Returns the segments that were acknowledged since the last call, in order.
@@ -225,8 +236,8 @@ impl Writer {
         let segment = segment::with_entries(self.uuid, self.wal.term, self.ordinal, self.end, entries, end);
         let plain = segment::seal(&segment, self.saved);
         // The flight keeps the stored form, so every attempt sends the same bytes.
-        let compressed = self.is_compressed.then(|| compress_from(&plain, self.compression_bytes_min));
-        let record = compressed.flatten().unwrap_or_else(|| plain.clone());
+        let compressed = if self.is_compressed { compress_from(&plain, self.compression_bytes_min) } else { None };
+        let record = compressed.unwrap_or_else(|| plain.clone());
         self.saved += (plain.len() - record.len()) as u64;
         let flight = Flight {
             ordinal: self.ordinal,
@@ -255,12 +266,13 @@ impl Writer {
 
     /// Resends, in order, the appends that were interrupted.
     pub fn reissue(&mut self) -> Vec<Ask> {
-        (0..self.flights.len())
-            .filter(|at| self.flights[*at].state == State::Resend)
-            .collect::<Vec<_>>()
-            .into_iter()
-            .map(|at| self.issue(at))
-            .collect()
+        let mut asks = Vec::new();
+        for at in 0..self.flights.len() {
+            if self.flights[at].state == State::Resend {
+                asks.push(self.issue(at));
+            }
+        }
+        asks
     }
 
     /// Handles the outcome of one of the writer's requests.
@@ -273,7 +285,7 @@ impl Writer {
                 let fence = self.flights[at].fence;
                 self.flights[at].state = State::Done;
                 let mut events = vec![WriterEvent::Confirmed { fence }];
-                events.extend(self.advance());
+                events.extend(self.acknowledge_prefix());
                 (Vec::new(), events)
             }
             (State::Reading, Outcome::Ok(Reply::Data(data))) => self.on_segment_read(at, data.map(|(bytes, _)| bytes)),
@@ -289,7 +301,7 @@ impl Writer {
             }
             (_, Outcome::Unknown(_)) if planted!(UnknownAppendIsDone) => {
                 self.flights[at].state = State::Done;
-                (Vec::new(), self.advance())
+                (Vec::new(), self.acknowledge_prefix())
             }
             (_, Outcome::Unknown(_) | Outcome::Ok(_)) => {
                 self.flights[at].state = State::Resend;
@@ -327,13 +339,14 @@ impl Writer {
         (Vec::new(), vec![event])
     }
 
+    /// Handles the read of a segment whose append was refused because the segment exists.
     fn on_segment_read(&mut self, at: usize, found: Option<Bytes>) -> (Vec<Ask>, Vec<WriterEvent>) {
         let path = self.path(at);
         match found {
             // An earlier attempt was applied.
             Some(bytes) if bytes == self.flights[at].record => {
                 self.flights[at].state = State::Done;
-                (Vec::new(), self.advance())
+                (Vec::new(), self.acknowledge_prefix())
             }
             Some(_) => (Vec::new(), vec![WriterEvent::Conflict { path }]),
             // The read ran on a session that lags, or the segment was deleted. The next attempt shows which.
@@ -345,7 +358,7 @@ impl Writer {
     }
 
     /// Acknowledges the longest prefix of the flights that ZooKeeper has (W1).
-    fn advance(&mut self) -> Vec<WriterEvent> {
+    fn acknowledge_prefix(&mut self) -> Vec<WriterEvent> {
         let before = self.acknowledged.index;
         while self.flights.front().is_some_and(|flight| flight.state == State::Done) {
             if let Some(flight) = self.flights.pop_front() {
@@ -366,6 +379,7 @@ impl Writer {
         self.paths.segment(self.wal, flight.ordinal, flight.first)
     }
 
+    /// Returns the request for the next attempt of the flight at position `at`, and marks that flight as sent.
     fn issue(&mut self, at: usize) -> Ask {
         self.tags += 1;
         self.fences += 1;
@@ -416,8 +430,8 @@ impl Writer {
                 ops.push((Purpose::EndMarker, create(self.paths.bucket(place.wal, place.ordinal), &Bytes::new())));
             }
             let term = place.wal.term;
-            let mark = segment::encode_closed(self.uuid, term, place.ordinal, self.begin, self.wal.term);
-            ops.push((Purpose::EndMarker, create(self.paths.segment(place.wal, place.ordinal, place.index), &mark)));
+            let marker = segment::encode_closed(self.uuid, term, place.ordinal, self.begin, self.wal.term);
+            ops.push((Purpose::EndMarker, create(self.paths.segment(place.wal, place.ordinal, place.index), &marker)));
         }
         ops.into_iter().unzip()
     }

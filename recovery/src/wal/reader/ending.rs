@@ -6,34 +6,33 @@ use crate::wal::chain::{Break, Chain, Verified};
 
 impl Reader {
     /// Adds the plan's items to the chain, up to the first one that has not been read yet.
-    pub(super) fn join(&mut self) {
-        while let (None, Some(item)) = (&self.broken, self.plan.get_mut(self.joined)) {
+    pub(super) fn extend_chain(&mut self) {
+        while self.broken.is_none() {
+            let Some(item) = self.plan.get_mut(self.chained) else { break };
             if item.decoded.is_none() {
                 break;
             }
             self.broken = self.chain.push(item).err();
-            self.joined += 1;
+            self.chained += 1;
         }
     }
 
-    /// Verifies the whole chain, once every item of the plan has been read.
+    /// Decides the result of the pass, once every item of the plan has been read.
     pub(super) fn finish(&mut self) {
-        let mut chain = std::mem::replace(&mut self.chain, Chain::new(self.base));
-        let rest = std::mem::take(&mut self.plan).into_iter().skip(self.joined);
-        let pushed = self.broken.take().map_or(Ok(()), Err);
-        let pushed = pushed.and_then(|()| rest.into_iter().try_for_each(|mut item| chain.push(&mut item)));
+        // This must be decided first: it depends on the snapshot, which moves into the tail below.
         let needs_closing_check = self.needs_closing_check();
-        let verdict = match pushed.and_then(|()| chain.finish()) {
+        let verdict = match self.verify_chain() {
             Ok(chain) => {
                 let tail = Box::new(self.tail(chain));
-                match self.pass.sealed.and_then(|term| tail.lost_wal(term.saturating_sub(1))) {
-                    Some(what) => return self.damaged(self.pass.paths.wals(), tail.end.index + 1, what, false),
-                    None if needs_closing_check => End::Done(tail),
-                    None => {
-                        self.found = Some(tail);
-                        return;
-                    }
+                if let Some(what) = self.pass.sealed.and_then(|term| tail.lost_wal(term.saturating_sub(1))) {
+                    self.report_corrupt(self.pass.paths.wals(), tail.end.index + 1, what);
+                    return;
                 }
+                if !needs_closing_check {
+                    self.found = Some(tail);
+                    return;
+                }
+                End::Done(tail)
             }
             Err(Break::Behind { found }) => End::Behind { found },
             Err(Break::Diverged { index }) if self.snapshot.is_none() => End::Diverged { index },
@@ -53,6 +52,19 @@ impl Reader {
         self.close(verdict);
     }
 
+    /// Adds the rest of the plan to the chain, and verifies the whole. Leaves both the plan and the chain empty.
+    fn verify_chain(&mut self) -> Result<Verified, Break> {
+        let mut chain = std::mem::replace(&mut self.chain, Chain::new(self.base));
+        let plan = std::mem::take(&mut self.plan);
+        if let Some(broken) = self.broken.take() {
+            return Err(broken);
+        }
+        for mut item in plan.into_iter().skip(self.chained) {
+            chain.push(&mut item)?;
+        }
+        chain.finish()
+    }
+
     fn tail(&mut self, chain: Verified) -> Tail {
         let (wals, empty) = self.listing.take().map(Listing::inventories).unwrap_or_default();
         Tail {
@@ -69,8 +81,14 @@ impl Reader {
         }
     }
 
-    pub(super) fn damaged(&mut self, path: String, index: u64, what: impl ToString, snapshot: bool) {
-        self.close(End::Damaged { path, index, what: what.to_string(), snapshot });
+    /// Reports the znode at `path` as missing or corrupt, once the closing check has succeeded.
+    pub(super) fn report_corrupt(&mut self, path: String, index: u64, what: impl ToString) {
+        self.close(End::Damaged { path, index, what: what.to_string(), snapshot: false });
+    }
+
+    /// Like [`report_corrupt`](Self::report_corrupt), for a fault of the snapshot, where the fallback may help.
+    pub(super) fn report_corrupt_snapshot(&mut self, path: String, index: u64, what: impl ToString) {
+        self.close(End::Damaged { path, index, what: what.to_string(), snapshot: true });
     }
 
     /// Holds back `verdict` until the closing check has succeeded. A node that has sealed in the meantime may have

@@ -47,7 +47,10 @@ impl WalInventory {
 
     /// The WAL's first index, if it is completely listed and not empty.
     pub(crate) fn first(&self) -> Option<u64> {
-        self.items.first().filter(|_| self.is_listed()).map(|(first, _)| *first)
+        if !self.is_listed() {
+            return None;
+        }
+        self.items.first().map(|(first, _)| *first)
     }
 
     /// Whether the WAL is completely listed.
@@ -114,6 +117,7 @@ impl Listing {
         self.next_of(name)
     }
 
+    /// Returns the next queries for the WAL `name`. If that WAL needs none, returns those for older WALs.
     fn next_of(&mut self, name: WalName) -> Vec<Query> {
         let queries = self.wals.get_mut(&name).map_or_else(Vec::new, |wal| wal.next(self.covered));
         if queries.is_empty() {
@@ -133,6 +137,7 @@ impl Listing {
         queries
     }
 
+    /// Starts to list the newest `count` of the remaining WALs, and returns the queries for their buckets.
     fn list_older(&mut self, count: usize) -> Vec<Query> {
         let newest = self.older.split_off(self.older.len().saturating_sub(count));
         let wal = |name| (name, Wal { inventory: WalInventory::unknown(name), outstanding: 1, step: 1 });
@@ -162,7 +167,8 @@ impl Listing {
 impl Wal {
     /// Whether the listed items begin at or below the first index to read.
     fn reaches(&self, covered: Option<u64>) -> bool {
-        self.inventory.items.first().zip(covered).is_some_and(|((first, _), covered)| *first <= covered + 1)
+        let Some(covered) = covered else { return false };
+        self.inventory.items.first().is_some_and(|(first, _)| *first <= covered + 1)
     }
 
     /// Returns the queries for the next buckets to list.

@@ -57,15 +57,14 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// Describes a WAL that is missing between the last segment and the ballot of `term`.
+    /// Describes a WAL that is missing between the last segment and the ballot of `term`. Returns `None` if all exist.
     ///
-    /// Every seal creates the WAL of the next term, and a trim deletes only WALs that precede a segment. A missing one
+    /// Every seal creates the WAL of the next term, and a trim deletes only WALs that precede a segment. A missing WAL
     /// may have held acknowledged entries, and no end marker needs to show that.
     pub(crate) fn lost_wal(&self, term: u64) -> Option<String> {
         let listed = self.wals.iter().map(|wal| wal.name).chain(self.empty.iter().copied());
         let terms: BTreeSet<u64> = listed.map(|wal| wal.term).filter(|term| *term > self.last.wal.term).collect();
-        let lost = (self.last.wal.term..term).rev().map(|before| before + 1).find(|term| !terms.contains(term));
-        let lost = lost?;
+        let lost = (self.last.wal.term..term).rev().map(|before| before + 1).find(|term| !terms.contains(term))?;
         if planted!(LostWalIgnored) {
             return None;
         }

@@ -5,13 +5,18 @@ use crate::zk::keeper::Request;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Query {
+    /// The fenced transaction that opens the pass.
     Open,
+    /// The closing check.
     Close,
     Pointer,
     Wals,
+    /// Lists the buckets of a WAL.
     Buckets(WalName),
+    /// Lists the segments in one bucket of a WAL.
     Names(WalName, u64),
     Manifest,
+    /// Reads the item at this position in the plan.
     Segment(usize),
     /// A request that was sent before the pass knew whether it needs it.
     Ahead(Request),

@@ -36,7 +36,7 @@ impl Window {
     }
 
     /// Records the size and the number of entries of a segment that was read.
-    pub(super) fn note(&mut self, bytes: usize, entries: u64) {
+    pub(super) fn record_segment(&mut self, bytes: usize, entries: u64) {
         self.entry_bytes = bytes as u64 / entries.max(1);
         self.small = if bytes <= SMALL_BYTES_MAX { self.small + 1 } else { 0 };
     }
@@ -67,14 +67,16 @@ mod tests {
     #[test]
     fn it_is_wide_for_small_segments_alone_and_by_no_more_than_others_leave() {
         let mut window = Window::default();
-        (0..NARROW).for_each(|_| window.note(100, 1));
+        for _ in 0..NARROW {
+            window.record_segment(100, 1);
+        }
         assert_eq!(window.fill_to(0), NARROW, "nobody said that there is room");
         for (others, size) in [(5000, NARROW), (40, WIDE - 40), (0, WIDE)] {
             window.set_other_requests(others);
             assert_eq!(window.fill_to(0), size);
         }
-        window.note(SMALL_BYTES_MAX + 1, 1);
-        window.note(100, 1);
+        window.record_segment(SMALL_BYTES_MAX + 1, 1);
+        window.record_segment(100, 1);
         assert_eq!(window.fill_to(0), NARROW);
     }
 }
