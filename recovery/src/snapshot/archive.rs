@@ -82,32 +82,48 @@ enum Kind {
     Close,
 }
 
+/// A node's pin, as this leader has last read it.
+#[derive(Debug)]
+struct SeenPin {
+    snapshot: SnapshotName,
+    /// The ID of the transaction that last wrote the pin.
+    mzxid: i64,
+    /// When this leader first saw that write.
+    since: Duration,
+}
+
 /// The leader's view of its group's snapshots and WALs, and the activity in progress on them.
 #[derive(Debug)]
 pub struct Archive {
     paths: GroupPaths,
     uuid: Uuid,
+    /// The version of the ballot, which every write checks.
     version: i32,
     inventory: Inventory,
-    pointer: (Pointer, i32),
+    pointer: Pointer,
+    /// The version of the pointer's znode.
+    pointer_version: i32,
     /// The snapshot that was the newest at the failover, if it was unreadable.
-    damaged: Option<SnapshotName>,
+    unreadable: Option<SnapshotName>,
+    /// The session to which the last listing was bound.
     session: Option<SessionNumber>,
     /// The chunks in ZooKeeper. This set and `manifests` stay exact once listed, because only the leader changes them.
     chunks: Option<BTreeSet<[u8; 32]>>,
     /// The chunks that this leader has read back. A chunk's name does not prove that its content is intact.
     verified_chunks: BTreeSet<[u8; 32]>,
+    /// The manifests in ZooKeeper, by index and term.
     manifests: Option<BTreeSet<(u64, u64)>>,
-    /// Each node's pin: the snapshot, the `mzxid` of the pin's last write, and when this leader first saw that write.
-    pins: BTreeMap<u64, (SnapshotName, i64, Duration)>,
+    /// Each node's pin.
+    pins: BTreeMap<u64, SeenPin>,
     /// The number of responses that the current listing still needs.
-    listing: usize,
-    /// Queued listings of WALs and buckets, with their paths. They count towards `listing`.
+    listing_remaining: usize,
+    /// Queued listings of WALs and buckets, with their paths. They count towards `listing_remaining`.
     unlisted: VecDeque<(Kind, String)>,
     /// The version of the znode `chunks`, as of the last listing.
     chunks_version: i32,
     /// Whether the current sweep deletes chunks or manifests, whose names a later upload may reuse.
-    collected: bool,
+    frees_names: bool,
+    /// The chunks that each manifest names, for the manifests that this leader has read or written, and still keeps.
     contents: BTreeMap<(u64, u64), BTreeSet<[u8; 32]>>,
     /// The catalogs of the manifests in `contents` that have one.
     catalogs: BTreeMap<(u64, u64), Catalog>,
@@ -115,17 +131,20 @@ pub struct Archive {
     upload: Option<Upload>,
     /// The values that this leader has tried to write to the pointer since it last moved. The write of an abandoned
     /// upload may still be applied.
-    attempts: Vec<Pointer>,
+    pointer_attempts: Vec<Pointer>,
+    /// The transactions that the current sweep has not sent yet, or `None` if no sweep is running.
     sweep: Option<VecDeque<Vec<Op>>>,
     sweep_due: bool,
     /// Whether a deletion was refused permanently. This leader then deletes nothing more.
     deletion_disabled: bool,
-    jobs: BTreeMap<u64, (Kind, Request)>,
+    /// The requests in flight, by tag.
+    in_flight: BTreeMap<u64, (Kind, Request)>,
     retries: Vec<(Kind, Request)>,
     /// The earliest time at which the `retries` are sent.
     retry_at: Duration,
     tags: u64,
-    out: Vec<Ask>,
+    /// The requests and events that the current call will return.
+    asks: Vec<Ask>,
     events: Vec<ArchiveEvent>,
     now: Duration,
 }
@@ -133,10 +152,13 @@ pub struct Archive {
 impl Archive {
     /// Creates the archive of a leader that has read `tail` and writes `wal`, whose header is `header`.
     pub fn new(paths: GroupPaths, uuid: Uuid, version: i32, wal: WalName, header: Bytes, tail: &Tail) -> Self {
+        let (pointer, pointer_version) = tail.pointer.clone();
+        let unreadable = if tail.newest_is_damaged { pointer.newest } else { None };
         Self {
             inventory: Inventory::new(wal, tail, header),
-            pointer: tail.pointer.clone(),
-            damaged: tail.pointer.0.newest.filter(|_| tail.newest_is_damaged),
+            pointer,
+            pointer_version,
+            unreadable,
             paths,
             uuid,
             version,
@@ -145,23 +167,23 @@ impl Archive {
             verified_chunks: BTreeSet::new(),
             manifests: None,
             pins: BTreeMap::new(),
-            listing: 0,
+            listing_remaining: 0,
             unlisted: VecDeque::new(),
             chunks_version: 0,
-            collected: false,
+            frees_names: false,
             contents: BTreeMap::new(),
             catalogs: BTreeMap::new(),
             newest_bytes: 0,
             upload: None,
-            attempts: Vec::new(),
+            pointer_attempts: Vec::new(),
             sweep: None,
             sweep_due: true,
             deletion_disabled: false,
-            jobs: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             retries: Vec::new(),
             retry_at: Duration::ZERO,
             tags: 0,
-            out: Vec::new(),
+            asks: Vec::new(),
             events: Vec::new(),
             now: Duration::ZERO,
         }
@@ -169,13 +191,14 @@ impl Archive {
 
     /// The pointer as last written or read.
     pub fn pointer(&self) -> &Pointer {
-        &self.pointer.0
+        &self.pointer
     }
 
-    /// The snapshot that the next pointer will name as the previous one. An unreadable snapshot cannot be a fallback.
-    fn predecessor(&self) -> Option<SnapshotName> {
-        let Pointer { newest, previous, .. } = self.pointer.0;
-        if newest == self.damaged {
+    /// The newest snapshot that is not known to be unreadable. The next pointer will name it as the previous one,
+    /// because an unreadable snapshot cannot be a fallback.
+    fn newest_readable(&self) -> Option<SnapshotName> {
+        let Pointer { newest, previous, .. } = self.pointer;
+        if newest == self.unreadable {
             previous
         } else {
             newest
@@ -185,13 +208,13 @@ impl Archive {
     /// The catalog of the newest readable manifest, if it has one and has been listed.
     #[doc(hidden)]
     pub fn catalog(&self) -> Option<&Catalog> {
-        self.predecessor().and_then(|name| self.catalogs.get(&(name.index, name.term)))
+        self.newest_readable().and_then(|name| self.catalogs.get(&(name.index, name.term)))
     }
 
     /// The catalog of the previous manifest, if it has one and has been listed.
     #[doc(hidden)]
     pub fn previous_catalog(&self) -> Option<&Catalog> {
-        self.pointer.0.previous.and_then(|name| self.catalogs.get(&(name.index, name.term)))
+        self.pointer.previous.and_then(|name| self.catalogs.get(&(name.index, name.term)))
     }
 
     /// Makes the next upload read back every chunk that it reuses, and rewrite the corrupt ones.
@@ -203,7 +226,7 @@ impl Archive {
     /// Whether the previous snapshot is not known to be in an object store.
     #[doc(hidden)]
     pub fn keeps_chunks(&self) -> bool {
-        self.pointer.0.previous.is_some_and(|name| !self.catalogs.contains_key(&(name.index, name.term)))
+        self.pointer.previous.is_some_and(|name| !self.catalogs.contains_key(&(name.index, name.term)))
     }
 
     /// The uploads of all named and pinned manifests, or `None` if one of them has not been read.
@@ -214,23 +237,26 @@ impl Archive {
         let mut kept = self.kept();
         kept.extend(self.catalogs.keys());
         if planted!(CollectsThePrevious) {
-            kept.retain(|name| self.pointer.0.previous.is_none_or(|previous| previous.index != name.0));
+            kept.retain(|(index, _)| self.pointer.previous.is_none_or(|previous| previous.index != *index));
+        }
+        if !kept.iter().all(|name| self.contents.contains_key(name)) {
+            return None;
         }
         let extents = kept.iter().filter_map(|name| self.catalogs.get(name)).flat_map(Catalog::extents);
-        kept.iter().all(|name| self.contents.contains_key(name)).then(|| extents.map(|extent| extent.upload).collect())
+        Some(extents.map(|extent| extent.upload).collect())
     }
 
     /// The index of the manifest that the last sweep has kept for a pin of `node`.
     #[doc(hidden)]
     pub fn pinned_index(&self, node: u64) -> Option<u64> {
-        let (name, ..) = self.pins.get(&node)?;
+        let name = self.pins.get(&node)?.snapshot;
         self.contents.contains_key(&(name.index, name.term)).then_some(name.index)
     }
 
     /// A transaction that succeeds only if the ballot and the pointer are as this leader knows them.
     #[doc(hidden)]
     pub fn confirmation(&self) -> Request {
-        let checks = [(self.paths.ballot(), self.version), (self.paths.pointer(), self.pointer.1)];
+        let checks = [(self.paths.ballot(), self.version), (self.paths.pointer(), self.pointer_version)];
         Request::Multi(checks.map(|(path, version)| Op::Check { path, version }).into())
     }
 
@@ -264,22 +290,22 @@ impl Archive {
 
     /// Records that the first append was acknowledged, which created the previous WAL's end marker at `place`.
     pub fn marked(&mut self, place: Place) {
-        self.inventory.marked(place.wal, place.ordinal / path::BUCKET_SEGMENTS, place.index);
+        self.inventory.record_end_marker(place.wal, place.ordinal / path::BUCKET_SEGMENTS, place.index);
     }
 
     /// Records acknowledged segments of this leader's WAL.
     pub fn acknowledged(&mut self, segments: impl IntoIterator<Item = Acknowledged>) {
-        self.inventory.acknowledged(segments);
+        self.inventory.record_acknowledged(segments);
     }
 
     /// Whether no listing, upload or sweep is in progress or due.
     pub fn idle(&self) -> bool {
-        self.upload.is_none() && self.sweep.is_none() && self.listing == 0 && !self.sweep_due
+        self.upload.is_none() && self.sweep.is_none() && self.listing_remaining == 0 && !self.sweep_due
     }
 
     /// Whether [`advance`](Self::advance) would start a listing, which takes many requests.
     pub fn begins_to_list(&self) -> bool {
-        self.sweep_due && self.upload.is_none() && self.sweep.is_none() && self.listing == 0
+        self.sweep_due && self.upload.is_none() && self.sweep.is_none() && self.listing_remaining == 0
     }
 
     /// Advances the monotonic time to `now`, retries the requests that are due, and starts a listing if one is due.
@@ -297,16 +323,17 @@ impl Archive {
     }
 
     fn flush(&mut self) -> (Vec<Ask>, Vec<ArchiveEvent>) {
-        (std::mem::take(&mut self.out), std::mem::take(&mut self.events))
+        (std::mem::take(&mut self.asks), std::mem::take(&mut self.events))
     }
 
     fn issue(&mut self, kind: Kind, request: Request) {
         self.tags += 1;
-        self.out.push(Ask { tag: self.tags, request: request.clone() });
-        self.jobs.insert(self.tags, (kind, request));
+        self.asks.push(Ask { tag: self.tags, request: request.clone() });
+        self.in_flight.insert(self.tags, (kind, request));
     }
 
-    fn fenced(&mut self, kind: Kind, ops: Vec<Op>) {
+    /// Sends `ops` as one transaction, behind the check of the ballot's version.
+    fn issue_fenced(&mut self, kind: Kind, ops: Vec<Op>) {
         let unfenced = planted!(SweepWithoutFence) && matches!(kind, Kind::Delete | Kind::Close);
         // ZooKeeper treats -1 as any version.
         let version = if unfenced { -1 } else { self.version };
@@ -321,41 +348,41 @@ impl Archive {
 
     /// Handles the outcome of one of the archive's requests.
     pub fn take(&mut self, tag: u64, session: SessionNumber, outcome: Outcome) -> (Vec<Ask>, Vec<ArchiveEvent>) {
-        let Some((kind, request)) = self.jobs.remove(&tag) else { return self.flush() };
-        let fenced = matches!(&request, Request::Multi(_));
+        let Some((kind, request)) = self.in_flight.remove(&tag) else { return self.flush() };
+        let is_fenced = matches!(&request, Request::Multi(_));
         match outcome {
             Outcome::Unknown(_) => {
                 self.retry_at = self.now + RETRY_DELAY;
                 self.retries.push((kind, request));
             }
-            Outcome::Refused(refusal) if fenced && refusal.op == 0 && refusal.reason == Reason::BadVersion => {
+            Outcome::Refused(refusal) if is_fenced && refusal.op == 0 && refusal.reason == Reason::BadVersion => {
                 self.events.push(ArchiveEvent::Fenced);
             }
-            Outcome::Refused(refusal) if fenced && refusal.op == 0 && refusal.reason == Reason::NoNode => {
+            Outcome::Refused(refusal) if is_fenced && refusal.op == 0 && refusal.reason == Reason::NoNode => {
                 self.events.push(ArchiveEvent::BallotMissing);
             }
-            Outcome::Refused(refusal) => self.refused(kind, request, refusal.op, refusal.reason),
-            Outcome::Ok(reply) => self.done(kind, session, reply),
+            Outcome::Refused(refusal) => self.on_refusal(kind, request, refusal.op, refusal.reason),
+            Outcome::Ok(reply) => self.on_reply(kind, session, reply),
         }
         self.flush()
     }
 
     /// Handles a refusal by anything but the fence. An earlier attempt of the request may have been applied.
-    fn refused(&mut self, kind: Kind, request: Request, op: usize, reason: Reason) {
+    fn on_refusal(&mut self, kind: Kind, request: Request, op: usize, reason: Reason) {
         match (&kind, reason) {
-            // The name is the content's hash, so it does not matter who created the chunk. Reading it shows whether it
-            // is intact.
+            // The name is the content's hash, so it does not matter who created the chunk. A read shows whether the
+            // chunk is intact.
             (Kind::CreateChunk(hash), Reason::NodeExists) => {
                 let path = self.paths.chunk(hash);
                 let hash = *hash;
                 self.get(Kind::ReadChunk(hash), path);
             }
-            // An abandoned upload at the same index, or an earlier attempt of this one, has created it.
+            // An abandoned upload at the same index, or an earlier attempt of this upload, has created the manifest.
             (Kind::CreateManifest, Reason::NodeExists) => {
                 let Request::Multi(ops) = request else { return };
                 let Some(create) = ops.into_iter().nth(2) else { return };
                 let delete = Op::Delete { path: create.path().to_owned(), version: None };
-                self.manifest(Kind::ReplaceManifest, vec![delete, create]);
+                self.issue_manifest(Kind::ReplaceManifest, vec![delete, create]);
             }
             (Kind::Pointer, Reason::BadVersion) => {
                 let path = self.paths.pointer();
@@ -366,7 +393,7 @@ impl Archive {
                 self.get(Kind::FindPointer, path);
             }
             // A backup that runs with other credentials must not stop the leader's snapshots.
-            (Kind::Pin(node), Reason::NoAuth) => self.pin_unreadable(*node),
+            (Kind::Pin(node), Reason::NoAuth) => self.on_pin_unreadable(*node),
             // An earlier attempt has raised the version.
             (Kind::Close, Reason::BadVersion) => self.sweep = None,
             // The znode is still in use, or an earlier attempt or another client has already dealt with it. Skip that
@@ -397,20 +424,22 @@ impl Archive {
                 self.events.push(ArchiveEvent::Failed(format!("deletion refused: reason={reason:?}")));
                 self.delete_next();
             }
-            // No upload may reuse a deleted name until this has succeeded.
+            // Retry, because no upload may reuse a deleted name until the version of `chunks` has been raised.
             (Kind::Close, _) => {
                 self.retry_at = self.now + RETRY_DELAY;
                 self.retries.push((kind, request));
             }
             (_, reason) => {
-                self.listing = 0;
+                self.listing_remaining = 0;
                 self.abort(format!("refused by zookeeper: {kind:?} reason={reason:?}"));
             }
         }
     }
 
+    /// Abandons the upload, if there is one, and reports the failure. Unless a sweep is running, also forgets all
+    /// requests in flight.
     fn abort(&mut self, why: String) {
-        let has_no_manifest = self.upload.take().is_some_and(|upload| !upload.is_manifest_sent);
+        let abandoned = self.upload.take();
         if self.sweep.is_some() {
             // A sweep must run to its end, where it raises the version of `chunks`.
             self.events.push(ArchiveEvent::Failed(why));
@@ -418,10 +447,11 @@ impl Archive {
         }
         // Sweep what was uploaded, or ZooKeeper would keep a part of every failed snapshot. That is not safe if a
         // request with an unknown outcome may still create the manifest or move the pointer.
-        self.sweep_due = has_no_manifest && self.attempts.is_empty();
-        self.jobs.clear();
+        let has_no_manifest = abandoned.is_some_and(|upload| !upload.is_manifest_sent);
+        self.sweep_due = has_no_manifest && self.pointer_attempts.is_empty();
+        self.in_flight.clear();
         self.retries.clear();
-        self.listing = 0;
+        self.listing_remaining = 0;
         self.unlisted.clear();
         // It is unknown which of the upload's writes were applied, so the next activity lists again.
         self.chunks = None;
@@ -429,7 +459,8 @@ impl Archive {
         self.events.push(ArchiveEvent::Failed(why));
     }
 
-    fn done(&mut self, kind: Kind, session: SessionNumber, reply: Reply) {
+    /// Handles the reply to a successful request.
+    fn on_reply(&mut self, kind: Kind, session: SessionNumber, reply: Reply) {
         match (kind, reply) {
             (
                 kind @ (Kind::Open
@@ -442,29 +473,29 @@ impl Archive {
                 | Kind::Names(..)
                 | Kind::ChunksVersion),
                 reply,
-            ) => self.list_read(kind, session, reply),
+            ) => self.on_listing_reply(kind, session, reply),
             (Kind::CreateChunk(hash), Reply::Done) => {
                 let path = self.paths.chunk(&hash);
                 self.get(Kind::ReadChunk(hash), path);
             }
-            (Kind::ReadChunk(hash), Reply::Data(data)) => self.verified(hash, data.map(|(bytes, _)| bytes)),
+            (Kind::ReadChunk(hash), Reply::Data(data)) => self.on_chunk_read(hash, data.map(|(bytes, _)| bytes)),
             (Kind::CreateManifest | Kind::ReplaceManifest, Reply::Done) => self.move_pointer(),
-            (Kind::Pointer, Reply::Done) => self.published(),
+            (Kind::Pointer, Reply::Done) => self.on_pointer_moved(),
             (Kind::ReadPointer, Reply::Data(data)) => {
-                let found = self.opened(data);
-                self.pointer_read(found);
+                let found = self.decode_pointer(data);
+                self.on_pointer_read(found);
             }
             (Kind::FindPointer, Reply::Data(data)) => {
-                let found = self.opened(data);
-                self.pointer_found(found);
+                let found = self.decode_pointer(data);
+                self.on_unexpected_pointer(found);
             }
             (Kind::Delete, Reply::Done) => self.delete_next(),
             (Kind::Close, Reply::Done) => self.sweep = None,
-            (kind, reply) => self.answered_wrongly(&kind, &reply),
+            (kind, reply) => self.on_wrong_reply(&kind, &reply),
         }
     }
 
-    fn answered_wrongly(&mut self, kind: &Kind, reply: &Reply) {
+    fn on_wrong_reply(&mut self, kind: &Kind, reply: &Reply) {
         self.abort(format!("answer of the wrong kind: {kind:?} {reply:?}"));
     }
 }

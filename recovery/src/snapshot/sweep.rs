@@ -27,9 +27,11 @@ const OPS_MAX: usize = 200;
 /// The leader's view of the WALs and segments in ZooKeeper.
 #[derive(Debug)]
 pub(crate) struct Inventory {
+    /// The WAL that this leader writes.
     own: WalName,
     /// The sealed WALs, oldest first. Each ends with its end marker.
     sealed: VecDeque<WalInventory>,
+    /// The sealed WALs that are known to be empty.
     empty: Vec<WalName>,
     /// The acknowledged segments of the current WAL.
     current: VecDeque<Acknowledged>,
@@ -49,7 +51,7 @@ impl Inventory {
     }
 
     /// Records the end marker that the first append has added to the last sealed WAL.
-    pub(crate) fn marked(&mut self, wal: WalName, bucket: u64, index: u64) {
+    pub(crate) fn record_end_marker(&mut self, wal: WalName, bucket: u64, index: u64) {
         match self.sealed.back_mut().filter(|last| last.name == wal) {
             Some(last) => {
                 last.items.insert((index, bucket));
@@ -64,7 +66,7 @@ impl Inventory {
         }
     }
 
-    pub(crate) fn acknowledged(&mut self, segments: impl IntoIterator<Item = Acknowledged>) {
+    pub(crate) fn record_acknowledged(&mut self, segments: impl IntoIterator<Item = Acknowledged>) {
         self.current.extend(segments);
     }
 
@@ -108,8 +110,7 @@ impl Inventory {
     /// Removes what the snapshot `previous` covers. Returns the transactions that delete it, which must run in order.
     pub(crate) fn trim(&mut self, paths: &GroupPaths, previous: SnapshotName) -> Vec<Vec<Op>> {
         let mut batches = Batches::default();
-        let index = if planted!(TrimByAppliedIndex) { u64::MAX } else { previous.index };
-        let previous = SnapshotName { index, ..previous };
+        let covered = if planted!(TrimByAppliedIndex) { u64::MAX } else { previous.index };
         self.empty.extend(self.sealed.iter().filter(|wal| wal.is_empty()).map(|wal| wal.name));
         self.sealed.retain(|wal| !wal.is_empty());
         loop {
@@ -118,13 +119,14 @@ impl Inventory {
                 None => self.current.front().map(|segment| segment.first),
             };
             let Some(wal) = self.sealed.front_mut() else { break };
-            if !trim_sealed(paths, wal, next_wal, previous.index, &mut batches) {
+            let is_gone = trim_sealed(paths, wal, next_wal, covered, &mut batches);
+            if !is_gone {
                 break;
             }
             self.sealed.pop_front();
         }
         if self.sealed.is_empty() {
-            self.trim_current(paths, previous.index, &mut batches);
+            self.trim_current(paths, covered, &mut batches);
         }
         // A candidate that sealed but never appended leaves an empty WAL. The newest ones must stay, because a reader
         // expects a WAL for every term after the last segment.
@@ -132,13 +134,14 @@ impl Inventory {
         self.empty.retain(|wal| {
             let old = wal.term < previous.term && *wal != own;
             if old {
-                batches.alone(vec![delete(paths.wal(*wal))]);
+                batches.add_alone(vec![delete(paths.wal(*wal))]);
             }
             !old
         });
         batches.finish()
     }
 
+    /// Trims this leader's own WAL up to the index `covered`. Always keeps the last segment.
     fn trim_current(&mut self, paths: &GroupPaths, covered: u64, batches: &mut Batches) {
         let own = self.own;
         while let (Some(segment), Some(next)) = (self.current.front().copied(), self.current.get(1).copied()) {
@@ -192,7 +195,7 @@ fn trim_sealed(
     // In both cases, this WAL ends where the next one begins, so the snapshot must reach that index.
     match (wal.items.first().copied(), next_wal) {
         (Some((last, bucket)), Some(next)) if next.max(last) - 1 <= covered => {
-            batches.alone(vec![delete(path(last, bucket)), delete(bucket_path(bucket)), delete(paths.wal(name))]);
+            batches.add_alone(vec![delete(path(last, bucket)), delete(bucket_path(bucket)), delete(paths.wal(name))]);
             true
         }
         // The WAL is still needed, or its end is unknown. The caller handles empty WALs.
@@ -213,10 +216,10 @@ pub(crate) fn collect(
     needed: &BTreeMap<(u64, u64), BTreeSet<[u8; 32]>>,
 ) -> Vec<Vec<Op>> {
     let mut batches = Batches::default();
-    manifests.retain(|name| {
-        let keep = needed.contains_key(name);
+    manifests.retain(|&(index, term)| {
+        let keep = needed.contains_key(&(index, term));
         if !keep {
-            batches.add(vec![delete(paths.manifest(name.0, name.1))]);
+            batches.add(vec![delete(paths.manifest(index, term))]);
         }
         keep
     });
@@ -234,6 +237,7 @@ fn delete(path: String) -> Op {
     Op::Delete { path, version: None }
 }
 
+/// Groups deletions, in order, into transactions of at most [`OPS_MAX`] operations.
 #[derive(Default)]
 struct Batches {
     full: Vec<Vec<Op>>,
@@ -249,7 +253,7 @@ impl Batches {
     }
 
     /// Adds operations that must succeed or fail together, as a transaction of their own.
-    fn alone(&mut self, ops: Vec<Op>) {
+    fn add_alone(&mut self, ops: Vec<Op>) {
         self.close();
         self.full.push(ops);
     }

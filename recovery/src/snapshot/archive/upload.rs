@@ -23,9 +23,11 @@ pub(super) struct Upload {
     voters: Vec<u64>,
     names: Vec<ChunkName>,
     bytes: u64,
+    /// The chunks that this leader has not read back yet, by hash.
     pending: BTreeMap<[u8; 32], Chunk>,
     /// Set if the data is in an object store instead of chunks.
     catalog: Option<Catalog>,
+    /// Whether the last chunk has been added.
     ended: bool,
     /// Whether the request that creates the manifest has been sent.
     pub(super) is_manifest_sent: bool,
@@ -40,7 +42,8 @@ struct Chunk {
 }
 
 impl Chunk {
-    /// Whether a znode with this data can stay. One from before the group was compressed is written again.
+    /// Whether a znode with the data `found` holds this chunk, and can stay. A plain znode from before the group was
+    /// compressed does not stay if the compressed form is shorter.
     fn accepts(&self, found: &Bytes) -> bool {
         let could_shrink = found.len() == self.plain.len() && self.stored.len() < found.len();
         !could_shrink && plain_chunk(found, self.plain.len()).is_some_and(|plain| plain == self.plain)
@@ -95,13 +98,13 @@ impl Archive {
             self.abort(format!("snapshot too large: chunks > {CHUNKS_MAX}; make the state smaller"));
             return self.flush();
         }
-        let there = self.chunks.as_ref().is_some_and(|chunks| chunks.contains(&hash));
+        let exists = self.chunks.as_ref().is_some_and(|chunks| chunks.contains(&hash));
         match upload.pending.entry(hash) {
             Entry::Occupied(_) => self.events.push(ArchiveEvent::Credit(1)),
-            Entry::Vacant(_) if there && self.verified_chunks.contains(&hash) => {
+            Entry::Vacant(_) if exists && self.verified_chunks.contains(&hash) => {
                 self.events.push(ArchiveEvent::Credit(1));
             }
-            Entry::Vacant(place) if there => {
+            Entry::Vacant(place) if exists => {
                 // This leader has not verified the chunk, and a snapshot must not depend on it until it has.
                 place.insert(Chunk { plain: chunk, stored });
                 let path = self.paths.chunk(&hash);
@@ -110,7 +113,7 @@ impl Archive {
             Entry::Vacant(place) => {
                 place.insert(Chunk { plain: chunk, stored: stored.clone() });
                 let create = Op::Create { path: self.paths.chunk(&hash), data: stored, ephemeral: false };
-                self.fenced(Kind::CreateChunk(hash), vec![create]);
+                self.issue_fenced(Kind::CreateChunk(hash), vec![create]);
             }
         }
         self.flush()
@@ -132,7 +135,7 @@ impl Archive {
     }
 
     /// Handles the result of reading a chunk, which this upload has either created or found.
-    pub(super) fn verified(&mut self, hash: [u8; 32], found: Option<Bytes>) {
+    pub(super) fn on_chunk_read(&mut self, hash: [u8; 32], found: Option<Bytes>) {
         let Some(upload) = &mut self.upload else { return };
         let Some(chunk) = upload.pending.get(&hash).cloned() else { return };
         match found {
@@ -145,22 +148,24 @@ impl Archive {
                 self.events.push(ArchiveEvent::Credit(1));
                 self.write_manifest();
             }
-            // The content does not match the name, so another client has corrupted it. Replace it.
+            // Either another client has corrupted the chunk, so that its content does not match its name, or the chunk
+            // is plain and could now be compressed. Replace it.
             Some(_) => {
                 let path = self.paths.chunk(&hash);
                 let delete = Op::Delete { path: path.clone(), version: None };
                 let create = Op::Create { path, data: chunk.stored, ephemeral: false };
-                self.fenced(Kind::CreateChunk(hash), vec![delete, create]);
+                self.issue_fenced(Kind::CreateChunk(hash), vec![delete, create]);
             }
-            // Another client has deleted it, or the read ran on a new session that lags. In both cases, try to create
-            // it and then read it again.
+            // Another client has deleted the chunk, or the read ran on a new session that lags. In both cases, try to
+            // create it and then read it again.
             None => {
                 let create = Op::Create { path: self.paths.chunk(&hash), data: chunk.stored, ephemeral: false };
-                self.fenced(Kind::CreateChunk(hash), vec![create]);
+                self.issue_fenced(Kind::CreateChunk(hash), vec![create]);
             }
         }
     }
 
+    /// Creates the manifest, once the last chunk has been added and every chunk has been read back.
     fn write_manifest(&mut self) {
         let Some(upload) = &mut self.upload else { return };
         let complete = upload.pending.is_empty() || planted!(PointerBeforeChunks);
@@ -183,44 +188,50 @@ impl Archive {
             Some(catalog) => catalog::seal_manifest(self.uuid, manifest.voters, catalog),
             None => record::seal(&manifest),
         };
-        self.manifest(Kind::CreateManifest, vec![Op::Create { path, data, ephemeral: false }]);
+        self.issue_manifest(Kind::CreateManifest, vec![Op::Create { path, data, ephemeral: false }]);
     }
 
-    /// Writes the manifest. The check of the pointer's version keeps a delayed duplicate from changing the manifest
-    /// after it has been published.
-    pub(super) fn manifest(&mut self, kind: Kind, ops: Vec<Op>) {
-        let mut all = vec![Op::Check { path: self.paths.pointer(), version: self.pointer.1 }];
+    /// Sends the operations that write the manifest. The check of the pointer's version keeps a delayed duplicate from
+    /// changing the manifest after it has been published.
+    pub(super) fn issue_manifest(&mut self, kind: Kind, ops: Vec<Op>) {
+        let mut all = vec![Op::Check { path: self.paths.pointer(), version: self.pointer_version }];
         all.extend(ops);
-        self.fenced(kind, all);
+        self.issue_fenced(kind, all);
     }
 
+    /// The pointer that publishes the current upload, or `None` if there is no upload.
     fn next_pointer(&self) -> Option<Pointer> {
         let base = self.upload.as_ref()?.base;
         Some(Pointer {
             format: FORMAT,
             uuid: self.uuid.to_bytes(),
             newest: Some(SnapshotName { index: base.index, term: base.term }),
-            previous: self.predecessor(),
+            previous: self.newest_readable(),
         })
     }
 
     pub(super) fn move_pointer(&mut self) {
         let Some(pointer) = self.next_pointer() else { return };
-        if !self.attempts.contains(&pointer) {
-            self.attempts.push(pointer.clone());
+        if !self.pointer_attempts.contains(&pointer) {
+            self.pointer_attempts.push(pointer.clone());
         }
-        let set = Op::Set { path: self.paths.pointer(), data: record::seal(&pointer), version: self.pointer.1 };
-        self.fenced(Kind::Pointer, vec![set]);
+        let set = Op::Set { path: self.paths.pointer(), data: record::seal(&pointer), version: self.pointer_version };
+        self.issue_fenced(Kind::Pointer, vec![set]);
     }
 
-    pub(super) fn published(&mut self) {
-        let (Some(pointer), Some(upload)) = (self.next_pointer(), self.upload.take()) else { return };
-        self.pointer = (pointer.clone(), self.pointer.1 + 1);
-        self.attempts.clear();
+    /// Completes the upload after the pointer has moved to it.
+    pub(super) fn on_pointer_moved(&mut self) {
+        let Some(pointer) = self.next_pointer() else { return };
+        let Some(upload) = self.upload.take() else { return };
+        self.pointer = pointer.clone();
+        self.pointer_version += 1;
+        self.pointer_attempts.clear();
         self.newest_bytes = upload.catalog.as_ref().map_or(upload.bytes, Catalog::bytes);
         let name = (upload.base.index, upload.base.term);
         self.contents.insert(name, hashes(&upload.names));
-        self.catalogs.extend(upload.catalog.map(|catalog| (name, catalog)));
+        if let Some(catalog) = upload.catalog {
+            self.catalogs.insert(name, catalog);
+        }
         if let Some(manifests) = &mut self.manifests {
             manifests.insert(name);
         }
@@ -229,17 +240,18 @@ impl Archive {
     }
 
     /// Handles the read of the pointer after a refused move. An earlier attempt or another client has changed it.
-    pub(super) fn pointer_read(&mut self, found: Option<(Pointer, i32)>) {
+    pub(super) fn on_pointer_read(&mut self, found: Option<(Pointer, i32)>) {
         match (found, self.next_pointer()) {
             (Some((found, version)), Some(wanted)) if found == wanted => {
-                self.pointer.1 = version - 1;
-                self.published();
+                // An earlier attempt has moved the pointer. `on_pointer_moved` counts that move.
+                self.pointer_version = version - 1;
+                self.on_pointer_moved();
             }
-            (Some((_, version)), Some(_)) if version <= self.pointer.1 => {
-                // The session that read it lags. Try again.
+            (Some((_, version)), Some(_)) if version <= self.pointer_version => {
+                // The session that read the pointer lags. Try the move again.
                 self.move_pointer();
             }
-            (found, _) => self.pointer_found(found),
+            (found, _) => self.on_unexpected_pointer(found),
         }
     }
 
@@ -247,23 +259,26 @@ impl Archive {
     ///
     /// A move by an abandoned upload is valid. The archive adopts it, and lists again before it deletes or uploads
     /// anything.
-    pub(super) fn pointer_found(&mut self, found: Option<(Pointer, i32)>) {
+    pub(super) fn on_unexpected_pointer(&mut self, found: Option<(Pointer, i32)>) {
         match found {
-            Some((found, version)) if version > self.pointer.1 && self.attempts.contains(&found) => {
+            Some((found, version)) if version > self.pointer_version && self.pointer_attempts.contains(&found) => {
                 self.abort("an earlier upload moved the pointer".to_owned());
-                self.pointer = (found.clone(), version);
-                self.attempts.clear();
+                self.pointer = found.clone();
+                self.pointer_version = version;
+                self.pointer_attempts.clear();
                 self.sweep_due = true;
                 self.events.push(ArchiveEvent::Published(found));
             }
-            // The session that read it lags. The next upload checks again.
-            Some((_, version)) if version <= self.pointer.1 => self.abort("the pointer is read as it was".to_owned()),
+            // The session that read the pointer lags. The next upload checks again.
+            Some((_, version)) if version <= self.pointer_version => {
+                self.abort("the pointer is read as it was".to_owned());
+            }
             found => self.abort(format!("pointer changed by another client: {found:?}")),
         }
     }
 
     /// Decodes the pointer and its version. Returns `None` if the znode is missing or corrupt.
-    pub(super) fn opened(&self, data: Option<(Bytes, Stat)>) -> Option<(Pointer, i32)> {
+    pub(super) fn decode_pointer(&self, data: Option<(Bytes, Stat)>) -> Option<(Pointer, i32)> {
         let (bytes, stat) = data?;
         Some((record::open(&bytes, Some(self.uuid)).ok()?, stat.version))
     }
