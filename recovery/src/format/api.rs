@@ -1,7 +1,7 @@
 //! A group's *API label* names the state machine that its nodes must run, such as `etcd`.
 //!
-//! It is field 5 of the group's metadata, so it is read together with the UUID and never changes. Only groups of level
-//! 2 have one: a release that would ignore the field refuses their ballot.
+//! The label is field 5 of the group's metadata, so it is read together with the UUID and never changes. Only groups of
+//! level 2 have one: a release that would ignore the field refuses their ballot.
 
 use bytes::Bytes;
 use prost::Message;

@@ -1,7 +1,7 @@
 //! Manifests of format 2, which name objects in a snapshot store instead of chunks in ZooKeeper.
 //!
-//! Like any manifest, one stands for the state at its index. That state is rebuilt from either of up to two snapshots,
-//! and the log from there to the index.
+//! Like any other manifest, each of them stands for the state at its index. That state is rebuilt from either of up to
+//! two snapshots, and the log from there to the index.
 
 use bytes::Bytes;
 use prost::Message;
@@ -77,7 +77,11 @@ impl Catalog {
     /// The first may also hold earlier entries.
     pub fn logs_after(&self, index: u64) -> Option<&[Extent]> {
         let start = self.logs.first().map_or(self.end().index, |log| log.after);
-        (start <= index).then(|| &self.logs[self.logs.partition_point(|log| log.end.index <= index)..])
+        if start > index {
+            return None;
+        }
+        let covered = self.logs.partition_point(|log| log.end.index <= index);
+        Some(&self.logs[covered..])
     }
 
     /// The log extents to apply after one of this catalog's snapshots.
@@ -103,7 +107,10 @@ impl Catalog {
             let logs = self.route(older).iter().filter(|log| log.after < snapshot.end.index);
             older.end.index < snapshot.end.index && logs.chain([*older]).all(&is_readable)
         };
-        self.snapshots = self.snapshots.iter().rfind(is_usable).into_iter().copied().chain([snapshot]).collect();
+        self.snapshots = match self.snapshots.iter().rfind(is_usable) {
+            Some(fallback) => vec![*fallback, snapshot],
+            None => vec![snapshot],
+        };
         self.drop_unneeded_logs();
     }
 
@@ -118,13 +125,20 @@ impl Catalog {
         self.logs.retain(|log| log.end.index > oldest);
     }
 
+    /// Whether a state can be rebuilt from each of the snapshots, as far as the extents' positions show.
     fn is_valid(&self) -> bool {
-        let (Some(oldest), 1..=2) = (self.snapshots.first(), self.snapshots.len()) else { return false };
-        self.extents().all(|extent| extent.packs > 0 && extent.bytes <= COUNT_MAX && extent.after < extent.end.index)
-            && self.snapshots.is_sorted_by(|a, b| a.end.index < b.end.index)
-            && self.logs.is_sorted_by(|a, b| a.end.index == b.after)
-            && self.logs_after(oldest.end.index).is_some()
-            && (self.snapshot().end.index < self.end().index || self.snapshot().end == self.end())
+        let ([oldest] | [oldest, _]) = &self.snapshots[..] else { return false };
+        let is_well_formed =
+            |extent: &Extent| extent.packs > 0 && extent.bytes <= COUNT_MAX && extent.after < extent.end.index;
+        let snapshots_ascend = self.snapshots.is_sorted_by(|a, b| a.end.index < b.end.index);
+        let log_has_no_gap = self.logs.is_sorted_by(|a, b| a.end.index == b.after);
+        let log_continues_oldest = self.logs_after(oldest.end.index).is_some();
+        let log_reaches_newest = self.snapshot().end.index < self.end().index || self.snapshot().end == self.end();
+        self.extents().all(is_well_formed)
+            && snapshots_ascend
+            && log_has_no_gap
+            && log_continues_oldest
+            && log_reaches_newest
     }
 }
 
@@ -174,7 +188,7 @@ pub fn seal_manifest(uuid: Uuid, voters: Vec<u64>, catalog: &Catalog) -> Bytes {
     record::seal_extended(&manifest, &ManifestExtension { snapshots, logs })
 }
 
-/// Checks and decodes a manifest of any format. One of format 2 has a catalog and no chunks.
+/// Checks and decodes a manifest of any format. A manifest of format 2 has a catalog and no chunks.
 ///
 /// # Errors
 /// As for [`record::open`], and if the catalog is inconsistent.

@@ -1,8 +1,8 @@
 //! The compressed form of segments and chunks.
 //!
-//! It is [`MAGIC`], the plain length as a little-endian `u32`, and a zstd frame. Checksums, hashes and names are of the
-//! plain bytes, so nothing depends on the version of zstd that has written a znode. Readers accept both forms in any
-//! group. Only a writer whose ballot [says so](super::level::StoredBallot::is_compressed) uses this one.
+//! That form is [`MAGIC`], the plain length as a little-endian `u32`, and a zstd frame. Checksums, hashes and names are
+//! of the plain bytes, so nothing depends on the version of zstd that has written a znode. Readers accept both forms in
+//! any group. Only a writer whose ballot [says so](super::level::StoredBallot::is_compressed) uses the compressed form.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ const MAGIC: [u8; 4] = *b"\0bz\x01";
 const HEADER_BYTES: usize = MAGIC.len() + size_of::<u32>();
 /// Every segment and chunk also fits a request when it is plain, so no valid header announces more.
 const PLAIN_BYTES_MAX: usize = REQUEST_BYTES_MAX;
-/// Below this, ZooKeeper's own cost of a znode outweighs what compression could save.
+/// Below this size, ZooKeeper's own cost of a znode outweighs what compression could save.
 const PLAIN_BYTES_MIN: usize = 1024;
 /// Higher levels save a few percent more, and take much longer on the leader's path to a commit.
 const LEVEL: i32 = 1;
@@ -31,7 +31,8 @@ pub fn compress(plain: &[u8]) -> Option<Bytes> {
     compress_from(plain, None)
 }
 
-/// Like [`compress`]. A simulation, whose data is small, replaces the size from which data is compressed.
+/// Like [`compress`], but `bytes_min` replaces the size from which data is compressed. Simulations set it, because
+/// their data is small.
 pub fn compress_from(plain: &[u8], bytes_min: Option<usize>) -> Option<Bytes> {
     let bytes_min = bytes_min.unwrap_or(PLAIN_BYTES_MIN).max(RUN_BYTES);
     if !(bytes_min..=PLAIN_BYTES_MAX).contains(&plain.len()) || looks_random(plain) {
@@ -43,7 +44,8 @@ pub fn compress_from(plain: &[u8], bytes_min: Option<usize>) -> Option<Bytes> {
     is_worthwhile.then(|| [&MAGIC[..], &(plain.len() as u32).to_le_bytes(), &frame].concat().into())
 }
 
-/// Judges by how often two bytes of a small sample are equal. It does not notice repetitions of a random block.
+/// Whether `plain` seems too random to compress, judging by how often two bytes of a small sample are equal. This test
+/// does not notice repetitions of a random block.
 fn looks_random(plain: &[u8]) -> bool {
     let mut counts = [0u16; 256];
     let mut equal_pairs = 0;
@@ -67,12 +69,14 @@ fn split(stored: &[u8]) -> Option<(usize, &[u8])> {
     Some((u32::from_le_bytes(*length) as usize, frame))
 }
 
-/// Returns the plain length of a znode's data from its header alone. It is for statistics, and verifies nothing.
+/// Returns the plain length of a znode's data from its header alone. The result is only an estimate, because nothing is
+/// verified.
 pub fn plain_len(stored: &[u8]) -> usize {
     split(stored).map_or(stored.len(), |(length, _)| length.min(PLAIN_BYTES_MAX).max(stored.len()))
 }
 
-/// Returns `None` unless the frame expands to exactly `length` bytes. It never allocates more than a valid length.
+/// Decompresses a frame. Returns `None` unless it expands to exactly `length` bytes. Never allocates more than a valid
+/// length.
 fn expand(length: usize, frame: &[u8]) -> Option<Bytes> {
     if length > PLAIN_BYTES_MAX {
         return None;
@@ -82,7 +86,10 @@ fn expand(length: usize, frame: &[u8]) -> Option<Bytes> {
 
 /// Returns the plain form of a record, or `None` if its compressed form is corrupt.
 pub fn plain_record(stored: &Bytes) -> Option<Bytes> {
-    split(stored).map_or_else(|| Some(stored.clone()), |(length, frame)| expand(length, frame))
+    match split(stored) {
+        Some((length, frame)) => expand(length, frame),
+        None => Some(stored.clone()),
+    }
 }
 
 /// Returns the plain form of a chunk that should have `length` bytes, or `None` if its compressed form is corrupt.

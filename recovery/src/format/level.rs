@@ -91,6 +91,7 @@ impl Configuration {
         Self { members: members.to_vec(), limits, ..Self::default() }
     }
 
+    /// Returns the name of the first field with an invalid value, or `None` if all are valid.
     fn invalid_field(&self) -> Option<&'static str> {
         let Self { members, limits, .. } = self;
         let checks = [
@@ -99,7 +100,20 @@ impl Configuration {
             ("revision", self.revision <= COUNT_MAX),
             ("tombstones", self.tombstones.iter().all(|uuid| Uuid::from_slice(uuid).is_some())),
         ];
-        checks.into_iter().find_map(|(field, is_valid)| (!is_valid).then_some(field))
+        checks.into_iter().find(|(_, is_valid)| !is_valid).map(|(field, _)| field)
+    }
+
+    /// Returns the name of the field that contradicts a ballot of this `format`, or `None` if the two agree.
+    fn field_contradicting(&self, format: u32) -> Option<&'static str> {
+        if self.is_compressed != (format == COMPRESSED_BALLOT_FORMAT) {
+            return Some("is_compressed");
+        }
+        // A compressed group has the same format with and without a store.
+        let has_store = !self.snapshot_store.is_empty();
+        if !self.is_compressed && has_store != (format == STORE_BALLOT_FORMAT) {
+            return Some("snapshot_store");
+        }
+        None
     }
 }
 
@@ -129,9 +143,12 @@ impl StoredBallot {
 
     fn required_format(&self) -> u32 {
         if self.is_compressed() {
-            return COMPRESSED_BALLOT_FORMAT;
+            COMPRESSED_BALLOT_FORMAT
+        } else if self.snapshot_store().is_some() {
+            STORE_BALLOT_FORMAT
+        } else {
+            self.level()
         }
-        self.snapshot_store().map_or(self.level(), |_| STORE_BALLOT_FORMAT)
     }
 
     /// Checks and decodes a ballot. `uuid` is the group that it must belong to, if that is known.
@@ -146,17 +163,17 @@ impl StoredBallot {
         let malformed = |field| RecordError::Field { kind: Ballot::KIND, field };
         let BallotExtension { config } = Message::decode(bytes.clone()).map_err(|_| malformed("protobuf"))?;
         let invalid = match &config {
-            Some(config) if config.is_compressed != (record.format == COMPRESSED_BALLOT_FORMAT) => {
-                Some("is_compressed").filter(|_| !planted!(LevelInFormatOne))
-            }
-            Some(config) if config.is_compressed => config.invalid_field(),
-            Some(config) if config.snapshot_store.is_empty() == (record.format == STORE_BALLOT_FORMAT) => {
-                Some("snapshot_store").filter(|_| !planted!(LevelInFormatOne))
-            }
-            Some(config) => config.invalid_field(),
+            Some(config) => match config.field_contradicting(record.format) {
+                Some(_) if planted!(LevelInFormatOne) => None,
+                Some(field) => Some(field),
+                None => config.invalid_field(),
+            },
             None => (record.format > FORMAT).then_some("configuration"),
         };
-        invalid.map_or(Ok(Self { record, config }), |field| Err(malformed(field)))
+        match invalid {
+            Some(field) => Err(malformed(field)),
+            None => Ok(Self { record, config }),
+        }
     }
 
     /// Encodes the ballot with its checksum.
@@ -166,7 +183,11 @@ impl StoredBallot {
 
     /// The group's level.
     pub fn level(&self) -> u32 {
-        self.config.as_ref().map_or(1, |_| 2)
+        if self.config.is_some() {
+            2
+        } else {
+            1
+        }
     }
 
     /// The URL of the group's snapshot store, if it has one.
@@ -196,7 +217,7 @@ impl StoredBallot {
 
     /// Whether the group with this uuid has been deleted. Deletion is final, so even a stale read proves it.
     pub fn has_tombstone(&self, uuid: Uuid) -> bool {
-        self.config.iter().flat_map(|config| &config.tombstones).any(|deleted| *deleted == uuid.0[..])
+        self.config.as_ref().is_some_and(|config| config.tombstones.iter().any(|deleted| *deleted == uuid.0[..]))
     }
 }
 

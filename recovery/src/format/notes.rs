@@ -22,7 +22,7 @@ use trust::{Author, Corruption};
 const UNKNOWN: u64 = 0;
 /// Sides above this are not node ids. They name states that are equal, but whose origin is unknown.
 const ANONYMOUS: u64 = 1 << 63;
-/// The snapshots of older terms have an unknown origin.
+/// The number of terms whose side the notes keep. The snapshots of older terms have an unknown origin.
 const TERMS_MAX: usize = 32;
 
 /// The contents of the znode. A group without it has the default.
@@ -54,6 +54,7 @@ pub struct Notes {
     /// By term: the side of its snapshots.
     #[prost(btree_map = "uint64, uint64", tag = "9")]
     terms: BTreeMap<u64, u64>,
+    /// The side that an operator has chosen in the current divergence.
     #[prost(uint64, optional, tag = "10")]
     chosen: Option<u64>,
     /// The last divergence ended with snapshots at this index or later.
@@ -97,7 +98,13 @@ pub struct Difference {
 impl Difference {
     /// The other node, if `node` is one of the two.
     pub fn peer_of(&self, node: u64) -> Option<u64> {
-        (self.low == node).then_some(self.high).or((self.high == node).then_some(self.low))
+        if self.low == node {
+            Some(self.high)
+        } else if self.high == node {
+            Some(self.low)
+        } else {
+            None
+        }
     }
 }
 
@@ -108,10 +115,10 @@ pub struct Failure {
     /// The error, without control characters.
     #[prost(string, tag = "1")]
     pub cause: String,
-    /// Its state may be the cause, so it should be rebuilt from a peer's.
+    /// Whether the replica's state may be the cause, and should therefore be rebuilt from a peer's.
     #[prost(bool, tag = "2")]
     pub is_suspect: bool,
-    /// The term in which that was last tried without success.
+    /// The term in which such a rebuild was last tried without success.
     #[prost(uint64, tag = "3")]
     pub rebuild_term: u64,
 }
@@ -140,8 +147,12 @@ impl Notes {
     /// As for [`record::open`].
     pub fn decode_for(bytes: &Bytes, group: Uuid) -> Result<Self, RecordError> {
         let mut notes: Self = record::open(bytes, Some(group))?;
-        notes.failures.values_mut().for_each(|failure| failure.cause = failure.cause.replace(char::is_control, " "));
-        notes.corruptions.values_mut().for_each(|report| report.cause = report.cause.replace(char::is_control, " "));
+        for failure in notes.failures.values_mut() {
+            failure.cause = failure.cause.replace(char::is_control, " ");
+        }
+        for report in notes.corruptions.values_mut() {
+            report.cause = report.cause.replace(char::is_control, " ");
+        }
         Ok(Self { format: 0, uuid: Bytes::new(), ..notes })
     }
 
@@ -153,7 +164,8 @@ impl Notes {
     /// Records that two nodes differ after `index`, unless one of those states has been replaced since.
     pub fn diverged(&mut self, nodes: [u64; 2], index: u64, of_state: bool) {
         let is_known = self.difference(nodes[0], nodes[1]) == Some(index);
-        if is_known || nodes.iter().any(|node| self.state_floor(*node) >= index) {
+        let is_replaced = nodes.iter().any(|node| self.state_floor(*node) >= index);
+        if is_known || is_replaced {
             return;
         }
         let [one, other] = nodes.map(|node| self.side(node));
@@ -161,13 +173,16 @@ impl Notes {
         if one == other {
             self.split(one);
         } else if let Some(known) = self.divergences.iter_mut().find(|known| known.peer_of(one) == Some(other)) {
-            *known = if known.index > index { new } else { *known };
+            if index < known.index {
+                *known = new;
+            }
         } else if new.low != UNKNOWN && new.high < ANONYMOUS {
             self.divergences.push(new);
         }
     }
 
-    /// A state of `node` below this index has been discarded. It must be replaced if it returns, as on an old disk.
+    /// Returns the index below which any state of `node` has been discarded. Such a state must be replaced if it
+    /// returns, as on an old disk.
     pub fn state_floor(&self, node: u64) -> u64 {
         self.rebuilt.get(&node).map_or(self.resolved, |index| self.resolved.max(*index))
     }
@@ -177,7 +192,8 @@ impl Notes {
         self.divergences.is_empty() || self.is_chosen(self.side(node))
     }
 
-    /// Whether `node` has the chosen side, or a snapshot may bring it there. Not so before an operator has chosen.
+    /// Whether `node` has the chosen side, or a snapshot may bring it there. During a divergence, this is `false` until
+    /// an operator has chosen a side.
     #[doc(hidden)]
     pub fn may_reach_chosen_side(&self, node: u64) -> bool {
         self.is_trusted(node) || self.terms.values().any(|side| self.is_chosen(*side))
@@ -204,9 +220,11 @@ impl Notes {
         }
     }
 
-    /// Records that `node` is about to restore a snapshot of `term`. After a crash, it may have either state.
+    /// Records that `node` is about to restore a snapshot of `term`. After a crash, the node may have either its old
+    /// state or the snapshot's.
     ///
-    /// An operator who has requested that chooses the snapshot's side, if it is known to differ from the node's.
+    /// An operator who has requested the restore thereby chooses the snapshot's side, if that side is known to differ
+    /// from the node's.
     pub fn restoring(&mut self, node: u64, term: u64, is_requested: bool) {
         if self.divergences.is_empty() {
             return;
@@ -223,7 +241,9 @@ impl Notes {
 
     /// Records that `node` has restored a snapshot.
     pub fn restored(&mut self, node: u64, snapshot: SnapshotName, is_requested: bool) {
-        if self.rebuilt.get(&node) >= Some(&snapshot.index) || (!is_requested && self.divergences.is_empty()) {
+        let is_recorded = self.rebuilt.get(&node).is_some_and(|index| *index >= snapshot.index);
+        let needs_record = is_requested || !self.divergences.is_empty();
+        if is_recorded || !needs_record {
             return;
         }
         self.rebuilt.insert(node, snapshot.index);
@@ -231,7 +251,9 @@ impl Notes {
         // node has applied the differing entry itself.
         if !is_requested || self.divergence().is_some_and(|first| first.index <= snapshot.index) {
             self.restoring(node, snapshot.term, is_requested);
-            self.sides.extend(self.terms.get(&snapshot.term).map(|side| (node, *side)));
+            if let Some(&side) = self.terms.get(&snapshot.term) {
+                self.sides.insert(node, side);
+            }
         }
     }
 
@@ -255,10 +277,10 @@ impl Notes {
 
     /// Ends the divergence if all members are trusted. Both snapshots must be of `term`, and at `floor` or later.
     pub fn resolve(&mut self, members: &[u64], term: u64, floor: u64) {
-        if self.terms.get(&term).is_some_and(|side| self.is_chosen(*side))
-            && members.iter().all(|node| self.is_trusted(*node))
-            && self.divergences.iter().all(|known| known.index <= floor)
-        {
+        let are_snapshots_chosen = self.terms.get(&term).is_some_and(|side| self.is_chosen(*side));
+        let are_members_trusted = members.iter().all(|node| self.is_trusted(*node));
+        let are_differences_covered = self.divergences.iter().all(|known| known.index <= floor);
+        if are_snapshots_chosen && are_members_trusted && are_differences_covered {
             self.divergences = Default::default();
             self.sides = Default::default();
             self.terms = Default::default();
@@ -284,10 +306,14 @@ impl Notes {
         }
     }
 
-    /// The copies of this side are no longer known to be equal.
+    /// Records that the states of the side `split` are no longer known to be equal. Only the node that the side is
+    /// named after keeps it. The other nodes and the snapshots lose it, and so does an operator's choice.
     fn split(&mut self, split: u64) {
-        let copies = self.sides.iter_mut().filter(|(node, side)| **side == split && **node != split);
-        copies.for_each(|(_, side)| *side = UNKNOWN);
+        for (node, side) in &mut self.sides {
+            if *side == split && *node != split {
+                *side = UNKNOWN;
+            }
+        }
         self.terms.retain(|_, side| *side != split);
         if self.chosen == Some(split) {
             self.chosen = None;
@@ -298,7 +324,7 @@ impl Notes {
         self.sides.get(&node).copied().unwrap_or(node)
     }
 
-    /// The side of `node`, which gets a new one if it is unknown.
+    /// Returns the side of `node`. If that side is unknown, first gives the node a new, anonymous one.
     fn name_side(&mut self, node: u64) -> u64 {
         if self.side(node) == UNKNOWN {
             self.sides.insert(node, self.unused_side());
@@ -306,11 +332,13 @@ impl Notes {
         self.side(node)
     }
 
+    /// Returns an anonymous side that no node, term or choice has.
     fn unused_side(&self) -> u64 {
         let used = self.sides.values().chain(self.terms.values()).chain(&self.chosen);
         used.copied().fold(ANONYMOUS, u64::max).saturating_add(1)
     }
 
+    /// The first index at which two sides are known to differ, or `None` if no difference is recorded.
     fn difference(&self, one: u64, other: u64) -> Option<u64> {
         self.divergences.iter().find(|known| known.peer_of(one) == Some(other)).map(|known| known.index)
     }
@@ -320,7 +348,8 @@ impl Notes {
         side != node && self.difference(side, node).or(self.difference(side, self.side(node))).is_some()
     }
 
-    /// Two sides count as one if they differ from a third at the same entry, and not from each other.
+    /// Whether `side` is the chosen one, or counts as it. Two sides count as one if they differ from a third at the
+    /// same entry, and not from each other.
     fn is_chosen(&self, side: u64) -> bool {
         let Some(chosen) = self.chosen else { return false };
         let is_shared = |known: &Difference| {
@@ -329,7 +358,7 @@ impl Notes {
         side == chosen || (self.difference(side, chosen).is_none() && self.divergences.iter().any(is_shared))
     }
 
-    /// How release 0.1.2 records a rebuild. Superseded by [`restored`](Self::restored).
+    /// Records a rebuild as release 0.1.2 does. Superseded by [`restored`](Self::restored).
     #[doc(hidden)]
     pub fn rebuilt(&mut self, node: u64, source: u64, index: u64) {
         if self.rebuilt.get(&node) >= Some(&index) {
@@ -379,7 +408,9 @@ mod tests {
     /// Node 1 leads term 5 and differs from the others.
     fn diverged(others: &[u64]) -> Notes {
         let mut notes = Notes::default();
-        others.iter().for_each(|node| notes.diverged([1, *node], 10, false));
+        for node in others {
+            notes.diverged([1, *node], 10, false);
+        }
         notes.led(1, 5);
         notes
     }

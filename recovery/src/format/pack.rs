@@ -57,7 +57,8 @@ impl ObjectName {
             number: number.parse().ok()?,
         };
         let group = Uuid(u128::from_str_radix(group, 16).ok()?.to_be_bytes());
-        Some(Self { group, upload, pack: pack.parse().ok()? }).filter(|name| name.to_string() == text)
+        let name = Self { group, upload, pack: pack.parse().ok()? };
+        (name.to_string() == text).then_some(name)
     }
 }
 
@@ -113,7 +114,8 @@ impl LogPack {
     /// Returns `None` if the pack begins later, or has another history at that index.
     pub fn after(mut self, position: Position) -> Option<Vec<Entry>> {
         if self.end.index <= position.index {
-            return (self.end.index < position.index || self.end == position).then(Vec::new);
+            let has_other_history = self.end.index == position.index && self.end != position;
+            return if has_other_history { None } else { Some(Vec::new()) };
         }
         let skipped = usize::try_from(position.index.checked_sub(self.prev.index)?).ok()?;
         let reached = self.entries.drain(..skipped).fold(self.prev, |reached, entry| reached.next(&entry));
@@ -161,9 +163,13 @@ impl StoredPosition {
         Self { index: position.index, term: position.term, hash: position.hash.to_bytes() }
     }
 
+    /// Returns the position, or `None` if a counter is out of range or the hash has the wrong length.
     pub(super) fn get(&self) -> Option<Position> {
         let Self { index, term, .. } = *self;
-        (index.max(term) <= COUNT_MAX).then_some(Position { index, term, hash: EntryHash::from_slice(&self.hash)? })
+        if index.max(term) > COUNT_MAX {
+            return None;
+        }
+        Some(Position { index, term, hash: EntryHash::from_slice(&self.hash)? })
     }
 }
 
@@ -228,8 +234,14 @@ pub fn decode(name: ObjectName, mut bytes: Bytes) -> Result<Pack, PackError> {
 
 fn log_pack(prev: &StoredPosition, entries: Vec<Entry>, end: &StoredPosition) -> Result<LogPack, PackError> {
     let (prev, end) = prev.get().zip(end.get()).ok_or(PackError::Field("position"))?;
-    let next = |position: Position, entry: &Entry| (entry.index == position.index + 1).then(|| position.next(entry));
-    if entries.iter().try_fold(prev, next) != Some(end) {
+    let mut reached = prev;
+    for entry in &entries {
+        if entry.index != reached.index + 1 {
+            return Err(PackError::Field("entries"));
+        }
+        reached = reached.next(entry);
+    }
+    if reached != end {
         return Err(PackError::Field("entries"));
     }
     Ok(LogPack { prev, entries, end })

@@ -70,7 +70,10 @@ impl std::fmt::Display for WalName {
 
 /// Parses a decimal number of exactly `digits` digits.
 pub fn number(text: &str, digits: usize) -> Option<u64> {
-    (text.len() == digits && text.bytes().all(|byte| byte.is_ascii_digit())).then(|| text.parse().ok())?
+    if text.len() != digits || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// Parses a chunk's name into its hash.
@@ -103,7 +106,8 @@ impl GroupPaths {
         &self.root
     }
 
-    /// Parent of the anchor. It shows that there is an anchor to a client that does not know the uuid yet.
+    /// Parent of the anchor. A client that does not know the uuid yet can see from this znode that the group has an
+    /// anchor.
     pub fn anchor_parent(&self) -> String {
         format!("{}/id", self.root)
     }

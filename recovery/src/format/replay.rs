@@ -114,13 +114,17 @@ impl ReplayPart {
     }
 
     fn is_valid(&self) -> bool {
-        let (last, resume_at) = match *self {
+        let resumes_after = |last, resume_at| last < resume_at && resume_at <= COUNT_MAX;
+        match *self {
             Self::Header(ReplayHeader { after, last, resume_at, chunks }) => {
-                ((after <= last && (after == 0) == (chunks == 0)).then_some(last), resume_at)
+                let has_snapshot = after != 0;
+                let has_chunks = chunks != 0;
+                after <= last && has_snapshot == has_chunks && resumes_after(last, resume_at)
             }
-            Self::Entries(ReplayChunk { after, ref entries, resume_at }) => (last_index(after, entries), resume_at),
-        };
-        last.is_some_and(|last| last < resume_at && resume_at <= COUNT_MAX)
+            Self::Entries(ReplayChunk { after, ref entries, resume_at }) => {
+                last_index(after, entries).is_some_and(|last| resumes_after(last, resume_at))
+            }
+        }
     }
 }
 
@@ -133,8 +137,15 @@ fn seal(format: u8, message: &impl Message) -> Bytes {
     bytes.into()
 }
 
-/// Returns the index of the last entry, if they are consecutive from `after` on.
+/// Returns the index of the last entry, or `after` if there is none. Returns `None` unless the entries directly follow
+/// `after` without a gap, and end at or below [`COUNT_MAX`].
 pub(crate) fn last_index(after: u64, entries: &[Entry]) -> Option<u64> {
-    let last = entries.iter().try_fold(after, |last, entry| last.checked_add(1).filter(|next| *next == entry.index));
-    last.filter(|last| *last <= COUNT_MAX)
+    let mut last = after;
+    for entry in entries {
+        if last.checked_add(1) != Some(entry.index) {
+            return None;
+        }
+        last = entry.index;
+    }
+    (last <= COUNT_MAX).then_some(last)
 }

@@ -1,7 +1,7 @@
 //! The data of a node's `live` znode: what an operator must know about its replicas.
 //!
-//! It is advisory, and no decision of the protocol depends on it. It lists only the replicas whose report differs from
-//! the default, so it is usually empty, as it always is for releases that do not write it.
+//! The record is advisory, and no decision of the protocol depends on it. It lists only the replicas whose report
+//! differs from the default, so it is usually empty, as it always is for releases that do not write it.
 
 use std::collections::BTreeMap;
 
@@ -101,7 +101,9 @@ pub fn encode(cluster: Uuid, incarnation: u64, mut reports: Vec<(String, Replica
     let mut record = Reports { format: FORMAT, uuid: cluster.to_bytes(), incarnation, ..Reports::default() };
     let mut bytes = RECORD_OVERHEAD;
     for (group, mut report) in reports {
-        report.causes().for_each(|cause| shorten(cause, cause_bytes));
+        for cause in report.causes() {
+            shorten(cause, cause_bytes);
+        }
         bytes += REPORT_OVERHEAD + group.len() + report.encoded_len();
         if bytes > RECORD_BYTES_MAX {
             record.is_incomplete = true;
@@ -128,8 +130,17 @@ pub fn decode(data: &Bytes, incarnation: u64, group: &str) -> Result<Option<Repl
         return Ok(Some(ReplicaReport::default()));
     }
     let mut record: Reports = record::open(data, None)?;
+    if record.incarnation != incarnation {
+        return Ok(None);
+    }
     let listed = record.by_group.remove(group).or_else(|| record.by_group.remove(OTHER_GROUPS));
-    let mut report = listed.or_else(|| (!record.is_incomplete).then(ReplicaReport::default));
-    report.iter_mut().flat_map(ReplicaReport::causes).for_each(|cause| *cause = cause.replace(char::is_control, " "));
-    Ok(report.filter(|_| record.incarnation == incarnation))
+    let mut report = match listed {
+        Some(report) => report,
+        None if record.is_incomplete => return Ok(None),
+        None => ReplicaReport::default(),
+    };
+    for cause in report.causes() {
+        *cause = cause.replace(char::is_control, " ");
+    }
+    Ok(Some(report))
 }

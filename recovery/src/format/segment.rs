@@ -71,7 +71,7 @@ pub fn encode_to(uuid: Uuid, term: u64, ordinal: u64, prev: Position, entries: V
     record::seal(&with_entries(uuid, term, ordinal, prev, entries, end))
 }
 
-/// A further field of a segment. With it, the plain size of a WAL follows from its first and last segments.
+/// A further field of a segment. With this field, the plain size of a WAL follows from its first and last segments.
 #[derive(Message)]
 struct Savings {
     /// The bytes that compression has saved in all earlier segments of this WAL. It is omitted while it is zero.
@@ -84,8 +84,8 @@ pub(crate) fn seal(segment: &Segment, saved_before: u64) -> Bytes {
     record::seal_extended(segment, &Savings { saved_before })
 }
 
-/// Returns the bytes that compression has saved in a WAL before and up to this segment, or `None` if it is corrupt or an
-/// end marker.
+/// Returns the bytes that compression has saved in a WAL before and up to this segment, or `None` if the segment is
+/// corrupt or an end marker.
 pub(crate) fn savings(stored: &Bytes, uuid: Uuid) -> Option<Range<u64>> {
     let plain = plain_record(stored)?;
     let segment = record::open::<Segment>(&plain, Some(uuid)).ok()?;
@@ -93,7 +93,8 @@ pub(crate) fn savings(stored: &Bytes, uuid: Uuid) -> Option<Range<u64>> {
         return None;
     }
     let own = plain.len().saturating_sub(stored.len()) as u64;
-    Savings::decode(plain).ok().map(|Savings { saved_before }| saved_before..saved_before.saturating_add(own))
+    let Savings { saved_before } = Savings::decode(plain).ok()?;
+    Some(saved_before..saved_before.saturating_add(own))
 }
 
 /// Returns the record that [`encode_to`] encodes, and panics in the same cases.

@@ -8,8 +8,8 @@ use crate::format::record::{self, Registration};
 
 const RELEASE_BYTES_MAX: usize = 64;
 
-/// Further fields of a registration. That stays at format 1, which every peer must read. An older release ignores the
-/// fields that it does not know, and drops them when it registers.
+/// Further fields of a registration. The registration stays at format 1, which every peer must read. An older release
+/// ignores the fields that it does not know, and drops them when it registers.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Abilities {
     #[prost(uint32, tag = "6")]
@@ -18,18 +18,19 @@ pub(crate) struct Abilities {
     pub(crate) has_store_client: bool,
     #[prost(bool, tag = "8")]
     pub(crate) reads_compressed: bool,
-    /// For operators only. It is bytes, so that no value can make the registration unreadable.
+    /// The node's release, which only operators use. The field holds bytes rather than a string, so that no value can
+    /// make the registration unreadable.
     #[prost(bytes = "bytes", tag = "9")]
     pub(super) release: Bytes,
 }
 
 impl Abilities {
-    /// Reads them from a registration whose checksum has been verified.
+    /// Reads the abilities from a registration whose checksum has been verified.
     pub(crate) fn of(registration: &Bytes) -> Self {
         Self::decode(registration.clone()).unwrap_or_default()
     }
 
-    /// Returns the release, unless none is recorded or it could not be a version.
+    /// Returns the release, or `None` if the registration has none, or its text cannot be a version.
     pub(crate) fn release(&self) -> Option<String> {
         let is_version = self.release.iter().all(|byte| byte.is_ascii_alphanumeric() || b".+-".contains(byte));
         if !is_version || !(1..=RELEASE_BYTES_MAX).contains(&self.release.len()) {
