@@ -38,7 +38,7 @@ use crate::wal::reader::{End, Pass};
 use crate::zk::keeper::{Outcome, Reason, Request, SessionNumber};
 pub use defect::Defect;
 pub use objects::{fetch, Fetched, ObjectStore, Route, StoreError};
-use pass::{Batch, Chosen, Horizon, Passing};
+use pass::{Batch, Chosen, Horizon, RunningPass};
 use pin::Pin;
 
 const CHUNKS_IN_FLIGHT: usize = 8;
@@ -242,6 +242,7 @@ struct Export<'a, Z, O, S> {
     view: GroupView,
     pin: Pin,
     read: Option<Received>,
+    /// Whether the caller has asked for the fallback instead of the newest snapshot.
     skips_newest: bool,
     /// Why the previous manifest is read.
     previous: Option<Defect>,
@@ -277,7 +278,9 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
             };
             if let Attempt::Wal(defect) | Attempt::Snapshot(defect) | Attempt::Object(_, defect) = &attempt {
                 repeats = if defect.path == last_path { repeats + 1 } else { 1 };
-                races += u32::from(repeats == 1);
+                if repeats == 1 {
+                    races += 1;
+                }
                 last_path.clone_from(&defect.path);
             }
             // This also reports a group that was deleted meanwhile, rather than its missing data.
@@ -294,9 +297,11 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
                 }
                 Attempt::Snapshot(defect) | Attempt::NoRoute(defect) if self.skips_newest => return Err(defect.into()),
                 Attempt::Snapshot(defect) | Attempt::NoRoute(defect) => {
-                    if let Some(newest) = self.previous.replace(defect) {
-                        return Err(newest.into());
+                    // If the previous manifest has failed too, report the defect of the newest.
+                    if let Some(newest) = &self.previous {
+                        return Err(newest.clone().into());
                     }
+                    self.previous = Some(defect);
                     self.read = None;
                     repeats = 0;
                 }
@@ -326,15 +331,16 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
             certain: true,
         };
         let zk = self.zk;
-        let mut passing = Passing::start(|ask| pass::request(zk, ask), pass);
+        let mut running = RunningPass::start(|ask| pass::request(zk, ask), pass);
         loop {
-            let Batch { snapshot, entries, end } = passing.next().await?;
-            self.horizon.observe(passing.last_listed());
+            let Batch { snapshot, entries, end } = running.next().await?;
+            self.horizon.observe(running.last_listed());
             // A reader that is slower than the writers never reaches the WAL's end, but the store soon has all it needs.
             let suffices = |chosen: &Chosen| chosen.catalog.is_some() && self.horizon.is_covered_by(chosen.base.index);
             let skips_wal = self.store.is_some() && !self.skips_newest && snapshot.as_ref().is_some_and(suffices);
             let is_done = matches!(end, Some(End::Done(_)));
-            if snapshot.is_some() || (self.read.is_none() && (is_done || !entries.is_empty())) {
+            let starts_without_snapshot = self.read.is_none() && (is_done || !entries.is_empty());
+            if snapshot.is_some() || starts_without_snapshot {
                 match self.contents(snapshot) {
                     Ok((wal_base, contents)) => self.start(wal_base, contents).await?,
                     Err(defect) => return Ok(Attempt::NoRoute(defect)),
@@ -447,16 +453,23 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
             let misfit = || Ok(Attempt::Object(name, Defect::object(&url, extent, name, MISFIT)));
             match pack {
                 Ok(Pack::Chunks(chunks)) if *extent == route.snapshot => {
-                    chunks.into_iter().try_for_each(|chunk| (self.sink)(Part::Chunk(chunk)))?;
+                    for chunk in chunks {
+                        (self.sink)(Part::Chunk(chunk))?;
+                    }
                 }
                 Ok(Pack::Log(log)) if *extent != route.snapshot => {
                     let end = log.end;
                     let is_last = name.pack + 1 == extent.packs;
-                    let Some(entries) = log.after(reached).filter(|_| !is_last || end == extent.end) else {
+                    let Some(entries) = log.after(reached) else { return misfit() };
+                    if is_last && end != extent.end {
                         return misfit();
-                    };
-                    reached = if entries.is_empty() { reached } else { end };
-                    entries.into_iter().try_for_each(|entry| (self.sink)(Part::Offloaded(entry)))?;
+                    }
+                    if !entries.is_empty() {
+                        reached = end;
+                    }
+                    for entry in entries {
+                        (self.sink)(Part::Offloaded(entry))?;
+                    }
                 }
                 Ok(_) => return misfit(),
                 Err(defect) => return Ok(Attempt::Object(name, defect)),

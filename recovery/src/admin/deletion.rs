@@ -28,8 +28,8 @@ const BATCH_MAX: usize = 128;
 
 /// Replaces a deleted group by a new one at level 2. `members` ascend.
 ///
-/// Returns `false` if `view` is not, or no longer, that of a deleted group. Read it again: if a reply was lost, it has
-/// this `uuid`.
+/// Returns `false` if `view` is not, or no longer, that of a deleted group. The caller should then read the group
+/// again: if a reply was lost, the group already has this `uuid`.
 ///
 /// # Errors
 /// If the deleted group's store has not been released, or ZooKeeper refuses or does not answer.
@@ -54,12 +54,17 @@ pub(crate) async fn replace_deleted(
     genesis: Bytes,
     config: Configuration,
 ) -> Result<bool, AdminError> {
-    let Some(old) = view.ballot.config.as_ref().filter(|_| view.ballot.is_deleted()) else { return Ok(false) };
-    if let Some(url) = view.snapshot_store().filter(|_| !old.is_store_released) {
-        let name = view.name.clone();
-        let url = url.to_owned();
-        let cause = "its deletion is unfinished".to_owned();
-        return Err(AdminError::ObjectsRemain { name, url, uuid: view.uuid, cause });
+    if !view.ballot.is_deleted() {
+        return Ok(false);
+    }
+    let Some(old) = &view.ballot.config else { return Ok(false) };
+    if !old.is_store_released {
+        if let Some(url) = view.snapshot_store() {
+            let name = view.name.clone();
+            let url = url.to_owned();
+            let cause = "its deletion is unfinished".to_owned();
+            return Err(AdminError::ObjectsRemain { name, url, uuid: view.uuid, cause });
+        }
     }
     let paths = view.paths();
     let is_restoring = config.is_restoring;
@@ -81,7 +86,8 @@ pub(crate) async fn replace_deleted(
         for parent in paths.parents() {
             ops.push(require_parent(zk, parent).await?);
         }
-        // Only the anchor fences a replica's notes, so they can follow the purge. This fails if they have.
+        // Only the anchor fences a replica's notes, so a replica can write them after the purge. Creating and deleting
+        // the znode makes the transaction fail in that case.
         ops.extend([create_empty(paths.notes()), Op::Delete { path: paths.notes(), version: None }]);
         if !is_restoring {
             ops.extend(create_first_wal(&paths, uuid, &ballot, Position::START));
@@ -95,7 +101,8 @@ pub(crate) async fn replace_deleted(
     }
 }
 
-/// Returns an operation that leaves `path` in place, or fails. The purge of release 0.1.5 and earlier deletes it.
+/// Returns an operation that ensures that the parent znode `path` exists, or fails. The parent may be missing, because
+/// the purge of release 0.1.5 and earlier deletes it.
 async fn require_parent(zk: &impl Transport, path: String) -> Result<Op, AdminError> {
     Ok(match get(zk, &path).await? {
         Some((_, stat)) => Op::Check { path, version: stat.version },
@@ -107,12 +114,13 @@ fn create_empty(path: String) -> Op {
     Op::Create { path, data: Bytes::new(), ephemeral: false }
 }
 
-/// Writes the tombstone of a group without a leader, unless its ballot has changed since `view`. Read it again.
+/// Writes the tombstone of a group without a leader, unless its ballot has changed since `view`. The caller must read
+/// the group again to learn the result.
 pub(crate) async fn delete_if_unchanged(zk: &impl Transport, view: &GroupView) -> Result<(), AdminError> {
     set_configuration(zk, view, Change::Delete(view.uuid).apply(view, 0)?).await.map(drop)
 }
 
-/// Returns `false` if the ballot has changed since `view`.
+/// Writes `config` into the ballot. Returns `false` if the ballot has changed since `view`.
 async fn set_configuration(zk: &impl Transport, view: &GroupView, config: Configuration) -> Result<bool, AdminError> {
     let data = StoredBallot::new(view.ballot.record.clone(), Some(config)).encode();
     let ops = [Op::Set { path: view.paths().ballot(), data, version: view.version }, view.check_anchor()];
@@ -132,10 +140,10 @@ async fn set_configuration(zk: &impl Transport, view: &GroupView, config: Config
 pub async fn release_store(zk: &impl Transport, name: &str, uuid: Uuid) -> Result<(), AdminError> {
     loop {
         let view = read(zk, name).await?;
-        let is_held = view.uuid == uuid && view.snapshot_store().is_some();
-        let Some(old) = view.ballot.config.clone().filter(|old| is_held && !old.is_store_released) else {
+        if view.uuid != uuid || view.snapshot_store().is_none() {
             return Ok(());
-        };
+        }
+        let Some(old) = view.ballot.config.clone().filter(|old| !old.is_store_released) else { return Ok(()) };
         // The write below fences concurrent purges, which take that as proof that nothing is left.
         purge(zk, &view).await?;
         let config = Configuration { is_store_released: true, ..old };
@@ -174,14 +182,20 @@ async fn purge(zk: &impl Transport, view: &GroupView) -> Result<(), AdminError> 
         let names = children(zk, parent).await?;
         let mut targets: Vec<_> = names.iter().map(|name| format!("{parent}/{name}")).collect();
         let is_kept = kept.contains(parent);
-        targets.extend((!is_kept).then(|| parent.clone()));
+        if !is_kept {
+            targets.push(parent.clone());
+        }
         let progress = match delete(zk, view, &targets).await? {
             Progress::Done if is_kept => confirm_empty(zk, view, parent).await?,
             progress => progress,
         };
         match progress {
-            Progress::Done => drop(stack.pop()),
-            Progress::Missing(path) if path == *parent => drop(stack.pop()),
+            Progress::Done => {
+                stack.pop();
+            }
+            Progress::Missing(path) if path == *parent => {
+                stack.pop();
+            }
             Progress::HasChildren(path) if path != *parent => stack.push(path),
             // The listing was stale.
             Progress::Missing(_) | Progress::HasChildren(_) => {}

@@ -68,7 +68,7 @@ async fn read_progress(zk: &impl Transport, view: &GroupView) -> Result<MoveProg
     Ok(size.map_or(MoveProgress::Complete, |zookeeper_bytes| MoveProgress::Stored { zookeeper_bytes }))
 }
 
-/// Returns `None` for a snapshot in the store.
+/// Returns the size of a snapshot that is in ZooKeeper, or `None` for a snapshot in the store.
 async fn size_in_zookeeper(
     zk: &impl Transport,
     view: &GroupView,

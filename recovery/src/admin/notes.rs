@@ -11,9 +11,11 @@ use crate::zk::keeper::Op;
 /// # Errors
 /// If they are corrupt, or ZooKeeper refuses or does not answer.
 pub async fn notes(zk: &impl Transport, view: &GroupView) -> Result<Notes, AdminError> {
-    Ok(with_version(zk, view).await?.0)
+    let (notes, _) = with_version(zk, view).await?;
+    Ok(notes)
 }
 
+/// Returns the notes and the version of their znode, which is `None` if the znode does not exist.
 async fn with_version(zk: &impl Transport, view: &GroupView) -> Result<(Notes, Option<i32>), AdminError> {
     let path = view.paths().notes();
     let Some((bytes, stat)) = get(zk, &path).await? else { return Ok(Default::default()) };
@@ -21,7 +23,7 @@ async fn with_version(zk: &impl Transport, view: &GroupView) -> Result<(Notes, O
     Ok((notes, Some(stat.version)))
 }
 
-/// Sets the version above which the group must not rise. Returns whether that was another one before.
+/// Sets the version above which the group must not rise. Returns whether the call changed the hold.
 ///
 /// # Errors
 /// If the version is 0, the group or its notes cannot be read, or ZooKeeper refuses or does not answer.
@@ -43,12 +45,15 @@ pub async fn hold_version(zk: &impl Transport, name: &str, hold: Option<u32>) ->
 pub async fn accept_state(zk: &impl Transport, name: &str, node: u64) -> Result<bool, AdminError> {
     update(zk, name, |view, notes| {
         notes.accept(node);
-        let members = view.members().to_vec();
-        members.contains(&node).then_some(()).ok_or(AdminError::NotAMember { node, members })
+        if !view.members().contains(&node) {
+            return Err(AdminError::NotAMember { node, members: view.members().to_vec() });
+        }
+        Ok(())
     })
     .await
 }
 
+/// Applies `change` to the notes by compare-and-set. Returns `false` if the first read shows that it changes nothing.
 async fn update(
     zk: &impl Transport,
     name: &str,
@@ -69,9 +74,12 @@ async fn update(
             Some(version) => Op::Set { path, data, version },
             None => Op::Create { path, data, ephemeral: false },
         };
-        // The ballot changes if the group is deleted. One that is re-created by hand may reach the same versions.
+        // The ballot changes if the group is deleted. A group that is re-created by hand may reach the same versions,
+        // so the anchor is checked too.
         let mut ops = vec![view.check_ballot(), write];
-        ops.extend(view.has_anchor.then(|| view.check_anchor()));
+        if view.has_anchor {
+            ops.push(view.check_anchor());
+        }
         if transact(zk, &ops).await?.is_ok() {
             return Ok(true);
         }

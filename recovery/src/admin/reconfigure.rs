@@ -38,24 +38,28 @@ pub async fn change(zk: &impl Transport, name: &str, change: &Change, id: u64) -
 /// Repeats the compare-and-set until it wins, but only while no earlier attempt can have won. Otherwise a retry could
 /// undo a later change by another administrator.
 async fn commit(zk: &impl Transport, mut view: GroupView, change: &Change, id: u64) -> Result<(), AdminError> {
-    // An attempt that is based on the current revision has an unknown outcome.
-    let mut is_in_doubt = false;
+    // Whether an attempt that is based on the current revision has an unknown outcome.
+    let mut may_have_won = false;
     let mut refusals = 0;
     loop {
         let ops = transaction(zk, &view, change, change.apply(&view, id)?).await?;
         match zk.request(Request::Multi(ops.clone())).await? {
             Outcome::Ok(_) => return Ok(()),
-            Outcome::Unknown(_) => is_in_doubt = true,
+            Outcome::Unknown(_) => may_have_won = true,
             Outcome::Refused(refusal) => {
                 // Losing the ballot to a seal is normal, however often it happens.
-                refusals += usize::from(conflict(&ops, refusal)?.op > 0);
+                let has_lost_ballot = conflict(&ops, refusal)?.op == 0;
+                if !has_lost_ballot {
+                    refusals += 1;
+                }
                 if refusals >= ATTEMPTS_MAX {
                     return Err(AdminError::Inconsistent { path: refused_path(&ops, refusal) });
                 }
             }
         }
         let next = read(zk, &view.name).await?;
-        if next.ballot.config.as_ref().is_some_and(|config| config.change_id == id) || change.is_in_force(&next) {
+        let has_won = next.ballot.config.as_ref().is_some_and(|config| config.change_id == id);
+        if has_won || change.is_in_force(&next) {
             return Ok(());
         }
         if next.uuid != view.uuid {
@@ -64,8 +68,8 @@ async fn commit(zk: &impl Transport, mut view: GroupView, change: &Change, id: u
         match next.ballot.revision().wrapping_sub(view.ballot.revision()) {
             0 => {}
             // The only change since has another id, so every attempt so far has lost.
-            1 => is_in_doubt = false,
-            _ if is_in_doubt => return Err(AdminError::Conflict { name: view.name }),
+            1 => may_have_won = false,
+            _ if may_have_won => return Err(AdminError::Conflict { name: view.name }),
             _ => {}
         }
         view = next;
@@ -93,7 +97,7 @@ async fn transaction(
         // A genesis at version 0 lists every node that has ever been a member. Other nodes need not read the ballot.
         ops.push(view.rewrite_genesis(encode_genesis(&view.genesis, view.api.as_deref())));
     }
-    // Either fails if the group has been replaced by one with its own anchor.
+    // Both the check and the creation of the anchor fail if the group has been replaced by one with its own anchor.
     if view.has_anchor {
         ops.push(view.check_anchor());
     } else {
@@ -120,8 +124,8 @@ async fn require_support(zk: &impl Transport, node: u64, ballot: &StoredBallot) 
     }
 }
 
-/// ZooKeeper cannot check that a znode is absent, except by creating it. The registration must then stay, because it
-/// will have children.
+/// Returns the operations that create the registration of a node that has never been started. ZooKeeper cannot check
+/// that a znode is absent, except by creating it. The registration must then stay, because it will have children.
 async fn create_placeholder(zk: &impl Transport, node: u64) -> Result<Vec<Op>, AdminError> {
     let create = |path, data| Op::Create { path, data, ephemeral: false };
     if planted!(RegistrationDeleted) {

@@ -96,7 +96,9 @@ impl Change {
                     min,
                     max,
                 })?;
-                config.logs_state_limit |= limits.state_bytes != config.limits.state_bytes;
+                if limits.state_bytes != config.limits.state_bytes {
+                    config.logs_state_limit = true;
+                }
                 config.limits = limits.clone();
             }
             Self::MoveToStore(_) if view.snapshot_store().is_some() => {

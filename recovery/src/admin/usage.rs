@@ -91,7 +91,8 @@ pub async fn wal_usage(zk: &impl Transport, view: &GroupView) -> Result<WalUsage
     let segments = list_segments(zk, view).await?;
     let last_index = last_index(zk, view, &segments).await?;
     let sizes = sizes(zk, segments.iter().map(|segment| segment.path.clone()).collect()).await?;
-    let found = Vec::from_iter(segments.into_iter().zip(&sizes).filter_map(|(segment, size)| size.and(Some(segment))));
+    let existing = segments.into_iter().zip(&sizes).filter(|(_, size)| size.is_some());
+    let found = Vec::from_iter(existing.map(|(segment, _)| segment));
     let stored_bytes = sizes.into_iter().flatten().sum();
     let mut usage = WalUsage { segments: found.len() as u64, bytes: stored_bytes, stored_bytes, last_index };
     if view.ballot.is_compressed() {
@@ -134,20 +135,23 @@ pub async fn last_listed_index(zk: &impl Transport, view: &GroupView) -> Result<
 pub async fn snapshots(zk: &impl Transport, view: &GroupView) -> Result<Vec<SnapshotInfo>, AdminError> {
     let Pointer { newest, previous, .. } = pointer(zk, view).await?;
     let mut found = Vec::new();
-    for name @ SnapshotName { index, term } in newest.into_iter().chain(previous) {
+    for name @ SnapshotName { index, term } in [newest, previous].into_iter().flatten() {
         let (manifest, catalog) = manifest(zk, view, name).await?.unzip();
         let store = catalog.flatten().as_ref().map(StoredObjects::of);
         let bytes = manifest.as_ref().map(|manifest| manifest.bytes);
-        let (chunks, stored_bytes) = match manifest.filter(|_| store.is_none()) {
-            Some(manifest) => (Some(manifest.chunks.len() as u64), Some(stored_bytes(zk, view, manifest).await?)),
-            None => (None, None),
+        let (chunks, stored_bytes) = match manifest {
+            Some(manifest) if store.is_none() => {
+                (Some(manifest.chunks.len() as u64), Some(stored_bytes(zk, view, manifest).await?))
+            }
+            _ => (None, None),
         };
         found.push(SnapshotInfo { index, term, bytes, stored_bytes, chunks, store });
     }
     Ok(found)
 }
 
-/// A chunk that is missing counts with its plain size. The leader may have deleted it since the manifest was read.
+/// Returns the size of a snapshot's chunks in ZooKeeper. A missing chunk counts with its plain size, because the leader
+/// may have deleted it since the manifest was read.
 async fn stored_bytes(zk: &impl Transport, view: &GroupView, manifest: Manifest) -> Result<u64, AdminError> {
     if !view.ballot.is_compressed() {
         return Ok(manifest.bytes);
@@ -163,7 +167,7 @@ async fn stored_bytes(zk: &impl Transport, view: &GroupView, manifest: Manifest)
 /// As for [`snapshots`].
 pub async fn catalog(zk: &impl Transport, view: &GroupView) -> Result<Option<Catalog>, AdminError> {
     let Pointer { newest, previous, .. } = pointer(zk, view).await?;
-    for name in newest.into_iter().chain(previous) {
+    for name in [newest, previous].into_iter().flatten() {
         if let Some((_, catalog)) = manifest(zk, view, name).await? {
             return Ok(catalog);
         }

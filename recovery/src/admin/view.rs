@@ -134,7 +134,7 @@ pub(super) struct Registered {
 }
 
 impl Registered {
-    /// Returns `false` for a placeholder.
+    /// Whether the node has ever been started. Until then, its registration is a placeholder.
     pub(super) fn has_started(&self) -> bool {
         self.incarnation > 0
     }
@@ -165,7 +165,8 @@ pub async fn read(zk: &impl Transport, name: &str) -> Result<GroupView, AdminErr
     Err(AdminError::Inconsistent { path: paths.ballot() })
 }
 
-/// Returns `None` if the genesis or the ballot is missing, or they belong to different groups.
+/// Reads a group with plain reads, which may be stale. Returns `None` if the genesis or the ballot is missing, or they
+/// belong to different groups.
 async fn read_unconfirmed(
     zk: &impl Transport,
     name: &str,
@@ -175,22 +176,15 @@ async fn read_unconfirmed(
     let (genesis, api) = decode_genesis(&bytes).map_err(unreadable(paths.genesis().to_owned()))?;
     let Some((bytes, stat)) = get(zk, &paths.ballot()).await? else { return Ok(None) };
     let ballot = StoredBallot::decode(&bytes, None).map_err(unreadable(paths.ballot()))?;
-    let uuid = Uuid::from_slice(&genesis.uuid).filter(|_| genesis.uuid == ballot.uuid);
+    if genesis.uuid != ballot.uuid {
+        return Ok(None);
+    }
+    let Some(uuid) = Uuid::from_slice(&genesis.uuid) else { return Ok(None) };
     let name = name.to_owned();
     let version = stat.version;
     let genesis_version = genesis_stat.version;
     let is_recreated = stat.czxid != genesis_stat.czxid || (version == 0 && ballot.term > 0);
-    Ok(uuid.map(|uuid| GroupView {
-        name,
-        uuid,
-        genesis,
-        api,
-        ballot,
-        version,
-        is_recreated,
-        genesis_version,
-        has_anchor: false,
-    }))
+    Ok(Some(GroupView { name, uuid, genesis, api, ballot, version, is_recreated, genesis_version, has_anchor: false }))
 }
 
 /// Returns the names of the cluster's groups in ascending order, including deleted ones.
@@ -250,8 +244,10 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
         let live = get(zk, &path::live(node)).await?;
         let is_live = live.is_some();
         let is_leader = view.holder() == Some(node);
-        let report = live.zip(registered.as_ref());
-        let replica = report.and_then(|((data, _), found)| replicas::decode(&data, found.incarnation, name).ok()?);
+        let replica = match (live, &registered) {
+            (Some((data, _)), Some(found)) => replicas::decode(&data, found.incarnation, name).ok().flatten(),
+            _ => None,
+        };
         let release = registered.as_ref().and_then(|found| found.abilities.release());
         let (level, addresses) = registered.map(|found| (found.level, found.addresses)).unzip();
         members.push(MemberInfo { node, addresses: addresses.flatten(), level, is_live, is_leader, replica, release });
@@ -260,7 +256,8 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
     Ok(members)
 }
 
-/// A node that has never tried to join the group says nothing about it. Only its peers notice.
+/// Marks a running member as stopped if its peers see no working replica on it. A node that has never tried to join the
+/// group reports nothing about it, so only its peers notice.
 fn add_stops_seen_by_peers(members: &mut [MemberInfo]) {
     let running = members.iter().filter(|member| member.is_running()).filter_map(|member| member.replica.as_ref());
     let stopped: Vec<u64> = running.flat_map(|report| report.stopped_peers.clone()).collect();
@@ -279,7 +276,10 @@ pub(super) async fn registration(zk: &impl Transport, node: u64) -> Result<Optio
 }
 
 async fn require_cluster(zk: &impl Transport) -> Result<(), AdminError> {
-    exists(zk, GROUPS).await?.then_some(()).ok_or(AdminError::NoSuchCluster)
+    if !exists(zk, GROUPS).await? {
+        return Err(AdminError::NoSuchCluster);
+    }
+    Ok(())
 }
 
 pub(super) fn unreadable(path: String) -> impl FnOnce(RecordError) -> AdminError {

@@ -57,7 +57,7 @@ pub fn format_indexes(ranges: &[RangeInclusive<u64>]) -> String {
 pub struct LogReader<R> {
     file: FileReader<R>,
     expected: FileSummary,
-    /// Newest first. The last one is being read.
+    /// The tails that remain to be read, newest first. The last one is being read.
     tails: Vec<Tail>,
     /// The last index of the current pass, once it has begun.
     reached: Option<u64>,
@@ -89,12 +89,12 @@ impl<R: Read + Seek> LogReader<R> {
                 self.reached = Some(tail.after);
                 continue;
             };
-            let is_of_tail = tail.entry_frames.contains(&self.file.frames_read());
+            let is_in_tail = tail.entry_frames.contains(&self.file.frames_read());
             match self.file.read()? {
                 Item::End(found) if *found != self.expected => return Err(self.file.changed()),
                 Item::End(_) if reached != tail.last => return Err(self.file.corrupt("replay chunk missing")),
                 Item::End(_) => self.end_pass(),
-                _ if !is_of_tail => {}
+                _ if !is_in_tail => {}
                 Item::Entries(entries) => {
                     self.reached = last_index(reached, &entries).filter(|last| *last <= tail.last);
                     if self.reached.is_none() {

@@ -64,7 +64,7 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// Takes them from a group's notes.
+    /// Takes the marks from a group's notes.
     pub fn of(notes: &Notes) -> Self {
         let version_hold = notes.version_hold;
         let snapshot_floor = notes.snapshot_floor;
@@ -112,7 +112,7 @@ impl Metadata {
         }
     }
 
-    /// Returns whether a group can be created from it.
+    /// Returns whether a group can be created from this metadata.
     pub fn is_valid(&self) -> bool {
         valid_group_name(&self.name)
             && Uuid::from_slice(&self.uuid).is_some()

@@ -67,7 +67,7 @@ pub struct FileSummary {
     pub bytes: u64,
     /// The checksum of the file.
     pub digest: [u8; 32],
-    /// Oldest first. The last one is the file's own.
+    /// The file's tails, oldest first. The last one is the file's own.
     pub(super) tails: Vec<Tail>,
 }
 
@@ -185,8 +185,10 @@ impl<R: Read> FileReader<R> {
             [found] => return Err(FileError::UnsupportedFormat { found }),
         }
         let (kind, payload) = self.frame()?;
-        let base = payload[..].try_into().map(u64::from_le_bytes).ok();
-        self.base = base.filter(|base| kind == frame::BASE && *base <= COUNT_MAX).ok_or(self.corrupt("bad header"))?;
+        self.base = match payload[..].try_into().map(u64::from_le_bytes) {
+            Ok(base) if kind == frame::BASE && base <= COUNT_MAX => base,
+            _ => return Err(self.corrupt("bad header")),
+        };
         self.last = self.base;
         Ok(())
     }

@@ -157,7 +157,8 @@ pub struct Plan {
     store: Option<String>,
     pack_bytes: u64,
     wants_compression: Option<bool>,
-    /// Follows the ID in the ballot. Empty unless the file was written from a state machine.
+    /// The hash of the state, which follows the ID in the ballot. It is empty unless the file was written from a state
+    /// machine.
     state: Bytes,
 }
 
@@ -254,7 +255,8 @@ impl Plan {
 
     /// The number of bytes that a run reads from the file.
     pub fn input_bytes(&self) -> u64 {
-        self.file.bytes + if self.tail.resume_at.is_some() { self.file.bytes } else { self.file.entries.bytes }
+        let second_pass = if self.tail.resume_at.is_some() { self.file.bytes } else { self.file.entries.bytes };
+        self.file.bytes + second_pass
     }
 
     /// Checks the epoch against a deleted group of this name, as a run would.
@@ -347,7 +349,7 @@ impl Plan {
             };
             let found_id = view.ballot.config.as_ref().map_or(&[][..], |found| &found.restore_id);
             let (id, state) = found_id.split_at(found_id.len().min(ID_BYTES));
-            let are_states = !state.is_empty() && !self.state.is_empty();
+            let both_have_state_hash = !state.is_empty() && !self.state.is_empty();
             match &view.ballot.config {
                 _ if view.ballot.has_tombstone(uuid) => return Err(AdminError::Deleted { name: name() }.into()),
                 _ if view.ballot.is_deleted() => {
@@ -355,8 +357,10 @@ impl Plan {
                     admin::replace_deleted(zk, &view, uuid, genesis.clone(), config.clone()).await?;
                 }
                 _ if *id == config.restore_id[..ID_BYTES] => return Ok(view),
-                Some(found) if are_states && found.is_restoring => admin::delete_if_unchanged(zk, &view).await?,
-                _ if are_states && state == self.state => return Ok(view),
+                Some(found) if both_have_state_hash && found.is_restoring => {
+                    admin::delete_if_unchanged(zk, &view).await?;
+                }
+                _ if both_have_state_hash && state == self.state => return Ok(view),
                 Some(found) if found.is_restoring => return Err(RestoreError::OtherRestore { name: name() }),
                 _ => return Err(RestoreError::Exists { name: name() }),
             }
@@ -370,7 +374,7 @@ impl Plan {
         Position { index: first, term: first, hash: EntryHash(view.uuid.0) }
     }
 
-    /// Returns the snapshot's manifest.
+    /// Uploads the snapshot, and returns its manifest.
     async fn upload(
         &self,
         zk: &impl Transport,
@@ -421,7 +425,9 @@ impl Plan {
         ];
         // A reader accepts a snapshot only if a segment continues it.
         ops.extend(create_first_wal(&paths, view.uuid, &ballot, base));
-        ops.extend((notes != Default::default()).then(|| create(paths.notes(), notes.encode_for(view.uuid))));
+        if notes != Default::default() {
+            ops.push(create(paths.notes(), notes.encode_for(view.uuid)));
+        }
         match transact(zk, &ops).await? {
             Ok(()) | Err(Refusal { op: 0, .. }) => Ok(()),
             Err(refusal) => Err(inconsistent(&ops, refusal)),
@@ -429,10 +435,13 @@ impl Plan {
     }
 }
 
-/// `used` is an index or term of the group's past.
+/// Checks that the epoch `given` is valid and above that of `used`, which is an index or term of the group's past.
 fn check_epoch(given: u64, used: u64) -> Result<(), RestoreError> {
     let min = epoch_of(used) + 1;
-    (min..=EPOCH_MAX).contains(&given).then_some(()).ok_or(RestoreError::Epoch { given, min })
+    if !(min..=EPOCH_MAX).contains(&given) {
+        return Err(RestoreError::Epoch { given, min });
+    }
+    Ok(())
 }
 
 fn inconsistent(ops: &[Op], refusal: Refusal) -> RestoreError {

@@ -13,7 +13,7 @@ use crate::format::replay::{ReplayChunk, ReplayHeader, ReplayPart};
 /// Stands for the end of the file until that is known.
 const FILE_END: usize = usize::MAX;
 
-/// Frames with entries or chunks are numbered from 0.
+/// Where one tail and its snapshot are in the file. Frames with entries or chunks are numbered from 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tail {
     /// The index of the snapshot, or 0 without one.
@@ -28,7 +28,7 @@ pub(super) struct Tail {
 /// Finds the tails within a snapshot. Like a node, it examines only the leading chunks.
 #[derive(Debug, Default)]
 pub(super) struct Nesting {
-    /// Newest first.
+    /// The tails found so far, newest first.
     tails: Vec<Tail>,
     is_complete: bool,
 }
@@ -64,7 +64,11 @@ impl Nesting {
                 return Some(());
             }
         };
-        (tail.resume_at == Some(index)).then(|| self.tails.push(tail))
+        if tail.resume_at != Some(index) {
+            return None;
+        }
+        self.tails.push(tail);
+        Some(())
     }
 
     /// Returns all tails of the file, oldest first, or `None` if one of them lacks its snapshot.

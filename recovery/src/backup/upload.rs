@@ -18,7 +18,7 @@ use crate::store::{Reply, Request};
 use crate::zk::keeper::{Op, Refusal};
 
 const CHUNKS_IN_FLIGHT: usize = 4;
-/// Each is in memory up to three times: as chunks, encoded, and read back.
+/// Each pack is in memory up to three times: as chunks, encoded, and read back.
 const PACKS_IN_FLIGHT: usize = 3;
 const ATTEMPTS_MAX: usize = 8;
 
@@ -111,11 +111,14 @@ async fn put(
 
 /// Creates a chunk, unless an earlier attempt has, and reads it back.
 async fn store(zk: &impl Transport, view: &GroupView, path: String, chunk: Bytes) -> Result<(), Stop> {
-    let data = view.ballot.is_compressed().then(|| compress(&chunk)).flatten().unwrap_or_else(|| chunk.clone());
+    let compressed = if view.ballot.is_compressed() { compress(&chunk) } else { None };
+    let data = compressed.unwrap_or_else(|| chunk.clone());
     let mut is_corrupt = false;
     for _ in 0..ATTEMPTS_MAX {
         let mut ops = vec![view.check_ballot(), view.check_anchor()];
-        ops.extend(is_corrupt.then(|| Op::Delete { path: path.clone(), version: None }));
+        if is_corrupt {
+            ops.push(Op::Delete { path: path.clone(), version: None });
+        }
         ops.push(Op::Create { path: path.clone(), data: data.clone(), ephemeral: false });
         if let Err(Refusal { op: 0 | 1, .. }) = transact(zk, &ops).await.map_err(Stop::Admin)? {
             return Err(Stop::Fenced);

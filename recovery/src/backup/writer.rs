@@ -78,10 +78,11 @@ impl<W: Write> FileWriter<W> {
     }
 
     fn flush_entries(&mut self) -> io::Result<()> {
-        match std::mem::take(&mut self.pending) {
-            pending if pending.is_empty() => Ok(()),
-            pending => self.frame(frame::ENTRIES, &pending),
+        let pending = std::mem::take(&mut self.pending);
+        if pending.is_empty() {
+            return Ok(());
         }
+        self.frame(frame::ENTRIES, &pending)
     }
 
     fn frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {

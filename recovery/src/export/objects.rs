@@ -67,7 +67,8 @@ impl Route {
         Self { snapshot: *snapshot, logs: catalog.route(snapshot).to_vec(), detour: None }
     }
 
-    /// Chooses the newest snapshot from which no object is `unreadable`. Otherwise returns the newest one's defect.
+    /// Chooses the newest snapshot from which no object is `unreadable`. If there is no such snapshot, returns the
+    /// defect of the newest one.
     pub(super) fn avoiding(catalog: &Catalog, unreadable: &BTreeMap<ObjectName, Defect>) -> Result<Self, Defect> {
         let mut detour = None;
         for route in catalog.snapshots.iter().rev().map(|snapshot| Self::from(catalog, snapshot)) {

@@ -36,9 +36,9 @@ pub(super) struct Batch {
 #[derive(Clone, Copy)]
 pub(super) enum Horizon {
     Unknown,
-    /// They end in the segment that begins at this index, or earlier.
+    /// Those writes end in the segment that begins at this index, or earlier.
     InSegment(u64),
-    /// They end before this index.
+    /// Those writes end before this index.
     Before(u64),
 }
 
@@ -52,25 +52,26 @@ impl Horizon {
         }
     }
 
+    /// Whether the log up to `index` is known to contain all of those writes.
     pub(super) fn is_covered_by(self, index: u64) -> bool {
         matches!(self, Self::Before(next) if index + 1 >= next)
     }
 }
 
 /// A pass whose requests `request` sends.
-pub(super) struct Passing<R, F: Future> {
+pub(super) struct RunningPass<R, F: Future> {
     request: R,
     reader: Reader,
     in_flight: FuturesOrdered<F>,
     has_reported_snapshot: bool,
 }
 
-impl<R: Fn(Ask) -> F, F: Future<Output = Answer>> Passing<R, F> {
+impl<R: Fn(Ask) -> F, F: Future<Output = Answer>> RunningPass<R, F> {
     pub(super) fn start(request: R, pass: Pass) -> Self {
         let (reader, asks) = Reader::new(pass, None);
-        let mut passing = Self { request, reader, in_flight: FuturesOrdered::new(), has_reported_snapshot: false };
-        passing.send(asks);
-        passing
+        let mut running = Self { request, reader, in_flight: FuturesOrdered::new(), has_reported_snapshot: false };
+        running.send(asks);
+        running
     }
 
     /// Waits for the next reply. Must not be called once the pass has ended.
@@ -86,12 +87,13 @@ impl<R: Fn(Ask) -> F, F: Future<Output = Answer>> Passing<R, F> {
             }
             _ => (self.reader.take_verified(), self.reader.snapshot()),
         };
-        let snapshot = snapshot.filter(|_| !self.has_reported_snapshot).map(|(base, manifest)| Chosen {
-            base,
-            manifest: manifest.clone(),
-            catalog: self.reader.catalog().cloned(),
-        });
-        self.has_reported_snapshot |= snapshot.is_some();
+        let snapshot = match snapshot {
+            Some((base, manifest)) if !self.has_reported_snapshot => {
+                self.has_reported_snapshot = true;
+                Some(Chosen { base, manifest: manifest.clone(), catalog: self.reader.catalog().cloned() })
+            }
+            _ => None,
+        };
         Ok(Batch { snapshot, entries, end })
     }
 

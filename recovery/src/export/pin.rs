@@ -10,13 +10,13 @@ use crate::format::entry::Position;
 use crate::format::record::{self, SnapshotName, Uuid, FORMAT};
 use crate::zk::keeper::{Op, Outcome, Request};
 
-/// A pin lasts two minutes, so this suffices for any sink that takes a chunk every seven seconds. With a store, it is
-/// renewed after every object.
+/// A pin lasts two minutes, so this suffices for any sink that takes a chunk every seven seconds. With a store, the pin
+/// is renewed after every object.
 pub(super) const CHUNKS_PER_RENEWAL: usize = 16;
 /// Enough to find out whether the pin exists, after one lost reply.
 const ATTEMPTS: usize = 3;
 
-/// Its flags are atomic because a renewal runs beside the reads of the export.
+/// The export's pin. Its flags are atomic because a renewal runs beside the reads of the export.
 pub(super) struct Pin {
     /// `None` if the export may not write.
     path: Option<String>,
@@ -52,14 +52,21 @@ impl Pin {
         self.was_requested.store(true, Relaxed);
         for _ in 0..ATTEMPTS {
             let is_held = self.is_held.load(Relaxed);
-            let ops = &renewal[usize::from(!is_held)..];
+            // A pin that does not exist yet is only created.
+            let ops = if is_held { &renewal[..] } else { &renewal[1..] };
             match zk.optional_request(Request::Multi(ops.to_vec())).await {
-                Ok(Outcome::Ok(_)) => return self.is_held.store(true, Relaxed),
+                Ok(Outcome::Ok(_)) => {
+                    self.is_held.store(true, Relaxed);
+                    return;
+                }
                 Ok(Outcome::Refused(refusal)) => match conflict(ops, refusal) {
                     // The pin has expired with its session, or exists after a lost reply.
                     Ok(_) => self.is_held.store(!is_held, Relaxed),
                     // Read-only credentials and a full quota must not prevent a backup.
-                    Err(_) => return self.is_refused.store(true, Relaxed),
+                    Err(_) => {
+                        self.is_refused.store(true, Relaxed);
+                        return;
+                    }
                 },
                 Ok(Outcome::Unknown(_)) => {}
                 Err(_) => return,
@@ -67,7 +74,7 @@ impl Pin {
         }
     }
 
-    /// If this fails, the pin expires with its session.
+    /// Deletes the pin, if it may exist. If the deletion fails, the pin expires with its session.
     pub(super) async fn release(self, zk: &impl Session) {
         let Some(path) = self.path else { return };
         if self.was_requested.into_inner() && !self.is_refused.into_inner() {
