@@ -50,7 +50,7 @@ const IN_FLIGHT_MAX: usize = 16;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(600);
 /// A store that has never been reached is probably misconfigured, and the caller should hear that soon.
 const FIRST_CONTACT_TIME_MAX: Duration = Duration::from_secs(2);
-/// The same for one that has only answered with errors.
+/// The corresponding limit for a store that has only answered with errors.
 const FIRST_SUCCESS_TIME_MAX: Duration = Duration::from_secs(20);
 /// Far more than the uploads of a node. The names of abandoned uploads are forgotten at this number.
 const UNVERIFIED_MAX: usize = 1_024;
@@ -230,7 +230,9 @@ impl Client {
                 }
                 Err(fault) => fault,
             };
-            was_reached |= fault.is_transient();
+            if fault.is_transient() {
+                was_reached = true;
+            }
             let limit = match (fault.is_transient() || fault.is_outage(), was_reached) {
                 (true, true) if worked_for.is_some() => self.retry_time,
                 (true, true) => self.retry_time.min(FIRST_SUCCESS_TIME_MAX),
@@ -239,7 +241,8 @@ impl Client {
                 (false, _) => self.retry_time.min(worked_for.unwrap_or_default()),
             };
             let Some(delay) = backoff.within(limit) else { return Err(fault) };
-            if limit > FIRST_CONTACT_TIME_MAX && !std::mem::replace(&mut has_warned, true) {
+            if limit > FIRST_CONTACT_TIME_MAX && !has_warned {
+                has_warned = true;
                 let url = self.location().to_string();
                 let cause = fault.to_string();
                 tracing::warn!(url, cause, "the snapshot store has failed; retrying for up to {limit:.0?}");

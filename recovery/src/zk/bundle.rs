@@ -95,9 +95,9 @@ mod tests {
         let places = [(0, 0), (0, 1), (1, 0), (2, 0), (2, 1), (2, 2)];
         for (op, (member, place)) in places.into_iter().enumerate() {
             let refused = |op| Outcome::Refused(Refusal { op, reason: Reason::BadVersion });
-            let mut told = vec![None; 3];
-            told[member] = Some(refused(place));
-            assert_eq!(bundle.outcomes(&refused(op)), told);
+            let mut expected = vec![None; 3];
+            expected[member] = Some(refused(place));
+            assert_eq!(bundle.outcomes(&refused(op)), expected);
         }
         assert_eq!(bundle.part(all), multis());
     }

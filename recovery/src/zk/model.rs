@@ -129,6 +129,7 @@ struct Session {
     server: Option<ServerNumber>,
     // The server that the session last connected to. The ensemble accepts its requests only through that server.
     owner: ServerNumber,
+    // The requests that wait in the connection's socket.
     pipe: VecDeque<(RequestId, Request)>,
     outbox: VecDeque<Delivery>,
     watches: Watches,
@@ -139,6 +140,7 @@ struct Session {
     closed: bool,
 }
 
+/// A broken connection whose server may still serve the requests in its socket.
 #[derive(Debug)]
 struct Socket {
     session: SessionId,
@@ -345,8 +347,10 @@ impl ZooModel {
         unanswered.extend(session.pipe.iter().map(|(request_id, _)| *request_id));
         let pipe: VecDeque<Request> = session.pipe.drain(..).take(adrift).map(|(_, request)| request).collect();
         let watches = session.watches.drain().into_iter().collect();
-        if let (Some(server), false) = (session.server.take(), pipe.is_empty()) {
-            self.sockets.push(Socket { session: id, server, pipe });
+        if let Some(server) = session.server.take() {
+            if !pipe.is_empty() {
+                self.sockets.push(Socket { session: id, server, pipe });
+            }
         }
         Lost { unanswered, watches }
     }
@@ -384,7 +388,9 @@ impl ZooModel {
         self.session(id).closed = true;
         let closed = self.head.close(id);
         if let Some(paths) = &mut self.paths {
-            closed.iter().for_each(|ephemeral| paths.record_deletion(&ephemeral.path));
+            for ephemeral in &closed {
+                paths.record_deletion(&ephemeral.path);
+            }
         }
         self.commit(id, Change::Closed);
         lost

@@ -31,24 +31,26 @@ struct Waiting<T, R = Request> {
 #[derive(Debug)]
 pub struct Queue<T> {
     urgent: VecDeque<Waiting<T>>,
+    /// The parts of refused bundles, which are resent alone.
     again: VecDeque<Waiting<T>>,
     normal: VecDeque<Waiting<T>>,
     shared: VecDeque<Waiting<T, Vec<Op>>>,
-    taken: u64,
+    /// The number of requests that have been added so far.
+    pushed: u64,
 }
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
         let [urgent, again, normal] = [(); 3].map(|()| VecDeque::new());
-        Self { urgent, again, normal, shared: VecDeque::new(), taken: 0 }
+        Self { urgent, again, normal, shared: VecDeque::new(), pushed: 0 }
     }
 }
 
 impl<T> Queue<T> {
     /// Adds a request.
     pub fn push(&mut self, owner: T, urgency: Urgency, request: Request) {
-        self.taken += 1;
-        let number = self.taken;
+        self.pushed += 1;
+        let number = self.pushed;
         match (urgency, request) {
             (Urgency::Urgent, request) => self.urgent.push_back(Waiting { owner, number, request }),
             // An empty transaction must be refused, but would succeed as part of a bundle.
@@ -61,17 +63,24 @@ impl<T> Queue<T> {
 
     /// Adds a transaction from a refused bundle. It had no effect, and will be resent alone.
     pub fn push_again(&mut self, owner: T, ops: Vec<Op>) {
-        self.taken += 1;
-        self.again.push_back(Waiting { owner, number: self.taken, request: Request::Multi(ops) });
+        self.pushed += 1;
+        self.again.push_back(Waiting { owner, number: self.pushed, request: Request::Multi(ops) });
     }
 
     /// The queue that holds the next unbundled request, or `None` if there is none or a shared transaction is next.
     fn first(&mut self, room: bool) -> Option<&mut VecDeque<Waiting<T>>> {
-        let Self { urgent, again, normal, shared, .. } = self;
-        let shared = shared.front().filter(|_| room).map(|first| first.number);
-        let earlier = normal.front().is_some_and(|first| shared.is_none_or(|shared| first.number < shared));
-        let queues = [Some(urgent), Some(again), Some(normal).filter(|_| earlier)];
-        queues.into_iter().flatten().find(|queue| !queue.is_empty())
+        if !self.urgent.is_empty() {
+            return Some(&mut self.urgent);
+        }
+        if !self.again.is_empty() {
+            return Some(&mut self.again);
+        }
+        let normal = self.normal.front()?;
+        let is_shared_earlier = self.shared.front().is_some_and(|shared| shared.number < normal.number);
+        if room && is_shared_earlier {
+            return None;
+        }
+        Some(&mut self.normal)
     }
 
     /// Removes the next request or bundle. Shared transactions stay queued unless there is `room` for a bundle. `bytes`

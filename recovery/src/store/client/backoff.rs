@@ -22,7 +22,8 @@ impl Backoff {
         Self { began: Instant::now(), retries: 0 }
     }
 
-    /// Returns the delay before the next attempt, which starts no later than `limit` after the first.
+    /// Returns the delay before the next attempt, which starts no later than `limit` after the first. Returns `None`
+    /// once that time has passed.
     pub(super) fn within(&mut self, limit: Duration) -> Option<Duration> {
         let left = limit.checked_sub(self.began.elapsed()).filter(|left| !left.is_zero())?;
         let delay = DELAY_MIN.saturating_mul(GROWTH.saturating_pow(self.retries)).min(DELAY_MAX);
@@ -34,8 +35,10 @@ impl Backoff {
 
     /// Waits for one of a few attempts within about a second. Returns `false` if none is left.
     pub(super) async fn wait_briefly(&mut self) -> bool {
-        let delay = (self.retries < QUICK_RETRIES_MAX).then(|| self.within(QUICK_TIME_MAX)).flatten();
-        let Some(delay) = delay else { return false };
+        if self.retries >= QUICK_RETRIES_MAX {
+            return false;
+        }
+        let Some(delay) = self.within(QUICK_TIME_MAX) else { return false };
         tokio::time::sleep(delay).await;
         true
     }

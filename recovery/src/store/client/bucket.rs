@@ -70,7 +70,11 @@ impl Bucket {
         while let Some(object) = listing.next().await {
             let object = object.map_err(|error| self.fault(&error))?;
             let name = object.location.as_ref().strip_prefix(&self.prefix).and_then(ObjectName::parse);
-            names.extend(name.filter(|name| name.group == group && (which == Listed::All || object.size == 0)));
+            let is_wanted = which == Listed::All || object.size == 0;
+            match name {
+                Some(name) if name.group == group && is_wanted => names.push(name),
+                _ => {}
+            }
             if names.len() > LISTED_NAMES_MAX {
                 return Err(Fault::TooMany);
             }
@@ -78,7 +82,7 @@ impl Bucket {
         Ok(names)
     }
 
-    /// Repeats only the objects that are left, for as long as that makes progress.
+    /// Deletes objects. After a failure, retries only those that are left, for as long as that makes progress.
     pub(super) async fn delete(&self, mut names: Vec<ObjectName>) -> Result<(), Fault> {
         let mut backoff = Backoff::new();
         loop {
@@ -90,13 +94,14 @@ impl Bucket {
             }
             // The transport has repeated any other failure already.
             let is_new = has_progressed || matches!(fault, Fault::Undeleted { .. });
-            if !(fault.is_transient() && is_new && backoff.wait_briefly().await) {
+            let is_worth_retrying = fault.is_transient() && is_new;
+            if !is_worth_retrying || !backoff.wait_briefly().await {
                 return Err(fault);
             }
         }
     }
 
-    /// After a failure, `names` lacks the objects that are known to be gone.
+    /// Makes one attempt to delete the objects. After a failure, `names` lacks the objects that are known to be gone.
     async fn delete_once(&self, names: &mut Vec<ObjectName>) -> Result<(), Fault> {
         for start in (0..names.len()).step_by(DELETE_NAMES_MAX).rev() {
             let paths = names[start..].iter().rev().map(|name| self.path(name)).collect::<Result<Vec<_>, _>>()?;
@@ -113,7 +118,9 @@ impl Bucket {
                         }
                         return Err(fault);
                     }
-                    _ => drop(names.pop()),
+                    _ => {
+                        names.pop();
+                    }
                 }
             }
         }

@@ -20,7 +20,7 @@ use super::Listed;
 use crate::format::pack::{ObjectName, OBJECT_BYTES_MAX};
 use crate::format::record::Uuid;
 
-/// Only its existence matters.
+/// The name of the marker file. Only its existence matters.
 const MARKER: &str = "bequest-store";
 /// The directories between the root and an object: group, ballot and upload.
 const DEPTH: usize = 3;
@@ -71,7 +71,8 @@ impl Directory {
         self.blocking(move |root| root.read(&root.path.join(name.to_string()))).await
     }
 
-    /// Includes objects of which only a staging file exists, so that what a crashed writer left is deleted too.
+    /// Lists a group's objects. Includes those of which only a staging file exists, so that what a crashed writer left
+    /// is deleted too.
     pub(super) async fn list(&self, group: Uuid, which: Listed) -> Result<Vec<ObjectName>, Fault> {
         self.blocking(move |root| {
             let mut names = Vec::new();
@@ -126,13 +127,16 @@ impl Root {
         for directory in ancestors.iter().take(depth).rev() {
             match fs::create_dir(directory) {
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
-                // Its creator may have crashed before this step.
+                // An existing directory needs this step too, because its creator may have crashed before it.
                 _ => inherit(&File::open(directory)?, directory)?,
             }
         }
         let (mut file, staged) = stage(path)?;
         let written = inherit(&file, &staged).and_then(|()| file.write_all(bytes)).and_then(|()| file.sync_all());
-        written.and_then(|()| fs::rename(&staged, path)).inspect_err(|_| drop(fs::remove_file(&staged)))?;
+        if let Err(error) = written.and_then(|()| fs::rename(&staged, path)) {
+            drop(fs::remove_file(&staged));
+            return Err(error);
+        }
         for directory in ancestors {
             self.activity.progress().note();
             File::open(directory)?.sync_all()?;

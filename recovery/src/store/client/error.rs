@@ -114,7 +114,8 @@ pub(super) fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item
     std::iter::successors(Some(error), |&error| error.source())
 }
 
-/// The server's message comes last, so that a limit on the whole text cuts it rather than the remedy.
+/// Returns the end of a refusal's text: the code, the remedy and the server's message. The message comes last, so that
+/// a limit on the whole text cuts it rather than the remedy.
 fn explain(status: u16, code: Option<&str>, message: Option<&str>) -> String {
     let remedy = match (status, code.unwrap_or_default()) {
         (_, "NoSuchBucket" | "InvalidBucketName") => "; create the bucket, or check the store's URL and AWS_ENDPOINT_URL",

@@ -33,17 +33,21 @@ pub(super) fn in_bucket(settings: &Settings, is_used: impl Fn(&str) -> bool) -> 
     names.filter_map(warn).collect()
 }
 
-/// Other variables are for S3 alone, but those for encryption could be taken to apply to any store.
+/// Returns a warning for each encryption variable, which a directory ignores. Other variables are clearly for S3 alone,
+/// but these could be taken to apply to any store.
 pub(super) fn in_directory(settings: &Settings) -> Vec<String> {
     let names = settings.names().filter(|name| name.starts_with("AWS_SSE_") || *name == "AWS_SERVER_SIDE_ENCRYPTION");
     names.map(|name| warning(name, "objects in a directory are not encrypted; encrypt its file system")).collect()
 }
 
-/// A node opens a store many times, and with the same settings.
+/// Logs each warning once per process, because a node opens a store many times with the same settings.
 pub(super) fn log_once(warnings: &[String]) {
     let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
-    for warning in warnings.iter().filter(|warning| logged.insert((*warning).clone())) {
-        tracing::warn!("{warning}");
+    for warning in warnings {
+        let is_new = logged.insert(warning.clone());
+        if is_new {
+            tracing::warn!("{warning}");
+        }
     }
 }
 

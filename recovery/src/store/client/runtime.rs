@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::task::{AbortHandle, JoinError};
 
-/// These only copy and verify bytes, which is far less work than a state machine has with them.
+/// The threads only copy and verify bytes, which is far less work than a state machine has with them.
 const THREADS_MAX: usize = 4;
 
 static SHARED: Mutex<Weak<Runtime>> = Mutex::new(Weak::new());

@@ -63,7 +63,9 @@ impl Settings {
             let value = value.to_string_lossy();
             if name.to_ascii_uppercase().starts_with("AWS_") {
                 settings = settings.with_variable(&*name, &value);
-                settings.empty.extend(value.trim().is_empty().then(|| name.into_owned()));
+                if value.trim().is_empty() {
+                    settings.empty.insert(name.into_owned());
+                }
             }
         }
         settings

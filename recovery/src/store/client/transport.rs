@@ -1,7 +1,7 @@
 //! HTTP for `object_store`.
 //!
-//! Its own transport can only limit the total time of an upload, follows redirects, reads bodies of any size, and
-//! quotes error responses, in which S3 repeats the access key and the session token.
+//! That crate's own transport can only limit the total time of an upload, follows redirects, reads bodies of any size,
+//! and quotes error responses, in which S3 repeats the access key and the session token.
 
 pub(super) mod document;
 
@@ -81,7 +81,7 @@ impl HttpService for Transport {
 }
 
 impl Transport {
-    /// Every request of ours can be repeated safely.
+    /// Sends a request, and retries it briefly after a transient failure. Every request of ours can be repeated safely.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Fault> {
         let mut backoff = Backoff::new();
         let is_upload = request.method() == Method::PUT;
@@ -239,7 +239,8 @@ fn read_authorities(path: &Path) -> Result<Vec<Certificate>, Fault> {
     authorities.iter().map(|der| Certificate::from_der(der).map_err(|error| invalid(error.to_string()))).collect()
 }
 
-/// The sources of an I/O error leave out the error that it wraps.
+/// Finds a TLS error among the causes. The sources of an I/O error leave out the error that it wraps, so this function
+/// unwraps I/O errors itself.
 fn tls_refusal(error: &reqwest::Error) -> Option<Refusal> {
     let outer = causes(error).find_map(|cause| cause.downcast_ref::<io::Error>());
     successors(outer, |error| error.get_ref()?.downcast_ref()).find_map(Refusal::of_io)

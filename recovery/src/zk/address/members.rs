@@ -47,8 +47,10 @@ impl Members {
     /// Returns whether `other` lacks one of these servers, or has it at another address. An unknown address is no
     /// difference, because each server may list itself as a wildcard.
     pub fn has_server_not_in(&self, other: &Self) -> bool {
-        self.servers.iter().any(|(id, own)| {
-            other.servers.get(id).is_none_or(|theirs| own.is_some() && theirs.is_some() && own != theirs)
+        self.servers.iter().any(|(id, address)| match (address, other.servers.get(id)) {
+            (_, None) => true,
+            (Some(address), Some(Some(other_address))) => address != other_address,
+            _ => false,
         })
     }
 }

@@ -19,9 +19,14 @@ const PATHS_DIFFER: AddressError = AddressError::Ambiguous {
 pub(super) fn address(text: &str) -> Result<Address, AddressError> {
     let text = unquoted(text);
     let exact = strip_prefix_ignoring_case(text, EXACT_SCHEME);
-    let (credentials, rest) = split_credentials(exact.map_or_else(|| without_scheme(text), Ok)?)?;
+    let after_scheme = match exact {
+        Some(rest) => rest,
+        None => without_scheme(text)?,
+    };
+    let (credentials, rest) = split_credentials(after_scheme)?;
     let rest = without_comment(rest);
-    match if exact.is_some() { exact_location(rest) } else { typed_location(rest) } {
+    let location = if exact.is_some() { exact_location(rest) } else { typed_location(rest) };
+    match location {
         Ok((servers, chroot)) => Ok(Address { servers, chroot, credentials }),
         Err(error) if credentials.is_some() => Err(error),
         Err(_) if rest.contains('@') => Err(AMBIGUOUS_AT),
@@ -33,7 +38,9 @@ pub(super) fn address(text: &str) -> Result<Address, AddressError> {
 pub(super) fn legacy_chroot(text: &str) -> Option<String> {
     let (authority, path) = split_path(text.strip_prefix(SCHEME)?);
     let servers = authority.rsplit('@').next()?;
-    servers.split(',').try_for_each(|server| parse_server(server).map(drop)).ok()?;
+    if servers.split(',').any(|server| parse_server(server).is_err()) {
+        return None;
+    }
     chroot::literal(path).ok()
 }
 
@@ -90,7 +97,7 @@ fn exact_location(text: &str) -> Result<(Vec<Server>, String), AddressError> {
     Ok((parse_servers(&servers.split(',').collect::<Vec<_>>())?, chroot::exact(path)?))
 }
 
-/// The last server carries the path. Any other may repeat it.
+/// Parses the servers and the path of a `zk://` address. The last server carries the path, and any other may repeat it.
 fn typed_location(text: &str) -> Result<(Vec<Server>, String), AddressError> {
     let parts = text.split(',').map(trim).map(|part| strip_prefix_ignoring_case(part, SCHEME).unwrap_or(part));
     let (servers, paths): (Vec<_>, Vec<_>) = parts.map(split_path).unzip();

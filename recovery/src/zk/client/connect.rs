@@ -71,7 +71,7 @@ pub(super) struct Opened {
 pub(super) struct Expiry(watch::Receiver<bool>);
 
 impl Expiry {
-    /// Never returns if the library ends the session itself. Cancel safe.
+    /// Waits until the session has expired. Never returns if the library ends the session itself. Cancel safe.
     pub(super) async fn reached(&mut self) {
         if self.0.wait_for(|is_expired| *is_expired).await.is_err() {
             std::future::pending::<()>().await;

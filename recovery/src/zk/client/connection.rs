@@ -123,13 +123,16 @@ impl Connection {
             let state = opened.client.state_watcher();
             let end = self.serve(opened).await;
             if let End::Closed = end {
-                return wait_until_closed(state).await;
+                wait_until_closed(state).await;
+                return;
             }
             info!(session = self.dispatcher.session().0, cause = end.cause(), "ZooKeeper session ended");
             self.dispatcher.next_session();
             let search = self.watchdog.reset();
-            if let Some(survey) = self.survey.as_mut().filter(|_| !matches!(end, End::Moved(_))) {
-                survey.restart();
+            if !matches!(end, End::Moved(_)) {
+                if let Some(survey) = &mut self.survey {
+                    survey.restart();
+                }
             }
             if let End::Replaced(opened) | End::Moved(opened) = end {
                 // The new session was opened before the old one ended. A transaction makes it see the old session's
@@ -177,7 +180,9 @@ impl Connection {
                     if count == 0 {
                         return None;
                     }
-                    batch.drain(..).for_each(|submission| self.enqueue(submission));
+                    for submission in batch.drain(..) {
+                        self.enqueue(submission);
+                    }
                     alarm = self.give_up_without_session();
                 }
                 () = wait_until(alarm) => alarm = self.give_up_without_session(),
@@ -185,6 +190,8 @@ impl Connection {
         }
     }
 
+    /// Reports as unknown the queued requests that have waited too long for a session. Returns the time at which the
+    /// next request is due, or `None` if the queue is empty.
     fn give_up_without_session(&mut self) -> Option<Instant> {
         let wait = self.config.session_wait;
         self.give_up(|ticket| ticket.deadline.min(ticket.submitted + wait), "there is no session")
@@ -195,10 +202,14 @@ impl Connection {
     fn give_up(&mut self, limit: impl Fn(&Ticket) -> Instant, cause: &str) -> Option<Instant> {
         let now = Instant::now();
         let mut next: Option<Instant> = None;
-        let reached = self
-            .queue
-            .take_due(|ticket| limit(ticket) <= now, |ticket| next = next.into_iter().chain([limit(ticket)]).min());
-        reached.into_iter().for_each(|ticket| ticket.unknown(cause));
+        let keep_earliest = |ticket: &Ticket| {
+            let at = limit(ticket);
+            next = Some(next.map_or(at, |next| next.min(at)));
+        };
+        let due = self.queue.take_due(|ticket| limit(ticket) <= now, keep_earliest);
+        for ticket in due {
+            ticket.unknown(cause);
+        }
         next
     }
 
@@ -229,10 +240,14 @@ impl Connection {
                 drop(current);
             });
         } else {
-            self.queue.drain().into_iter().for_each(|ticket| ticket.unknown(end.cause()));
+            for ticket in self.queue.drain() {
+                ticket.unknown(end.cause());
+            }
         }
         if !matches!(end, End::Closed) {
-            watched.into_iter().for_each(|path| self.dispatcher.emit(KeeperEvent::Changed { path }));
+            for path in watched {
+                self.dispatcher.emit(KeeperEvent::Changed { path });
+            }
             self.dispatcher.emit(KeeperEvent::Expired { session });
         }
         end
@@ -244,46 +259,49 @@ impl Connection {
         let mut states = client.state_watcher();
         // The client may have lost its connection, or even its session, since it was built.
         let mut new_state = Some(states.state());
-        let mut up = false;
-        let mut up_since = None::<Instant>;
+        let mut is_connected = false;
+        let mut connected_since = None::<Instant>;
         // Since when there has been no stable connection, and whether the last connection was short-lived.
-        let mut searching = None::<Instant>;
-        let mut broke = false;
-        let mut search_ends = None;
+        let mut unstable_since = None::<Instant>;
+        let mut was_short_lived = false;
+        // While there is no connection: when to abandon the session.
+        let mut abandon_at = None;
         let mut alarm = self.expire(outstanding);
         let mut batch = Vec::new();
         // A faster session, which waits for the requests in flight.
         let mut faster = None;
         loop {
             if let Some(state) = new_state.take() {
-                if let Some(end) = self.note_state(state, &mut up, client, diagnostics) {
+                if let Some(end) = self.note_state(state, &mut is_connected, client, diagnostics) {
                     return end;
                 }
                 let now = Instant::now();
-                if let Some(since) = up_since.take() {
-                    broke = now - since < STABLE_AFTER;
-                    searching = searching.filter(|_| broke);
+                if let Some(since) = connected_since.take() {
+                    was_short_lived = now - since < STABLE_AFTER;
+                    if !was_short_lived {
+                        unstable_since = None;
+                    }
                 }
-                if up {
+                if is_connected {
                     self.watchdog.heard();
-                } else if !broke {
+                } else if !was_short_lived {
                     // Short-lived connections may be caused by a request, which would break the next server's too.
                     self.watchdog.disconnected();
                 }
-                if !up || broke {
-                    searching.get_or_insert(now);
+                if !is_connected || was_short_lived {
+                    unstable_since.get_or_insert(now);
                 }
                 // Every new connection may break at once. When the library restores many watches, it sends several
                 // requests with the same ID, and then treats the second response as a protocol error.
-                let ends = searching.and_then(|since| since.checked_add(self.config.search));
-                if up && broke && ends.is_some_and(|ends| now > ends) {
-                    return self.abandon_session(diagnostics, broke);
+                let ends = unstable_since.and_then(|since| since.checked_add(self.config.search));
+                if is_connected && was_short_lived && ends.is_some_and(|ends| now > ends) {
+                    return self.abandon_session(diagnostics, was_short_lived);
                 }
-                up_since = up.then_some(now);
+                connected_since = is_connected.then_some(now);
                 // After that time, a new session replaces this one. Resuming the session in a new client would be
                 // unsafe: servers match the outcomes of writes by session and request number, and each client numbers
                 // its requests from 1. The new client could thus receive the outcome of an old request.
-                search_ends = if up { None } else { ends };
+                abandon_at = if is_connected { None } else { ends };
             }
             if outstanding.len() == 0 {
                 if let Some(faster) = faster.take() {
@@ -295,17 +313,19 @@ impl Connection {
             if faster.is_none() && states.peek_state() == SessionState::SyncConnected {
                 self.launch(client, outstanding).await;
             }
-            if up && outstanding.len() > 0 {
+            if is_connected && outstanding.len() > 0 {
                 self.watchdog.expect_answer();
             }
             tokio::select! {
                 biased;
                 event = outstanding.next() => match event {
                     SessionEvent::Answered(again) => {
-                        if up {
+                        if is_connected {
                             self.watchdog.heard();
                         }
-                        again.into_iter().for_each(|(ticket, ops)| self.queue.push_again(ticket, ops));
+                        for (ticket, ops) in again {
+                            self.queue.push_again(ticket, ops);
+                        }
                     }
                     SessionEvent::Broken(cause) => {
                         self.dispatcher.emit(KeeperEvent::Trouble(cause.clone()));
@@ -325,7 +345,7 @@ impl Connection {
                     }
                 }
                 () = wait_until(alarm) => alarm = self.expire(outstanding),
-                () = wait_until(search_ends) => return self.abandon_session(diagnostics, broke),
+                () = wait_until(abandon_at) => return self.abandon_session(diagnostics, was_short_lived),
                 () = expiry.reached() => return self.abandon_session(diagnostics, false),
                 // A session cannot drop an identity.
                 () = credentials.next() => return End::Over("the credentials changed".to_owned()),
@@ -339,25 +359,31 @@ impl Connection {
 
     /// Sends queued requests while the window has room.
     async fn launch(&mut self, client: &Client, outstanding: &mut Outstanding) {
-        self.dispatcher.unwatched().drain(..).for_each(|path| outstanding.unwatch(&path));
+        for path in self.dispatcher.unwatched().drain(..) {
+            outstanding.unwatch(&path);
+        }
         let window = self.config.window.max(1);
         while outstanding.len() < window {
             if outstanding.ends_with_transaction() {
                 let reads = self.queue.pop_urgent_reads((window - outstanding.len()).min(BEHIND_MAX));
                 if !reads.is_empty() {
-                    self.survey.iter_mut().for_each(Survey::note_read);
+                    if let Some(survey) = &mut self.survey {
+                        survey.note_read();
+                    }
                     outstanding.launch_reads(None, reads).await;
                     continue;
                 }
             }
             let room = outstanding.shared() < self.config.window_shared.max(1);
-            if let Some(first) = self.queue.pop_get(room, |_| true) {
-                let above = parent(&first.1).to_owned();
+            if let Some((ticket, path)) = self.queue.pop_get(room, |_| true) {
+                let above = parent(&path).to_owned();
                 let more = (1..outstanding.together(&above, self.config.window))
                     .map_while(|_| self.queue.pop_get(room, |path| parent(path) == above));
-                let gets = [first].into_iter().chain(more);
+                let gets = [(ticket, path)].into_iter().chain(more);
                 let gets = gets.map(|(ticket, path)| (ticket, Request::Get { path, watch: false })).collect();
-                self.survey.iter_mut().for_each(Survey::note_read);
+                if let Some(survey) = &mut self.survey {
+                    survey.note_read();
+                }
                 outstanding.launch_reads(Some(above), gets).await;
                 continue;
             }
@@ -377,23 +403,26 @@ impl Connection {
         End::Over(cause)
     }
 
+    /// Reports the library's new `state`, and updates `is_connected`. Returns the end of the session, or `None` if the
+    /// session continues.
     fn note_state(
         &mut self,
         state: SessionState,
-        up: &mut bool,
+        is_connected: &mut bool,
         client: &Client,
         diagnostics: &Diagnostics,
     ) -> Option<End> {
         let session = self.dispatcher.session();
         // The library keeps only the latest state. Two connected states in a row mean that it was disconnected in
         // between.
-        if std::mem::replace(up, false) {
+        if *is_connected {
+            *is_connected = false;
             info!(session = session.0, "disconnected from ZooKeeper");
             self.dispatcher.emit(KeeperEvent::Disconnected { session });
         }
         match state {
             SessionState::SyncConnected => {
-                *up = true;
+                *is_connected = true;
                 self.connected(client, diagnostics);
                 None
             }
@@ -409,7 +438,8 @@ impl Connection {
     /// Reports as unknown every queued or sent request that has passed its deadline. Returns the next deadline.
     fn expire(&mut self, outstanding: &mut Outstanding) -> Option<Instant> {
         let queued = self.give_up(|ticket| ticket.deadline, "not sent until the deadline");
-        queued.into_iter().chain(outstanding.expire(Instant::now())).min()
+        let sent = outstanding.expire(Instant::now());
+        [queued, sent].into_iter().flatten().min()
     }
 
     fn connected(&mut self, client: &Client, diagnostics: &Diagnostics) {
@@ -417,9 +447,12 @@ impl Connection {
         let server = diagnostics.server();
         let granted = diagnostics.session_timeout();
         info!(session = session.0, id = %client.session_id(), %server, ?granted, "connected to ZooKeeper");
-        let previous = std::mem::replace(&mut self.timeout_warning, diagnostics.timeout_warning());
-        if let Some(warning) = self.timeout_warning.as_ref().filter(|_| self.timeout_warning != previous) {
-            warn!("{warning}");
+        let timeout_warning = diagnostics.timeout_warning();
+        if timeout_warning != self.timeout_warning {
+            if let Some(warning) = &timeout_warning {
+                warn!("{warning}");
+            }
+            self.timeout_warning = timeout_warning;
         }
         let timeout_ms = u64::try_from(granted.as_millis()).unwrap_or(u64::MAX);
         self.dispatcher.emit(KeeperEvent::Connected { session, timeout_ms });

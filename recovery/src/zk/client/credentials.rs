@@ -27,10 +27,8 @@ impl Identities {
                 Some((user, password)) if !user.is_empty() && !password.is_empty() => (user, password),
                 _ => return Err(format!("line {line}: {FORM}")),
             };
-            if ["digest ", "sasl "]
-                .iter()
-                .any(|word| password.split_once(word).is_some_and(|(_, rest)| rest.contains(':')))
-            {
+            let has_entry = |scheme| password.split_once(scheme).is_some_and(|(_, rest)| rest.contains(':'));
+            if has_entry("digest ") || has_entry("sasl ") {
                 return Err(format!("line {line}: two entries seem to share this line; put a line break between them"));
             }
             let credentials = Credentials { user: user.to_owned(), password: password.to_owned() };

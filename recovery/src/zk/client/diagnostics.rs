@@ -154,7 +154,8 @@ impl Diagnostics {
         }
     }
 
-    /// Keeps the previous attempt's error, because the library may give up just after it has begun another.
+    /// Records what an attempt waits for, unless the previous attempt has failed. That error stays, because the library
+    /// may give up just after it has begun another.
     fn record_pending(&self, awaited: &str) {
         let has_failed = self.observed().has_failed;
         if !has_failed {

@@ -19,15 +19,19 @@ pub enum KerberosError {
     },
 }
 
-/// What ZooKeeper's own client assumes.
+/// The service name that ZooKeeper's own client assumes.
 pub(super) const DEFAULT_SERVICE: &str = "zookeeper";
 
-/// Catches paths, unexpanded variables and switches. The GSSAPI library parses the name.
+/// Refuses a service name that is really a path, an unexpanded variable or a switch. This is only a rough check,
+/// because the GSSAPI library parses the name.
 pub(super) fn check_service(service: &str) -> Result<(), KerberosError> {
     let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
     let is_switch = ["true", "false", "yes", "no", "on", "off", "1", "0"].contains(&service.to_lowercase().as_str());
     if is_switch || service.matches('@').count() > 1 || !service.split(['/', '@']).all(is_word) {
         return Err(KerberosError::Service { service: service.to_owned() });
     }
-    cfg!(feature = "kerberos").then_some(()).ok_or(KerberosError::Unsupported)
+    if !cfg!(feature = "kerberos") {
+        return Err(KerberosError::Unsupported);
+    }
+    Ok(())
 }

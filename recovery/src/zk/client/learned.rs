@@ -12,12 +12,13 @@ pub(super) type ClusterId = (Vec<u8>, i64);
 #[derive(Default)]
 pub(super) struct Learned {
     pub(super) members: Members,
-    /// What a server that was not configured must show.
+    /// The cluster that a server must show if it was not configured.
     pub(super) cluster: Option<ClusterId>,
     /// Configured servers that a member list has named. Any other one may be a proxy.
     once_listed: HashSet<Server>,
-    /// Whether a server may have left, without which no address is out of date.
-    is_suspect: bool,
+    /// Whether a server may have left the ensemble. Until one has, the configured address cannot be out of date.
+    may_have_lost_server: bool,
+    /// Whether the configured servers must be compared with the members again.
     pub(super) needs_review: bool,
     /// Configured servers that no longer lead to a member.
     pub(super) outdated: Vec<Server>,
@@ -28,7 +29,10 @@ impl Learned {
     pub(super) fn fallback(&self, configured: &[Server]) -> Vec<Target> {
         let was_removed = |server| self.once_listed.contains(server) && self.members.id_of(server).is_none();
         let is_allowed = self.cluster.is_some() && self.members.is_reconfigured && configured.iter().all(was_removed);
-        self.members.addresses().filter(|_| is_allowed).map(Target::from).collect()
+        if !is_allowed {
+            return Vec::new();
+        }
+        self.members.addresses().map(Target::from).collect()
     }
 
     pub(super) fn is_outdated(&self, target: &Target) -> bool {
@@ -44,11 +48,14 @@ impl Learned {
             // The process may have started halfway through a replacement. A removed server serves until it is stopped.
             let listed = configured.iter().filter_map(|server| members.id_of(server)).count();
             let is_partly_listed = (1..configured.len()).contains(&listed);
-            self.is_suspect = members.is_reconfigured && (is_partly_listed || !members.servers.contains_key(&source));
-            self.needs_review = self.is_suspect;
+            self.may_have_lost_server =
+                members.is_reconfigured && (is_partly_listed || !members.servers.contains_key(&source));
+            self.needs_review = self.may_have_lost_server;
         } else if members.has_server_not_in(&self.members) || self.members.has_server_not_in(&members) {
-            self.is_suspect |= self.members.has_server_not_in(&members);
-            self.needs_review = self.is_suspect;
+            if self.members.has_server_not_in(&members) {
+                self.may_have_lost_server = true;
+            }
+            self.needs_review = self.may_have_lost_server;
         }
         self.once_listed.extend(configured.iter().filter(|server| members.id_of(server).is_some()).cloned());
         self.members = members;

@@ -39,7 +39,7 @@ pub(super) struct Names {
     /// The lookup in progress, and when it started.
     looking: Option<(JoinHandle<Found>, Instant)>,
     /// The first failure of the last lookup.
-    trouble: Option<String>,
+    first_failure: Option<String>,
     by_address: bool,
     /// When the last lookup finished or timed out.
     looked_up: Option<Instant>,
@@ -54,7 +54,7 @@ impl Names {
             servers,
             known,
             looking: None,
-            trouble: None,
+            first_failure: None,
             by_address: false,
             looked_up: None,
             log: LogLimit::default(),
@@ -112,8 +112,8 @@ impl Names {
             Ok(found) => {
                 self.looking = None;
                 let (found, took) = found.unwrap_or_default();
-                self.take(found);
-                took > SLOW || self.trouble.is_some() || self.known.iter().any(|known| known.len() > 1)
+                self.record(found);
+                took > SLOW || self.first_failure.is_some() || self.known.iter().any(|known| known.len() > 1)
             }
             Err(_) => {
                 let hosts: Vec<_> = self.servers.iter().map(|server| server.host.as_str()).collect();
@@ -122,11 +122,11 @@ impl Names {
             }
         };
         self.looked_up = Some(Instant::now());
-        self.trouble.clone()
+        self.first_failure.clone()
     }
 
     /// Records a lookup's results. A name that failed keeps its old addresses, which may still be right.
-    fn take(&mut self, found: Vec<io::Result<Vec<SocketAddr>>>) {
+    fn record(&mut self, found: Vec<io::Result<Vec<SocketAddr>>>) {
         let mut failures = Vec::new();
         for ((server, known), found) in self.servers.iter().zip(&mut self.known).zip(found) {
             match found {
@@ -137,7 +137,7 @@ impl Names {
         if !failures.is_empty() {
             self.warn(&failures.join(", "));
         }
-        self.trouble = failures.into_iter().next();
+        self.first_failure = failures.into_iter().next();
     }
 
     fn warn(&mut self, failures: &str) {

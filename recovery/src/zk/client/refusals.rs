@@ -18,7 +18,7 @@ const ATTEMPTS_MIN: u32 = 3;
 const ATTEMPT: Duration = Duration::from_millis(250);
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
-/// `None` for the answers that the protocol expects.
+/// Returns the likely cause of a failure and its remedy, or `None` for the answers that the protocol expects.
 fn advice(cause: Cause, operation: &str) -> Option<&'static str> {
     Some(match cause {
         Cause::Refused(Reason::QuotaExceeded) => "a hard quota is exhausted; raise or remove it",
@@ -102,7 +102,8 @@ impl Refusals {
     }
 }
 
-/// The cause, and the position of the operation that was refused or else of the largest one.
+/// Returns the cause of a failure, and the position of the operation that was refused or else of the largest one.
+/// Returns `None` if there is no failure to log.
 fn failure(answer: &Answer) -> Option<(Cause, usize)> {
     let refused = |(index, outcome): (usize, &Outcome)| match outcome {
         Outcome::Refused(refusal) => Some((Cause::Refused(refusal.reason), index + refusal.op)),

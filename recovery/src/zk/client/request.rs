@@ -206,12 +206,13 @@ async fn multi(client: &Client, acls: Acls<'static>, ops: &[Op]) -> Answer {
     }
 }
 
-/// A server retains its last 500 transactions in three copies, whatever their size. Two empty transactions after each
-/// large one bound that memory at 500 MiB instead of 1,500. `bequest::zookeeper_heap_bytes` relies on it.
+/// Sends empty transactions after a large one. A server retains its last 500 transactions in three copies, whatever
+/// their size. Two empty transactions after each large one bound that memory at 500 MiB instead of 1,500.
+/// `bequest::zookeeper_heap_bytes` relies on it.
 fn pad(client: &Client, ops: &[Op]) {
     if frame_bytes(chroot_bytes(client.path()), ops) > UNPADDED_BYTES_MAX {
         for _ in 0..PADDING_TRANSACTIONS {
-            // It is retained even if it fails.
+            // The server retains the transaction even if it fails.
             drop(empty_transaction(client));
         }
     }
@@ -230,8 +231,8 @@ fn miscounted(results: usize, ops: usize) -> Answer {
     Answer::fault(format_args!("the server answered {results} of {ops} operations"), Fault::MalformedReply)
 }
 
-/// ZooKeeper's leader names the cause only for its own sessions. It takes a follower's local session for an expired
-/// one.
+/// Whether an ephemeral create has failed because the session is a local one. ZooKeeper's leader names that cause only
+/// for its own sessions. It takes a follower's local session for an expired one.
 fn is_local_session(op: Option<&Op>, error: &Error) -> bool {
     matches!(op, Some(Op::Create { ephemeral: true, .. }))
         && matches!(error, Error::UnexpectedErrorCode(EPHEMERAL_ON_LOCAL_SESSION) | Error::SessionExpired)

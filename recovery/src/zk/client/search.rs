@@ -86,7 +86,7 @@ impl Ensemble {
         }
     }
 
-    /// Returns `None` if the session shows no cluster.
+    /// Reads the identity of the cluster that a session sees. Returns `None` if it sees none, or the read fails.
     pub(super) async fn read_cluster(&self, client: &Client) -> Option<ClusterId> {
         let read = client.get_data(self.cluster_path.as_deref().unwrap_or("/"));
         let (data, stat) = timeout(self.config.session_timeout, read).await.ok()?.ok()?;
@@ -115,7 +115,7 @@ impl Ensemble {
         }
     }
 
-    /// Opens a session on one server. One that was not configured must have the same cluster.
+    /// Opens a session on one server. A server that was not configured must have the same cluster.
     pub(super) fn open(&self, server: Target) -> impl Future<Output = Result<Opened, Failure>> + Send + 'static {
         let this = self.clone();
         async move {
@@ -158,7 +158,7 @@ pub(super) struct Lookup {
 pub(super) struct Outage {
     pub(super) problem: &'static str,
     pub(super) details: String,
-    /// It needs an operator, whereas other outages may end at any moment.
+    /// Whether the outage needs an operator, whereas other outages may end at any moment.
     pub(super) is_rejection: bool,
 }
 
@@ -252,13 +252,13 @@ impl Search {
         self.unresolved = unresolved;
     }
 
+    /// Returns why no server can be used, or `None` until every server has failed and a real lookup has completed.
     fn outage(&self) -> Option<Outage> {
         // An unresolved name is the better explanation, so wait for a real lookup.
-        let failures = self.servers.values().map(Option::as_ref).collect::<Option<Vec<_>>>();
         if self.lookups <= 1 {
             return None;
         }
-        let failures = failures?;
+        let failures = self.servers.values().map(Option::as_ref).collect::<Option<Vec<_>>>()?;
         let each = || failures.iter().map(|failure| failure.to_string()).collect::<Vec<_>>().join(", ");
         let library = failures.iter().find_map(|failure| match &failure.error {
             ConnectError::Client(Error::NoHosts | Error::Timeout | Error::ConnectionLoss) => None,

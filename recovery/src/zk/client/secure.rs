@@ -170,7 +170,8 @@ impl Sessions<'_> {
         report.is_root_shared = children.iter().any(is_foreign);
         report.checked = 0;
         if !report.is_root_shared {
-            report.changed += u64::from(self.restrict("/", &wanted).await?.0);
+            let (is_changed, _) = self.restrict("/", &wanted).await?;
+            report.changed += u64::from(is_changed);
             report.checked += 1;
         }
         let mut level = vec![GROUPS.to_owned(), NODES.to_owned()];
@@ -245,7 +246,7 @@ impl Sessions<'_> {
                 let stat = self.either(path, |client| client.set_acl(path, wanted, None)).await?;
                 (stat.is_some(), stat)
             }
-            // The leader has trimmed it.
+            // The leader has trimmed the znode.
             Err(Error::NoNode) => (false, None),
             Err(error) => return Err(self.error(path, error)),
         };

@@ -263,7 +263,9 @@ impl Outstanding {
             if let Some(ticket) = place.take_if(|ticket| ticket.deadline <= now) {
                 ticket.unknown("no answer until the deadline");
             }
-            next = next.into_iter().chain(place.as_ref().map(|ticket| ticket.deadline)).min();
+            if let Some(ticket) = place {
+                next = Some(next.map_or(ticket.deadline, |next| next.min(ticket.deadline)));
+            }
         }
         next
     }
@@ -281,7 +283,9 @@ impl Outstanding {
             match state {
                 State::Ready(answer) => {
                     let again = self.settle(tickets, bundle, answer);
-                    again.into_iter().for_each(|(ticket, _)| ticket.unknown(cause));
+                    for (ticket, _) in again {
+                        ticket.unknown(cause);
+                    }
                 }
                 State::Pending(_) => report(tickets, &Outcome::Unknown(cause.to_owned())),
             }
@@ -291,5 +295,7 @@ impl Outstanding {
 }
 
 fn report(tickets: Vec<Option<Ticket>>, outcome: &Outcome) {
-    tickets.into_iter().flatten().for_each(|ticket| ticket.report(outcome.clone()));
+    for ticket in tickets.into_iter().flatten() {
+        ticket.report(outcome.clone());
+    }
 }

@@ -20,7 +20,7 @@ use super::transport::Target;
 /// The first survey follows each connection, and thus each election. The interval then grows fourfold.
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 const INTERVAL_MAX: Duration = Duration::from_secs(256);
-/// The same while a server does not answer. It may be the fastest one when it returns.
+/// The longest interval while a server does not answer. That server may be the fastest one when it returns.
 const INTERVAL_INCOMPLETE_MAX: Duration = Duration::from_secs(16);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(750);
 /// Samples per server. A survey ends early on a slow network, where they differ little.
@@ -55,13 +55,14 @@ impl Survey {
         Self { ensemble, interval: INTERVAL_MIN, state: State::Idle, last_read: Instant::now() }
     }
 
-    /// The session has failed, so the ensemble may have changed. A voluntary move keeps the interval, and cannot flap.
+    /// Starts again at the shortest interval after a session has failed, because the ensemble may have changed. A
+    /// voluntary move keeps the interval, and cannot flap.
     pub(super) fn restart(&mut self) {
         self.interval = INTERVAL_MIN;
         self.state = State::Idle;
     }
 
-    /// A read without a watch was sent.
+    /// Records that a read without a watch was sent, which postpones a move.
     pub(super) fn note_read(&mut self) {
         self.last_read = Instant::now();
     }
@@ -110,7 +111,7 @@ async fn measure(ensemble: Ensemble, current: Target) -> Findings {
         if round >= *ROUNDS.start() && began.elapsed() > ROUNDS_TIME {
             break;
         }
-        // One at a time: concurrent transactions would share a sync of ZooKeeper's log, and end together.
+        // Sample one server at a time: concurrent transactions would share a sync of ZooKeeper's log, and end together.
         for (opened, mut samples) in std::mem::take(&mut sessions) {
             ensemble.count(1);
             if let Ok(Some(sample)) = timeout(ANSWER_TIMEOUT, sample(&opened.client)).await {
@@ -120,9 +121,12 @@ async fn measure(ensemble: Ensemble, current: Target) -> Findings {
         }
     }
     let is_complete = sessions.len() == count;
-    let own = sessions.iter().position(|(opened, _)| opened.server == current).map(|at| sessions.swap_remove(at).1);
+    let Some(at) = sessions.iter().position(|(opened, _)| opened.server == current) else {
+        return Findings { faster: None, is_complete };
+    };
+    let (_, own) = sessions.swap_remove(at);
     let fastest = sessions.into_iter().min_by_key(|(_, samples)| samples.median());
-    let faster = fastest.filter(|(_, samples)| own.is_some_and(|own| samples.is_clearly_below(&own)));
+    let faster = fastest.filter(|(_, samples)| samples.is_clearly_below(&own));
     Findings { faster: faster.map(|(opened, _)| opened), is_complete }
 }
 
@@ -152,9 +156,15 @@ impl Samples {
         self.0[self.0.len() / 2]
     }
 
-    /// The median must also beat all of the other's samples, which the noise of a busy ensemble rarely achieves.
+    fn fastest(&self) -> Duration {
+        self.0[0]
+    }
+
+    /// Whether this server is so much faster than the other that a move pays off. Its median must also beat all of the
+    /// other's samples, which the noise of a busy ensemble rarely achieves.
     fn is_clearly_below(&self, other: &Self) -> bool {
-        self.median() < other.0[0] && self.0[0] + (other.0[0] / 5).max(GAIN_MIN) < other.0[0]
+        let gain_min = (other.fastest() / 5).max(GAIN_MIN);
+        self.median() < other.fastest() && self.fastest() + gain_min < other.fastest()
     }
 }
 
@@ -165,7 +175,9 @@ mod tests {
     fn is_faster(one: [u64; 3], other: [u64; 3]) -> bool {
         let [one, other] = [one, other].map(|micros| {
             let mut samples = Samples::default();
-            micros.into_iter().for_each(|sample| samples.add(Duration::from_micros(sample)));
+            for sample in micros {
+                samples.add(Duration::from_micros(sample));
+            }
             samples
         });
         one.is_clearly_below(&other)

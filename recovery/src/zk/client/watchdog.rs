@@ -52,12 +52,12 @@ impl Watchdog {
         Self { ensemble, timeout, waiting_since: None, timer, suspicion: None }
     }
 
-    /// Requests are in flight.
+    /// Records that requests are in flight, so that the server's silence counts.
     pub(super) fn expect_answer(&mut self) {
         self.waiting_since.get_or_insert_with(Instant::now);
     }
 
-    /// The server has answered a request or accepted a connection.
+    /// Records that the server has answered a request or accepted a connection.
     pub(super) fn heard(&mut self) {
         if let Some(since) = self.waiting_since.take() {
             self.timeout.record(since.elapsed());
@@ -73,7 +73,8 @@ impl Watchdog {
         }
     }
 
-    /// The session has ended. Returns the search that is under way, unless it has already found a server.
+    /// Forgets the session, which has ended. Returns the search that is under way, unless it has already found a
+    /// server.
     pub(super) fn reset(&mut self) -> Option<Search> {
         self.waiting_since = None;
         self.suspicion.take().filter(|suspicion| suspicion.spare.is_none()).map(|suspicion| suspicion.search)
@@ -91,7 +92,9 @@ impl Watchdog {
                 return spare;
             }
             self.suspicion = None;
-            self.waiting_since = self.waiting_since.map(|_| Instant::now());
+            if let Some(since) = &mut self.waiting_since {
+                *since = Instant::now();
+            }
         }
     }
 

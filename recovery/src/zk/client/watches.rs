@@ -58,7 +58,10 @@ impl Watches {
         let is_below =
             |path: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         for watched in self.watched.values().filter(|watched| is_below(&watched.path)) {
-            self.newest.remove(watched).map(|(_, cancel)| cancel.send(()));
+            if let Some((_, cancel)) = self.newest.remove(watched) {
+                // The send fails only if the watch's task has already ended.
+                let _ = cancel.send(());
+            }
         }
     }
 

@@ -33,7 +33,8 @@ impl ZooModel {
         let Some(server) = self.attached(id) else { return };
         let Some((request_id, Request::Multi(ops))) = self.session(id).pipe.front() else { return };
         let grows = |op: &Op| matches!(op, Op::Create { .. } | Op::Set { .. });
-        let (Some(op), request_id) = (ops.iter().position(grows), *request_id) else { return };
+        let Some(op) = ops.iter().position(grows) else { return };
+        let request_id = *request_id;
         let refusal = Refusal { op, reason: Reason::QuotaExceeded };
         self.commit(id, Change::Refused(refusal));
         self.catch_up(server);

@@ -24,16 +24,18 @@ impl Watches {
     /// Removes the watches that a change fires, and returns their paths, each at most once.
     pub(super) fn fire(&mut self, touched: &Touched) -> Vec<String> {
         let mut fired = Vec::new();
-        let mut on_itself = self.data.remove(&touched.path);
-        if touched.kind == Kind::Deleted {
-            on_itself |= self.children.remove(&touched.path);
-        }
-        if on_itself {
+        let had_data_watch = self.data.remove(&touched.path);
+        let had_children_watch =
+            if touched.kind == Kind::Deleted { self.children.remove(&touched.path) } else { false };
+        if had_data_watch || had_children_watch {
             fired.push(touched.path.clone());
         }
         if touched.kind != Kind::Changed {
-            if let Some(parent) = parent(&touched.path).filter(|parent| self.children.remove(*parent)) {
-                fired.push(parent.to_owned());
+            if let Some(parent) = parent(&touched.path) {
+                let was_watched = self.children.remove(parent);
+                if was_watched {
+                    fired.push(parent.to_owned());
+                }
             }
         }
         fired

@@ -66,7 +66,9 @@ type Options = BTreeMap<&'static str, String>;
 pub(super) fn builder(bucket: &str, settings: &Settings, ignored: &mut Vec<String>) -> Result<AmazonS3Builder, String> {
     let mut given = Vec::new();
     for (name, option, form) in VARIABLES {
-        given.extend(read(settings, name, form)?.map(|value| (name, option, value)));
+        if let Some(value) = read(settings, name, form)? {
+            given.push((name, option, value));
+        }
     }
     let mut options: Options = given.iter().map(|(_, option, value)| (*option, value.clone())).collect();
     let credentials = choose_credentials(settings, &mut options);
@@ -89,8 +91,10 @@ pub(super) fn builder(bucket: &str, settings: &Settings, ignored: &mut Vec<Strin
     }
     // `object_store` leaves the bucket out of these requests, as if the endpoint named it.
     let is_virtual = builder.get_config_value(&Key::VirtualHostedStyleRequest).is_some_and(|flag| flag == "true");
-    if let Some(endpoint) = builder.get_config_value(&Key::Endpoint).filter(|_| is_virtual) {
-        builder = builder.with_config(Key::Endpoint, virtual_host(&endpoint, bucket)?);
+    if is_virtual {
+        if let Some(endpoint) = builder.get_config_value(&Key::Endpoint) {
+            builder = builder.with_config(Key::Endpoint, virtual_host(&endpoint, bucket)?);
+        }
     }
     Ok(builder)
 }
@@ -98,10 +102,13 @@ pub(super) fn builder(bucket: &str, settings: &Settings, ignored: &mut Vec<Strin
 /// Puts the bucket's name before the endpoint's host.
 fn virtual_host(endpoint: &str, bucket: &str) -> Result<String, String> {
     let has_domain = Url::parse(endpoint).is_ok_and(|url| url.domain().is_some());
-    url(&endpoint.replacen("://", &format!("://{bucket}."), 1)).filter(|_| has_domain).ok_or_else(|| {
-        "AWS_VIRTUAL_HOSTED_STYLE_REQUEST needs an endpoint and a bucket whose names form a host name; unset it"
-            .to_owned()
-    })
+    match url(&endpoint.replacen("://", &format!("://{bucket}."), 1)) {
+        Some(url) if has_domain => Ok(url),
+        _ => Err(
+            "AWS_VIRTUAL_HOSTED_STYLE_REQUEST needs an endpoint and a bucket whose names form a host name; unset it"
+                .to_owned(),
+        ),
+    }
 }
 
 /// Keeps the options of the first complete source. Without one, `object_store` asks the instance metadata service.
@@ -120,14 +127,15 @@ fn choose_credentials(settings: &Settings, options: &mut Options) -> Result<(), 
         (false, true) => return Err("AWS_SECRET_ACCESS_KEY is set, but AWS_ACCESS_KEY_ID is not".to_owned()),
         _ => {}
     }
-    (chosen.is_some() || asks_instance).then_some(()).ok_or_else(|| {
-        "no S3 credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_EC2_METADATA_DISABLED=false to use \
+    if chosen.is_some() || asks_instance {
+        return Ok(());
+    }
+    Err("no S3 credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_EC2_METADATA_DISABLED=false to use \
          the role of an EC2 instance (profiles in ~/.aws are not read)"
-            .to_owned()
-    })
+        .to_owned())
 }
 
-/// Refuses what would encrypt objects otherwise than the settings ask.
+/// Completes the encryption options. Fails if objects would be encrypted in another way than the settings ask.
 fn choose_encryption(settings: &Settings, options: &mut Options) -> Result<(), String> {
     if let Some(name) = settings.names().find(|name| name.starts_with("AWS_SSE_C") && settings.get(name).is_some()) {
         return Err(format!("{name} is not supported; use AWS_SSE_KMS_KEY_ID or the bucket's default encryption"));

@@ -25,15 +25,20 @@ pub(super) fn inherit(entry: &File, path: &Path) -> io::Result<()> {
     let is_public = parent.mode() & 0o002 != 0 && parent.mode() & STICKY == 0;
     let mut has_group = own.gid() == parent.gid();
     if own.uid() == 0 && parent.uid() != 0 {
-        has_group |= fchown(entry, Some(parent.uid()), Some(parent.gid())).is_ok();
+        let is_given_away = fchown(entry, Some(parent.uid()), Some(parent.gid())).is_ok();
+        if is_given_away {
+            has_group = true;
+        }
     }
     if is_shared && !has_group {
         has_group = fchown(entry, None, Some(parent.gid())).is_ok();
     }
     let rights = if own.is_dir() { 0o7 } else { 0o4 };
-    let wanted = (if is_shared && has_group { rights << 3 } else { 0 }) | (if is_public { rights } else { 0 });
+    let group_rights = if is_shared && has_group { rights << 3 } else { 0 };
+    let public_rights = if is_public { rights } else { 0 };
+    let wanted = group_rights | public_rights;
     if own.mode() & wanted != wanted {
-        // Without the setgid bit, which the systemd unit may not set.
+        // The new mode omits the setgid bit, which the systemd unit may not set.
         let _ = entry.set_permissions(Permissions::from_mode(own.mode() & 0o777 | wanted));
     }
     Ok(())

@@ -8,7 +8,8 @@ use crate::format::pack::ObjectName;
 use crate::store::client::error::Fault;
 use crate::store::client::secrets::Secrets;
 
-/// `object_store` fails on a result without keys, and on one whose keys contain `SlowDown`. It gets this one instead.
+/// The result that `object_store` gets for every successful bulk deletion. It would fail on a result without keys, and
+/// on one whose keys contain `SlowDown`.
 const ALL_DELETED: &str = "<DeleteResult><Deleted><Key>all</Key></Deleted></DeleteResult>";
 
 /// Checks the body of a successful response to a request with this query. Returns the body for `object_store`.
@@ -68,7 +69,7 @@ fn undeleted(text: &str, secrets: &Secrets) -> Option<Fault> {
     })
 }
 
-/// The name is the key's last four segments, in which XML escapes nothing.
+/// Parses the object's name in a key. The name is the key's last four segments, in which XML escapes nothing.
 fn name_in(key: &str) -> Option<ObjectName> {
     ObjectName::parse(key.rmatch_indices('/').nth(3).map_or(key, |(at, _)| &key[at + 1..]))
 }
@@ -127,7 +128,9 @@ mod tests {
                         "<Error><Code>{code}</Code><Key>{prefix}{name}</Key><Message>a&#xA;&quot;b</Message></Error>"
                     ),
                 };
-                failed.extend((!matches!(code, "" | "NoSuchKey")).then_some(name));
+                if !matches!(code, "" | "NoSuchKey") {
+                    failed.push(name);
+                }
             }
             let whole = Bytes::from(text.clone() + "</DeleteResult>");
             match check("delete", whole.clone(), &Secrets::default()) {

@@ -28,7 +28,7 @@ impl Greeted {
         Ok(Self { reader, writer, response, session_timeout: Duration::from_millis(timeout_ms.into()) })
     }
 
-    /// The server closes the connection of an expired session, so it cannot be authenticated.
+    /// Whether the session has expired. The server then closes the connection, so the relay cannot authenticate it.
     pub(super) fn is_expired(&self) -> bool {
         self.session_timeout.is_zero()
     }

@@ -61,7 +61,10 @@ impl Upstream {
             return super::gssapi::connect(service, server, diagnostics, greet).await;
         }
         let mut greeted = greet().await?;
-        if let Some(credentials) = self.sasl.clone().filter(|_| !greeted.is_expired()) {
+        if greeted.is_expired() {
+            return Ok(greeted);
+        }
+        if let Some(credentials) = self.sasl.clone() {
             sasl::authenticate(&mut greeted.reader, &mut greeted.writer, credentials).await?;
         }
         Ok(greeted)

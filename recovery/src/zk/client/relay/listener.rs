@@ -58,7 +58,9 @@ impl Listener {
         let mut newest = None;
         self.unverified.retain_mut(|verifying| {
             let Poll::Ready(result) = verifying.poll_unpin(context) else { return true };
-            newest = result.ok().or(newest.take());
+            if let Ok(verified) = result {
+                newest = Some(verified);
+            }
             false
         });
         if self.unverified.len() > UNVERIFIED_MAX {

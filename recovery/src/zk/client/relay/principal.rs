@@ -34,15 +34,19 @@ enum Host {
 }
 
 impl Principal {
-    /// Returns at least one, in the order in which to try them.
+    /// Returns the principals that `server` may have, at least one, in the order in which to try them.
     pub(super) fn candidates(service: &str, server: &Target) -> Vec<Self> {
         let on = |host| Self { service: service.to_owned(), host };
         let configured = on(Host::Configured(server.host.clone()));
         let depends_on_host = !is_principal(service) || service.contains("_HOST");
-        match server.address.parse().ok().filter(|_| depends_on_host).map(Host::Reverse).map(on) {
-            Some(reverse) if resolved().contains_key(&reverse) => vec![reverse, configured],
-            Some(reverse) => vec![configured, reverse],
-            None => vec![configured],
+        let reverse = match server.address.parse::<SocketAddr>() {
+            Ok(address) if depends_on_host => on(Host::Reverse(address)),
+            _ => return vec![configured],
+        };
+        if resolved().contains_key(&reverse) {
+            vec![reverse, configured]
+        } else {
+            vec![configured, reverse]
         }
     }
 
@@ -87,7 +91,7 @@ fn is_principal(service: &str) -> bool {
     service.contains(['/', '@'])
 }
 
-/// Shared by the whole process, like its ticket cache.
+/// Locks the resolved names. The whole process shares them, like its ticket cache.
 fn resolved() -> MutexGuard<'static, BTreeMap<Principal, Arc<Name>>> {
     static RESOLVED: Mutex<BTreeMap<Principal, Arc<Name>>> = Mutex::new(BTreeMap::new());
     RESOLVED.lock().unwrap_or_else(PoisonError::into_inner)

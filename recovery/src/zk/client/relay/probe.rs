@@ -16,7 +16,7 @@ use super::greeted::Greeted;
 use super::link::Upstream;
 use crate::zk::address::{Address, Server};
 
-/// Also limits the whole test, unless the server grants less.
+/// The session timeout to request. It also limits the whole test, unless the server grants less.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 /// The xid and the opcode of each request.
 const AUTH: [i32; 2] = [-4, 100];
@@ -67,7 +67,7 @@ async fn open(address: &Address, server: &Target, security: &Security) -> io::Re
     Ok(session)
 }
 
-/// Any reply, even an error, shows that the server has read the request.
+/// Sends a request and waits for its reply. Any reply, even an error, shows that the server has read the request.
 async fn exchange(session: &mut Greeted, request: &[u8]) -> io::Result<()> {
     send(&mut session.writer, &sized(request)).await?;
     frame::read_handshake(&mut session.reader).await.map(drop)

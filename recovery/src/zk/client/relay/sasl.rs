@@ -33,7 +33,7 @@ impl SessionCallback for Secrets {
     }
 }
 
-/// Succeeds only once the server has proved that it knows the password too.
+/// Authenticates the connection. Succeeds only once the server has proved that it knows the password too.
 pub(super) async fn authenticate(reader: &mut Reader, writer: &mut Writer, credentials: Credentials) -> io::Result<()> {
     let user = credentials.user.clone();
     let failed =
