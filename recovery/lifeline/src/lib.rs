@@ -4,8 +4,9 @@
 //! during which its peers notice nothing. Only the last thread to exit frees the memory, though, and a thread with its
 //! own file descriptor table closes its files as soon as it exits. [`Lifeline`] is such a thread.
 //!
-//! If it happens to be the last one, the other threads exit without delay, and the process's ordinary connections close
-//! at once. A peer that watches both kinds of connection thus always detects the kill before the memory is freed.
+//! If that thread happens to be the last one, the other threads exit without delay, and the process's ordinary
+//! connections close at once. A peer that watches both kinds of connection thus always detects the kill before the
+//! memory is freed.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
@@ -85,8 +86,13 @@ fn reachable(address: SocketAddr) -> Vec<SocketAddr> {
     if !address.ip().is_unspecified() {
         return vec![address];
     }
-    let ipv6 = address.is_ipv6().then_some(IpAddr::V6(Ipv6Addr::LOCALHOST));
-    ipv6.into_iter().chain([Ipv4Addr::LOCALHOST.into()]).map(|ip| SocketAddr::new(ip, address.port())).collect()
+    let ipv4 = SocketAddr::from((Ipv4Addr::LOCALHOST, address.port()));
+    let ipv6 = SocketAddr::from((Ipv6Addr::LOCALHOST, address.port()));
+    if address.is_ipv6() {
+        vec![ipv6, ipv4]
+    } else {
+        vec![ipv4]
+    }
 }
 
 fn run(address: IpAddr, nonce: u64, stopped: &AtomicBool, bound_sender: &mpsc::Sender<io::Result<SocketAddr>>) {

@@ -45,9 +45,11 @@ impl Cause {
 
     /// Returns the stable name that logs, metrics and responses use.
     pub fn as_str(self) -> &'static str {
-        self.texts().0
+        let (name, _) = self.texts();
+        name
     }
 
+    /// Returns the stable name and the description.
     pub(crate) fn texts(self) -> (&'static str, &'static str) {
         match self {
             Self::Plaintext => ("plaintext", "this port requires TLS"),

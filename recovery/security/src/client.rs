@@ -62,12 +62,14 @@ impl ClientTls {
 
     /// Returns the current configuration. Call this for each connection, so that reloads take effect.
     pub fn config(&self) -> Arc<ClientConfig> {
-        Arc::clone(&self.0.get().0)
+        let (config, _) = &*self.0.get();
+        Arc::clone(config)
     }
 
     /// Returns the first expiry among the client's chain and the CAs, and whether reloading fails.
     pub fn status(&self) -> FileStatus {
-        self.0.status(self.0.get().1)
+        let (_, expiry) = *self.0.get();
+        self.0.status(expiry)
     }
 }
 

@@ -101,7 +101,7 @@ fn defect(error: &webpki::Error) -> String {
     text.to_owned()
 }
 
-/// An alert names only the kind of problem.
+/// Describes the other side's alert, with a remedy. An alert names only the kind of problem.
 fn rejection(alert: AlertDescription) -> &'static str {
     use AlertDescription as Alert;
     match alert {

@@ -59,7 +59,10 @@ fn decode(bytes: &[u8]) -> Option<String> {
         // UTF-8 that was appended to the file would be misread as a run of other characters.
         let is_utf8 = |pair: &[u8; 2]| pair.iter().all(|byte| (b' '..=b'~').contains(byte));
         let is_mixed = pairs.windows(6).any(|run| run.iter().all(is_utf8));
-        String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok().filter(|_| !is_mixed)
+        if is_mixed {
+            return None;
+        }
+        String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()
     };
     let text = match bytes {
         [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),

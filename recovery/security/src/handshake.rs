@@ -53,7 +53,9 @@ impl Handshakes {
         pending.retain(|(_, sender)| !sender.is_closed());
         if pending.len() >= self.count_max {
             let mut counts = HashMap::<IpAddr, usize>::new();
-            pending.iter().for_each(|(address, _)| *counts.entry(*address).or_default() += 1);
+            for (address, _) in pending.iter() {
+                *counts.entry(*address).or_default() += 1;
+            }
             let most = counts.values().max();
             if let Some(oldest) = pending.iter().position(|(address, _)| counts.get(address) == most) {
                 pending.remove(oldest);

@@ -17,7 +17,8 @@ use crate::explain::{explain, SUPPORTED_KEYS};
 use crate::files::Files;
 use crate::{pem, SecurityError};
 
-/// The provider is always named, because an application may have enabled another one as well.
+/// Returns the cryptography provider. Every configuration names it, because an application may have enabled another one
+/// as well.
 #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds far faster than aws-lc")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
@@ -120,7 +121,8 @@ impl Material {
         Ok(Identity(Arc::new(key)))
     }
 
-    /// Logs the warnings and returns the first expiry. It comes last, because invalid files are parsed at every poll.
+    /// Logs the warnings and returns the first expiry. Call it last, once the files are known to be valid, because
+    /// invalid files are parsed at every poll.
     pub(crate) fn accept(self) -> Option<SystemTime> {
         for (path, warning) in self.warnings {
             tracing::warn!(path = %path.display(), "{warning}");
@@ -135,7 +137,8 @@ impl Material {
         certificates.map_err(|problem| SecurityError::invalid(path, problem))
     }
 
-    /// `rustls` would trust an expired CA. One that is not valid yet stays, because nothing would load it later.
+    /// Returns the CAs that have not expired, because `rustls` would trust an expired one. A CA that is not valid yet
+    /// stays, because nothing would load it later.
     fn unexpired<'a>(&mut self, path: &Path, all: &'a [Certificate]) -> Result<Vec<&'a Certificate>, SecurityError> {
         let (expired, trusted): (Vec<_>, Vec<_>) = all.iter().partition(|one| one.expiry() < self.now);
         for certificate in expired {
@@ -149,8 +152,9 @@ impl Material {
         Ok(trusted)
     }
 
-    /// Follows the issuers by name, up to a root or a certificate of the CA file. Of several, it takes the most
-    /// durable.
+    /// Checks that a chain is valid now, and records its expiries. Follows the issuers by name, up to a root or a
+    /// certificate of the CA file. Of several issuers with one name, prefers one that is valid now, and then the one
+    /// that expires last.
     fn check_validity(&mut self, path: &Path, chain: &[Certificate]) -> Result<(), SecurityError> {
         let authorities =
             self.authorities.iter().flat_map(|(path, all)| all.iter().map(|one| (one, path.as_path(), true)));
@@ -161,12 +165,20 @@ impl Material {
         for _ in 0..=chain.len() {
             let Some((certificate, path, is_authority)) = next else { break };
             let is_checked = !is_authority || certificate.expiry() < self.now;
-            if let Some(problem) = certificate.invalidity(self.now).filter(|_| is_checked) {
-                return Err(SecurityError::invalid(path, format!("line {}: the {what} {problem}", certificate.line)));
+            if is_checked {
+                if let Some(problem) = certificate.invalidity(self.now) {
+                    return Err(SecurityError::invalid(
+                        path,
+                        format!("line {}: the {what} {problem}", certificate.line),
+                    ));
+                }
             }
             self.expiries.push(certificate.expiry());
-            let is_last = is_authority || certificate.issuer == certificate.subject;
-            let named = issuers.iter().copied().filter(|(issuer, ..)| !is_last && issuer.subject == certificate.issuer);
+            let is_root = certificate.issuer == certificate.subject;
+            if is_authority || is_root {
+                break;
+            }
+            let named = issuers.iter().copied().filter(|(issuer, ..)| issuer.subject == certificate.issuer);
             next = named.max_by_key(|(issuer, ..)| (issuer.invalidity(self.now).is_none(), issuer.expiry()));
             what = "issuing CA's certificate";
         }

@@ -82,7 +82,11 @@ impl PeerTls {
     /// Starts TLS on an incoming connection, or records the refusal. The caller must still call [`Self::check_node`].
     #[doc(hidden)]
     pub async fn accept(&self, stream: TcpStream, from: SocketAddr) -> Option<TlsStream<TcpStream>> {
-        let record = |error: &io::Error| Refusal::of_io(error).iter().for_each(|why| self.refusals.record(why, from));
+        let record = |error: &io::Error| {
+            if let Some(refusal) = Refusal::of_io(error) {
+                self.refusals.record(&refusal, from);
+            }
+        };
         handshake::accept(Arc::clone(&self.configs.get().server), stream, record).await.map(Into::into)
     }
 
@@ -94,7 +98,8 @@ impl PeerTls {
     }
 }
 
-/// The name has a single label, so no wildcard certificate matches it.
+/// Returns the DNS name that a node's certificate must have. The name has a single label, so no wildcard certificate
+/// matches it.
 fn node_name(node: u64) -> ServerName<'static> {
     format!("bequest-node-{node}").try_into().expect("a valid DNS name")
 }

@@ -1,7 +1,7 @@
 //! Splits a PEM file into blocks.
 //!
 //! The parser of `rustls` skips every line that it does not recognize, and with it a CA behind a byte order mark. This
-//! one finds a block wherever it starts, and refuses a file that has the remains of one. No error quotes the file.
+//! module finds a block wherever it starts, and refuses a file that has the remains of one. No error quotes the file.
 
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use base64::Engine;
@@ -40,7 +40,9 @@ pub(crate) fn blocks(bytes: &[u8]) -> Result<Vec<Block>, String> {
     let mut rest = text.as_str();
     loop {
         let (outside, inside) = rest.split_at(rest.find(BEGIN).unwrap_or(rest.len()));
-        (line..).zip(outside.lines()).try_for_each(|(line, text)| check_outside(line, text))?;
+        for (line, text) in (line..).zip(outside.lines()) {
+            check_outside(line, text)?;
+        }
         line += outside.matches('\n').count();
         let Some(inside) = inside.strip_prefix(BEGIN) else { return Ok(blocks) };
         let Some((label, body, after)) = split_block(inside) else {

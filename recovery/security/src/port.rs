@@ -129,7 +129,13 @@ impl ClientPort {
             return Some(Accepted { stream: Box::new(stream), caller: Caller { address: from, certificate: None } });
         };
         let handshake = self.handshakes.admit(from.ip()).run(Box::pin(self.handshake(tls, stream, from)));
-        handshake.await.inspect_err(|cause| self.refusals.record(&(*cause).into(), from)).ok()?
+        match handshake.await {
+            Ok(accepted) => accepted,
+            Err(cause) => {
+                self.refusals.record(&cause.into(), from);
+                None
+            }
+        }
     }
 
     async fn handshake(
@@ -144,7 +150,11 @@ impl ClientPort {
             handshake::linger(stream).await;
             return None;
         }
-        let record = |error: &io::Error| Refusal::of_io(error).iter().for_each(|why| self.refusals.record(why, from));
+        let record = |error: &io::Error| {
+            if let Some(refusal) = Refusal::of_io(error) {
+                self.refusals.record(&refusal, from);
+            }
+        };
         let stream = handshake::accept(tls.config(), stream, record).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).map(access_of);
         Some(Accepted { stream: Box::new(stream), caller: Caller { address: from, certificate } })

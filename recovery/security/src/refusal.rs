@@ -45,8 +45,12 @@ impl From<Cause> for Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.cause.texts().1)?;
-        self.detail.iter().try_for_each(|detail| write!(formatter, ": {detail}"))
+        let (_, description) = self.cause.texts();
+        formatter.write_str(description)?;
+        if let Some(detail) = &self.detail {
+            write!(formatter, ": {detail}")?;
+        }
+        Ok(())
     }
 }
 

@@ -106,14 +106,17 @@ impl<T, P: Fn(&Files) -> Result<T, SecurityError>> Poller<P> {
             let Some(shared) = shared.upgrade() else { return };
             let warning = self.poll(&shared).err().map(|error| error.to_string());
             shared.is_failing.store(warning.is_some(), Ordering::Relaxed);
-            if let Some(error) = warning.as_ref().filter(|_| warning != self.warning) {
-                tracing::warn!(%error, "cannot reload the {}, keeping the previous content", self.what);
+            if warning != self.warning {
+                if let Some(error) = &warning {
+                    tracing::warn!(%error, "cannot reload the {}, keeping the previous content", self.what);
+                }
+                self.warning = warning;
             }
-            self.warning = warning;
         }
     }
 
-    /// Invalid content is parsed again at every poll, because a certificate can become valid with time.
+    /// Reads the files, and loads their content if it has changed. Invalid content is parsed again at every poll,
+    /// because a certificate can become valid with time.
     fn poll(&mut self, shared: &Shared<T>) -> Result<(), SecurityError> {
         let files = self.loaded.read_again(&self.pipes)?;
         if files == self.loaded {

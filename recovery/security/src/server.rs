@@ -39,7 +39,10 @@ impl ServerTls {
     ) -> Result<Self, SecurityError> {
         let identity = IdentityPaths::new(certificate.as_ref(), key.as_ref());
         let ca = client_ca.map(Path::to_owned);
-        let paths = identity.to_vec().into_iter().chain(ca.clone()).collect();
+        let mut paths = identity.to_vec();
+        if let Some(ca) = &ca {
+            paths.push(ca.clone());
+        }
         let config = Reloading::start("client port's certificate", paths, move |files| {
             let mut material = Material::new();
             let roots = ca.as_ref().map(|ca| material.authorities(files, ca)).transpose()?;
@@ -67,11 +70,13 @@ impl ServerTls {
 
     /// Returns the first expiry among the chain and the CAs, and whether reloading fails.
     pub fn status(&self) -> FileStatus {
-        self.config.status(self.config.get().1)
+        let (_, expiry) = *self.config.get();
+        self.config.status(expiry)
     }
 
     pub(crate) fn config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.config.get().0)
+        let (config, _) = &*self.config.get();
+        Arc::clone(config)
     }
 
     pub(crate) fn verifies_clients(&self) -> bool {

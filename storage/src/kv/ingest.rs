@@ -67,11 +67,15 @@ impl Ingester {
         let empty = oldest.map(Writer::join).transpose()?.unwrap_or_default();
         let pairs = Arc::new(std::mem::replace(&mut self.filling, empty));
         let space = self.space;
-        let theirs = (database.clone(), pairs.clone());
+        let write_file = {
+            let database = database.clone();
+            let pairs = pairs.clone();
+            move || ingest(&database, space, &pairs)
+        };
         let thread = std::thread::Builder::new().name("kv-ingest".to_owned());
-        match thread.spawn(move || ingest(&theirs.0, space, &theirs.1)) {
+        match thread.spawn(write_file) {
             Ok(thread) => self.writers.push_back(Writer { pairs, thread }),
-            // Without a thread it only takes longer.
+            // If no thread can be started, this thread writes the file, which only takes longer.
             Err(_) => ingest(database, space, &pairs)?,
         }
         Ok(())
