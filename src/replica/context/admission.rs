@@ -17,7 +17,7 @@ pub(crate) struct AppendQueue {
     queue: VecDeque<GroupNumber>,
     /// The groups in `queue`, for quick lookup.
     waiting: BTreeSet<GroupNumber>,
-    /// The group whose turn it is.
+    /// The group whose turn it is: the one that `call` has last taken from the queue.
     called: Option<GroupNumber>,
 }
 
@@ -66,8 +66,8 @@ impl AppendQueue {
         is_new
     }
 
-    /// Gives the turn to the next group, if there is room. The turn lasts until the next call, whether it is used or
-    /// not.
+    /// Gives the turn to the next group in the queue, and returns that group. Returns `None` if no group waits, or
+    /// `max` appends are in flight. The turn lasts until the next call of this function, whether it is used or not.
     pub(crate) fn call(&mut self, max: usize) -> Option<GroupNumber> {
         self.called = if self.appends < max { self.queue.pop_front() } else { None };
         if let Some(group) = &self.called {
@@ -90,9 +90,9 @@ const SMALL_UPLOAD_BYTES: u64 = 4 << 20;
 
 #[derive(Debug)]
 struct Upload {
-    moved: Now,
+    progressed_at: Now,
     is_small: bool,
-    /// Its requests go one at a time, and are quick.
+    /// The upload sends one request at a time, and each completes quickly, so it hardly delays heartbeats.
     is_gentle: bool,
 }
 
@@ -100,7 +100,7 @@ struct Upload {
 #[derive(Debug, Default)]
 pub(crate) struct Uploads {
     running: BTreeMap<GroupNumber, Upload>,
-    /// When a group last had to wait for one of them.
+    /// When a required snapshot last found no free slot.
     refused_at: Option<Now>,
 }
 
@@ -108,16 +108,17 @@ impl Uploads {
     /// Whether a snapshot is being uploaded that may delay heartbeats and liveness probes.
     pub(crate) fn any_heavy(&self, now: Now) -> bool {
         let is_heavy = |upload: &&Upload| !upload.is_small && !upload.is_gentle;
-        self.running.values().filter(is_heavy).any(|upload| now.since(upload.moved) < UPLOAD_SILENCE)
+        self.running.values().filter(is_heavy).any(|upload| now.since(upload.progressed_at) < UPLOAD_SILENCE)
     }
 
-    /// Whether the group may start an upload.
+    /// Whether the group may start an upload. Stalled uploads lose their slots first.
     pub(crate) fn allow(&mut self, group: GroupNumber, now: Now) -> bool {
-        self.running.retain(|_, upload| now.since(upload.moved) < UPLOAD_SILENCE);
+        self.running.retain(|_, upload| now.since(upload.progressed_at) < UPLOAD_SILENCE);
         self.running.len() < UPLOADS_MAX || self.running.contains_key(&group)
     }
 
-    /// Like [`Self::allow`], for a snapshot that is required. If it has to wait, the others hurry.
+    /// Like [`Self::allow`], for a snapshot that is required. If that has to wait, the running uploads go to full
+    /// speed.
     pub(crate) fn request(&mut self, group: GroupNumber, now: Now) -> bool {
         let is_allowed = self.allow(group, now);
         if !is_allowed {
@@ -126,22 +127,26 @@ impl Uploads {
         is_allowed
     }
 
-    /// Whether another group's snapshot waits for one of those that run.
+    /// Whether another group's snapshot waits for the slot of a running upload.
     pub(crate) fn is_awaited(&self, now: Now) -> bool {
         self.refused_at.is_some_and(|at| now.since(at) < AWAITED_FOR)
     }
 
     pub(crate) fn started(&mut self, group: GroupNumber, now: Now, expected_bytes: u64) {
         let is_small = expected_bytes <= SMALL_UPLOAD_BYTES;
-        self.running.insert(group, Upload { moved: now, is_small, is_gentle: false });
+        self.running.insert(group, Upload { progressed_at: now, is_small, is_gentle: false });
     }
 
+    /// Records that the group's upload has made progress. An upload that has lost its slot gets one again.
     pub(crate) fn moved(&mut self, group: GroupNumber, now: Now) {
-        self.running.entry(group).or_insert(Upload { moved: now, is_small: false, is_gentle: false }).moved = now;
+        let new = Upload { progressed_at: now, is_small: false, is_gentle: false };
+        self.running.entry(group).or_insert(new).progressed_at = now;
     }
 
     pub(crate) fn set_gentle(&mut self, group: GroupNumber, is_gentle: bool) {
-        self.running.entry(group).and_modify(|upload| upload.is_gentle = is_gentle);
+        if let Some(upload) = self.running.get_mut(&group) {
+            upload.is_gentle = is_gentle;
+        }
     }
 
     pub(crate) fn ended(&mut self, group: GroupNumber) {
@@ -193,7 +198,9 @@ mod tests {
         let mut turns = AppendQueue::default();
         let groups = [1, 2, 3, 4].map(GroupNumber);
         assert!(turns.allow(groups[0], MAX));
-        (0..MAX).for_each(|_| turns.append_sent());
+        for _ in 0..MAX {
+            turns.append_sent();
+        }
         assert!(!turns.allow(groups[1], MAX));
         assert!(turns.enqueue(groups[2]) && turns.enqueue(groups[1]) && !turns.enqueue(groups[2]));
         assert_eq!(turns.call(MAX), None);

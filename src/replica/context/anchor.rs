@@ -30,7 +30,8 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Adds the check if `request` is a transaction. It goes last, so that the other operations keep their positions.
+    /// Adds the check to a transaction, or returns `None` for any other request. The check goes last, so that the other
+    /// operations keep their positions.
     pub(crate) fn add(request: &mut Request, paths: &GroupPaths, uuid: Uuid) -> Option<Self> {
         let Request::Multi(ops) = request else { return None };
         if planted!(TransactionWithoutAnchor | BallotDeleted) {

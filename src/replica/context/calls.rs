@@ -75,13 +75,13 @@ pub(crate) enum ChallengeCall {
     Cleanup,
     /// Lists the challenges to this node.
     List,
-    /// Reads one of them.
+    /// Reads one peer's challenge to this node.
     Question(NodeId),
     /// Writes this node's answer.
     Answer { peer: NodeId, replace: bool },
     /// Records in which of ZooKeeper's epochs this node has connected.
     Mark { replace: bool },
-    /// Reads that of a node, which may be this one.
+    /// Reads in which epoch a node has last connected. That node may be this one.
     Epoch(NodeId),
 }
 
@@ -94,9 +94,9 @@ pub(crate) struct GroupCall {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
-    /// The outcome matters in every role.
+    /// A request about the ballot. Its outcome matters in every role.
     Ballot(BallotCall),
-    /// So does this one.
+    /// A request about the notes. Its outcome matters in every role.
     Notes(NotesCall),
     /// The outcome is dropped if the replica has changed its role or restarted its read pass since `epoch`.
     Role { epoch: u64, call: RoleCall },
@@ -164,7 +164,7 @@ pub(crate) struct Calls {
     last_id: u64,
     waiting: BTreeMap<RequestId, (Owner, Now)>,
     /// When the last append or read check was sent.
-    called_at: Now,
+    last_caller_at: Now,
     pub(crate) turns: AppendQueue,
     pub(crate) cap: Cap,
     pub(crate) uploads: Uploads,
@@ -186,7 +186,7 @@ impl Calls {
 
     /// Whether none of the node's groups has callers that background work could delay.
     pub(crate) fn has_no_callers(&self, now: Now) -> bool {
-        now.since(self.called_at) >= IDLE_AFTER
+        now.since(self.last_caller_at) >= IDLE_AFTER
     }
 
     /// Returns the group whose turn it is to take an early snapshot.
@@ -201,7 +201,7 @@ impl Calls {
             self.turns.append_sent();
         }
         if owner.is_append() || owner.lane() == Lane::Checks {
-            self.called_at = now;
+            self.last_caller_at = now;
         }
         self.waiting.insert(id, (owner, now));
         id

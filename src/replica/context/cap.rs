@@ -49,13 +49,16 @@ struct Bucket {
 }
 
 impl Bucket {
+    /// Divides the elapsed `time` among the lanes in debt, by their shares.
     fn repay(&mut self, mut time: Duration) {
         loop {
             let owing = || self.debts.iter().zip(SHARES).filter(|(debt, _)| !debt.is_zero());
             let Some(share) = time.checked_div(owing().map(|(_, shares)| shares).sum()) else { return };
             // What a lane does not need goes to the others in the next round.
             time = owing().map(|(debt, shares)| (share * shares).saturating_sub(*debt)).sum();
-            self.debts.iter_mut().zip(SHARES).for_each(|(debt, shares)| *debt = debt.saturating_sub(share * shares));
+            for (debt, shares) in self.debts.iter_mut().zip(SHARES) {
+                *debt = debt.saturating_sub(share * shares);
+            }
             if time.is_zero() {
                 return;
             }
@@ -93,7 +96,8 @@ impl Cap {
     }
 
     pub(crate) fn advance(&mut self, now: Now) {
-        let elapsed = now.since(std::mem::replace(&mut self.now, now));
+        let elapsed = now.since(self.now);
+        self.now = now;
         for bucket in &mut self.buckets {
             let is_delayed = |lane: Lane| !self.queues[lane as usize].is_empty() && !bucket.excess(lane).is_zero();
             if QUEUED.into_iter().any(is_delayed) {
@@ -114,7 +118,11 @@ impl Cap {
 
     /// Returns whether the group may send one request now. If not, it is queued, and stepped again on its turn.
     pub(crate) fn take_turn(&mut self, group: GroupNumber, lane: Lane) -> bool {
-        if !self.is_on() || (self.turn == Some((group, lane)) && !std::mem::replace(&mut self.turn_is_used, true)) {
+        if !self.is_on() {
+            return true;
+        }
+        if self.turn == Some((group, lane)) && !self.turn_is_used {
+            self.turn_is_used = true;
             return true;
         }
         if self.queued.insert((group, lane)) {
@@ -123,17 +131,21 @@ impl Cap {
         false
     }
 
-    /// Ends the current turn, and starts the next. Writes get none while ZooKeeper has no room for an append.
+    /// Ends the current turn, and returns the group that gets the next one, if any lane may send. Writes get no turn
+    /// while ZooKeeper has no room for an append.
     pub(crate) fn next_turn(&mut self, can_append: bool) -> Option<GroupNumber> {
         let lane = self.waiting().find(|lane| self.wait(*lane).is_zero() && (can_append || *lane != Lane::Writes));
         self.turn = lane.and_then(|lane| Some((self.queues[lane as usize].pop_front()?, lane)));
         self.turn_is_used = false;
-        self.turn.filter(|turn| self.queued.remove(turn)).map(|(group, _)| group)
+        let (group, lane) = self.turn?;
+        let was_queued = self.queued.remove(&(group, lane));
+        was_queued.then_some(group)
     }
 
     /// The lane in which the group has the current turn.
     pub(crate) fn turn_of(&self, group: GroupNumber) -> Option<Lane> {
-        self.turn.filter(|turn| turn.0 == group).map(|(_, lane)| lane)
+        let (holder, lane) = self.turn?;
+        (holder == group).then_some(lane)
     }
 
     /// The bytes of proposals that one turn should not exceed.
@@ -160,12 +172,15 @@ impl Cap {
         self.buckets.each_ref().map(|bucket| bucket.delayed)
     }
 
+    /// The lanes in which a group is queued.
     fn waiting(&self) -> impl Iterator<Item = Lane> + '_ {
         QUEUED.into_iter().filter(|lane| !self.queues[*lane as usize].is_empty())
     }
 
+    /// The shortest time after which both buckets could let the lane send.
     fn wait(&self, lane: Lane) -> Duration {
-        self.buckets[0].excess(lane).max(self.buckets[1].excess(lane))
+        let [bytes, transactions] = &self.buckets;
+        bytes.excess(lane).max(transactions.excess(lane))
     }
 }
 

@@ -48,6 +48,7 @@ pub(crate) struct EarlyTurns {
     rule: Option<EarlyRule>,
     queue: VecDeque<GroupNumber>,
     queued: BTreeSet<GroupNumber>,
+    /// The group that `call` has offered the turn to.
     called: Option<GroupNumber>,
     /// The group that took the last turn.
     running: Option<GroupNumber>,
@@ -63,10 +64,11 @@ impl EarlyTurns {
         self.rule
     }
 
-    /// Takes the turn if the group has been called, and queues the group otherwise.
+    /// Returns whether the group may start its early snapshot now, because it has been called. Otherwise, queues it.
     pub(crate) fn take(&mut self, group: GroupNumber, now: Now) -> bool {
         let Some(rule) = self.rule else { return false };
-        if self.called.take_if(|called| *called == group).is_some() {
+        if self.called == Some(group) {
+            self.called = None;
             self.running = Some(group);
             self.not_before = now + rule.turn_timeout();
             return true;
@@ -77,7 +79,7 @@ impl EarlyTurns {
         false
     }
 
-    /// The time that a group's snapshot takes beyond one at full speed does not use up its turn.
+    /// Extends the group's turn by the `time` that its snapshot has lost by running below full speed.
     pub(crate) fn delayed(&mut self, group: GroupNumber, time: Duration) {
         if self.running == Some(group) {
             self.not_before = self.not_before + time;
@@ -86,15 +88,24 @@ impl EarlyTurns {
 
     /// A snapshot of the group has been published or has failed.
     pub(crate) fn ended(&mut self, group: GroupNumber, now: Now, took: Duration) {
-        if let (Some(rule), Some(_)) = (self.rule, self.running.take_if(|running| *running == group)) {
+        if self.running != Some(group) {
+            return;
+        }
+        self.running = None;
+        if let Some(rule) = self.rule {
             self.not_before = now + rule.node_pause(took);
         }
     }
 
-    /// Calls the next group, if its time has come and `may_upload` agrees. It loses the turn at the next call.
+    /// Offers the turn to the first group in the queue and returns it, if the node's pause is over and `may_upload`
+    /// agrees. The offer lapses at the next call of this function.
     pub(super) fn call(&mut self, now: Now, may_upload: impl FnOnce(GroupNumber) -> bool) -> Option<GroupNumber> {
-        self.called = self.queue.front().copied().filter(|group| now >= self.not_before && may_upload(*group));
-        let group = self.called?;
+        self.called = None;
+        let group = *self.queue.front()?;
+        if now < self.not_before || !may_upload(group) {
+            return None;
+        }
+        self.called = Some(group);
         self.queue.pop_front();
         self.queued.remove(&group);
         Some(group)

@@ -38,7 +38,8 @@ impl Echo {
 
     /// Judges the link as the heartbeat `sent` is due. Returns whether a stall has begun or ended.
     pub(crate) fn check(&mut self, config: &Config, sent: Duration) -> bool {
-        let (Some(returned), was_stalled) = (self.returned, self.is_stalled()) else { return false };
+        let Some(returned) = self.returned else { return false };
+        let was_stalled = self.is_stalled();
         if sent - returned >= ROUND_TRIP_MAX.max(config.election_timeout * 2) {
             self.stalled_until = Some(sent + RECOVERY);
         }
@@ -50,7 +51,9 @@ impl Echo {
 
     /// Restarts the recovery from a stall, because short connections can each return a heartbeat and nothing else.
     pub(crate) fn relinked(&mut self, sent: Duration) {
-        self.stalled_until = self.stalled_until.map(|_| sent + RECOVERY);
+        if self.is_stalled() {
+            self.stalled_until = Some(sent + RECOVERY);
+        }
     }
 
     /// The number to repeat to the peer.
@@ -74,7 +77,9 @@ mod tests {
         let config = test_config();
         let is_stalled = |tenth: &u64| {
             let sent = Duration::from_millis(tenth * 100);
-            echo(*tenth).into_iter().for_each(|echo| state.receive(sent, number, Some(echo * 100_000)));
+            if let Some(echo) = echo(*tenth) {
+                state.receive(sent, number, Some(echo * 100_000));
+            }
             state.check(&config, sent);
             state.is_stalled()
         };

@@ -45,8 +45,9 @@ pub(crate) struct Peer {
     /// The jitter of its heartbeats.
     pub(crate) jitter: HeartbeatJitter,
     pub(crate) echo: Echo,
-    /// Whether a refused connection counts as evidence of a crash. It does so once per completed handshake.
-    pub(crate) armed: bool,
+    /// A handshake has completed, and the peer's host has refused no connection since. Only then does a refusal count
+    /// as evidence of a crash.
+    pub(crate) linked_since_refusal: bool,
     pub(crate) first_contact: FirstContact,
     pub(crate) setup: LinkSetup,
     /// The last epoch in which it has connected to ZooKeeper, as read on this node's current connection.
@@ -91,12 +92,12 @@ pub(crate) struct Facts {
     pub(crate) session: Option<SessionNumber>,
     /// Whether that session is connected.
     pub(crate) connected: bool,
-    /// Why it is not connected, if the cause is known.
-    pub(crate) obstacle: Option<String>,
+    /// Why the session is not connected, if the cause is known.
+    pub(crate) connection_problem: Option<String>,
     /// When the connection was last lost.
-    pub(crate) disconnected: Now,
+    pub(crate) disconnected_at: Now,
     /// When the local disk last completed a write, of any group.
-    pub(crate) written: Now,
+    pub(crate) disk_written_at: Now,
     /// The length of the outage before the current connection.
     pub(crate) outage: Duration,
     /// The session timeout that the server granted.
@@ -109,17 +110,17 @@ pub(crate) struct Facts {
     pub(crate) heartbeat_number: Duration,
     /// The smoothed latency of writes to ZooKeeper.
     write_latency: Duration,
-    /// The same, but restarted after each long pause between writes.
+    /// Like `write_latency`, but the smoothing restarts after each long pause between writes.
     recent_latency: Duration,
     /// When an append of any group last completed.
     pub(crate) appended: Now,
     /// The completion time and the latency of the last sampled write.
     last_write: Option<(Now, Duration)>,
-    /// That write is too old to describe ZooKeeper now. A node that only follows rarely writes.
-    outdated: bool,
+    /// The last sampled write is too old to describe ZooKeeper now. A node that only follows rarely writes.
+    is_latency_outdated: bool,
     /// The node is shutting down.
     pub(crate) shutting_down: bool,
-    /// The replicas that have not been released.
+    /// The number of replicas that have not been released.
     pub(crate) groups: u32,
     /// Whether replicas report their condition to their peers.
     pub(crate) sends_reports: bool,
@@ -132,7 +133,7 @@ pub(crate) struct Facts {
     pub(crate) store: StoreSettings,
     /// When the current connection to ZooKeeper was established.
     connected_at: Now,
-    /// ZooKeeper's epoch on the current connection. Each election of its leader raises that.
+    /// ZooKeeper's epoch on the current connection. Each election of ZooKeeper's leader raises the epoch.
     pub(crate) epoch: Option<u32>,
     /// The last epoch that an earlier connection has shown.
     earlier_epoch: Option<u32>,
@@ -147,7 +148,7 @@ impl Facts {
     ///
     /// All writes in flight on a dead connection complete late together, which says nothing about ZooKeeper.
     /// Overlapping writes therefore count as one sample, and it takes two slow samples in a row to raise the estimate.
-    pub(crate) fn wrote(&mut self, now: Now, issued: Now) {
+    pub(crate) fn sample_latency(&mut self, now: Now, issued: Now) {
         if self.last_write.is_some_and(|(answered, _)| issued < answered) {
             return;
         }
@@ -164,8 +165,8 @@ impl Facts {
     }
 
     /// Marks the latency as outdated if the last sample is too old.
-    pub(crate) fn time(&mut self, now: Now) {
-        self.outdated = self.last_write.is_some_and(|(answered, _)| now.since(answered) >= OUTDATED);
+    pub(crate) fn expire_latency(&mut self, now: Now) {
+        self.is_latency_outdated = self.last_write.is_some_and(|(answered, _)| now.since(answered) >= OUTDATED);
     }
 
     /// The base timeout for suspecting a leader: the election timeout, or more if ZooKeeper has recently been slow.
@@ -174,7 +175,7 @@ impl Facts {
     }
 
     fn latency_floor(&self) -> Duration {
-        if self.outdated {
+        if self.is_latency_outdated {
             Duration::ZERO
         } else {
             self.recent_latency * 4
@@ -197,7 +198,13 @@ impl Facts {
     /// Whether this node has just reconnected to ZooKeeper, and the peer's link has been silent since before the outage.
     pub(crate) fn was_silent_through_outage(&self, now: Now, config: &Config, peer: NodeId) -> bool {
         now.since(self.connected_at) < config.election_timeout
-            && self.peers.get(&peer).is_some_and(|peer| peer.armed && peer.heard <= self.disconnected)
+            && self.peers.get(&peer).is_some_and(|peer| self.is_silent_since_disconnection(peer))
+    }
+
+    /// Whether a peer that has had a link, and has refused no connection since, has sent nothing since this node last
+    /// lost its connection to ZooKeeper.
+    fn is_silent_since_disconnection(&self, peer: &Peer) -> bool {
+        peer.linked_since_refusal && peer.heard <= self.disconnected_at
     }
 
     /// Whether ZooKeeper has elected a leader during this node's last outage, and the peer has given no sign of life since
@@ -206,7 +213,7 @@ impl Facts {
         let (Some(earlier), Some(current), Some(peer)) = (self.earlier_epoch, self.epoch, self.peers.get(&peer)) else {
             return false;
         };
-        let is_silent = peer.armed && peer.heard <= self.disconnected;
+        let is_silent = self.is_silent_since_disconnection(peer);
         let is_missing = peer.epoch.is_some_and(|epoch| epoch < current) || planted!(ReturnedLeaderIsMissing);
         earlier < current && is_silent && is_missing
     }
@@ -254,7 +261,9 @@ impl Facts {
     /// Forgets the reports of unjoined groups that have not been repeated for three polls.
     pub(crate) fn expire_unjoined(&mut self, now: Now, config: &Config) {
         let timeout = self.poll(config.poll, GroupNumber(0)) * 3;
-        self.peers.values_mut().for_each(|peer| peer.unjoined.expire(now, timeout));
+        for peer in self.peers.values_mut() {
+            peer.unjoined.expire(now, timeout);
+        }
     }
 
     pub(crate) fn incarnation(&self) -> Option<Incarnation> {
@@ -283,12 +292,14 @@ impl Facts {
 
     /// Records that the connection to ZooKeeper is established or restored.
     pub(crate) fn connect(&mut self, now: Now) {
-        self.outage = if self.connected { Duration::ZERO } else { now.since(self.disconnected) };
+        self.outage = if self.connected { Duration::ZERO } else { now.since(self.disconnected_at) };
         self.connected = true;
         self.connected_at = now;
-        self.obstacle = None;
+        self.connection_problem = None;
         self.earlier_epoch = self.epoch.take().or(self.earlier_epoch);
-        self.peers.values_mut().for_each(|peer| peer.epoch = None);
+        for peer in self.peers.values_mut() {
+            peer.epoch = None;
+        }
         self.appended = self.without_outage(now, self.appended);
     }
 
@@ -300,7 +311,7 @@ impl Facts {
     /// Whether the session must have expired by this node's own clock.
     pub(crate) fn cut_off(&self, now: Now) -> bool {
         // The client notices silence after 2/5 of the timeout; the server may have heard from it until then.
-        !self.connected && now.since(self.disconnected) >= self.session_timeout * 3 / 5
+        !self.connected && now.since(self.disconnected_at) >= self.session_timeout * 3 / 5
     }
 }
 
@@ -323,8 +334,8 @@ mod tests {
         let config = crate::replica::event::test_config();
         let mut facts = Facts::default();
         let mut write = |issued, answered| {
-            facts.wrote(at(answered), at(issued));
-            facts.time(at(answered));
+            facts.sample_latency(at(answered), at(issued));
+            facts.expire_latency(at(answered));
             (facts.base_timeout(&config), facts.append_timeout())
         };
         for round in 0..20 {

@@ -2,6 +2,9 @@
 //!
 //! They replace only the wait before a challenge and the wait for its answer. Everything else that derives from the
 //! election timeout, such as the limit on stalled appends, stays as it is.
+//!
+//! A *false positive* is a peer that was presumed dead, and came back from a pause that the normal timeouts would have
+//! tolerated.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,17 +14,17 @@ use crate::replica::event::{Config, NodeId, Now};
 const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 /// The timeout grows by its base value for each this many groups, since every heartbeat lists them all.
 const GROUPS_PER_STEP: u32 = 32;
-/// This many mistakes restore the normal timeouts.
-const MISTAKES_MAX: u32 = 3;
-/// One mistake is forgotten after this long without another.
-const CALM: Duration = Duration::from_secs(600);
+/// This many false positives restore the normal timeouts.
+const FALSE_POSITIVES_MAX: u32 = 3;
+/// One false positive is forgotten after this long without another.
+const DECAY_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(crate) struct FastTimers {
     base: Option<Duration>,
-    /// Each one doubles the timeout.
-    mistakes: u32,
-    forgive_at: Now,
+    /// Each false positive doubles the timeout.
+    false_positives: u32,
+    decay_at: Now,
     /// Peers that have missed a challenge, and when they were last heard before that.
     presumed_dead: BTreeMap<NodeId, Now>,
 }
@@ -33,8 +36,8 @@ impl FastTimers {
 
     /// The timeout, if it is enabled and shorter than the election timeout.
     pub(crate) fn timeout(&self, config: &Config, groups: u32) -> Option<Duration> {
-        let timeout = self.base?.saturating_mul((1 + groups / GROUPS_PER_STEP) << self.mistakes);
-        (timeout < config.election_timeout && self.mistakes < MISTAKES_MAX).then_some(timeout)
+        let timeout = self.base?.saturating_mul((1 + groups / GROUPS_PER_STEP) << self.false_positives);
+        (timeout < config.election_timeout && self.false_positives < FALSE_POSITIVES_MAX).then_some(timeout)
     }
 
     pub(crate) fn heartbeat_interval(&self, config: &Config, groups: u32) -> Duration {
@@ -50,16 +53,17 @@ impl FastTimers {
         self.presumed_dead.remove(&peer);
     }
 
-    /// Counts a mistake if the peer was presumed dead during a pause that the normal timeouts would have tolerated.
+    /// Records a message from the peer. Counts a false positive if the message shows one, or else forgets an old one.
     pub(crate) fn heard(&mut self, now: Now, config: &Config, peer: NodeId) {
         // A peer that never fell silent has missed the challenge for another reason, such as a lost connection.
         let pauses = self.base.unwrap_or(Duration::MAX)..config.election_timeout * 2;
-        if self.presumed_dead.remove(&peer).is_some_and(|since| pauses.contains(&now.since(since))) {
-            self.mistakes = MISTAKES_MAX.min(self.mistakes + 1);
-            self.forgive_at = now + CALM;
-        } else if self.mistakes > 0 && now >= self.forgive_at {
-            self.mistakes -= 1;
-            self.forgive_at = now + CALM;
+        let silent_since = self.presumed_dead.remove(&peer);
+        if silent_since.is_some_and(|since| pauses.contains(&now.since(since))) {
+            self.false_positives = FALSE_POSITIVES_MAX.min(self.false_positives + 1);
+            self.decay_at = now + DECAY_INTERVAL;
+        } else if self.false_positives > 0 && now >= self.decay_at {
+            self.false_positives -= 1;
+            self.decay_at = now + DECAY_INTERVAL;
         }
     }
 }
@@ -88,8 +92,8 @@ mod tests {
     }
 
     #[test]
-    fn three_mistakes_disable_even_the_shortest_timeout() {
-        let timers = FastTimers { base: Some(Duration::from_millis(5)), mistakes: 3, ..FastTimers::default() };
+    fn three_false_positives_disable_even_the_shortest_timeout() {
+        let timers = FastTimers { base: Some(Duration::from_millis(5)), false_positives: 3, ..FastTimers::default() };
         assert_eq!(timers.timeout(&test_config(), 1), None);
     }
 

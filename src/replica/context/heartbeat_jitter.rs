@@ -27,11 +27,11 @@ impl HeartbeatJitter {
         self.last = now;
     }
 
-    /// Records a heartbeat.
-    pub(crate) fn beat(&mut self, now: Now, beat: Duration, election_timeout: Duration) {
+    /// Records a heartbeat. `interval` is the usual time between two of them.
+    pub(crate) fn beat(&mut self, now: Now, interval: Duration, election_timeout: Duration) {
         let gap = now.since(self.last).min(election_timeout * SAMPLE_MAX);
         // A late heartbeat arrives in a burst with those behind it, which are no samples.
-        if gap < beat / 2 {
+        if gap < interval / 2 {
             return;
         }
         self.last = now;

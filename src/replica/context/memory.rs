@@ -53,6 +53,7 @@ pub(crate) struct Memory {
     caches: VecDeque<(GroupNumber, Now)>,
     /// Groups whose read pass has had to pause.
     paused: VecDeque<GroupNumber>,
+    /// The group whose read pass may exceed the budget.
     overdraft: Option<GroupNumber>,
     /// Since when the next overdraft has been waiting for memory to drain.
     draining_since: Option<Now>,
@@ -90,7 +91,9 @@ impl Memory {
         let usage = &mut self.accounts.entry(group).or_default().usage;
         usage.bytes += bytes;
         self.total += bytes;
-        self.reading += if usage.is_reading { bytes } else { 0 };
+        if usage.is_reading {
+            self.reading += bytes;
+        }
     }
 
     /// Replaces everything that was counted for the group.
@@ -103,7 +106,8 @@ impl Memory {
         if usage.last_index != before.last_index {
             account.logged_at = now;
         }
-        if usage.has_cache && self.budget.is_some() && !std::mem::replace(&mut account.is_in_caches, true) {
+        if usage.has_cache && self.budget.is_some() && !account.is_in_caches {
+            account.is_in_caches = true;
             self.caches.push_back((group, now));
         }
         if self.overdraft == Some(group) && !usage.is_reading {
@@ -123,7 +127,10 @@ impl Memory {
     pub(crate) fn next_eviction(&mut self, now: Now) -> Option<GroupNumber> {
         let is_short = self.total > self.budget? / 4;
         loop {
-            let (group, _) = *self.caches.front().filter(|(_, at)| is_short || now.since(*at) >= CACHE_IDLE)?;
+            let (group, queued_at) = *self.caches.front()?;
+            if !is_short && now.since(queued_at) < CACHE_IDLE {
+                return None;
+            }
             self.caches.pop_front();
             let account = self.accounts.entry(group).or_default();
             if is_short || now.since(account.logged_at) >= CACHE_IDLE {
@@ -140,12 +147,15 @@ impl Memory {
 
     /// Queues a group whose read pass has paused.
     pub(crate) fn request_overdraft(&mut self, group: GroupNumber) {
-        if !std::mem::replace(&mut self.accounts.entry(group).or_default().is_in_paused, true) {
+        let account = self.accounts.entry(group).or_default();
+        if !account.is_in_paused {
+            account.is_in_paused = true;
             self.paused.push_back(group);
         }
     }
 
-    /// Lets the read pass that has waited longest finish, once the previous one has and most memory has drained.
+    /// Lets the read pass that has waited longest exceed the budget, and returns its group. Returns `None` until the
+    /// previous such pass has finished and most memory has drained.
     pub(crate) fn grant_overdraft(&mut self, now: Now) -> Option<GroupNumber> {
         // Paused passes free nothing by waiting, so they do not count.
         let draining = self.total - self.reading;
@@ -154,7 +164,8 @@ impl Memory {
             let Some(&group) = self.paused.front() else { break };
             let account = self.accounts.entry(group).or_default();
             if account.usage.is_reading && draining - self.stuck > self.budget? / 2 {
-                if now.since(*self.draining_since.get_or_insert(now)) < DRAIN_TIMEOUT {
+                let draining_since = *self.draining_since.get_or_insert(now);
+                if now.since(draining_since) < DRAIN_TIMEOUT {
                     return None;
                 }
                 self.stuck = draining;

@@ -17,7 +17,8 @@ pub(crate) enum Again {
 pub(crate) enum Plan {
     /// Due at `at`, or when the core has not been stepped for `idle`.
     Tick { at: Now, idle: Option<Duration> },
-    /// The replica is blocked. From `from` on it is ticked in steps that deliver an event to it, and from `alone` on in
-    /// any step. `wakes` keeps the core waking up meanwhile.
+    /// The replica is blocked. From the time `from` on, it is ticked in the steps that deliver an event to it. From the
+    /// time `alone` on, it is ticked in any step, even without an event. If `wakes` is set, the core keeps waking up
+    /// meanwhile.
     Rest { from: Now, alone: Option<Now>, wakes: bool },
 }

@@ -11,8 +11,8 @@ use crate::replica::input::StoreCall;
 
 /// The packs that all groups of a node may hold in memory.
 const PACKS_MAX: usize = 24;
-/// A group that holds none may still take one, unless this many groups with the same store hold some. A stuck group or an
-/// unreachable store therefore blocks no others.
+/// Beyond `PACKS_MAX`, a group without a pack may still take one, unless this many groups with the same store hold
+/// packs. A stuck group or an unreachable store therefore blocks no others.
 const HOLDERS_MAX: usize = 24;
 
 /// The node's settings for object stores.
@@ -52,7 +52,8 @@ pub(crate) enum StorePurpose {
     ProbeCleanup,
 }
 
-/// The receiver of a reply. It is dropped if the replica has changed its role or restarted its restore since `epoch`.
+/// The receiver of a reply. The reply is dropped if the replica has changed its role or restarted its restore since
+/// `epoch`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoreOwner {
     pub(crate) group: GroupNumber,
@@ -79,11 +80,12 @@ impl StoreCalls {
         std::mem::take(&mut self.unsent)
     }
 
-    /// Returns what [`Self::take_unsent`] has just taken.
-    pub(crate) fn put_back(&mut self, calls: Vec<StoreCall>) {
+    /// Queues the calls again that [`Self::take_unsent`] has just taken.
+    pub(crate) fn requeue(&mut self, calls: Vec<StoreCall>) {
         self.unsent.extend(calls);
     }
 
+    /// Removes a request that has been answered, and returns its owner.
     pub(crate) fn answered(&mut self, id: u64) -> Option<StoreOwner> {
         self.waiting.remove(&id)
     }
@@ -103,19 +105,21 @@ impl PackBudget {
         self.release(group);
         if packs > 0 {
             self.total += packs;
-            match self.stores.get_mut(url) {
-                Some(holders) => drop(holders.insert(group, packs)),
-                None => drop(self.stores.insert(url.to_owned(), [(group, packs)].into())),
+            if let Some(holders) = self.stores.get_mut(url) {
+                holders.insert(group, packs);
+            } else {
+                self.stores.insert(url.to_owned(), [(group, packs)].into());
             }
         }
     }
 
     pub(crate) fn release(&mut self, group: GroupNumber) {
-        self.total -= self.stores.values_mut().find_map(|holders| holders.remove(&group)).unwrap_or(0);
+        let held = self.stores.values_mut().find_map(|holders| holders.remove(&group));
+        self.total -= held.unwrap_or(0);
         self.stores.retain(|_, holders| !holders.is_empty());
     }
 
-    /// Takes one more pack for the group, if there is room.
+    /// Takes one more pack for the group. Returns `false` if there is no room for it.
     pub(crate) fn acquire(&mut self, group: GroupNumber, url: &str) -> bool {
         let holders = self.stores.get(url);
         let held = holders.and_then(|holders| holders.get(&group)).copied().unwrap_or(0);
@@ -134,7 +138,8 @@ mod tests {
     #[test]
     fn a_stuck_group_or_store_leaves_a_first_pack_to_others() {
         let mut budget = PackBudget::default();
-        assert_eq!((0..100).filter(|_| budget.acquire(GroupNumber(0), "a")).count(), PACKS_MAX);
+        let granted: usize = (0..100).map(|_| usize::from(budget.acquire(GroupNumber(0), "a"))).sum();
+        assert_eq!(granted, PACKS_MAX);
         assert_eq!((1..100).filter(|group| budget.acquire(GroupNumber(*group), "a")).count(), HOLDERS_MAX - 1);
         assert!(!budget.acquire(GroupNumber(1), "a"));
         assert!(budget.acquire(GroupNumber(100), "b") && !budget.acquire(GroupNumber(100), "b"));

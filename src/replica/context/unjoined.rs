@@ -13,17 +13,19 @@ use crate::replica::message::ReplicaReport;
 pub(crate) struct Unjoined(BTreeMap<[u8; 16], Now>);
 
 impl Unjoined {
-    /// This node does not know the group's leader, so the peer counts only if it could lead.
+    /// Records a report of the peer. This node does not know the group's leader, so the peer counts as serving the
+    /// group only if it could lead.
     pub(crate) fn received(&mut self, now: Now, report: &ReplicaReport, runs_here: bool) {
         let Ok(group) = report.group[..].try_into() else { return };
-        if !runs_here && report.stopped.is_none() && report.standing.is_none_or(|it| it.unready.is_none()) {
+        let could_lead = report.stopped.is_none() && report.standing.is_none_or(|standing| standing.unready.is_none());
+        if could_lead && !runs_here {
             self.0.insert(group, now);
         } else {
             self.0.remove(&group);
         }
     }
 
-    /// The peer repeats its reports for as long as this node is a member.
+    /// Forgets the groups without a recent report. The peer repeats its reports for as long as this node is a member.
     pub(crate) fn expire(&mut self, now: Now, timeout: Duration) {
         self.0.retain(|_, at| now.since(*at) < timeout);
     }

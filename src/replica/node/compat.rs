@@ -58,7 +58,7 @@ impl Core {
     /// Superseded by [`Self::handle`].
     pub fn step_inputs(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>) -> Effects {
         let Output { effects, store_calls, wake_at, .. } = self.handle(now, inputs);
-        self.env.calls.store.put_back(store_calls);
+        self.env.calls.store.requeue(store_calls);
         Effects { list: effects, wake_at }
     }
 
@@ -94,11 +94,13 @@ impl Core {
 
     /// Superseded by [`Output::groups`].
     pub fn level(&self, group: GroupNumber) -> Option<u32> {
-        Some(self.details(group, false)?.level_and_limits?.0)
+        let (level, _) = self.details(group, false)?.level_and_limits?;
+        Some(level)
     }
 
     /// Superseded by [`Output::groups`].
     pub fn limits(&self, group: GroupNumber) -> Option<Limits> {
-        Some(self.details(group, false)?.level_and_limits?.1)
+        let (_, limits) = self.details(group, false)?.level_and_limits?;
+        Some(limits)
     }
 }

@@ -40,17 +40,23 @@ impl Latency {
         Self { connected_at, ..Self::default() }
     }
 
-    /// The fastest recent transaction of any kind.
+    /// The duration of the fastest recent transaction of any kind, or `None` without a connection or enough probes.
     pub(super) fn best(&self, cx: &Context<'_>) -> Option<Duration> {
-        self.minima.into_iter().flatten().min().filter(|_| self.is_known(cx))
+        if !self.is_known(cx) {
+            return None;
+        }
+        self.minima.into_iter().flatten().min()
     }
 
-    /// The median of the latest probes, unless one is overdue.
+    /// The median of the latest probes, or `None` without a connection or enough probes, and while one is overdue.
     pub(super) fn median(&self, cx: &Context<'_>) -> Option<Duration> {
         let is_overdue = self.is_probing && cx.now >= self.next_probe_at();
+        if !self.is_known(cx) || is_overdue {
+            return None;
+        }
         let mut probes = Vec::from(self.probes.clone());
         probes.sort_unstable();
-        (self.is_known(cx) && !is_overdue).then(|| probes[probes.len() / 2])
+        Some(probes[probes.len() / 2])
     }
 
     fn is_known(&self, cx: &Context<'_>) -> bool {
@@ -60,7 +66,10 @@ impl Latency {
     /// Sends a transaction without effect if one is due. It takes the same path through the ensemble as an append.
     pub(super) fn tick(&mut self, cx: &mut Context<'_>) {
         let is_due = self.wake_at(cx.facts).is_some_and(|at| cx.now >= at);
-        let Some(own) = cx.facts.registered.filter(|_| is_due) else { return };
+        if !is_due {
+            return;
+        }
+        let Some(own) = cx.facts.registered else { return };
         self.probed_at = Some(cx.now);
         self.is_probing = true;
         self.is_alone = cx.calls.outstanding() == 0;
@@ -82,11 +91,14 @@ impl Latency {
         }
         self.is_probing = false;
         if !succeeded {
-            return self.probes.clear();
+            self.probes.clear();
+            return;
         }
         self.probes.truncate(PROBES_MAX - 1);
         self.probes.push_front(now.since(sent));
-        self.period_probes += u32::from(self.is_alone || planted!(LoadCountsAsDistance));
+        if self.is_alone || planted!(LoadCountsAsDistance) {
+            self.period_probes += 1;
+        }
         if self.period_probes == PERIOD_PROBES {
             self.minima = [None, self.minima[0]];
             self.period_probes = 0;

@@ -59,12 +59,16 @@ pub(super) fn event(
             state.setup.give_up();
             if state.first_contact == FirstContact::Pending {
                 state.first_contact = FirstContact::Refused;
-                return replicas.each(env, Replica::check_leader);
+                replicas.each(env, Replica::check_leader);
+                return;
             }
-            // A refusal counts once per handshake, or a firewall would make two live nodes depose each other forever.
-            if let (true, Some(incarnation)) = (std::mem::take(&mut state.armed), state.known) {
-                replicas.each(env, |replica, cx| replica.connection_refused(cx, peer, incarnation));
+            // Count one refusal per handshake, or a firewall would make two live nodes depose each other forever.
+            if !state.linked_since_refusal {
+                return;
             }
+            state.linked_since_refusal = false;
+            let Some(incarnation) = state.known else { return };
+            replicas.each(env, |replica, cx| replica.connection_refused(cx, peer, incarnation));
         }
         LinkEvent::Message(bytes) => receive(env, replicas, placement, peer, bytes),
     }
@@ -73,24 +77,26 @@ pub(super) fn event(
 pub(super) fn send_heartbeats(env: &mut Environment, replicas: &mut Replicas, placement: &Placement) {
     env.facts.heartbeat_number += env.facts.heartbeat_interval(&env.config);
     for peer in env.facts.peers.values_mut() {
-        if peer.echo.check(&env.config, env.facts.heartbeat_number) {
+        let stall_has_changed = peer.echo.check(&env.config, env.facts.heartbeat_number);
+        if stall_has_changed {
             replicas.touch_all();
         }
     }
     let cx = &mut env.context();
-    let mut beat = replicas.heartbeat(cx);
+    let mut heartbeat = replicas.heartbeat(cx);
     let facts = cx.facts;
     // A needless failover would restart a large snapshot, and its chunks delay the answer to a challenge.
     // An upload that the rate cap paces takes long, but delays nothing.
     let is_loaded = cx.calls.uploads.any_heavy(cx.now) && cx.calls.cap.reached().is_none();
     // A leader that is reconnecting to ZooKeeper cannot answer a challenge at all.
-    let fast_timeout = facts.fast.timeout(cx.config, facts.groups).filter(|_| facts.connected && !is_loaded);
-    beat.fast_timeout_micros = fast_timeout.map(|timeout| timeout.as_micros() as u64);
+    let answers_quickly = facts.connected && !is_loaded;
+    let fast_timeout = if answers_quickly { facts.fast.timeout(cx.config, facts.groups) } else { None };
+    heartbeat.fast_timeout_micros = fast_timeout.map(|timeout| timeout.as_micros() as u64);
     let latency = placement.latency().and_then(|latency| latency.best(cx));
-    beat.best_latency_micros = latency.map(|latency| latency.as_micros() as u64);
-    beat.number = Some(facts.heartbeat_number.as_micros() as u64);
+    heartbeat.best_latency_micros = latency.map(|latency| latency.as_micros() as u64);
+    heartbeat.number = Some(facts.heartbeat_number.as_micros() as u64);
     for (node, peer) in facts.peers.iter().filter(|(_, peer)| peer.link.is_some()) {
-        cx.send(*node, Body::Heartbeat(Heartbeat { echo: peer.echo.received(), ..beat.clone() }));
+        cx.send(*node, Body::Heartbeat(Heartbeat { echo: peer.echo.received(), ..heartbeat.clone() }));
     }
 }
 
@@ -109,7 +115,7 @@ fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarna
     state.heard = env.now;
     state.jitter.begin(env.now);
     state.echo.relinked(env.facts.heartbeat_number);
-    state.armed = true;
+    state.linked_since_refusal = true;
     state.first_contact = FirstContact::Linked;
     state.setup.linked(env.now);
     state.features = Default::default();
@@ -136,18 +142,18 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
         Some(Body::Forward(Forward { group, body: Some(body) })) => {
             replicas.with_uuid(env, &group, |replica, cx| replica.forward_message(cx, peer, body));
         }
-        Some(Body::Heartbeat(beat)) => {
+        Some(Body::Heartbeat(heartbeat)) => {
             state.setup = LinkSetup::default();
-            state.fast_timeout = beat.fast_timeout_micros.map(Duration::from_micros);
-            state.echo.receive(env.facts.heartbeat_number, beat.number, beat.echo);
+            state.fast_timeout = heartbeat.fast_timeout_micros.map(Duration::from_micros);
+            state.echo.receive(env.facts.heartbeat_number, heartbeat.number, heartbeat.echo);
             state.jitter.beat(env.now, interval, env.config.election_timeout);
-            placement.heartbeat(&mut env.context(), replicas, peer, &beat);
-            for (ballot, news) in holder_news(&beat) {
+            placement.heartbeat(&mut env.context(), replicas, peer, &heartbeat);
+            for (ballot, news) in holder_news(&heartbeat) {
                 replicas.with_uuid(env, &ballot.group, |replica, cx| replica.heartbeat(cx, peer, ballot.version, news));
             }
         }
         Some(Body::Raft(raft)) => {
-            if let Some(group) = replicas.roster().group(&raft.group) {
+            if let Some(group) = replicas.group_index().group(&raft.group) {
                 replicas.notify(env, group, |replica, cx| replica.raft_message(cx, peer, &raft));
             }
         }
@@ -167,7 +173,7 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
             replicas.with_uuid(env, &ballot.group, |replica, cx| replica.asked_to_catch_up(cx, peer, ballot.version));
         }
         Some(Body::Report(report)) => {
-            let replica = replicas.roster().group(&report.group).and_then(|group| replicas.get(group));
+            let replica = replicas.group_index().group(&report.group).and_then(|group| replicas.get(group));
             state.unjoined.received(env.now, &report, replica.is_some_and(|replica| !replica.is_stopped()));
             replicas.peer_report(env, peer, report);
         }
@@ -184,11 +190,11 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
 }
 
 /// What a heartbeat says about each ballot that its sender holds.
-fn holder_news(beat: &Heartbeat) -> impl Iterator<Item = (&GroupVersion, HolderNews)> {
-    let restoring = BTreeSet::from_iter(beat.restoring.iter().map(|ballot| &ballot.group));
-    let succeeding = beat.succeeding.iter().map(move |ballot| {
+fn holder_news(heartbeat: &Heartbeat) -> impl Iterator<Item = (&GroupVersion, HolderNews)> {
+    let restoring = BTreeSet::from_iter(heartbeat.restoring.iter().map(|ballot| &ballot.group));
+    let succeeding = heartbeat.succeeding.iter().map(move |ballot| {
         let news = if restoring.contains(&ballot.group) { HolderNews::Restoring } else { HolderNews::Recovering };
         (ballot, news)
     });
-    beat.leading.iter().map(|ballot| (ballot, HolderNews::Serving)).chain(succeeding)
+    heartbeat.leading.iter().map(|ballot| (ballot, HolderNews::Serving)).chain(succeeding)
 }

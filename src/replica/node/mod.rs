@@ -72,11 +72,12 @@ impl Core {
             return Output::default();
         }
         self.env.now = now;
-        self.env.facts.time(now);
+        self.env.facts.expire_latency(now);
         self.env.calls.cap.advance(now);
         if planted!(TimeBeforeEvents) {
             self.run_timers();
         }
+        // The effects before this position are known not to stop the node.
         let mut checked = 0;
         let mut forgets_peers = false;
         for input in inputs {
@@ -126,10 +127,12 @@ impl Core {
         // An overdue timer is blocked on something else. Waking at once would spin.
         let interval = self.env.facts.heartbeat_interval(&self.env.config);
         let wake_at = self.wake_at().map(|at| if at > now { at } else { now + interval });
-        let wake_at = wake_at.into_iter().chain(self.env.calls.cap.wake_at()).min();
+        let wake_at = [wake_at, self.env.calls.cap.wake_at()].into_iter().flatten().min();
         Output { unwatched, forgotten_peers, ..self.take_output(wake_at) }
     }
 
+    /// Forgets the peers that have no link and are members of no hosted group, and returns them.
+    ///
     /// No replica has Raft progress for such a peer, so it is new to this node if it becomes a member again (I4).
     fn forget_peers(&mut self) -> Vec<NodeId> {
         self.env.facts.expire_unjoined(self.env.now, &self.env.config);
@@ -148,7 +151,9 @@ impl Core {
     fn take_output(&mut self, wake_at: Option<Now>) -> Output {
         let mut groups = BTreeMap::new();
         while let Some((group, has_members)) = self.env.detailed.pop_first() {
-            groups.extend(self.details(group, has_members).map(|details| (group, details)));
+            if let Some(details) = self.details(group, has_members) {
+                groups.insert(group, details);
+            }
         }
         let Environment { effects, calls, rebuilds, notices, flushes, .. } = &mut self.env;
         let store_calls = calls.store.take_unsent();
@@ -204,7 +209,7 @@ impl Core {
                 self.replicas.insert(&mut self.env, replica);
             }
             Event::Persisted { group, number } => {
-                env.facts.written = env.now;
+                env.facts.disk_written_at = env.now;
                 replicas.notify(env, group, |replica, cx| replica.persisted(cx, number));
             }
             Event::LogFetched { group, entries } => replicas.with(env, group, |replica, _| replica.fetched(entries)),
@@ -237,33 +242,33 @@ impl Core {
                 if self.env.facts.registered.is_some() {
                     self.resume();
                 } else {
-                    // Their status has changed.
+                    // The replicas cannot resume before the node is registered, but their status has changed.
                     self.replicas.touch_blocked(now);
                 }
             }
             KeeperEvent::Disconnected { session } | KeeperEvent::Expired { session } => {
                 if facts.session == Some(session) && facts.connected {
                     facts.connected = false;
-                    facts.disconnected = now;
+                    facts.disconnected_at = now;
                     self.replicas.touch_all();
                 }
             }
             KeeperEvent::Trouble(cause) => {
-                facts.obstacle = Some(cause);
+                facts.connection_problem = Some(cause);
                 self.replicas.touch_all();
             }
             KeeperEvent::Outcome { id, session, outcome } => self.outcome(id, session, outcome),
             KeeperEvent::Changed { path } => {
                 self.registry.changed(&mut self.env.context(), &path);
                 self.challenges.changed(&mut self.env.context(), &path);
-                if let Some(group) = self.replicas.roster().at_path(&path) {
+                if let Some(group) = self.replicas.group_index().at_path(&path) {
                     self.replicas.with(&mut self.env, group, |replica, cx| replica.znode_changed(cx, &path));
                 }
             }
         }
     }
 
-    /// The node is registered and has a connection.
+    /// Resumes the challenges and the replicas, once the node is both registered and connected to ZooKeeper.
     fn resume(&mut self) {
         self.challenges.connected(&mut self.env.context());
         self.replicas.each(&mut self.env, Replica::connected);
@@ -275,7 +280,7 @@ impl Core {
         let is_done = matches!(outcome, Outcome::Ok(Reply::Done));
         // Probes must not change the timeouts of a follower, which otherwise writes nothing.
         if is_done && !matches!(owner, Owner::LatencyProbe) {
-            env.facts.wrote(env.now, sent);
+            env.facts.sample_latency(env.now, sent);
             if let Some(latency) = self.placement.latency_mut() {
                 latency.transaction_succeeded(env.now, sent);
             }
@@ -350,11 +355,11 @@ impl Core {
             if !is_for_us {
                 return None;
             }
-            let group = self.replicas.roster().group(&asked.group)?;
+            let group = self.replicas.group_index().group(&asked.group)?;
             self.replicas.get(group)?.claim(cx, asked.version)
         };
-        let testimonies = question.doubts.iter().map(|asked| probe_answer(asked, claim(asked))).collect();
-        self.challenges.answering.answer(cx, question, testimonies);
+        let answers = question.ballots.iter().map(|asked| probe_answer(asked, claim(asked))).collect();
+        self.challenges.answering.answer(cx, question, answers);
     }
 
     fn update_challenges(&mut self) {
@@ -388,7 +393,7 @@ impl Core {
         let config = &self.env.config;
         let timers = [
             self.registry.wake_at(config.poll),
-            self.challenges.wake_at(config.poll),
+            Some(self.challenges.wake_at(config.poll)),
             Some(self.last_heartbeat + self.env.facts.heartbeat_interval(config)),
             self.placement.latency().and_then(|latency| latency.wake_at(&self.env.facts)),
             self.shutdown.wake_at(),

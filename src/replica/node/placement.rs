@@ -17,9 +17,10 @@ use crate::replica::Options;
 use near::Near;
 use spread::Spread;
 
-/// The transfers that one request starts. More would wait for each other's seals.
+/// The most transfers that one request starts. More would wait for each other's seals.
 const TRANSFERS_MAX: usize = 64;
-/// The latency in a request to spread. No leader is slower, so the other policy refuses it in every release.
+/// The latency that the spread policy puts into its requests. No leader is slower, so a leader with the near policy
+/// refuses such a request, in every release.
 const UNMEASURED: u64 = u64::MAX;
 
 #[derive(Debug)]
@@ -57,20 +58,20 @@ impl Placement {
     }
 
     /// Asks the sender of a heartbeat for the groups that it leads, if the policy says so.
-    pub(super) fn heartbeat(&mut self, cx: &mut Context<'_>, replicas: &Replicas, peer: NodeId, beat: &Heartbeat) {
+    pub(super) fn heartbeat(&mut self, cx: &mut Context<'_>, replicas: &Replicas, peer: NodeId, heartbeat: &Heartbeat) {
         let due = match self {
             Self::Off => None,
-            Self::Near(near) => near.heartbeat(cx, peer, beat).map(|latency| latency.as_micros() as u64),
-            Self::Spread(spread) => spread.heartbeat(cx, replicas, peer, beat).then_some(UNMEASURED),
+            Self::Near(near) => near.heartbeat(cx, peer, heartbeat).map(|latency| latency.as_micros() as u64),
+            Self::Spread(spread) => spread.heartbeat(cx, replicas, peer, heartbeat).then_some(UNMEASURED),
         };
         let Some(median_latency_micros) = due else { return };
         let is_wanted = |ballot: &&GroupVersion| {
-            let replica = replicas.roster().group(&ballot.group).and_then(|group| replicas.get(group));
+            let replica = replicas.group_index().group(&ballot.group).and_then(|group| replicas.get(group));
             replica.is_some_and(|replica| replica.wants_leadership(cx, peer, ballot.version))
         };
-        let ballots: Vec<_> = beat.leading.iter().filter(is_wanted).cloned().collect();
+        let ballots: Vec<_> = heartbeat.leading.iter().filter(is_wanted).cloned().collect();
         if !ballots.is_empty() {
-            let leads = replicas.roster().active().len() as u64;
+            let leads = replicas.group_index().active().len() as u64;
             cx.send(peer, Body::LeadRequest(LeadRequest { ballots, median_latency_micros, leads }));
         }
     }
@@ -85,7 +86,7 @@ impl Placement {
     ) {
         let allowed = match self {
             Self::Near(near) if near.grants(&env.context(), request) => TRANSFERS_MAX,
-            // This node's heartbeats carry no latency, so the other policy never asks it.
+            // This node's heartbeats carry no latency, so a follower with the near policy never asks it.
             Self::Spread(spread) => spread.share(&env.context(), replicas, peer, request).min(TRANSFERS_MAX),
             Self::Off | Self::Near(_) => 0,
         };
@@ -95,11 +96,15 @@ impl Placement {
                 break;
             }
             replicas.with_uuid(env, &ballot.group, |replica, cx| {
-                transfers += usize::from(replica.leadership_requested(cx, peer, ballot.version));
+                if replica.leadership_requested(cx, peer, ballot.version) {
+                    transfers += 1;
+                }
             });
         }
-        if let (Self::Spread(spread), 1..) = (self, transfers) {
-            spread.round_started(env.now);
+        if let Self::Spread(spread) = self {
+            if transfers > 0 {
+                spread.round_started(env.now);
+            }
         }
     }
 }

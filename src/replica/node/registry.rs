@@ -7,7 +7,7 @@
 //! Safety does not depend on the probe. Every seal checks the version of the candidate's registration, so a superseded
 //! process cannot take a ballot.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber, Stat, Urgency};
 use bequest_recovery::record::{self, Addresses, Cluster, Registration, Uuid, FORMAT};
@@ -61,8 +61,10 @@ pub(super) struct Registry {
     cluster: Option<Uuid>,
     /// The registration that this process has written or is writing, and its version.
     record: Option<(Registration, i32)>,
+    /// The session on which this process has created its `live` znode.
     live_on: Option<SessionNumber>,
-    peers: BTreeMap<NodeId, bool>,
+    /// The peers whose registrations are watched.
+    peers: BTreeSet<NodeId>,
     polled: Now,
 }
 
@@ -73,7 +75,7 @@ impl Registry {
             cluster: None,
             record: None,
             live_on: None,
-            peers: BTreeMap::new(),
+            peers: BTreeSet::new(),
             polled: Now::default(),
         }
     }
@@ -106,7 +108,7 @@ impl Registry {
         self.polled = cx.now;
         let own = path::node(cx.config.node.0);
         Self::call(cx, Call::Watch, Request::Get { path: own, watch: true });
-        let peers: Vec<_> = self.peers.keys().copied().collect();
+        let peers: Vec<_> = self.peers().collect();
         for peer in peers {
             self.request_peer(cx, peer);
         }
@@ -126,23 +128,26 @@ impl Registry {
         Self::call(cx, call, Request::Multi(ops));
     }
 
-    /// A late request of an abandoned session can replace the `live` znode, which then expires with that session.
+    /// Creates the `live` znode again if the registration has lost it. A late request of an abandoned session can
+    /// replace that znode, which then expires with that session.
     fn restore_live(&mut self, cx: &mut Context<'_>, session: SessionNumber, registration: Stat) {
         let is_missing = registration.num_children < REGISTRATION_CHILDREN && !planted!(LiveOutlivesOtherSessions);
-        if self.live_on.take_if(|live_on| *live_on == session && is_missing).is_some() {
+        if is_missing && self.live_on == Some(session) {
+            self.live_on = None;
             self.create_live(cx, Call::Live);
         }
     }
 
     /// Starts to watch a peer's registration.
     pub(super) fn watch_peer(&mut self, cx: &mut Context<'_>, peer: NodeId) {
-        if self.peers.insert(peer, false).is_none() && cx.facts.connected {
+        let is_new = self.peers.insert(peer);
+        if is_new && cx.facts.connected {
             self.request_peer(cx, peer);
         }
     }
 
     pub(super) fn peers(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.peers.keys().copied()
+        self.peers.iter().copied()
     }
 
     pub(super) fn forget_peer(&mut self, peer: NodeId) {
@@ -160,7 +165,7 @@ impl Registry {
         if changed == path::node(cx.config.node.0) {
             Self::call(cx, Call::Watch, Request::Get { path: changed.to_owned(), watch: true });
         }
-        if let Some(peer) = self.peers.keys().copied().find(|peer| path::node(peer.0) == changed) {
+        if let Some(peer) = self.peers.iter().copied().find(|peer| path::node(peer.0) == changed) {
             self.request_peer(cx, peer);
         }
     }
@@ -199,7 +204,10 @@ impl Registry {
 
     /// Takes the incarnation. A crash right after this is harmless: the next process takes the next number.
     fn register(&mut self, cx: &mut Context<'_>, incarnation: u64, version: Option<i32>) {
-        let Some(cluster) = self.cluster else { return self.retry(cx) };
+        let Some(cluster) = self.cluster else {
+            self.retry(cx);
+            return;
+        };
         let node = cx.config.node.0;
         let registration = Registration {
             format: FORMAT,
@@ -242,10 +250,11 @@ impl Registry {
     ) -> Option<News> {
         let node = cx.config.node.0;
         match (call, outcome) {
-            (_, Outcome::Refused(refusal)) if refusal.reason == Reason::NoAuth => {
-                (!matches!(self.phase, Phase::Registered))
-                    .then(|| News::Stop(NodeError::Denied { path: path::node(node) }))
-            }
+            // A denial stops only a node that has not registered yet.
+            (_, Outcome::Refused(refusal)) if refusal.reason == Reason::NoAuth => match self.phase {
+                Phase::Registered => None,
+                _ => Some(News::Stop(NodeError::Denied { path: path::node(node) })),
+            },
             // The znode exists even if someone has changed its version.
             (Call::Exists, Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion, .. })) => {
                 Self::call(cx, Call::Cluster, Request::Get { path: "/".to_owned(), watch: false });
@@ -295,6 +304,7 @@ impl Registry {
         }
     }
 
+    /// Checks the cluster's record against the data directory, and goes on to read this node's registration.
     fn cluster(&mut self, cx: &mut Context<'_>, bytes: &Bytes) -> Option<News> {
         let cluster: Cluster = match record::open(bytes, None) {
             Ok(cluster) => cluster,
@@ -313,6 +323,8 @@ impl Registry {
         None
     }
 
+    /// Handles this node's registration as found at startup: takes a free one, recognizes its own, or probes its
+    /// process.
     fn read(&mut self, cx: &mut Context<'_>, data: Option<(Bytes, Stat)>) -> Option<News> {
         let Some((bytes, stat)) = data else {
             self.register(cx, 1, None);
@@ -339,6 +351,7 @@ impl Registry {
         None
     }
 
+    /// Returns the order to stop if another process has replaced this node's registration.
     fn watched(&mut self, cx: &mut Context<'_>, bytes: &Bytes, stat: Stat) -> Option<News> {
         let (own, version) = self.record.as_ref()?;
         // A lagging server may show a version from before our own registration.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bequest_recovery::path::GroupPaths;
 use bytes::Bytes;
 
-use super::roster::Roster;
+use super::roster::GroupIndex;
 use super::timers::TimerQueue;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::replica::context::plan::Plan;
@@ -21,13 +21,14 @@ use crate::replica::input::GroupInput;
 use crate::replica::liveness::SuspicionChange;
 use crate::replica::message::{Body, Heartbeat, ReplicaReport};
 
-/// Without its last report, a peer finds after a few polls on a new link that this node has not joined the group.
+/// How many freed replicas keep their last report. For the others, a peer finds after a few polls on a new link that
+/// this node has not joined the group.
 const LAST_REPORTS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
     all: BTreeMap<GroupNumber, Replica>,
-    roster: Roster,
+    group_index: GroupIndex,
     timers: TimerQueue,
     /// The sum of the adaptive timeouts that the timer queue is based on.
     timeouts: Duration,
@@ -45,22 +46,22 @@ impl Replicas {
     /// Adds a replica, in the place of a stopped one of the same name if there is one.
     pub(super) fn insert(&mut self, env: &mut Environment, replica: Replica) {
         let group = replica.number();
-        if let Some(old) = self.roster.named(replica.name()).filter(|old| self.all[old].is_stopped()) {
+        if let Some(old) = self.group_index.named(replica.name()).filter(|old| self.all[old].is_stopped()) {
             self.remove(env, old);
         }
         env.facts.groups += 1;
         self.last_reports.retain(|(name, _)| name != replica.name());
-        self.roster.insert(&replica);
+        self.group_index.insert(&replica);
         self.timers.set(group, Plan::Tick { at: Now::default(), idle: None });
         let before = self.all.insert(group, replica);
         assert!(before.is_none(), "group number used twice: {group:?}");
         self.touched.insert(group);
     }
 
-    /// Whatever still arrives for its number is dropped.
+    /// Removes a replica. Whatever still arrives for its group number is dropped.
     fn remove(&mut self, env: &mut Environment, group: GroupNumber) {
         self.all.remove(&group);
-        self.roster.remove(group);
+        self.group_index.remove(group);
         self.timers.remove(group);
         self.touched.remove(&group);
         self.notified.remove(&group);
@@ -86,16 +87,20 @@ impl Replicas {
                 continue;
             }
             paths.push(GroupPaths::new(replica.name()).genesis().to_owned());
-            self.last_reports.extend(replica.last_report().map(|report| (replica.name().to_owned(), report)));
+            if let Some(report) = replica.last_report() {
+                self.last_reports.push_back((replica.name().to_owned(), report));
+            }
             self.last_reports.drain(..self.last_reports.len().saturating_sub(LAST_REPORTS_MAX));
             self.remove(env, group);
         }
         paths
     }
 
+    /// Delivers a peer's report, or answers it with the last report of a freed replica.
+    ///
     /// I12: a running peer repeats its report, and so learns of a freed replica's stop even if a message was lost.
     pub(super) fn peer_report(&mut self, env: &mut Environment, peer: NodeId, report: ReplicaReport) {
-        if let Some(group) = self.roster.group(&report.group) {
+        if let Some(group) = self.group_index.group(&report.group) {
             self.with(env, group, |replica, _| replica.peer_report(peer, report));
         } else if report.stopped.is_none() {
             if let Some((_, last)) = self.last_reports.iter().find(|(_, last)| last.group == report.group) {
@@ -112,8 +117,8 @@ impl Replicas {
         self.all.values()
     }
 
-    pub(super) fn roster(&self) -> &Roster {
-        &self.roster
+    pub(super) fn group_index(&self) -> &GroupIndex {
+        &self.group_index
     }
 
     /// Delivers an event to one replica, if this node hosts it.
@@ -126,7 +131,7 @@ impl Replicas {
         if let Some(replica) = self.all.get_mut(&group) {
             self.touched.insert(group);
             handle(replica, &mut env.context());
-            self.roster.update(replica);
+            self.group_index.update(replica);
         }
     }
 
@@ -137,7 +142,7 @@ impl Replicas {
         uuid: &[u8],
         handle: impl FnOnce(&mut Replica, &mut Context<'_>),
     ) {
-        if let Some(group) = self.roster.group(uuid) {
+        if let Some(group) = self.group_index.group(uuid) {
             self.with(env, group, handle);
         }
     }
@@ -157,7 +162,7 @@ impl Replicas {
             self.notified.insert(group);
         } else {
             self.touched.insert(group);
-            self.roster.update(replica);
+            self.group_index.update(replica);
         }
     }
 
@@ -166,18 +171,19 @@ impl Replicas {
         for (group, replica) in &mut self.all {
             self.touched.insert(*group);
             handle(replica, &mut env.context());
-            self.roster.update(replica);
+            self.group_index.update(replica);
         }
     }
 
     pub(super) fn propose(&mut self, env: &mut Environment, group: GroupNumber, token: Token, data: Bytes) {
         let Some(replica) = self.all.get_mut(&group) else {
-            return env.effects.push(Effect::RefuseProposal(token, ProposeError::NotLeader { leader: None }));
+            env.effects.push(Effect::RefuseProposal(token, ProposeError::NotLeader { leader: None }));
+            return;
         };
         let has_work = replica.propose(&mut env.context(), token, data);
         if has_work {
             self.touched.insert(group);
-            self.roster.update(replica);
+            self.group_index.update(replica);
         }
     }
 
@@ -192,7 +198,7 @@ impl Replicas {
     pub(super) fn input(&mut self, env: &mut Environment, group: GroupNumber, input: GroupInput) {
         match input {
             input if self.all.contains_key(&group) => self.with(env, group, |replica, cx| replica.input(cx, input)),
-            // These reject a call on a group that is not hosted.
+            // The group is not hosted, so `propose` and `read` reject the call.
             GroupInput::Submit { token, data, .. } => self.propose(env, group, token, data),
             GroupInput::Query { token, .. } => self.read(env, group, token),
             GroupInput::Rebuild(token) => env.rebuilds.push((token, Err(RebuildError::Stopped(GroupError::Left)))),
@@ -211,7 +217,7 @@ impl Replicas {
     }
 
     pub(super) fn touch_blocked(&mut self, now: Now) {
-        self.touched.extend(self.timers.resting(now));
+        self.touched.extend(self.timers.blocked(now));
     }
 
     pub(super) fn tick(&mut self, env: &mut Environment) {
@@ -221,25 +227,27 @@ impl Replicas {
     }
 
     pub(super) fn take_new_voters(&mut self) -> BTreeSet<NodeId> {
-        self.roster.take_new_voters()
+        self.group_index.take_new_voters()
     }
 
     pub(super) fn drain_suspicions(&mut self, mut take: impl FnMut(GroupNumber, SuspicionChange)) {
-        for group in self.roster.take_suspecting() {
-            let changes = self.all.get_mut(&group).map(Replica::take_suspicion_changes);
-            changes.into_iter().flatten().for_each(|change| take(group, change));
+        for group in self.group_index.take_suspecting() {
+            let Some(replica) = self.all.get_mut(&group) else { continue };
+            for change in replica.take_suspicion_changes() {
+                take(group, change);
+            }
         }
     }
 
     /// Builds one heartbeat for all groups.
     pub(super) fn heartbeat(&mut self, cx: &Context<'_>) -> Heartbeat {
-        let mut beat = Heartbeat::default();
-        for group in self.roster.active() {
+        let mut heartbeat = Heartbeat::default();
+        for group in self.group_index.active() {
             if let Some(replica) = self.all.get_mut(group) {
-                replica.add_to_heartbeat(cx, &mut beat);
+                replica.add_to_heartbeat(cx, &mut heartbeat);
             }
         }
-        beat
+        heartbeat
     }
 
     /// Finishes the step for the touched replicas, and then for those whose turn has come in a node-wide queue.
@@ -250,7 +258,7 @@ impl Replicas {
         let mut finish = |cx: &mut Context<'_>, group| {
             if let Some(replica) = self.all.get_mut(&group) {
                 replica.finish_step(cx);
-                self.roster.update(replica);
+                self.group_index.update(replica);
                 cx.calls.memory.record(group, cx.now, replica.memory(cx));
             }
         };
@@ -271,16 +279,18 @@ impl Replicas {
 
     /// Schedules the next tick of every replica that this step affected.
     pub(super) fn plan(&mut self, cx: &Context<'_>) {
-        // If two changes cancel out in the sum, one leader is suspected slightly late.
+        // All replicas need a new plan when an adaptive timeout changes. Only the sum of the timeouts is compared, so
+        // if two changes cancel out, one leader is suspected slightly late.
         let timeouts = cx.facts.peers.values().map(|peer| peer.jitter.timeout(cx.config.election_timeout));
         let timeouts = cx.facts.base_timeout(cx.config) + timeouts.sum::<Duration>();
-        if timeouts != std::mem::replace(&mut self.timeouts, timeouts) {
+        if timeouts != self.timeouts {
+            self.timeouts = timeouts;
             self.touch_all();
         }
         self.touched.append(&mut self.notified);
         for group in std::mem::take(&mut self.touched) {
             if let Some(replica) = self.all.get(&group) {
-                self.timers.set(group, replica.plan(cx, self.timers.from(group)));
+                self.timers.set(group, replica.plan(cx, self.timers.due_from(group)));
             }
         }
         self.timers.set_stepped(cx.now);
@@ -296,6 +306,14 @@ fn next_turn(cx: &mut Context<'_>) -> Option<GroupNumber> {
     let calls = &mut *cx.calls;
     let now = cx.now;
     let max = cx.config.appends_in_flight;
-    let append = calls.turns.call(max).or_else(|| calls.cap.next_turn(calls.turns.has_room(max)));
-    append.or_else(|| calls.call_early_snapshot(now)).or_else(|| calls.memory.grant_overdraft(now))
+    if let Some(group) = calls.turns.call(max) {
+        return Some(group);
+    }
+    if let Some(group) = calls.cap.next_turn(calls.turns.has_room(max)) {
+        return Some(group);
+    }
+    if let Some(group) = calls.call_early_snapshot(now) {
+        return Some(group);
+    }
+    calls.memory.grant_overdraft(now)
 }

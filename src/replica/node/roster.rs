@@ -8,7 +8,7 @@ use crate::replica::event::{GroupNumber, NodeId};
 use crate::replica::group::Replica;
 
 #[derive(Debug, Default)]
-pub(super) struct Roster {
+pub(super) struct GroupIndex {
     names: BTreeMap<String, GroupNumber>,
     uuids: BTreeMap<[u8; 16], GroupNumber>,
     active: BTreeSet<GroupNumber>,
@@ -18,7 +18,7 @@ pub(super) struct Roster {
     new_voters: BTreeSet<NodeId>,
 }
 
-impl Roster {
+impl GroupIndex {
     pub(super) fn insert(&mut self, replica: &Replica) {
         self.names.insert(replica.name().to_owned(), replica.number());
     }
@@ -29,7 +29,7 @@ impl Roster {
         self.uuids.retain(|_, number| *number != group);
     }
 
-    /// Must be called whenever the replica may have changed.
+    /// Updates the indexes for one replica. Call it whenever that replica may have changed.
     pub(super) fn update(&mut self, replica: &mut Replica) {
         let group = replica.number();
         if let Some((uuid, voters)) = replica.take_new_identity() {

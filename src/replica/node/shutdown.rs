@@ -29,7 +29,7 @@ pub(super) enum Shutdown {
 
 impl Shutdown {
     pub(super) fn advance(&mut self, cx: &mut Context<'_>, replicas: &Replicas) {
-        if !cx.facts.shutting_down || !replicas.roster().active().is_empty() {
+        if !cx.facts.shutting_down || !replicas.group_index().active().is_empty() {
             return;
         }
         let since = match *self {
@@ -37,8 +37,11 @@ impl Shutdown {
             Self::Lingering { since, .. } => since,
             Self::Done => return,
         };
+        // Returns the deadline of a wait, if it has not passed and a replica still waits.
         let wait = |limit: Duration, awaits: fn(&Replica, &Context<'_>) -> bool| {
-            Some(since + limit).filter(|until| cx.now < *until && replicas.iter().any(|replica| awaits(replica, cx)))
+            let until = since + limit;
+            let is_waiting = cx.now < until && replicas.iter().any(|replica| awaits(replica, cx));
+            is_waiting.then_some(until)
         };
         let until = wait(LINGER, Replica::awaits_new_leader)
             .or_else(|| wait(DRAIN, Replica::awaits_forwarded_writes))

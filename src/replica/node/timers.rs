@@ -13,10 +13,14 @@ const LAST: GroupNumber = GroupNumber(u32::MAX);
 #[derive(Debug, Default)]
 pub(super) struct TimerQueue {
     plans: BTreeMap<GroupNumber, Plan>,
+    /// The replicas with a [`Plan::Tick`], by the time at which they are due.
     timed: BTreeSet<(Now, GroupNumber)>,
+    /// The replicas that are also due after a gap between two steps, by the length of that gap.
     idle: BTreeSet<(Duration, GroupNumber)>,
-    resting: BTreeSet<GroupNumber>,
-    alone: BTreeSet<(Now, GroupNumber)>,
+    /// The replicas with a [`Plan::Rest`].
+    blocked: BTreeSet<GroupNumber>,
+    /// The blocked replicas that become due even without an event, by that time.
+    blocked_timed: BTreeSet<(Now, GroupNumber)>,
     /// The number of blocked replicas that still keep the core waking up.
     waking: usize,
     /// The time of the last step.
@@ -39,11 +43,15 @@ impl TimerQueue {
         match plan {
             Plan::Tick { at, idle } => {
                 self.timed.insert((at, group));
-                self.idle.extend(idle.map(|idle| (idle, group)));
+                if let Some(idle) = idle {
+                    self.idle.insert((idle, group));
+                }
             }
             Plan::Rest { from: _, alone, wakes } => {
-                self.resting.insert(group);
-                self.alone.extend(alone.map(|at| (at, group)));
+                self.blocked.insert(group);
+                if let Some(at) = alone {
+                    self.blocked_timed.insert((at, group));
+                }
                 self.waking += usize::from(wakes);
             }
         }
@@ -64,9 +72,9 @@ impl TimerQueue {
                 }
             }
             Some(Plan::Rest { from: _, alone, wakes }) => {
-                self.resting.remove(&group);
+                self.blocked.remove(&group);
                 if let Some(at) = alone {
-                    self.alone.remove(&(at, group));
+                    self.blocked_timed.remove(&(at, group));
                 }
                 self.waking -= usize::from(wakes);
             }
@@ -74,7 +82,7 @@ impl TimerQueue {
     }
 
     /// The time from which the replica is due, as planned in the last step.
-    pub(super) fn from(&self, group: GroupNumber) -> Now {
+    pub(super) fn due_from(&self, group: GroupNumber) -> Now {
         match self.plans.get(&group) {
             Some(Plan::Tick { at, idle }) => idle.map_or(*at, |idle| (self.stepped + idle).min(*at)),
             Some(Plan::Rest { from, .. }) => *from,
@@ -87,17 +95,17 @@ impl TimerQueue {
         let gap = now.since(self.stepped);
         let timed = self.timed.range(..=(now, LAST)).map(|(_, group)| *group);
         let idle = self.idle.range(..=(gap, LAST)).map(|(_, group)| *group);
-        let alone = self.alone.range(..=(now, LAST)).map(|(_, group)| *group);
-        let woken = self.resting.intersection(touched).copied().filter(|group| self.from(*group) <= now);
-        let mut due: Vec<_> = timed.chain(idle).chain(alone).chain(woken).collect();
+        let blocked_timed = self.blocked_timed.range(..=(now, LAST)).map(|(_, group)| *group);
+        let woken = self.blocked.intersection(touched).copied().filter(|group| self.due_from(*group) <= now);
+        let mut due: Vec<_> = timed.chain(idle).chain(blocked_timed).chain(woken).collect();
         due.sort_unstable();
         due.dedup();
         due
     }
 
-    /// The blocked replicas that would otherwise be due.
-    pub(super) fn resting(&self, now: Now) -> impl Iterator<Item = GroupNumber> + '_ {
-        self.resting.iter().copied().filter(move |group| self.from(*group) <= now)
+    /// The blocked replicas that would be due if they were not blocked.
+    pub(super) fn blocked(&self, now: Now) -> impl Iterator<Item = GroupNumber> + '_ {
+        self.blocked.iter().copied().filter(move |group| self.due_from(*group) <= now)
     }
 
     /// When the core must wake up next. That time may have passed.
@@ -150,8 +158,12 @@ mod tests {
             for _ in 0..60 {
                 let stepped = at(now);
                 now += random.next() % 25;
-                let touched: BTreeSet<_> =
-                    (0..12).map(GroupNumber).filter(|_| random.next().is_multiple_of(4)).collect();
+                let mut touched = BTreeSet::new();
+                for group in (0..12).map(GroupNumber) {
+                    if random.next().is_multiple_of(4) {
+                        touched.insert(group);
+                    }
+                }
                 let due = timers.due(at(now), &touched);
                 let all = plans.iter().filter(|(group, plan)| asked(**plan, at(now), stepped, touched.contains(group)));
                 assert_eq!(due, all.map(|(group, _)| *group).collect::<Vec<_>>());

@@ -33,7 +33,8 @@ impl AppendFailures {
     /// request is too slow for the session timeout. The report therefore gives the size and the granted timeout.
     pub(crate) fn unanswered(&mut self, now: Now, cause: &str, bytes: usize, session_timeout: Duration) -> Now {
         self.failed_at = now;
-        if !std::mem::replace(&mut self.counted, true) {
+        if !self.counted {
+            self.counted = true;
             self.unanswered = self.unanswered.saturating_add(1);
             if self.unanswered >= UNANSWERED_MIN {
                 self.cause = Some(format!(

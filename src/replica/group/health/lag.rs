@@ -30,25 +30,31 @@ pub(crate) struct Lag {
     behind_since: Now,
     estimate: Duration,
     is_excessive: bool,
+    /// The replica has applied something during its last sample.
     is_moving: bool,
     /// This replica's own commit index at the last check.
     received: u64,
-    /// It has applied all that it had received by the last check.
+    /// The replica has applied all that it had received by the last check.
     awaits_entries: bool,
     /// For how long the state machine has not returned from a call, which may be a query.
     silence: Duration,
 }
 
 impl Lag {
-    /// `received` is this replica's own commit index, and `commit` the highest that it knows of.
+    /// Updates the estimate. `received` is this replica's own commit index, and `commit` the highest that it knows of.
     pub(crate) fn update(&mut self, now: Now, applied: u64, received: u64, commit: u64) {
-        let next = (applied < commit).then_some(Sample { at: now, applied, commit });
-        let keeps_up = |sample: &Sample| applied >= sample.commit && now.since(sample.at) < SAMPLE;
-        let Some(sample) = self.sample.filter(|sample| next.is_some() && !keeps_up(sample)) else {
-            let check_at = next.map(|_| now + SAMPLE);
-            *self =
-                Self { sample: next, check_at, behind_since: now, received, silence: self.silence, ..Self::default() };
-            return;
+        let is_behind = applied < commit;
+        let next = is_behind.then_some(Sample { at: now, applied, commit });
+        let keeps_up = |sample: Sample| applied >= sample.commit && now.since(sample.at) < SAMPLE;
+        let sample = match self.sample {
+            Some(sample) if is_behind && !keeps_up(sample) => sample,
+            // The replica has caught up, keeps up, or has only just fallen behind. Start again without any lag.
+            _ => {
+                let check_at = is_behind.then_some(now + SAMPLE);
+                let silence = self.silence;
+                *self = Self { sample: next, check_at, behind_since: now, received, silence, ..Self::default() };
+                return;
+            }
         };
         if self.check_at.is_some_and(|at| now < at) {
             return;
@@ -56,7 +62,8 @@ impl Lag {
         let elapsed = now.since(sample.at);
         let progress = applied.saturating_sub(sample.applied);
         self.is_moving = progress > 0;
-        self.awaits_entries = applied >= std::mem::replace(&mut self.received, received);
+        self.awaits_entries = applied >= self.received;
+        self.received = received;
         if self.is_moving {
             let millis = elapsed.as_millis() * u128::from(commit - applied) / u128::from(progress);
             self.sample = next;
@@ -72,11 +79,13 @@ impl Lag {
         self.silence = if is_silent { self.silence + SILENCE } else { Duration::ZERO };
     }
 
-    /// Zero for a replica that keeps up. For one that hangs, it is at least the time for which it has.
+    /// The estimated takeover time. It is zero for a replica that keeps up, and at least the length of the hang for one
+    /// that hangs.
     pub(crate) fn takeover_time(&self) -> Duration {
         self.estimate.max(self.silence)
     }
 
+    /// Whether the takeover time is too long for a standby.
     pub(crate) fn is_excessive(&self) -> bool {
         self.is_excessive || self.silence >= TAKEOVER_MAX
     }

@@ -23,9 +23,12 @@ use crate::replica::message::{Body, EntryDigests, ReplicaReport, Standing, REPOR
 use crate::replica::status::{Divergence, Need, Readiness, Unready};
 use crate::state_machine::digest::{Digests, EntryDigest};
 
-/// The digests that a node retains over all groups, and the bounds for one group.
+/// The digests that a node retains over all groups.
 const NODE_DIGESTS: usize = 1 << 20;
-const GROUP_DIGESTS: (usize, usize) = (256, 1 << 18);
+/// The bounds on one group's share of them.
+const GROUP_DIGESTS_MIN: usize = 256;
+const GROUP_DIGESTS_MAX: usize = 1 << 18;
+/// The most digests in one message.
 const MESSAGE_DIGESTS: usize = 1 << 14;
 /// How many of its own snapshots a replica names. ZooKeeper keeps two, and uploads can fail.
 const SNAPSHOTS_NAMED: usize = 4;
@@ -33,20 +36,20 @@ pub(crate) const CAUSE_CHARS_MAX: usize = 500;
 /// The polls of the ballot after which a linked peer without a report counts as not having joined.
 const POLLS_MISSED: u32 = 3;
 
-/// What a peer without a report is said to have stopped for.
+/// The cause of the stop that the status gives for a peer whose report is overdue.
 pub(crate) const NOT_JOINED: &str = "has not joined the group";
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// Its last report on the current link.
+    /// The peer's last report on the current link.
     report: Option<ReplicaReport>,
     /// The commit index in its last report on any link.
     commit: u64,
-    /// The last report to it on this link, and when that was sent.
+    /// The last report to the peer on this link, and when that was sent.
     sent: Option<(ReplicaReport, Now)>,
-    /// When it was first asked for a report on this link.
+    /// When the peer was first asked for a report on this link.
     asked_at: Option<Now>,
-    /// Its release sends reports, and it has had time to send one.
+    /// The peer's release sends reports, and it has had time to send one.
     is_overdue: bool,
     comparison: Comparison,
 }
@@ -56,10 +59,12 @@ impl Peer {
         self.report.as_ref()?.standing
     }
 
-    /// Drops what cannot be compared with an older release.
+    /// Removes the answers from the digests if the peer runs an older release, which computes them in another way.
     fn comparable(&self, mut digests: Vec<u64>) -> Vec<u64> {
         if self.standing().is_none() {
-            digests.iter_mut().for_each(|digest| *digest = EntryDigest(*digest).without_answer().0);
+            for digest in &mut digests {
+                *digest = EntryDigest(*digest).without_answer().0;
+            }
         }
         digests
     }
@@ -148,7 +153,8 @@ impl PeerReports {
 
     /// Records which snapshot the state derives from.
     pub(crate) fn set_restored(&mut self, index: u64) {
-        if std::mem::replace(&mut self.restored, index) != index {
+        if self.restored != index {
+            self.restored = index;
             self.digests = Default::default();
             self.taken = Default::default();
             self.has_news = true;
@@ -157,9 +163,12 @@ impl PeerReports {
 
     /// Returns a difference that has been found since the last call.
     pub(crate) fn take_divergence(&mut self) -> Option<Divergence> {
-        self.peers.iter_mut().find_map(|(&peer, Peer { comparison, .. })| {
-            comparison.take_mismatch().map(|Mismatch { index, of_state }| Divergence { index, peer, of_state })
-        })
+        for (&peer, Peer { comparison, .. }) in &mut self.peers {
+            if let Some(Mismatch { index, of_state }) = comparison.take_mismatch() {
+                return Some(Divergence { index, peer, of_state });
+            }
+        }
+        None
     }
 
     /// The part of a report that is the same for all peers.
@@ -184,8 +193,9 @@ impl PeerReports {
         notes: &NotesView,
         OwnCondition { standing, error, commit, applied }: OwnCondition<'_>,
     ) {
-        self.has_news |= std::mem::replace(&mut self.standing, standing) != standing;
-        let is_due = std::mem::take(&mut self.has_news) || cx.now >= self.repeat_at || error.is_some();
+        let is_due = self.has_news || self.standing != standing || cx.now >= self.repeat_at || error.is_some();
+        self.has_news = false;
+        self.standing = standing;
         if !is_due || !cx.facts.sends_reports || !info.is_identified() {
             return;
         }
@@ -221,15 +231,20 @@ impl PeerReports {
         }
     }
 
-    /// Why a linked peer has no working replica.
+    /// Why a linked peer has no working replica. Returns `None` if the peer has no link, or is not known to have
+    /// stopped.
     pub(crate) fn stopped(&self, facts: &Facts, node: NodeId) -> Option<&str> {
         if !facts.is_linked(node) {
             return None;
         }
         let peer = self.peers.get(&node)?;
-        peer.report.as_ref().map_or(peer.is_overdue.then_some(NOT_JOINED), |report| report.stopped.as_deref())
+        match &peer.report {
+            Some(report) => report.stopped.as_deref(),
+            None => peer.is_overdue.then_some(NOT_JOINED),
+        }
     }
 
+    /// The peer's last report, if it has arrived on a link that is still up.
     fn report(&self, facts: &Facts, node: NodeId) -> Option<&ReplicaReport> {
         let is_current = facts.is_linked(node) || planted!(VersionOfAnAbsentPeer);
         if !is_current {
@@ -242,27 +257,40 @@ impl PeerReports {
         self.report(facts, node).is_some()
     }
 
-    /// The readiness of a linked peer that has not stopped. An older release always seems ready.
+    /// The readiness of a peer, or `None` if it has no link or has stopped. An older release always seems ready.
     pub(crate) fn readiness(&self, facts: &Facts, notes: &NotesView, node: NodeId) -> Option<Readiness> {
         if !facts.is_linked(node) || self.stopped(facts, node).is_some() {
             return None;
         }
-        let will_report = || facts.peers[&node].features.is_none_or(|features| features & REPORTS != 0);
-        let reported = match self.report(facts, node) {
-            None => will_report().then_some(Unready::Recovering),
-            Some(report) => report.standing.and_then(|it| Some(it.unready?.try_into().unwrap_or(Unready::Recovering))),
-        };
-        let unready = reported.filter(|_| facts.sends_reports).or(notes.distrust(node));
+        let reported = if facts.sends_reports { self.reported_unready(facts, node) } else { None };
+        let unready = reported.or(notes.distrust(node));
         Some(Readiness { unready, takeover_time: self.takeover_time(facts, node).unwrap_or_default() })
     }
 
+    /// Why a linked peer could not take over, according to its own report.
+    fn reported_unready(&self, facts: &Facts, node: NodeId) -> Option<Unready> {
+        let Some(report) = self.report(facts, node) else {
+            // A peer that may send reports counts as recovering until its first one arrives.
+            let will_report = facts.peers[&node].features.is_none_or(|features| features & REPORTS != 0);
+            return will_report.then_some(Unready::Recovering);
+        };
+        // A cause that this release does not know counts as recovering too.
+        let cause = report.standing?.unready?;
+        Some(cause.try_into().unwrap_or(Unready::Recovering))
+    }
+
+    /// The takeover time that a linked peer has reported, if its release reports one.
     pub(crate) fn takeover_time(&self, facts: &Facts, node: NodeId) -> Option<Duration> {
         Some(Duration::from_millis(self.report(facts, node)?.standing?.takeover_ms))
     }
 
+    /// Whether the peer leads and answers callers. Returns `None` for a linked peer that has not said.
     pub(crate) fn is_answering(&self, facts: &Facts, node: NodeId) -> Option<bool> {
-        self.report(facts, node)
-            .map_or((!facts.is_linked(node)).then_some(false), |report| Some(report.standing?.is_answering))
+        match self.report(facts, node) {
+            Some(report) => Some(report.standing?.is_answering),
+            None if facts.is_linked(node) => None,
+            None => Some(false),
+        }
     }
 
     /// The limit on writes that this replica or a linked peer reports.
@@ -274,7 +302,7 @@ impl PeerReports {
     /// The applied index of a peer whose release reports it.
     pub(crate) fn applied_by(&self, node: NodeId) -> Option<u64> {
         let report = self.peers.get(&node)?.report.as_ref()?;
-        report.standing.map(|_| report.applied)
+        report.standing.is_some().then_some(report.applied)
     }
 
     /// The highest commit index of a linked peer or the leader. A link that keeps breaking must not hide a lag.
@@ -289,7 +317,8 @@ impl PeerReports {
         Some(report.standing.map_or(report.version_max, |standing| standing.version_max))
     }
 
-    /// The highest version to which a peer lets the group rise. It must first show that its release works.
+    /// The highest version to which a peer lets the group rise, or `None` without its report. The version is 0 until
+    /// the peer has shown that its release works.
     pub(crate) fn version_allowed(&self, facts: &Facts, notes: &NotesView, node: NodeId) -> Option<u32> {
         let report = self.report(facts, node)?;
         let works =
@@ -299,5 +328,5 @@ impl PeerReports {
 }
 
 fn digests_max(cx: &Context<'_>) -> usize {
-    (NODE_DIGESTS / cx.facts.groups.max(1) as usize).clamp(GROUP_DIGESTS.0, GROUP_DIGESTS.1)
+    (NODE_DIGESTS / cx.facts.groups.max(1) as usize).clamp(GROUP_DIGESTS_MIN, GROUP_DIGESTS_MAX)
 }

@@ -45,6 +45,7 @@ impl PlacementHistory {
         self.stalled_at = Some(now);
     }
 
+    /// Whether this node may ask for the leadership. It may not if its last one has recently ended in a stall.
     pub(crate) fn may_request(&self, now: Now) -> bool {
         self.stalled_at.is_none_or(|at| now.since(at) >= GRACE)
     }
@@ -77,11 +78,14 @@ impl PlacementHistory {
         self.received = Some(Received { at: cx.now, version, from, incarnation, is_placement });
     }
 
-    /// Tells a transfer for latency from other transfers. `version` is that of the ballot to be sealed.
+    /// Returns [`Cause::Nearer`] if this node takes over because it is nearer to ZooKeeper, and `cause` otherwise.
+    /// `version` is that of the ballot to be sealed.
     pub(crate) fn refine(&self, cx: &Context<'_>, cause: Cause, version: i32) -> Cause {
-        match self.received.filter(|_| !cx.facts.spreads_leaders) {
-            Some(last) if cause == Cause::HandOver && last.version == version && last.is_placement => Cause::Nearer,
-            _ => cause,
+        let is_placement = self.received.is_some_and(|last| last.version == version && last.is_placement);
+        if cause == Cause::HandOver && is_placement && !cx.facts.spreads_leaders {
+            Cause::Nearer
+        } else {
+            cause
         }
     }
 }

@@ -35,7 +35,8 @@ use crate::replica::message::SUBSTITUTES;
 use crate::replica::status::service::{Callers, Peer, Peers, Presence, Service};
 use crate::replica::status::{Need, Readiness, Role, Unready};
 
-/// For how long a peer must do better. Nodes notice a failover or a shared fault, and its end, at different moments.
+/// For how long a peer must serve better before this replica's callers count as better off there. Nodes notice a
+/// failover or a shared fault, and its end, at different moments.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Why a replica's callers are not served.
@@ -65,7 +66,8 @@ pub(crate) struct ServiceWatch {
 }
 
 impl ServiceWatch {
-    /// Adds what changes without a step of this replica.
+    /// Returns the current view: the last judgement, updated for the node-wide facts that change without a step of this
+    /// replica.
     pub(crate) fn view(&self, Environment { config, facts, now, .. }: &Environment) -> Service {
         let mut service = self.service;
         let grace = grace(config);
@@ -74,7 +76,9 @@ impl ServiceWatch {
             let Some(known) = facts.peers.get(&peer.node) else { continue };
             // The reports of a frozen peer stay until its link stalls.
             let is_heard = is_reachable(facts, peer.node) && now.since(known.heard) < grace;
-            peer.serves &= is_heard || self.leader == Some(peer.node);
+            if !is_heard && self.leader != Some(peer.node) {
+                peer.serves = false;
+            }
             peer.unjoined = if is_heard { known.unjoined.count() } else { 0 };
             peer.needs_every_group = known.features.is_none_or(|features| features & SUBSTITUTES == 0);
         }
@@ -82,15 +86,20 @@ impl ServiceWatch {
             return service.stopped();
         }
         if is_isolated(facts, *now, &service.peers) {
-            service.peers.iter_mut().flatten().for_each(|peer| peer.serves = true);
+            for peer in service.peers.iter_mut().flatten() {
+                peer.serves = true;
+            }
             service.callers = Callers::BetterOffElsewhere;
             service.answers = false;
         }
         service
     }
 
-    /// `grace` is `None` while this replica serves. `is_refuted` says that every peer has reported that it does not.
-    fn update(&mut self, now: Now, peers: Peers, grace: Option<Duration>, is_refuted: bool) {
+    /// Decides how this replica's callers fare.
+    ///
+    /// `grace` is `None` while this replica serves. Otherwise it says for how long a peer must serve before the callers
+    /// are better off there. `is_fault_shared` says that every peer has itself reported that it does not serve.
+    fn update(&mut self, now: Now, peers: Peers, grace: Option<Duration>, is_fault_shared: bool) {
         let is_behind = grace.is_some() && peers.iter().flatten().any(|peer| peer.serves);
         self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now));
         let service = &mut self.service;
@@ -98,25 +107,31 @@ impl ServiceWatch {
             (None, _) => Callers::Served,
             (Some(grace), Some(since)) if now.since(since) >= grace => Callers::BetterOffElsewhere,
             // A gap in the evidence must not bring clients back.
-            _ if service.callers == Callers::BetterOffElsewhere && !is_refuted => Callers::BetterOffElsewhere,
+            _ if service.callers == Callers::BetterOffElsewhere && !is_fault_shared => Callers::BetterOffElsewhere,
             _ => Callers::Waiting,
         };
         service.peers = peers;
-        service.has_served |= grace.is_none();
-        self.first_answered_at = self.first_answered_at.or(service.answers.then_some(now));
+        if grace.is_none() {
+            service.has_served = true;
+        }
+        if service.answers && self.first_answered_at.is_none() {
+            self.first_answered_at = Some(now);
+        }
     }
 }
 
+/// Whether this node assumes that it is cut off from everything else.
+///
 /// A node that has lost ZooKeeper for a whole session, and all its peers too, can get no evidence. It assumes that it is
 /// the one that is cut off, unless the peers have refused its connections.
 fn is_isolated(facts: &Facts, now: Now, peers: &Peers) -> bool {
     let peers = || peers.iter().flatten().map(|peer| peer.node);
-    facts.cut_off(now)
-        && peers().any(|peer| facts.peers.get(&peer).is_some_and(|it| it.armed))
-        && !peers().any(|peer| is_reachable(facts, peer))
+    let may_be_alive = |peer| facts.peers.get(&peer).is_some_and(|known| known.linked_since_refusal);
+    facts.cut_off(now) && peers().any(may_be_alive) && !peers().any(|peer| is_reachable(facts, peer))
 }
 
-/// Returns why this replica's callers are not served, and updates the comparison with its peers.
+/// Returns why this replica's callers are not served, or `None` if they are. Also updates the comparison with its
+/// peers.
 pub(crate) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: Readiness) -> Option<Obstacle> {
     let obstacle = obstacle(shared, cx, role);
     if !cx.facts.sends_reports {
@@ -128,32 +143,43 @@ pub(crate) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: 
         return obstacle;
     }
     let is_stuck = role == Role::Follower && shared.lag.is_stuck();
-    let grace = if obstacle.is_some() || is_stuck || matches!(own.unready, Some(Unready::Corrupt | Unready::Recovering))
-    {
+    let has_unusable_state = matches!(own.unready, Some(Unready::Corrupt | Unready::Recovering));
+    let grace = if obstacle.is_some() || is_stuck || has_unusable_state {
         Some(grace(cx.config))
-    } else {
+    } else if !cx.facts.connected {
         // The peers may need this much longer to notice that ZooKeeper is silent.
-        (!cx.facts.connected).then(|| grace(cx.config) + cx.facts.session_timeout * 2 / 5)
+        Some(grace(cx.config) + cx.facts.session_timeout * 2 / 5)
+    } else {
+        None
     };
     let leader = working_leader(shared, cx, role, obstacle);
     let peers = peers(shared, cx, leader);
-    let is_refuted = grace.is_some() && peers.iter().flatten().all(|peer| reports_no_service(shared, cx, peer.node));
+    let is_fault_shared =
+        grace.is_some() && peers.iter().flatten().all(|peer| reports_no_service(shared, cx, peer.node));
     // The last two signs come before a link counts as stalled.
     let is_cut_off = matches!(obstacle, Some(Obstacle::LeaderUnreachable(_)))
         || shared.detector.holder_is_unreachable(cx)
         || (is_stuck && shared.lag.awaits_entries());
-    let unreachable = shared.ballot.holder().filter(|_| is_cut_off).map(|holder| NodeId(holder.node));
+    let unreachable = if is_cut_off { holder(shared) } else { None };
     shared.service.service.answers = obstacle.is_none() && !is_stuck && !shared.is_replaying(cx.facts);
     shared.service.leader = leader;
-    shared.service.update(cx.now, peers, grace, is_refuted);
+    shared.service.update(cx.now, peers, grace, is_fault_shared);
     let service = &mut shared.service.service;
     service.is_briefly_stuck = is_stuck && obstacle.is_none();
     service.leads = role == Role::Leader;
-    service.unreachable_leader = unreachable.or(before.unreachable_leader).filter(|_| grace.is_some());
+    service.unreachable_leader = if grace.is_some() { unreachable.or(before.unreachable_leader) } else { None };
     if *service != before {
         cx.add_details(shared.info.number(), false);
     }
-    obstacle.or((is_stuck && service.callers == Callers::BetterOffElsewhere).then_some(Obstacle::Lagging))
+    if obstacle.is_none() && is_stuck && service.callers == Callers::BetterOffElsewhere {
+        return Some(Obstacle::Lagging);
+    }
+    obstacle
+}
+
+/// The node that holds the ballot, as this replica has last read it.
+fn holder(shared: &Shared) -> Option<NodeId> {
+    shared.ballot.holder().map(|holder| NodeId(holder.node))
 }
 
 fn grace(config: &Config) -> Duration {
@@ -164,26 +190,33 @@ fn is_reachable(facts: &Facts, peer: NodeId) -> bool {
     facts.is_linked(peer) && !facts.is_link_stalled(peer)
 }
 
+/// The leader for which there is evidence that it works, even if this replica cannot reach it.
 fn working_leader(shared: &Shared, cx: &Context<'_>, role: Role, obstacle: Option<Obstacle>) -> Option<NodeId> {
     let leader_works = match obstacle {
-        // It no longer watches the leader.
+        // A stopped replica no longer watches the leader.
         _ if role == Role::Stopped => return None,
         Some(Obstacle::LeaderUnreachable(_)) => true,
         _ if role == Role::Leader => cx.facts.connected,
         // A dead leader's last heartbeat must expire within the grace.
         _ => shared.detector.silent_for(cx) < grace(cx.config) / 2 || shared.detector.holder_is_unreachable(cx),
     };
-    let holder = shared.ballot.holder().map(|holder| NodeId(holder.node)).filter(|_| leader_works);
-    shared.ballot.newer_holder(cx.now).or(holder)
+    let working_holder = if leader_works { holder(shared) } else { None };
+    shared.ballot.newer_holder(cx.now).or(working_holder)
 }
 
+/// Lists the peers, and says whether each of them serves.
+///
 /// A peer serves if some leader works, and the peer reports that it keeps up. A leader whose reports cannot arrive
 /// is taken to serve. A replica that has stopped or not yet answered may not know the leader, so it counts a peer that
 /// could lead.
 fn peers(shared: &Shared, cx: &Context<'_>, leader: Option<NodeId>) -> Peers {
     let watch = &shared.service;
-    let is_outside = watch.service.presence == Presence::Stopped || watch.first_answered_at.is_none();
-    let need = leader.map(|_| Need::Working).or(is_outside.then_some(Need::Rebuild));
+    let may_not_know_leader = watch.service.presence == Presence::Stopped || watch.first_answered_at.is_none();
+    let need = match leader {
+        Some(_) => Some(Need::Working),
+        None if may_not_know_leader => Some(Need::Rebuild),
+        None => None,
+    };
     let lag_max = lag::SAMPLE.max(shared.lag.takeover_time() / 2);
     let serves = |peer| {
         if !is_reachable(cx.facts, peer) {
@@ -204,6 +237,7 @@ fn reports_no_service(shared: &Shared, cx: &Context<'_>, peer: NodeId) -> bool {
     is_reachable(cx.facts, peer) && readiness.is_none_or(|it| has_reported && !it.meets(Need::Working))
 }
 
+/// Why this replica's callers are not served, or `None` if nothing shows that they are not.
 fn obstacle(shared: &Shared, cx: &Context<'_>, role: Role) -> Option<Obstacle> {
     let leader = match (role, shared.ballot.holder()) {
         (Role::Leader, _) => None,
@@ -214,12 +248,21 @@ fn obstacle(shared: &Shared, cx: &Context<'_>, role: Role) -> Option<Obstacle> {
     if planted!(ReadyByRole) {
         return stall;
     }
-    let outdated = shared.ballot.newer_holder(cx.now).map(Obstacle::OutdatedBallot);
-    outdated.or(stall).or_else(|| leader.map_or_else(|| of_leader(shared, cx), |it| of_follower(shared, cx, it)))
+    if let Some(holder) = shared.ballot.newer_holder(cx.now) {
+        return Some(Obstacle::OutdatedBallot(holder));
+    }
+    if stall.is_some() {
+        return stall;
+    }
+    match leader {
+        None => leader_obstacle(shared, cx),
+        Some(leader) => follower_obstacle(shared, cx, leader),
+    }
 }
 
-/// A long command holds up every replica, so only a standby that has applied the same entries shows a local hang.
-fn of_leader(shared: &Shared, cx: &Context<'_>) -> Option<Obstacle> {
+/// Returns what hangs on this leader, if anything. A long command holds up every replica, so only a standby that has
+/// applied the same entries shows a local hang.
+fn leader_obstacle(shared: &Shared, cx: &Context<'_>) -> Option<Obstacle> {
     let hangs = shared.lag.is_excessive() && !shared.lag.is_moving();
     if !hangs || shared.peers_for(cx, Need::Automatic).next().is_none() {
         return None;
@@ -229,7 +272,7 @@ fn of_leader(shared: &Shared, cx: &Context<'_>) -> Option<Obstacle> {
     Some(Obstacle::Stalled(if awaits_disk { Stall::Disk } else { Stall::StateMachine }))
 }
 
-fn of_follower(shared: &Shared, cx: &Context<'_>, leader: NodeId) -> Option<Obstacle> {
+fn follower_obstacle(shared: &Shared, cx: &Context<'_>, leader: NodeId) -> Option<Obstacle> {
     let has_no_link = !cx.facts.is_linked(leader) && shared.detector.holder_is_unreachable(cx);
     if has_no_link || cx.facts.is_link_stalled(leader) || shared.forwarder.writes.are_getting_lost() {
         return Some(Obstacle::LeaderUnreachable(leader));

@@ -72,6 +72,14 @@ struct Health<'a> {
     reason: Cow<'a, str>,
 }
 
+impl Health<'_> {
+    /// Replaces the code, and appends the problem to the text.
+    fn add(&mut self, code: ReasonCode, problem: &str) {
+        self.code = code;
+        self.reason = format!("{}; {problem}", self.reason).into();
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct StatusPublisher {
     condition: Condition,
@@ -145,6 +153,8 @@ impl StatusPublisher {
         self.clear_condition();
     }
 
+    /// Emits the status if it has changed, or if changed counters are due.
+    ///
     /// This runs after every step, so it does not allocate for a healthy group whose status is unchanged.
     pub(crate) fn publish(&mut self, cx: &mut Context<'_>, observed: &Observed<'_>) {
         self.update_counters(observed);
@@ -184,25 +194,30 @@ impl StatusPublisher {
             (&mut status.wal_bytes, observed.wal_bytes),
             (&mut status.wal_segments, observed.role.wal_segments),
         ] {
-            self.counters_changed |= std::mem::replace(counter, value) != value;
+            if *counter != value {
+                *counter = value;
+                self.counters_changed = true;
+            }
         }
     }
 
     /// Returns the most severe condition.
     fn health<'a>(&self, cx: &Context<'_>, observed: &Observed<'a>) -> Health<'a> {
         let connected = cx.facts.connected;
-        let obstacle = cx.facts.obstacle.as_ref();
+        let connection_problem = cx.facts.connection_problem.as_ref();
         if let Some(error) = observed.role.error {
             return Health { mode: Mode::Fenced, code: ReasonCode::Stopped, reason: error.to_string().into() };
         }
         let mode = if connected { Mode::Recovering } else { Mode::NoKeeper };
         // A failing append may itself break the connection, so only a known cause of a disconnection takes precedence.
-        if let Some(cause) = observed.append_failure.filter(|_| connected || obstacle.is_none()) {
-            return Health { mode, code: ReasonCode::AppendsFailing, reason: cause.into() };
+        if let Some(cause) = observed.append_failure {
+            if connected || connection_problem.is_none() {
+                return Health { mode, code: ReasonCode::AppendsFailing, reason: cause.into() };
+            }
         }
         if !connected {
             let reason = "no connection to zookeeper; writes wait until it is back";
-            let reason = obstacle.map_or(reason.into(), |obstacle| format!("{reason}: {obstacle}").into());
+            let reason = connection_problem.map_or(reason.into(), |problem| format!("{reason}: {problem}").into());
             return Health { mode, code: ReasonCode::ZooKeeperUnavailable, reason };
         }
         let is_replaying = observed.readiness.unready == Some(Unready::Recovering);
@@ -234,7 +249,8 @@ fn health_of_links(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static>
     let unlinked = peers(&|peer| !cx.facts.is_linked(peer));
     let stalled = peers(&|peer| cx.facts.is_link_stalled(peer));
     let reason = match observed.obstacle {
-        // One text for both, because a link that stalls keeps breaking, and each new text is logged.
+        // A missing link and a stalled one share this text, because a link that stalls keeps breaking, and each new
+        // text is logged.
         Some(Obstacle::LeaderUnreachable(NodeId(node))) => format!(
             "no link to node {node}, which leads, or the link stalls: check the network between the nodes, and its MTU"
         ),
@@ -246,6 +262,7 @@ fn health_of_links(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static>
     Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
 }
 
+/// The health of a group that has a leader. Each condition adds to the text, and most replace the code of earlier ones.
 fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static> {
     let mut health = health_of_links(cx, observed);
     let lagging = match (observed.readiness.unready, observed.obstacle) {
@@ -262,7 +279,7 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
     // The reports of peers may not have passed a link that stalls.
     let has_reports = !matches!(observed.obstacle, Some(Obstacle::LeaderUnreachable(_)));
     let unable = [
-        (ReasonCode::PeerNotReady, unready_peers(cx, observed, is_fault).filter(|_| has_reports)),
+        (ReasonCode::PeerNotReady, if has_reports { unready_peers(cx, observed, is_fault) } else { None }),
         (ReasonCode::Lagging, lagging.map(|lag| format!("this node {lag}; {advice}"))),
         (ReasonCode::PeerStopped, stopped_peers(cx, observed)),
     ];
@@ -272,10 +289,10 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
         health = Health { mode: Mode::Solo, code, reason: reason.into() };
     }
     // A withdrawal is reported only if no standby is left.
-    let withdrawn = || unready_peers(cx, observed, |cause| cause == Unready::Withdrawn);
-    if let Some(reason) = (health.code == ReasonCode::Ok && !has_standby(cx, observed)).then(withdrawn).flatten() {
-        health.code = ReasonCode::PeerNotReady;
-        health.reason = format!("{}; {reason}", health.reason).into();
+    if health.code == ReasonCode::Ok && !has_standby(cx, observed) {
+        if let Some(reason) = unready_peers(cx, observed, |cause| cause == Unready::Withdrawn) {
+            health.add(ReasonCode::PeerNotReady, &reason);
+        }
     }
     if let Some(divergence) = observed.notes.divergence() {
         let members = Vec::from_iter(observed.info.voters().iter().map(|node| node.0));
@@ -287,15 +304,15 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
     if let Some(Obstacle::Stalled(stall)) = observed.obstacle {
         health.reason = format!("{}; {stall}", health.reason).into();
     }
-    let store = observed.role.store_problem.map(|cause| format!("the snapshot store is unavailable: {cause}"));
-    let store = store.as_deref().map(|problem| (ReasonCode::StoreUnavailable, problem));
-    let upload = store.or(observed.role.snapshot_problem.map(|problem| (ReasonCode::SnapshotFailing, problem)));
-    let corruption = observed.role.corruption.map(|problem| (ReasonCode::SnapshotCorrupt, problem));
-    for (code, problem) in corruption.into_iter().chain(upload) {
-        health.code = code;
-        health.reason = format!("{}; {problem}", health.reason).into();
+    if let Some(problem) = observed.role.corruption {
+        health.add(ReasonCode::SnapshotCorrupt, problem);
     }
-    if let Some((rate, unit)) = cx.calls.cap.reached().filter(|_| observed.role.kind == Role::Leader) {
+    if let Some(cause) = observed.role.store_problem {
+        health.add(ReasonCode::StoreUnavailable, &format!("the snapshot store is unavailable: {cause}"));
+    } else if let Some(problem) = observed.role.snapshot_problem {
+        health.add(ReasonCode::SnapshotFailing, problem);
+    }
+    if let (Role::Leader, Some((rate, unit))) = (observed.role.kind, cx.calls.cap.reached()) {
         if health.code == ReasonCode::Ok {
             health.code = ReasonCode::RateCapped;
         }
@@ -320,9 +337,10 @@ impl Observed<'_> {
     }
 
     fn readiness_of(&self, cx: &Context<'_>, node: NodeId) -> Option<Readiness> {
-        (node == cx.config.node)
-            .then_some(self.readiness)
-            .or_else(|| self.reports.readiness(cx.facts, self.notes, node))
+        if node == cx.config.node {
+            return Some(self.readiness);
+        }
+        self.reports.readiness(cx.facts, self.notes, node)
     }
 }
 
@@ -331,6 +349,7 @@ fn has_standby(cx: &Context<'_>, observed: &Observed<'_>) -> bool {
     followers.filter_map(|node| observed.readiness_of(cx, *node)).any(|readiness| readiness.meets(Need::Standby))
 }
 
+/// Describes the peers that are unready for a cause that `is_listed` accepts. Returns `None` if there are none.
 fn unready_peers(cx: &Context<'_>, observed: &Observed<'_>, is_listed: impl Fn(Unready) -> bool) -> Option<String> {
     let describe = |peer: NodeId| {
         let need = if observed.leads(peer) { Need::Working } else { Need::Standby };
@@ -342,7 +361,7 @@ fn unready_peers(cx: &Context<'_>, observed: &Observed<'_>, is_listed: impl Fn(U
     (!unready.is_empty()).then(|| unready.join("; "))
 }
 
-/// Describes the linked peers that have no working replica.
+/// Describes the linked peers that have no working replica. Returns `None` if there are none.
 fn stopped_peers(cx: &Context<'_>, observed: &Observed<'_>) -> Option<String> {
     let Observed { info, reports, .. } = observed;
     let describe = |peer: NodeId| match reports.stopped(cx.facts, peer)? {
@@ -355,6 +374,7 @@ fn stopped_peers(cx: &Context<'_>, observed: &Observed<'_>) -> Option<String> {
     (!stopped.is_empty()).then(|| format!("{prefix}{}", stopped.join("; ")))
 }
 
+/// Whether the leader in a status is still the ballot's holder, with the same addresses.
 fn names_holder(leader: Option<&Leader>, ballot: &BallotView) -> bool {
     match (leader, ballot.holder()) {
         (Some(leader), Some(holder)) => {

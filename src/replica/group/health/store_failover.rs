@@ -26,9 +26,13 @@ pub(crate) struct StoreFailover {
 }
 
 impl StoreFailover {
-    /// `unwritable` is the size of what this leader fails to store, if it fails.
+    /// Asks the followers periodically to test a write, for as long as this leader's writes fail. `unwritable` is the
+    /// size of the object that the leader fails to store, or `None` if it can write.
     pub(crate) fn advance(&mut self, shared: &Shared, cx: &mut Context<'_>, version: i32, unwritable: Option<u64>) {
-        let Some(bytes) = unwritable else { return self.reset() };
+        let Some(bytes) = unwritable else {
+            self.reset();
+            return;
+        };
         if self.asked_at.is_none_or(|at| cx.now.since(at) >= ASK_INTERVAL) {
             self.asked_at = Some(cx.now);
             for peer in shared.info.peers(cx.config.node) {
@@ -42,7 +46,8 @@ impl StoreFailover {
         *self = Self::default();
     }
 
-    /// Takes a follower's answer. Returns since when it has been able to write while this leader could not.
+    /// Records a follower's answer. Returns since when the follower has been able to write while this leader could not,
+    /// or `None` if the follower cannot write or this leader can.
     pub(crate) fn answered(&mut self, shared: &mut Shared, now: Now, peer: NodeId, is_writable: bool) -> Option<Now> {
         if self.asked_at.is_none() || !(is_writable || planted!(AnyFollowerHasTheStore)) {
             self.writable_since.remove(&peer);

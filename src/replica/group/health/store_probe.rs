@@ -65,16 +65,18 @@ impl StoreProbe {
             let delay = self.failure.take().map_or(RETRY.min, |(_, delay)| RETRY.after(delay));
             self.due_at = cx.now + delay * (1 + cx.facts.groups / GROUPS_PER_RETRY);
             self.failure = Some((format!("this node cannot write to it: {cause}"), delay));
-            return self.answer(cx, info, false);
+            self.answer(cx, info, false);
+            return;
         }
         self.failure = None;
         self.proved_at = sent_at;
-        match self.question.filter(|question| question.bytes > self.bytes && !planted!(SmallProbeProvesRoom)) {
-            Some(question) => {
+        match self.question {
+            // The leader has asked about a larger object, so probe again at that size before answering.
+            Some(question) if question.bytes > self.bytes && !planted!(SmallProbeProvesRoom) => {
                 self.bytes = question.bytes;
                 self.due_at = cx.now;
             }
-            None => {
+            _ => {
                 let cleanup = Request::Delete(vec![scratch_name(cx, info)]);
                 cx.calls.store.send(info.store_owner(StorePurpose::ProbeCleanup), url, cleanup);
                 self.bytes = 0;
@@ -141,7 +143,8 @@ impl ObjectFailures {
     }
 }
 
-/// Each node has one name, so the next probe removes what a crash has left.
+/// The name of the scratch object. Each node always uses the same name, so the next probe removes what a crash has
+/// left.
 fn scratch_name(cx: &Context<'_>, info: &GroupInfo) -> ObjectName {
     ObjectName { group: info.uuid(), upload: UploadId { term: u64::MAX, nonce: cx.config.node.0, number: 0 }, pack: 0 }
 }

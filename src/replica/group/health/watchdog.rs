@@ -41,15 +41,16 @@ impl Watchdog {
     /// Accounts for time that this node has spent as the leader.
     pub(crate) fn advance(&mut self, engine: &Engine, apply: &ApplyProgress, elapsed: Duration) {
         self.disk.advance(engine.unwritten(), elapsed);
-        self.apply.advance((apply.applied() < engine.handed()).then_some(apply.applied() + 1), elapsed);
+        let oldest_unapplied = (apply.applied() < engine.handed()).then_some(apply.applied() + 1);
+        self.apply.advance(oldest_unapplied, elapsed);
     }
 
-    /// Returns whether this ends a stall.
+    /// Records that the disk has completed all writes up to `number`. Returns whether this ends a stall.
     pub(crate) fn write_completed(&mut self, number: u64) -> bool {
         self.disk.completed(number)
     }
 
-    /// Returns whether this ends a stall.
+    /// Records that the state machine has applied all entries up to `index`. Returns whether this ends a stall.
     pub(crate) fn apply_completed(&mut self, index: u64) -> bool {
         self.apply.completed(index)
     }
@@ -59,13 +60,14 @@ impl Watchdog {
         !self.disk.waited.is_zero()
     }
 
+    /// The component that hangs, if any.
     pub(crate) fn stall(&self, cx: &Context<'_>) -> Option<Stall> {
         self.stall_at(cx.facts, cx.now)
     }
 
     pub(crate) fn stall_at(&self, facts: &Facts, now: Now) -> Option<Stall> {
         // A disk that completes other groups' writes is only busy.
-        if self.disk.is_overdue() && now.since(facts.written) >= DISK_TIMEOUT {
+        if self.disk.is_overdue() && now.since(facts.disk_written_at) >= DISK_TIMEOUT {
             return Some(Stall::Disk);
         }
         self.apply.is_overdue().then_some(Stall::StateMachine)
@@ -103,7 +105,13 @@ impl Timer {
 
     /// All jobs up to `number` are complete. Returns whether one of them was overdue.
     fn completed(&mut self, number: u64) -> bool {
-        self.job.take_if(|job| *job <= number).is_some() && std::mem::take(&mut self.waited) >= self.timeout
+        if self.job.is_none_or(|job| job > number) {
+            return false;
+        }
+        let was_overdue = self.is_overdue();
+        self.job = None;
+        self.waited = Duration::ZERO;
+        was_overdue
     }
 
     fn is_overdue(&self) -> bool {

@@ -10,7 +10,8 @@ use crate::replica::event::Now;
 
 /// How long a follower must be able to do what the leader cannot.
 const WAIT: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(384));
-/// Transfers are forgotten after this time. It exceeds the longest turn of two nodes.
+/// Transfers are forgotten after this time. It exceeds the time in which two nodes, each with the longest wait, pass
+/// the leadership there and back.
 const MEMORY: Duration = Duration::from_secs(1_800);
 
 /// How often this node has yielded to a healthier follower since it last published a snapshot.

@@ -16,14 +16,17 @@ use crate::replica::event::{NodeId, Now};
 pub(crate) struct Question {
     challenger: NodeId,
     nonce: u64,
+    /// The incarnation of this node that the challenger suspects.
     pub(crate) incarnation: u64,
-    pub(crate) doubts: Vec<ProbeQuestion>,
+    /// The ballots that the challenger asks about.
+    pub(crate) ballots: Vec<ProbeQuestion>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Answering {
     /// The nonce of each peer's last challenge that has been answered.
     answered: BTreeMap<NodeId, u64>,
+    /// The encoded answer to each peer's last challenge.
     answers: BTreeMap<NodeId, Bytes>,
     polled_at: Now,
 }
@@ -32,7 +35,8 @@ impl Answering {
     /// Deletes a former peer's challenge and its answer, which every poll would read. They are only hints.
     pub(super) fn forget_peer(&mut self, cx: &mut Context<'_>, peer: NodeId) {
         self.answered.remove(&peer);
-        if self.answers.remove(&peer).is_some() {
+        let has_answer = self.answers.remove(&peer).is_some();
+        if has_answer {
             let paths = [path::challenge, path::answer].map(|path| path(cx.config.node.0, peer.0));
             send(cx, Call::Cleanup, Request::Multi(paths.map(|path| Op::Delete { path, version: None }).into()));
         }
@@ -58,14 +62,18 @@ impl Answering {
         let challenges = path::challenges(cx.config.node.0);
         if changed == challenges {
             self.list(cx);
-        } else if let Some((_, name)) = changed.rsplit_once('/').filter(|(parent, _)| *parent == challenges) {
-            read_challenge(cx, name);
+        } else if let Some((parent, name)) = changed.rsplit_once('/') {
+            if parent == challenges {
+                read_challenge(cx, name);
+            }
         }
     }
 
     pub(super) fn listed(cx: &mut Context<'_>, outcome: Outcome) {
         if let Outcome::Ok(Reply::Children(Some(names))) = outcome {
-            names.iter().for_each(|name| read_challenge(cx, name));
+            for name in &names {
+                read_challenge(cx, name);
+            }
         }
     }
 
@@ -74,25 +82,28 @@ impl Answering {
         let Outcome::Ok(Reply::Data(Some((bytes, _)))) = outcome else { return None };
         let Challenge { nonce, incarnation, doubts, .. } = record::open(&bytes, None).ok()?;
         let is_new = self.answered.insert(challenger, nonce) != Some(nonce);
-        is_new.then_some(Question { challenger, nonce, incarnation, doubts })
+        is_new.then_some(Question { challenger, nonce, incarnation, ballots: doubts })
     }
 
-    pub(crate) fn answer(&mut self, cx: &mut Context<'_>, question: &Question, testimonies: Vec<ProbeAnswer>) {
-        let answer = Answer { format: FORMAT, uuid: Uuid([0; 16]).to_bytes(), nonce: question.nonce, testimonies };
+    pub(crate) fn answer(&mut self, cx: &mut Context<'_>, question: &Question, answers: Vec<ProbeAnswer>) {
+        let answer =
+            Answer { format: FORMAT, uuid: Uuid([0; 16]).to_bytes(), nonce: question.nonce, testimonies: answers };
         self.answers.insert(question.challenger, record::seal(&answer));
         self.write(cx, question.challenger, true);
     }
 
     pub(super) fn write_ended(&mut self, cx: &mut Context<'_>, peer: NodeId, replace: bool, outcome: &Outcome) {
         match outcome {
-            // A creation that finds no parent is not repeated.
+            // Retry in the other form if `replace` was wrong. A creation that finds no parent is not repeated.
             Outcome::Refused(refusal) if refusal.op == 0 => {
                 if matches!((replace, refusal.reason), (true, Reason::NoNode) | (false, Reason::NodeExists)) {
                     self.write(cx, peer, !replace);
                 }
             }
             // The next poll answers again.
-            Outcome::Unknown(_) => _ = self.answered.remove(&peer),
+            Outcome::Unknown(_) => {
+                self.answered.remove(&peer);
+            }
             _ => {}
         }
     }

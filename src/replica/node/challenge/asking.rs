@@ -42,7 +42,7 @@ pub(crate) struct Asking {
 }
 
 impl Asking {
-    /// The group's leader on `peer` is silent. The next tick challenges it.
+    /// Records that the group's leader on `peer` is silent. The next tick challenges that peer.
     pub(crate) fn suspect(&mut self, peer: NodeId, group: GroupNumber, suspect: Suspect) {
         let suspected = self.peers.entry(peer).or_default();
         suspected.groups.insert(group, suspect);
@@ -63,7 +63,9 @@ impl Asking {
     }
 
     pub(super) fn connected(&mut self) {
-        self.peers.values_mut().for_each(|suspected| suspected.running = None);
+        for suspected in self.peers.values_mut() {
+            suspected.running = None;
+        }
     }
 
     pub(super) fn changed(&self, cx: &mut Context<'_>, changed: &str) {
@@ -132,15 +134,18 @@ impl Asking {
         }
     }
 
-    /// Takes the read that a watch has caused.
+    /// Handles the read that a watch has caused. Returns the verdicts, or none if the challenge is not answered yet.
     pub(super) fn read_ended(&mut self, cx: &Context<'_>, peer: NodeId, outcome: Outcome) -> Vec<Judged> {
         let (Some(suspected), Outcome::Ok(Reply::Data(data))) = (self.peers.get_mut(&peer), outcome) else {
             return Vec::new();
         };
         let answer = suspected.running.as_ref().and_then(|running| running.answer_in(data));
-        answer.map(|answer| suspected.judge(cx, Some(&answer))).unwrap_or_default()
+        let Some(answer) = answer else { return Vec::new() };
+        suspected.judge(cx, Some(&answer))
     }
 
+    /// Handles the read at the end of the wait. Returns the verdicts, or none if the wait goes on or the read has
+    /// failed.
     pub(super) fn last_look_ended(
         &mut self,
         cx: &Context<'_>,
@@ -177,24 +182,33 @@ impl Suspected {
         let groups = self.groups.clone();
         let asked = |suspect: &Suspect| ProbeQuestion { group: suspect.group.to_bytes(), version: suspect.version };
         let uuid = Uuid([0; 16]).to_bytes();
-        let doubts = groups.values().map(asked).collect();
-        let record = record::seal(&Challenge { format: FORMAT, uuid, nonce, incarnation, doubts });
+        let ballots = groups.values().map(asked).collect();
+        let record = record::seal(&Challenge { format: FORMAT, uuid, nonce, incarnation, doubts: ballots });
         let timeout = shared_timeout(groups.values().map(|suspect| suspect.timeout));
         let wait = Wait::new(cx.now, timeout, cx.facts.was_silent_through_outage(cx.now, cx.config, peer));
-        self.running.insert(Running { nonce, record, groups, wait }).write(cx, peer, true);
+        let running = Running { nonce, record, groups, wait };
+        running.write(cx, peer, true);
+        self.running = Some(running);
         send(cx, Call::Watch(peer), Request::Exists { path: path::answer(peer.0, cx.config.node.0), watch: true });
     }
 
     /// Ends the running challenge with a verdict for each of its groups.
     fn judge(&mut self, cx: &Context<'_>, answer: Option<&Answer>) -> Vec<Judged> {
-        // Of several testimonies on one ballot, the first counts.
-        let testimonies = answer.into_iter().flat_map(|answer| answer.testimonies.iter().rev());
-        let said = BTreeMap::from_iter(testimonies.map(|said| ((&said.group[..], said.version), Verdict::from(said))));
-        let otherwise = if answer.is_some() { Verdict::No } else { Verdict::Silent };
-        let judge = |(group, suspect): (&GroupNumber, &Suspect)| {
-            (*group, suspect.version, said.get(&(&suspect.group.0[..], suspect.version)).copied().unwrap_or(otherwise))
-        };
-        let verdicts = self.running.iter().flat_map(|running| &running.groups).map(judge).collect();
+        let mut answered = BTreeMap::new();
+        if let Some(answer) = answer {
+            for ballot in &answer.testimonies {
+                // Of several answers on one ballot, the first counts.
+                answered.entry((&ballot.group[..], ballot.version)).or_insert(Verdict::from(ballot));
+            }
+        }
+        let unanswered = if answer.is_some() { Verdict::No } else { Verdict::Silent };
+        let mut verdicts = Vec::new();
+        if let Some(running) = &self.running {
+            for (group, suspect) in &running.groups {
+                let verdict = answered.get(&(&suspect.group.0[..], suspect.version)).copied();
+                verdicts.push((*group, suspect.version, verdict.unwrap_or(unanswered)));
+            }
+        }
         self.end(cx);
         verdicts
     }
@@ -215,8 +229,10 @@ impl Running {
         send(cx, Call::Write { peer, nonce: self.nonce, replace }, request);
     }
 
+    /// Decodes the answer znode. Returns `None` if it is missing, is corrupt, or answers another challenge.
     fn answer_in(&self, data: Option<(Bytes, Stat)>) -> Option<Answer> {
-        record::open::<Answer>(&data?.0, None).ok().filter(|answer| answer.nonce == self.nonce)
+        let (bytes, _) = data?;
+        record::open::<Answer>(&bytes, None).ok().filter(|answer| answer.nonce == self.nonce)
     }
 }
 

@@ -19,7 +19,8 @@ pub(super) fn connected(cx: &mut Context<'_>) {
     }
 }
 
-/// The reads follow the write on its session, so they do not lag. This node's own mark comes last.
+/// Writes this node's mark, and then reads the marks of its peers, and its own last. The reads follow the write on its
+/// session, so they do not lag.
 fn mark(cx: &mut Context<'_>, replace: bool) {
     let own = cx.config.node;
     send(cx, Call::Mark { replace }, hint::put(mark_path(own), Bytes::new(), replace));

@@ -33,7 +33,7 @@ pub(super) use answering::Question;
 use asking::Asking;
 pub(super) use epoch::of_mark as epoch_of_mark;
 
-/// The verdict on one version of a group's ballot.
+/// A group, a version of its ballot, and the verdict on that ballot's holder.
 type Judged = (GroupNumber, i32, Verdict);
 
 /// This node's challenges of its peers, and its answers to theirs.
@@ -68,8 +68,9 @@ impl Challenges {
         }
     }
 
-    pub(super) fn wake_at(&self, poll: Duration) -> Option<Now> {
-        self.asking.wake_at().into_iter().chain([self.answering.polled_at() + poll]).min()
+    pub(super) fn wake_at(&self, poll: Duration) -> Now {
+        let poll_at = self.answering.polled_at() + poll;
+        self.asking.wake_at().map_or(poll_at, |at| at.min(poll_at))
     }
 
     /// Takes an outcome. Returns the verdicts that it decides, or a peer's question for this node's replicas.

@@ -32,7 +32,7 @@ pub(super) struct Wait {
     /// The leader has been silent since before this node lost its connection to ZooKeeper.
     follows_outage: bool,
     written_at: Now,
-    /// The longest time that a last look may take without being a stall is twice this.
+    /// How long a last look is expected to take. Only one that takes over twice as long can show a stall.
     usual_look: Duration,
 }
 
@@ -45,7 +45,7 @@ impl Wait {
         self.timeout
     }
 
-    /// The challenge is sent again, in the other of its two forms.
+    /// The challenge is sent again: as a creation instead of a replacement, or the reverse.
     pub(super) fn rewriting(&mut self, now: Now) {
         self.stage = Stage::Writing(now);
     }
@@ -94,7 +94,9 @@ impl Wait {
             return false;
         }
         let answered_by = self.written_at + self.time_to_answer(took);
-        if std::mem::take(&mut self.follows_outage) && now < answered_by {
+        // After an outage, `written` has allowed no time for slow requests. Add that time now, but only once.
+        let follows_outage = std::mem::take(&mut self.follows_outage);
+        if follows_outage && now < answered_by {
             self.stage = Stage::Waiting(now + answered_by.since(now).saturating_sub(took));
             return false;
         }
@@ -106,7 +108,8 @@ impl Wait {
         self.stage = Stage::Waiting(until.min(now + self.timeout));
     }
 
-    /// This is bounded, so that a dead leader is still replaced after a long stall.
+    /// The time that a leader needs to answer, if each of its requests takes `request`. The result is bounded, so that
+    /// a dead leader is still replaced after a long stall.
     fn time_to_answer(&self, request: Duration) -> Duration {
         request.min(self.timeout) * REQUESTS_PER_ANSWER
     }

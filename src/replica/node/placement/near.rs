@@ -32,12 +32,14 @@ impl Near {
     }
 
     /// Compares this node with the sender of a heartbeat. Returns this node's latency if a request is due.
-    pub(super) fn heartbeat(&mut self, cx: &Context<'_>, peer: NodeId, beat: &Heartbeat) -> Option<Duration> {
-        let theirs = beat.best_latency_micros.map(Duration::from_micros);
-        let both = self.latency.median(cx).zip(theirs);
-        let Some((own, _)) = both.filter(|(own, theirs)| is_clearly_faster(*own, *theirs)) else {
-            self.slower.remove(&peer);
-            return None;
+    pub(super) fn heartbeat(&mut self, cx: &Context<'_>, peer: NodeId, heartbeat: &Heartbeat) -> Option<Duration> {
+        let theirs = heartbeat.best_latency_micros.map(Duration::from_micros);
+        let own = match (self.latency.median(cx), theirs) {
+            (Some(own), Some(theirs)) if is_clearly_faster(own, theirs) => own,
+            _ => {
+                self.slower.remove(&peer);
+                return None;
+            }
         };
         let ask_at = self.slower.entry(peer).or_insert(cx.now + HOLD);
         if cx.now < *ask_at {
@@ -47,14 +49,15 @@ impl Near {
         Some(own)
     }
 
-    /// This node may have become faster since its heartbeat.
+    /// Whether the follower that asks is still clearly faster. This node may have become faster since its heartbeat.
     pub(super) fn grants(&self, cx: &Context<'_>, request: &LeadRequest) -> bool {
         let theirs = Duration::from_micros(request.median_latency_micros);
         self.latency.best(cx).is_some_and(|own| is_clearly_faster(theirs, own))
     }
 }
 
-/// One round trip instead of two, or two instead of three, saves more than a quarter.
+/// Whether the follower would save at least `GAIN_MIN`, and a quarter of the leader's time. One round trip instead of
+/// two, or two instead of three, saves more than a quarter.
 fn is_clearly_faster(follower: Duration, leader: Duration) -> bool {
     leader.saturating_sub(follower) >= GAIN_MIN.max(leader / 4)
 }

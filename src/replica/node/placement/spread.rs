@@ -35,13 +35,21 @@ pub(crate) struct Spread {
 
 impl Spread {
     /// Compares this node with the sender of a heartbeat. Returns whether a request is due.
-    pub(super) fn heartbeat(&mut self, cx: &Context<'_>, replicas: &Replicas, peer: NodeId, beat: &Heartbeat) -> bool {
+    pub(super) fn heartbeat(
+        &mut self,
+        cx: &Context<'_>,
+        replicas: &Replicas,
+        peer: NodeId,
+        heartbeat: &Heartbeat,
+    ) -> bool {
         let peer = self.peers.entry(peer).or_insert(Peer { changed_at: cx.now, ..Peer::default() });
-        let leads = beat.leading.len() + beat.succeeding.len();
-        if std::mem::replace(&mut peer.leads, leads) != leads {
+        let leads = heartbeat.leading.len() + heartbeat.succeeding.len();
+        if peer.leads != leads {
+            peer.leads = leads;
             peer.changed_at = cx.now;
         }
-        let is_due = cx.facts.usable() && cx.now >= peer.ask_at && is_uneven(leads, replicas.roster().active().len());
+        let is_due =
+            cx.facts.usable() && cx.now >= peer.ask_at && is_uneven(leads, replicas.group_index().active().len());
         if is_due {
             peer.ask_at = cx.now + REQUEST_INTERVAL;
         }
@@ -50,8 +58,10 @@ impl Spread {
 
     /// How many groups to transfer to a peer that asks now.
     pub(super) fn share(&self, cx: &Context<'_>, replicas: &Replicas, peer: NodeId, request: &LeadRequest) -> usize {
-        let is_calm = |peer: &&Peer| cx.now >= self.next_round_at.max(peer.changed_at + HOLD);
-        let Some(peer) = self.peers.get(&peer).filter(is_calm) else { return 0 };
+        let Some(peer) = self.peers.get(&peer) else { return 0 };
+        if cx.now < self.next_round_at.max(peer.changed_at + HOLD) {
+            return 0;
+        }
         // Heartbeats omit a ballot whose holder waits for ZooKeeper, although this node may already have lost it.
         let stated = if planted!(SpreadCountsHeartbeats) { 0 } else { request.leads.min(u32::MAX.into()) as usize };
         let mut own = 0;
@@ -76,7 +86,8 @@ impl Spread {
     }
 }
 
-/// A transfer would only reverse a difference of one.
+/// Whether the leader's node leads at least two groups more than the follower's. A transfer would only reverse a
+/// difference of one.
 fn is_uneven(leader: usize, follower: usize) -> bool {
     leader > follower + usize::from(!planted!(OddGroupIsSpread))
 }
