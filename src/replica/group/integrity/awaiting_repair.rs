@@ -37,7 +37,10 @@ impl AwaitingRepair {
         shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace }, request);
     }
 
-    /// A peer that is down may return with the state. That is awaited for objects, but not for znodes.
+    /// Starts a round of reads that finds out which peers cannot repair the data.
+    ///
+    /// A peer that is down may return with the state. This replica waits for such a peer if an object is unreadable. If
+    /// a znode is, a peer without a `live` znode counts as unable.
     fn ask_peers(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         self.unable.clear();
         for peer in shared.info.peers(cx.config.node) {
@@ -56,6 +59,7 @@ impl AwaitingRepair {
         Break(Transition::CatchUp)
     }
 
+    /// Records that a peer cannot repair the data. Stops the replica once no peer can.
     fn peer_is_unable(&mut self, shared: &Shared, cx: &Context<'_>, peer: NodeId) -> Step {
         self.unable.insert(peer);
         if shared.info.peers(cx.config.node).all(|peer| self.unable.contains(&peer)) {
@@ -84,13 +88,14 @@ impl RoleState for AwaitingRepair {
     }
 
     fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if cx.facts.usable() && shared.repair_wait.as_mut().is_some_and(|wait| wait.take_retry(cx.now)) {
+        let Some(wait) = &mut shared.repair_wait else { return STAY };
+        if cx.facts.usable() && wait.take_retry(cx.now) {
             return Self::retry(shared);
         }
         STAY
     }
 
-    /// A node that seals may have found the data intact.
+    /// Retries when another node holds the ballot, because that node may have found the data intact.
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         if shared.ballot.other_leader(cx).is_some() {
             return Self::retry(shared);
@@ -100,7 +105,8 @@ impl RoleState for AwaitingRepair {
 
     fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if !self.is_reported {
-            return Self::report(shared, cx, true);
+            Self::report(shared, cx, true);
+            return;
         }
         self.ask_peers(shared, cx);
         let request = Request::Exists { path: shared.info.paths().pointer(), watch: false };
@@ -127,17 +133,17 @@ impl RoleState for AwaitingRepair {
                 let known = cx.facts.peers.get(&peer).and_then(|peer| peer.known);
                 let is_current =
                     |report: &RepairRequest| known == Some(Incarnation(report.incarnation)) || planted!(OldReportStops);
-                if RepairRequest::from_outcome(&shared.info, &outcome)
-                    .is_some_and(|it| it.is_waiting && is_current(&it))
-                {
+                let report = RepairRequest::from_outcome(&shared.info, &outcome);
+                if report.is_some_and(|report| report.is_waiting && is_current(&report)) {
                     return self.peer_is_unable(shared, cx, peer);
                 }
             }
             (RoleCall::PeerLive(peer), Outcome::Ok(Reply::Stat(None))) => return self.peer_is_unable(shared, cx, peer),
-            (RoleCall::Pointer, Outcome::Ok(Reply::Stat(Some(stat))))
-                if shared.repair_wait.as_mut().is_some_and(|wait| wait.pointer_moved(stat.version)) =>
-            {
-                return Break(Transition::CatchUp);
+            (RoleCall::Pointer, Outcome::Ok(Reply::Stat(Some(stat)))) => {
+                let Some(wait) = &mut shared.repair_wait else { return STAY };
+                if wait.pointer_moved(stat.version) {
+                    return Break(Transition::CatchUp);
+                }
             }
             _ => {}
         }
@@ -147,7 +153,7 @@ impl RoleState for AwaitingRepair {
     fn check_invariants(&self, shared: &Shared) {
         invariants::check_passive(shared);
         if CHECKS_ALL {
-            // Otherwise data that has been put back would never be read again (I8).
+            // Without a planned retry, the replica would never read data that an operator has restored (I8).
             assert!(shared.repair_wait.is_some(), "awaits a repair without a planned retry");
         }
     }

@@ -1,4 +1,4 @@
-//! A replica that finds its data missing or replaced asks whether the group was deleted, before it reports damage.
+//! A replica that finds its data missing or replaced asks whether the group was deleted, before it reports corruption.
 //!
 //! A deletion removes the group's data, and a reuse of its name also replaces the anchor and the genesis. A replica can
 //! notice any of that before it has read the ballot, which has the tombstone.
@@ -19,7 +19,8 @@ use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition,
 use crate::replica::group::shared::Shared;
 use crate::replica::status::Role;
 
-/// The group whose deletion would explain the error. A core without reports stops at once, as release 0.1.0 does.
+/// The group whose deletion would explain the error, or `None` if the replica should stop without checking. A core
+/// without reports always stops at once, as release 0.1.0 does.
 pub(crate) fn suspected_group(shared: &Shared, cx: &Context<'_>, error: &GroupError) -> Option<Uuid> {
     if !cx.facts.sends_reports || planted!(DeletionIsDamage) {
         return None;
@@ -62,6 +63,7 @@ impl CheckingDeletion {
         }
     }
 
+    /// The error to stop with: `Deleted` if the ballot has the group's tombstone, and the original error otherwise.
     fn cause(&self, shared: &Shared, ballot: &Outcome) -> GroupError {
         let Outcome::Ok(Reply::Data(Some((bytes, _)))) = ballot else { return self.error.clone() };
         if StoredBallot::decode(bytes, None).is_ok_and(|ballot| ballot.has_tombstone(self.uuid)) {
@@ -106,7 +108,8 @@ impl RoleState for CheckingDeletion {
         outcome: Outcome,
     ) -> Step {
         match (self.stage, &outcome) {
-            // As in a read pass, that is a configuration error at startup. A replica that has run waits for access.
+            // As in a read pass, denied access is a configuration error at startup. A replica that has run waits for
+            // access.
             (_, Outcome::Refused(Refusal { reason: Reason::NoAuth, .. })) => {
                 if !shared.log.is_running() {
                     return Break(Transition::Halt(GroupError::Denied { path: shared.info.paths().ballot() }));

@@ -79,7 +79,9 @@ impl Comparison {
         }
         // A replica that lags far behind keeps the oldest digests, because it would never reach the newest.
         let is_full = self.ahead.digests.len() >= limit;
-        if first < self.ahead.end() || self.ahead.digests.is_empty() || (first == self.ahead.end() && !is_full) {
+        let is_repetition = first < self.ahead.end();
+        let is_continuation = first == self.ahead.end();
+        if is_repetition || self.ahead.digests.is_empty() || (is_continuation && !is_full) {
             self.ahead.extend(first, digests, usize::MAX);
         }
         self.compare(own);
@@ -90,22 +92,34 @@ impl Comparison {
 
     /// Compares the entries that both replicas have applied by now.
     pub(crate) fn compare(&mut self, own: &Window) {
-        let from = own.first.max(self.ahead.first);
-        let (_, ours) = own.since(from);
-        let (_, theirs) = self.ahead.since(from);
-        let found = ours.zip(theirs).zip(from..=u64::MAX).find_map(|((own, theirs), index)| {
-            let own = EntryDigest(own);
-            let theirs = EntryDigest(theirs);
-            let of_state = !own.answer_differs(theirs);
-            (!of_state || own.state_differs(theirs)).then_some(Mismatch { index, of_state })
-        });
-        self.add(found);
+        self.add(self.first_mismatch(own));
         self.ahead.drop_before(own.end());
     }
 
-    /// Takes a mismatch, whichever of the two has found it.
+    /// The first entry that is in both windows, and whose answer or state differs.
+    fn first_mismatch(&self, own: &Window) -> Option<Mismatch> {
+        let from = own.first.max(self.ahead.first);
+        let (_, ours) = own.since(from);
+        let (_, theirs) = self.ahead.since(from);
+        for ((ours, theirs), index) in ours.zip(theirs).zip(from..=u64::MAX) {
+            let ours = EntryDigest(ours);
+            let theirs = EntryDigest(theirs);
+            if ours.answer_differs(theirs) {
+                return Some(Mismatch { index, of_state: false });
+            }
+            if ours.state_differs(theirs) {
+                return Some(Mismatch { index, of_state: true });
+            }
+        }
+        None
+    }
+
+    /// Records a mismatch that this replica or the peer has found. Only the one with the lowest index is kept.
     pub(crate) fn add(&mut self, found: Option<Mismatch>) {
-        self.mismatch = self.mismatch.into_iter().chain(found).min_by_key(|mismatch| mismatch.index);
+        let Some(found) = found else { return };
+        if self.mismatch.is_none_or(|known| found.index < known.index) {
+            self.mismatch = Some(found);
+        }
     }
 
     /// The first mismatch since the last call.

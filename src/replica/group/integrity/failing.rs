@@ -57,7 +57,7 @@ impl RoleState for Failing {
     fn check_invariants(&self, shared: &Shared) {
         invariants::check_passive(shared);
         if CHECKS_ALL {
-            // Otherwise its stop would be noted once more, and lead back to this role.
+            // If the failure were not noted yet, the replica's stop would note it, and lead back to this role.
             assert!(shared.has_failed, "stores a failure that has not been noted");
         }
     }

@@ -22,7 +22,8 @@ pub(crate) struct ReportReader {
 }
 
 impl ReportReader {
-    /// A peer may have found something in a restore that was too short to be seen as lag.
+    /// Makes the next poll read every report. A peer may have found unreadable data in a restore that was too short to
+    /// be seen as lag.
     pub(crate) fn peer_reset(&mut self) {
         self.is_current = false;
     }
@@ -44,12 +45,23 @@ impl ReportReader {
 pub(crate) struct ZnodeRepair {
     /// The last reports that were acted on.
     handled: Vec<BadZnode>,
-    /// The text for the status, and the index that the previous snapshot must reach.
-    running: Option<(String, u64)>,
+    running: Option<Replacement>,
+}
+
+/// A replacement of znodes by new snapshots.
+#[derive(Debug)]
+struct Replacement {
+    /// The text for the status.
+    cause: String,
+    /// The index that the previous snapshot must reach.
+    floor: u64,
 }
 
 impl ZnodeRepair {
-    /// `is_taking` says that a snapshot is under way. It does not count, because it may have reused the bad chunk.
+    /// Handles a peer's report of an unreadable znode, and starts to replace the znode if it is still in use.
+    ///
+    /// `is_taking` says that a snapshot is under way. That snapshot does not count as a replacement, because it may
+    /// have reused the bad chunk.
     pub(crate) fn reported(&mut self, shared: &Shared, archive: &mut Archive, znode: BadZnode, is_taking: bool) {
         if self.handled.contains(&znode) {
             return;
@@ -62,7 +74,7 @@ impl ZnodeRepair {
             let cause =
                 format!("another node cannot read a znode: path={}; replacing it with new snapshots", znode.path);
             let suspect = if is_taking { shared.log.last_index() } else { shared.snapshots.newest().index };
-            self.running = Some((cause, suspect + 1));
+            self.running = Some(Replacement { cause, floor: suspect + 1 });
         }
         // Each peer has one report at a time.
         if self.handled.len() == shared.info.voters().len() {
@@ -71,18 +83,19 @@ impl ZnodeRepair {
         self.handled.push(znode);
     }
 
+    /// The index that both stored snapshots must reach, while a znode is being replaced.
     pub(crate) fn floor(&self) -> Option<u64> {
-        self.running.as_ref().map(|(_, floor)| *floor)
+        self.running.as_ref().map(|running| running.floor)
     }
 
     pub(crate) fn published(&mut self, shared: &Shared) {
-        if self.running.as_ref().is_some_and(|(_, floor)| *floor <= shared.snapshots.previous_index()) {
+        if self.floor().is_some_and(|floor| floor <= shared.snapshots.previous_index()) {
             self.running = None;
         }
     }
 
-    /// What is being replaced.
+    /// The text for the status, while a znode is being replaced.
     pub(crate) fn cause(&self) -> Option<&str> {
-        self.running.as_ref().map(|(cause, _)| cause.as_str())
+        self.running.as_ref().map(|running| running.cause.as_str())
     }
 }

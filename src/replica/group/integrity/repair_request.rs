@@ -14,7 +14,7 @@ use crate::replica::context::{hint, Context};
 use crate::replica::event::NodeId;
 use crate::replica::group::protocol::stored::info::GroupInfo;
 
-/// One confirmed object suffices for a new snapshot, which replaces all of them.
+/// The most objects in a report. One confirmed object suffices for a new snapshot, which replaces all of them.
 const OBJECTS_MAX: usize = 16;
 
 /// The contents of a pin znode. Fields 1 to 4 are a [`record::Pin`], which is all that release 0.1.0 reads.
@@ -64,7 +64,7 @@ impl RepairRequest {
         Request::Get { path: info.paths().pin(peer.0), watch: false }
     }
 
-    /// Decodes the outcome of a [`Self::read_request`].
+    /// Decodes the outcome of a [`Self::read_request`]. Returns `None` if the read has failed, or found no valid pin.
     pub(crate) fn from_outcome(info: &GroupInfo, outcome: &Outcome) -> Option<Self> {
         let Outcome::Ok(Reply::Data(Some((bytes, _)))) = outcome else { return None };
         record::open(bytes, Some(info.uuid())).ok()
@@ -95,7 +95,8 @@ impl Findings {
         self.znode = Some(BadZnode { path: path.to_owned(), index });
     }
 
-    /// Writes this node's pin znode. `replace` says whether it exists.
+    /// Builds the request that writes this node's pin znode, or deletes it if there is nothing to pin or report.
+    /// `replace` says whether the znode exists.
     pub(crate) fn write_request(
         &self,
         info: &GroupInfo,
@@ -167,7 +168,9 @@ mod tests {
     #[test]
     fn findings_keep_the_newest_uploads() {
         let mut findings = Findings::default();
-        (0..100).rev().for_each(|number| findings.add_object(name(number)));
+        for number in (0..100).rev() {
+            findings.add_object(name(number));
+        }
         assert_eq!((findings.objects.len(), findings.objects.last()), (OBJECTS_MAX, Some(&name(99))));
     }
 }

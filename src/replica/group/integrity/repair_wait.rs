@@ -6,10 +6,11 @@ use bequest_recovery::backoff::Backoff;
 
 use crate::replica::event::Now;
 
-/// An operator may put unreadable data back, but each attempt can download a whole snapshot.
+/// The replica retries because an operator may restore the data. It backs off because each attempt can download a whole
+/// snapshot.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
-/// It exists from the first failed recovery to the next successful one.
+/// The schedule of the retries. It exists from the first failed recovery to the next successful one.
 #[derive(Debug)]
 pub(crate) struct RepairWait {
     retry_at: Now,
@@ -23,7 +24,7 @@ impl RepairWait {
         Self { retry_at: now + RETRY.min, delay: RETRY.min, pointer_version: None }
     }
 
-    /// The first attempt does not wait.
+    /// Like [`Self::new`], but the first retry is due at once.
     pub(crate) fn due(now: Now) -> Self {
         Self { retry_at: now, ..Self::new(now) }
     }
@@ -32,7 +33,8 @@ impl RepairWait {
         self.retry_at
     }
 
-    /// An attempt may outlast the delay. Without a pause after it, the replica would never hear from its peers or stop.
+    /// Postpones the next retry if the failed attempt has outlasted the delay. Without a pause between attempts, the
+    /// replica would never hear from its peers or stop.
     pub(crate) fn attempt_failed(&mut self, now: Now) {
         if self.retry_at <= now {
             self.retry_at = now + self.delay;
@@ -49,7 +51,8 @@ impl RepairWait {
         is_due
     }
 
-    /// Returns whether the pointer may name a snapshot that the last attempt did not see.
+    /// Records the pointer's version. Returns whether the pointer may name a snapshot that the last attempt did not
+    /// see.
     pub(crate) fn pointer_moved(&mut self, version: i32) -> bool {
         self.pointer_version.replace(version) != Some(version)
     }

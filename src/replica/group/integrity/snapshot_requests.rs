@@ -20,7 +20,9 @@ struct Request {
 
 /// The latest request of each peer. A served one is kept, so that its repetition causes no second snapshot.
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotRequests(BTreeMap<NodeId, Request>);
+pub(crate) struct SnapshotRequests {
+    by_peer: BTreeMap<NodeId, Request>,
+}
 
 impl SnapshotRequests {
     /// Takes a request or its repetition, and answers it. `newest` is the index of the newest published snapshot.
@@ -32,22 +34,25 @@ impl SnapshotRequests {
         newest: u64,
         problem: Option<String>,
     ) {
-        if self.0.get(&peer).is_none_or(|request| request.nonce != nonce) {
-            self.0.insert(peer, Request { nonce, floor: shared.log.last_index() + 1, is_served: false });
+        if self.by_peer.get(&peer).is_none_or(|request| request.nonce != nonce) {
+            self.by_peer.insert(peer, Request { nonce, floor: shared.log.last_index() + 1, is_served: false });
             propose_no_op(shared);
         }
-        let index = self.0[&peer].is_served.then_some(newest);
+        let index = self.by_peer[&peer].is_served.then_some(newest);
         shared.info.forward(cx, peer, ForwardBody::SnapshotReply(FreshSnapshot { nonce, index, problem }));
     }
 
-    /// The lowest index of a snapshot that would serve all open requests.
+    /// The lowest index of a snapshot that would serve all open requests, or `None` if no request is open.
     pub(crate) fn floor(&self) -> Option<u64> {
-        self.0.values().filter(|request| !request.is_served).map(|request| request.floor).max()
+        self.by_peer.values().filter(|request| !request.is_served).map(|request| request.floor).max()
     }
 
     /// Answers the requests that the newest published snapshot serves.
     pub(crate) fn published(&mut self, shared: &Shared, cx: &mut Context<'_>, newest: u64) {
-        for (peer, request) in self.0.iter_mut().filter(|(_, request)| !request.is_served && request.floor <= newest) {
+        for (peer, request) in &mut self.by_peer {
+            if request.is_served || request.floor > newest {
+                continue;
+            }
             request.is_served = true;
             let reply = FreshSnapshot { nonce: request.nonce, index: Some(newest), problem: None };
             shared.info.forward(cx, *peer, ForwardBody::SnapshotReply(reply));

@@ -49,7 +49,7 @@ pub(crate) struct Verifier {
     state: State,
     /// Counts objects around the catalog. It starts anywhere, so that short terms do not all read the same ones.
     position: u64,
-    /// The objects that remain in this round.
+    /// The number of objects that remain in this round.
     left: u64,
     /// The reported objects, with the time of their check once it has begun.
     reported: BTreeMap<ObjectName, Option<Now>>,
@@ -69,9 +69,8 @@ impl Verifier {
 
     pub(crate) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, catalog: &Catalog) {
         if !matches!(self.state, State::Checking(_)) {
-            if let Some(name) =
-                self.next_reported(shared, cx.now, catalog).or_else(|| self.next_in_round(shared, cx, catalog))
-            {
+            let next = self.next_reported(shared, cx.now, catalog).or_else(|| self.next_in_round(shared, cx, catalog));
+            if let Some(name) = next {
                 self.state = State::Checking(Check {
                     name,
                     send_at: Some(cx.now),
@@ -89,18 +88,27 @@ impl Verifier {
         }
     }
 
+    /// Returns the next reported object that has not been checked, is in the catalog, and is not known to be bad. That
+    /// object and those that are skipped count as checked from now on.
     fn next_reported(&mut self, shared: &Shared, now: Now, catalog: &Catalog) -> Option<ObjectName> {
         let is_in_use = |name: &ObjectName| {
             let holds = |extent: &&Extent| extent.upload == name.upload && name.pack < extent.packs;
-            let extent = catalog.extents().find(holds).filter(|_| name.group == shared.info.uuid());
-            extent.is_some_and(|extent| shared.snapshots.bad_object(extent).is_none())
+            let Some(extent) = catalog.extents().find(holds) else { return false };
+            name.group == shared.info.uuid() && shared.snapshots.bad_object(extent).is_none()
         };
-        self.reported.iter_mut().filter(|(_, checked_at)| checked_at.is_none()).find_map(|(name, checked_at)| {
+        for (name, checked_at) in &mut self.reported {
+            if checked_at.is_some() {
+                continue;
+            }
             *checked_at = Some(now);
-            is_in_use(name).then_some(*name)
-        })
+            if is_in_use(name) {
+                return Some(*name);
+            }
+        }
+        None
     }
 
+    /// Returns the next object of the round, once the pause is over and the node's budget allows the read.
     fn next_in_round(&mut self, shared: &Shared, cx: &mut Context<'_>, catalog: &Catalog) -> Option<ObjectName> {
         if self.due_at()? > cx.now {
             return None;
@@ -115,7 +123,8 @@ impl Verifier {
             return self.next_in_round(shared, cx, catalog);
         }
         self.position += 1;
-        self.left = if self.left == 0 { count } else { self.left.min(count) } - 1;
+        let left = if self.left == 0 { count } else { self.left.min(count) };
+        self.left = left - 1;
         Some(ObjectName { group: shared.info.uuid(), upload: extent.upload, pack })
     }
 
@@ -155,6 +164,7 @@ impl Verifier {
         is_bad
     }
 
+    /// When the verifier next has something to do, or `None` while a read is in flight.
     pub(crate) fn due_at(&self) -> Option<Now> {
         match &self.state {
             State::Resting(at) | State::Scheduled(at) => Some(*at),
@@ -162,7 +172,7 @@ impl Verifier {
         }
     }
 
-    /// The packs that this verifier has requested.
+    /// The number of packs that this verifier has requested: one while a read is in flight, and none otherwise.
     pub(crate) fn held(&self) -> usize {
         usize::from(self.due_at().is_none())
     }

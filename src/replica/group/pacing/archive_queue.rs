@@ -21,8 +21,8 @@ pub(crate) const REQUESTS_MAX: usize = 8;
 const SLOW: Duration = Duration::from_millis(150);
 /// Full speed recovers while requests take less than this.
 const QUICK: Duration = Duration::from_millis(100);
-/// This many gentle requests in a row show that the next will be gentle too. Such a request is alone in flight, and
-/// delays heartbeats and liveness probes by less than fast timers tolerate.
+/// A request is *gentle* if it is alone in flight, and delays heartbeats and liveness probes by less than fast timers
+/// tolerate. This many gentle requests in a row show that the next will be gentle too.
 const GENTLE_REQUESTS_MIN: u32 = 4;
 
 #[derive(Debug, Default)]
@@ -32,12 +32,14 @@ pub(crate) struct ArchiveQueue {
     in_flight: BTreeMap<u64, (Now, u64)>,
     /// Unset while the archive only lists or cleans up, which is not limited.
     rate: Option<BackgroundRate>,
-    /// What slow requests have taken off `REQUESTS_MAX`. It lasts from one job to the next.
+    /// How many requests fewer than `REQUESTS_MAX` may be in flight. Each slow request raises this number, and each
+    /// quick one lowers it. It lasts from one job to the next.
     withheld: usize,
     /// How many requests may be in flight, apart from pauses.
     width: u32,
+    /// How many of the latest requests in a row were gentle.
     gentle_requests: u32,
-    /// Until then, a follower may rely on fast timers because this job was gentle.
+    /// Until this time, a follower may rely on fast timers because this job was gentle.
     gentle_until: Now,
     paused_since: Option<Now>,
     /// The time that full speed would have saved, since it was last taken.
@@ -56,12 +58,15 @@ impl ArchiveQueue {
 
     /// See [`BackgroundRate::skipped`].
     pub(crate) fn skipped(&mut self, bytes: u64) {
-        self.rate.iter_mut().for_each(|rate| rate.skipped(bytes));
+        if let Some(rate) = &mut self.rate {
+            rate.skipped(bytes);
+        }
     }
 
     pub(crate) fn wal_grew(&mut self, growth: WalSize) {
+        let Some(rate) = &mut self.rate else { return };
         if self.waiting.is_empty() && self.in_flight.is_empty() {
-            self.rate.iter_mut().for_each(|rate| rate.lose_room(growth));
+            rate.lose_room(growth);
         }
     }
 
@@ -75,14 +80,17 @@ impl ArchiveQueue {
                 self.gentle_until = cx.now + cx.config.beat * 2;
             }
             self.gentle_requests = 0;
-            window = if cx.now < self.gentle_until { 1 } else { window };
+            if cx.now < self.gentle_until {
+                window = 1;
+            }
         }
         self.width = window.clamp(1, REQUESTS_MAX) as u32;
         if window == 0 && self.is_held() {
             self.paused_since.get_or_insert(cx.now);
             return;
         }
-        while let Some(next) = self.waiting.front().filter(|_| self.in_flight.len() < window) {
+        while self.in_flight.len() < window {
+            let Some(next) = self.waiting.front() else { break };
             let is_transaction = matches!(next.request, Request::Multi(_));
             if is_transaction && !cx.calls.cap.take_turn(shared.info.number(), Lane::Snapshots) {
                 break;
@@ -91,9 +99,13 @@ impl ArchiveQueue {
             self.in_flight.insert(tag, (cx.now, created_bytes(&request)));
             shared.info.call(cx, Urgency::Normal, RoleCall::Archive(tag), request);
         }
-        self.delay += self.paused_since.take().map_or(Duration::ZERO, |since| cx.now.since(since));
+        if let Some(since) = self.paused_since.take() {
+            self.delay += cx.now.since(since);
+        }
     }
 
+    /// Records the outcome of a request, and adapts the speed to its duration.
+    ///
     /// `latency` is that of a small write, and `fast_timeout` is the node's, if it has one.
     pub(crate) fn completed(
         &mut self,
@@ -103,7 +115,8 @@ impl ArchiveQueue {
         latency: Duration,
         fast_timeout: Option<Duration>,
     ) {
-        let (Some((sent_at, sent)), Some(rate)) = (self.in_flight.remove(&tag), &mut self.rate) else { return };
+        let Some((sent_at, sent)) = self.in_flight.remove(&tag) else { return };
+        let Some(rate) = &mut self.rate else { return };
         let took = now.since(sent_at);
         let moved = match outcome {
             Outcome::Ok(Reply::Data(Some((data, _)))) => plain_len(data) as u64,
@@ -153,7 +166,8 @@ impl ArchiveQueue {
     }
 }
 
-/// Progress counts plain bytes, because the size of a job is known only before compression.
+/// The size of the znodes that a request creates, before compression. Progress counts plain bytes, because the size of
+/// a job is known only before compression.
 fn created_bytes(request: &Request) -> u64 {
     let Request::Multi(ops) = request else { return 0 };
     ops.iter().map(|op| if let Op::Create { data, .. } = op { plain_len(data) as u64 } else { 0 }).sum()

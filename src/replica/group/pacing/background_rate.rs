@@ -116,7 +116,8 @@ impl BackgroundRate {
         }
         let late = self.due(demand) - self.done;
         if late <= 0.0 {
-            return usize::from(demand.now >= self.resume_at && !demand.has_waiting_proposals);
+            let is_paused = demand.now < self.resume_at || demand.has_waiting_proposals;
+            return if is_paused { 0 } else { 1 };
         }
         // Each further request in flight adds less speed and as much delay, so the window grows slowly at first.
         let share = (late / self.done.max(work * PROGRESS_MIN)).min(1.0);
@@ -129,8 +130,8 @@ impl BackgroundRate {
         self.resume_at = now + Self::pause(took);
     }
 
-    /// `bytes` of the work needed no request. They are no progress, or a state whose changes come last would leave all
-    /// its requests to the end of the room.
+    /// Removes `bytes` that needed no request from the expected work. If they counted as progress instead, a state
+    /// whose changes come last would leave all its requests to the end of the room.
     pub(crate) fn skipped(&mut self, bytes: u64) {
         self.work = self.work.map(|work| (work - bytes as f64).max(1.0));
     }
@@ -141,9 +142,9 @@ impl BackgroundRate {
         self.started.appended = self.started.appended.plus(growth);
     }
 
-    /// The end of the current pause.
+    /// The end of the current pause, or `None` if the job does not pause.
     pub(crate) fn wake_at(&self, now: Now) -> Option<Now> {
-        Some(self.resume_at).filter(|at| *at > now)
+        (self.resume_at > now).then_some(self.resume_at)
     }
 
     /// The work that is on schedule now.

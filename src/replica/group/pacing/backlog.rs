@@ -29,7 +29,7 @@ pub(crate) struct Proposal {
 
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    /// Each with its deadline.
+    /// The proposals, each with its deadline.
     proposals: VecDeque<(Proposal, Now)>,
     bytes: usize,
     next_expiry: Option<Now>,
@@ -46,7 +46,7 @@ impl Backlog {
 
     pub(crate) fn push(&mut self, now: Now, proposal: Proposal) {
         let wait = proposal.wait_ms.map_or(WAIT_DEFAULT, |millis| Duration::from_millis(millis.into()));
-        // It always gets the chance of the current step.
+        // Even a proposal that may not wait gets its chance in the current step.
         let deadline = now + wait.max(EXPIRY_INTERVAL);
         self.next_expiry = Some(self.next_expiry.map_or(deadline, |next| next.min(deadline)));
         self.bytes += proposal.data.len();
@@ -59,8 +59,8 @@ impl Backlog {
     }
 
     pub(crate) fn pop(&mut self) -> Option<Proposal> {
-        let (proposal, _) =
-            if planted!(BacklogOutOfOrder) { self.proposals.pop_back() } else { self.proposals.pop_front() }?;
+        let next = if planted!(BacklogOutOfOrder) { self.proposals.pop_back() } else { self.proposals.pop_front() };
+        let (proposal, _) = next?;
         self.bytes -= proposal.data.len();
         if self.proposals.is_empty() {
             self.next_expiry = None;

@@ -49,7 +49,11 @@ impl DiskCompaction {
         }
         let bytes = std::mem::take(&mut self.obsolete_bytes);
         // The key-value store confirms no flush, so each compaction stops where the previous one began its flush.
-        let base = self.last_flush.replace(settled).filter(|flush| flush.index < base.index).unwrap_or(base);
+        let base = match self.last_flush {
+            Some(flush) if flush.index < base.index => flush,
+            _ => base,
+        };
+        self.last_flush = Some(settled);
         Some(Compaction { base, bytes })
     }
 
@@ -75,6 +79,8 @@ impl DiskCompaction {
         *self = Self { flushed: self.flushed, ..Self::default() };
     }
 
+    /// Removes the oldest compactions that a flush covers, or that exceed `waiting_bytes_max`. Returns the last one's
+    /// base.
     fn release(&mut self, waiting_bytes_max: u64) -> Option<Position> {
         let mut base = None;
         while let Some(oldest) = self.waiting.front() {

@@ -21,7 +21,7 @@ const ENTRY_ALLOWANCE: u64 = 320;
 
 /// A replay that takes less than this causes no snapshot by its time alone.
 const WORK_MIN: Duration = Duration::from_secs(2);
-/// Nor does one that takes less than restoring the state four times.
+/// A replay must also take longer than this for each byte of the state, which is the time of four restores.
 const WORK_NANOS_PER_BYTE: u64 = 32;
 
 /// Whether the commands since the last snapshot were so slow that one is due, however small they are.
@@ -56,7 +56,8 @@ pub(crate) struct EarlySnapshot {
     not_before: Option<Now>,
     /// When the current snapshot started, whatever triggered it.
     started_at: Option<Now>,
-    /// How much longer than at full speed it has taken. That must not make the next one later, or tails would grow.
+    /// How much longer the current snapshot has taken than it would at full speed. This delay must not postpone the
+    /// next snapshot, or tails would grow.
     delay: Duration,
     /// Only this rule asked for the current snapshot.
     is_optional: bool,
@@ -152,8 +153,14 @@ impl EarlySnapshot {
         let newest = shared.snapshots.newest().index;
         let mut is_needed = false;
         for (peer, reach) in &mut self.followers {
-            *reach = Some(shared.log.engine().matched(*peer)).filter(|matched| *matched > 0).unwrap_or(*reach);
-            is_needed |= *reach < newest && (*reach >= previous || cx.facts.is_linked(*peer));
+            let matched = shared.log.engine().matched(*peer);
+            if matched > 0 {
+                *reach = matched;
+            }
+            let needs_restore_anyway = *reach < previous;
+            if *reach < newest && (!needs_restore_anyway || cx.facts.is_linked(*peer)) {
+                is_needed = true;
+            }
         }
         is_needed
     }

@@ -10,8 +10,9 @@ use crate::replica::context::Context;
 use crate::replica::group::protocol::log::local_log::BACKLOG_BYTES_MAX;
 use crate::replica::group::shared::Shared;
 
-/// Whether the leader goes by its followers' disks. Once it is ahead of its own, it does so until that has caught up, or
-/// its callers would wait for the whole backlog.
+/// Whether the leader waits for a follower's disk instead of its own. Once the leader has applied entries that its own
+/// disk lacks, it keeps bypassing that disk until the disk has caught up. Otherwise its callers would wait for all the
+/// pending writes.
 pub(crate) fn is_bypassed(shared: &Shared) -> bool {
     let engine = shared.log.engine();
     shared.watchdog.is_disk_late() || engine.handed() > engine.persisted()

@@ -15,7 +15,8 @@ const UPLOAD_SHARE: f64 = 0.5;
 /// A snapshot is also due after this many log extents. Two such intervals and their uploads fit a catalog.
 /// With the default WAL limit, this comes first for a state of over 176 GiB.
 const LOGS_PER_SNAPSHOT_MAX: usize = LOGS_MAX * 3 / 8;
-/// So it is after as many log packs, if they also outnumber the snapshot's by this factor. Only small packs get there.
+/// A snapshot is also due after `LOGS_PER_SNAPSHOT_MAX` log packs, if they outnumber the last snapshot's packs by this
+/// factor. Only small packs reach that number.
 const PACK_RATIO_MAX: usize = 8;
 /// A log extent is closed at the WAL limit divided by this.
 const EXTENT_DIVISOR: u64 = 3;
@@ -71,7 +72,8 @@ impl Policy {
         was_due || logs.len() >= logs_max / 4 * 3
     }
 
-    /// The log at which a snapshot begins. The replay limit must also cover what is written during its upload.
+    /// The size of the log at which a snapshot begins. The replay limit must also cover what is written during the
+    /// upload.
     fn interval(self, state_bytes: f64) -> f64 {
         (LOG_SHARE * state_bytes).min(self.limit() / (1.0 + UPLOAD_SHARE))
     }
@@ -128,7 +130,8 @@ mod tests {
                 |last: &Extent| last.after >= catalog.snapshot().end.index && has_room(&catalog, last, 256 << 20);
             let is_open = catalog.logs.last().is_some_and(is_open);
             let mut log = extent(bytes, step, step + 1);
-            if let Some(last) = catalog.logs.pop_if(|_| is_open) {
+            if is_open {
+                let last = catalog.logs.pop().expect("an extent is open");
                 log = Extent { packs: last.packs + log.packs, bytes: last.bytes + bytes, after: last.after, ..log };
             }
             catalog.logs.push(log);

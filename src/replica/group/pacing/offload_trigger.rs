@@ -11,11 +11,12 @@ use crate::replica::group::shared::Shared;
 const BACKLOG_PACKS: u64 = 3;
 /// A WAL below a pack divided by this stays, so that a trickle of writes does not cost a manifest each.
 const RESIDUE_DIVISOR: u64 = 8;
-/// Exceeds the no-op that a publication may need, which would otherwise cause the next one.
+/// The lower bound on that size. It exceeds the size of the no-op that a publication may need, because that no-op would
+/// otherwise cause the next publication.
 const RESIDUE_BYTES_MIN: u64 = 4 * ENTRY_OVERHEAD;
 /// Snapshots begin and are published only with an offload, so a small replay limit needs small offloads.
 const OFFLOADS_PER_REPLAY_LIMIT: u64 = 8;
-/// The age in poll intervals while a follower lacks entries that would be trimmed. Otherwise it is one.
+/// While a follower lacks entries that would be trimmed, the WAL waits for this many poll intervals instead of one.
 const FOLLOWER_POLLS: u32 = 15;
 
 /// Whether offloads keep being cut short: a leader has left a backlog in the WAL, and the next has published none of it.
@@ -45,7 +46,8 @@ impl Trigger {
         Self { since: now, fallback_bytes: (previous == 0 || log.base().index <= previous).then_some(bytes) }
     }
 
-    /// When the next manifest is due. `grown_bytes` is the size of the WAL after the newest one.
+    /// When the next manifest is due, or `None` if the WAL is too small to be worth one. `grown_bytes` is the size of
+    /// the WAL after the newest manifest.
     pub(crate) fn due_at(&self, shared: &Shared, cx: &Context<'_>, grown_bytes: u64) -> Option<Now> {
         let pack_bytes = cx.facts.store.pack_bytes;
         if cx.facts.store.replay_limit.is_some_and(|limit| grown_bytes >= limit / OFFLOADS_PER_REPLAY_LIMIT) {

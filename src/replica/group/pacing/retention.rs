@@ -7,8 +7,11 @@ use crate::replica::event::Entries;
 
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
-    /// The log's base and the trimmed index when `bytes` was counted.
-    range: (u64, u64),
+    /// The log's base when `bytes` was counted.
+    base: u64,
+    /// The trimmed index when `bytes` was counted.
+    trimmed: u64,
+    /// The size of the retained entries, which are those after `base` and up to `trimmed`.
     bytes: u64,
 }
 
@@ -18,20 +21,22 @@ impl Retention {
         if log.bytes() <= wal_bytes / 2 {
             return log.base().index;
         }
-        // Some slack makes this rare. `reach` stops before the entry that crosses its limit.
+        // Compact down to 7/16 of the limit, so that the next compaction is not due at once. `reach` stops before the
+        // entry that crosses its limit.
         trimmed.min(log.reach(log.base().index + 1, trimmed, log.bytes() - wal_bytes / 16 * 7) + 1)
     }
 
     /// Records that the entries up to `trimmed` are in the log only for followers.
     pub(crate) fn record(&mut self, log: &Entries, trimmed: u64) {
-        let range = (log.base().index, trimmed);
-        if range != self.range {
-            *self = Self { range, bytes: log.bytes() - log.bytes_behind(trimmed) };
+        let base = log.base().index;
+        if base != self.base || trimmed != self.trimmed {
+            *self = Self { base, trimmed, bytes: log.bytes() - log.bytes_behind(trimmed) };
         }
     }
 
     /// The size of the log without the retained entries.
     pub(crate) fn wal_bytes(&self, log: &Entries) -> u64 {
-        log.bytes() - if self.range.0 == log.base().index { self.bytes } else { 0 }
+        let retained = if self.base == log.base().index { self.bytes } else { 0 };
+        log.bytes() - retained
     }
 }

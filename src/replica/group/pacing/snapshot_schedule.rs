@@ -145,7 +145,10 @@ impl Schedule {
     /// What keeps the WAL from being trimmed, if anything.
     pub(crate) fn problem(&self, now: Now) -> Option<&str> {
         let is_stalled = self.progressed_at.is_some_and(|at| now.since(at) >= STALL_TIMEOUT);
-        is_stalled.then_some("the snapshot is making no progress").or(self.last_error.as_deref())
+        if is_stalled {
+            return Some("the snapshot is making no progress");
+        }
+        self.last_error.as_deref()
     }
 
     pub(crate) fn segment_appended(&mut self, bytes: u64) {
@@ -170,16 +173,18 @@ impl Schedule {
         self.early.started(now);
     }
 
-    /// The current snapshot has fallen so much further behind one at full speed.
+    /// Records that the current snapshot has lost another `time` by running below full speed.
     pub(crate) fn delayed(&mut self, time: Duration) {
         self.early.delayed(time);
     }
 
     pub(crate) fn progressed(&mut self, now: Now) {
-        self.progressed_at = self.progressed_at.and(Some(now));
+        if self.is_taking() {
+            self.progressed_at = Some(now);
+        }
     }
 
-    /// `grown_bytes` is the size of the log after the new snapshot.
+    /// Starts the next interval after a publication. `grown_bytes` is the size of the log after the new snapshot.
     pub(crate) fn published(&mut self, grown_bytes: u64) {
         let Self { appended, segments_since_start, not_before, .. } = *self;
         let grown_segments = segments_since_start;
@@ -188,12 +193,16 @@ impl Schedule {
         *self = Self { grown_segments, segments_since_start, not_before, early, has_published: true, ..fresh };
     }
 
-    /// Only a failed snapshot lengthens the delay. A failed listing or deletion does not.
+    /// Records a failure, and delays the next attempt. Only a failed snapshot lengthens the delay. A failed listing or
+    /// deletion does not.
     pub(crate) fn failed(&mut self, now: Now, cause: &str) {
         let mut delay = RETRY.min;
-        if self.progressed_at.take().is_some() {
-            // The group is not degraded: the WAL has room. A lasting failure is reported once it needs a snapshot.
-            if self.early.failed() {
+        if self.is_taking() {
+            self.progressed_at = None;
+            // A failed optional snapshot does not degrade the group, because the WAL has room. A lasting failure is
+            // reported once the WAL needs a snapshot.
+            let was_optional = self.early.failed();
+            if was_optional {
                 return;
             }
             delay = RETRY.delay(self.failures);

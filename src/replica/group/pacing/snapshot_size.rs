@@ -25,8 +25,8 @@ pub(crate) struct SnapshotSize {
 
 impl SnapshotSize {
     pub(crate) fn begin(&mut self, shared: &Shared, archive: &Archive, index: u64) {
-        let is_doubtful = shared.apply.state_bytes() > bytes_max(shared, archive).max(self.harmless_report);
-        *self = Self { index, bytes: 0, is_dry_run: self.is_refused || is_doubtful, is_refused: false, ..*self };
+        let may_be_too_large = shared.apply.state_bytes() > bytes_max(shared, archive).max(self.harmless_report);
+        *self = Self { index, bytes: 0, is_dry_run: self.is_refused || may_be_too_large, is_refused: false, ..*self };
     }
 
     pub(crate) fn is_dry_run(&self) -> bool {
@@ -44,7 +44,8 @@ impl SnapshotSize {
         self.is_refused && self.index == index
     }
 
-    /// Counts a chunk. The sessions are no part of the state, and only a reported size tells the two apart.
+    /// Counts a chunk, and fails once the snapshot is too large. Client sessions do not count as state, and only the
+    /// reported size shows how much of a snapshot they are.
     pub(crate) fn add(&mut self, shared: &Shared, archive: &Archive, chunk_bytes: usize) -> Result<(), String> {
         self.bytes += chunk_bytes as u64;
         let bytes = shared.apply.state_bytes().clamp(self.bytes.saturating_sub(SESSION_BYTES), self.bytes);
@@ -61,7 +62,8 @@ impl SnapshotSize {
     }
 }
 
-/// A snapshot that is no larger than the last is allowed, so that a state can shrink to a lowered limit.
+/// The size of the largest allowed snapshot. One that is no larger than the last is always allowed, so that a state can
+/// shrink to a lowered limit.
 fn bytes_max(shared: &Shared, archive: &Archive) -> u64 {
     shared.info.limits().state_bytes.saturating_mul(2).max(OVERSIZE_MIN).max(archive.newest_bytes())
 }

@@ -12,11 +12,11 @@ struct Sample {
 
 #[derive(Debug, Default)]
 pub(crate) struct StateSize {
-    /// What was reported when the current snapshot was taken.
+    /// The size that the state machine reported when the current snapshot was taken.
     reported_bytes: Option<u64>,
     last: Option<Sample>,
-    /// The last snapshot was much larger than the fall of the reported size had suggested.
-    is_lagging: bool,
+    /// The reported size had fallen, but the last snapshot was much larger than that fall had suggested.
+    is_report_misleading: bool,
 }
 
 impl StateSize {
@@ -25,23 +25,36 @@ impl StateSize {
     }
 
     pub(crate) fn snapshot_published(&mut self, snapshot_bytes: u64) {
-        let expected = self.last.zip(self.reported_bytes).map(|(last, reported)| last.scaled_to(reported));
-        let has_fallen = self.last.zip(expected).is_some_and(|(last, expected)| expected < last.snapshot_bytes);
-        self.is_lagging = has_fallen && expected.is_some_and(|expected| snapshot_bytes > with_margin(expected));
+        self.is_report_misleading = match (self.last, self.reported_bytes) {
+            (Some(last), Some(reported)) => {
+                let expected = last.scaled_to(reported);
+                let has_fallen = expected < last.snapshot_bytes;
+                has_fallen && snapshot_bytes > with_margin(expected)
+            }
+            _ => false,
+        };
         self.last = self.reported_bytes.map(|reported_bytes| Sample { reported_bytes, snapshot_bytes });
     }
 
-    /// Returns `None` if the reports have just proved misleading. Otherwise, each further fall would cause a snapshot that
-    /// is no smaller. A state machine that always reports too little causes at most one needless snapshot in a term.
+    /// Predicts the next snapshot's size. Until this leader has published one, assumes 1.5 times the reported size.
+    /// Afterwards uses the last snapshot's size, scaled down if the reported size has fallen.
+    ///
+    /// Returns `None` if the last snapshot has shown that the reported size misleads. A prediction would then make each
+    /// further fall of that size cause a snapshot that is no smaller. A state machine that always reports too little
+    /// causes at most one needless snapshot in a term.
     pub(crate) fn expected_bytes(&self, reported_bytes: u64) -> Option<u64> {
-        if self.is_lagging {
+        if self.is_report_misleading {
             return None;
         }
-        Some(self.last.map_or(with_margin(reported_bytes), |last| last.scaled_to(reported_bytes)))
+        match self.last {
+            None => Some(with_margin(reported_bytes)),
+            Some(last) => Some(last.scaled_to(reported_bytes)),
+        }
     }
 }
 
 impl Sample {
+    /// This snapshot's size, reduced in proportion if the reported size has since fallen to `reported_bytes`.
     fn scaled_to(self, reported_bytes: u64) -> u64 {
         if reported_bytes >= self.reported_bytes {
             return self.snapshot_bytes;
@@ -50,7 +63,7 @@ impl Sample {
     }
 }
 
-/// A snapshot may be larger than expected, but hardly by half.
+/// Adds half. A snapshot may be larger than expected, but hardly by that much.
 fn with_margin(bytes: u64) -> u64 {
     bytes.saturating_add(bytes / 2)
 }

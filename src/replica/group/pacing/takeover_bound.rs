@@ -22,14 +22,16 @@ const HUNG_AFTER: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 struct Standby {
     applied: u64,
-    /// When it last made progress, or had nothing to apply.
+    /// When the standby last made progress, or had nothing to apply.
     progressed_at: Now,
     /// The log may grow up to here.
     limit: u64,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct TakeoverBound(BTreeMap<NodeId, Standby>);
+pub(crate) struct TakeoverBound {
+    standbys: BTreeMap<NodeId, Standby>,
+}
 
 impl TakeoverBound {
     /// Whether one more proposal may leave the backlog: some standby has room for it, or none is making progress.
@@ -40,7 +42,7 @@ impl TakeoverBound {
         for peer in shared.peers_for(cx, Need::Pacing) {
             let Some(applied) = shared.reports.applied_by(peer) else { continue };
             let new = Standby { applied, progressed_at: cx.now, limit: end + WINDOW_MIN };
-            let standby = self.0.entry(peer).or_insert(new);
+            let standby = self.standbys.entry(peer).or_insert(new);
             standby.update(cx.now, applied, end, bound);
             let is_heard = cx.now.since(cx.facts.peers[&peer].heard) < cx.config.election_timeout;
             if (is_heard && cx.now.since(standby.progressed_at) < HUNG_AFTER) || planted!(HungStandbyIsAwaited) {
@@ -52,15 +54,17 @@ impl TakeoverBound {
 }
 
 impl Standby {
+    /// Moves the limit after a report of `applied`. `end` is the last index of the leader's log and batch.
     fn update(&mut self, now: Now, applied: u64, end: u64, bound: Duration) {
-        let before = std::mem::replace(&mut self.applied, applied).min(applied);
+        let before = self.applied.min(applied);
+        self.applied = applied;
         let progress = applied - before;
-        let half = applied / 2 - before / 2;
+        let half_progress = applied / 2 - before / 2;
         if progress > 0 || applied >= end {
             let elapsed = now.since(self.progressed_at).max(REPORT_INTERVAL);
             let window = (progress as f64 * 0.75 * bound.div_duration_f64(elapsed)) as u64;
             // Beyond the bound, writers get half of the standby's speed, so that it catches up and they never stop.
-            let limit = applied.saturating_add(window.max(WINDOW_MIN)).max(end.saturating_add(half));
+            let limit = applied.saturating_add(window.max(WINDOW_MIN)).max(end.saturating_add(half_progress));
             self.limit = if progress > 0 { limit } else { limit.max(self.limit) };
             self.progressed_at = now;
         }

@@ -56,7 +56,8 @@ impl Throttle {
                 self.held.push_front(ask);
                 self.paused_at.get_or_insert(cx.now);
                 self.retry_at = Some(cx.now + cx.config.election_timeout);
-                return cx.calls.memory.request_overdraft(group);
+                cx.calls.memory.request_overdraft(group);
+                return;
             }
             self.in_flight += 1;
             cx.calls.memory.charge(group, answer_bytes);
