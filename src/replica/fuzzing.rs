@@ -69,7 +69,9 @@ pub fn messages(data: &[u8]) -> bool {
             _ => {
                 let peer = NODES[usize::from(1 + source.pick(2))];
                 let message = message(&mut source, &engine, holder, peer);
-                accepted |= step(&mut engine, holder, message, peer);
+                if step(&mut engine, holder, message, peer) {
+                    accepted = true;
+                }
             }
         }
     }
@@ -77,7 +79,7 @@ pub fn messages(data: &[u8]) -> bool {
     accepted
 }
 
-/// Validates a message as the replica does, and passes it to raft-rs only if it is valid.
+/// Validates a message as the replica does, and passes it to raft-rs only if it is valid. Returns whether it was valid.
 fn step(engine: &mut Engine, holder: Holder, message: Message, peer: NodeId) -> bool {
     let commit = engine.commit();
     let term = engine.term();

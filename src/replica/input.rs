@@ -48,17 +48,17 @@ pub enum Input {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum MachineReport {
-    /// The versions that it supports. It must be in the same step as [`Event::Join`].
+    /// The versions that the state machine supports. This report must be in the same step as [`Event::Join`].
     Supports(RangeInclusive<u32>),
-    /// The group's version at its applied index.
+    /// The group's version at the state machine's applied index.
     Version(u32),
-    /// The digests of entries that it has applied.
+    /// The digests of entries that the state machine has applied.
     Digests(Digests),
     /// A rebirth should not begin below this index, because the version rose there or the state began with data.
     SnapshotFloor(u64),
     /// The time that recent commands took beyond that of ordinary ones, and the size of the state after them.
     Worked(Duration, Option<u64>),
-    /// The snapshot that it is taking has advanced, although it has no chunk yet.
+    /// The snapshot that the state machine is taking has advanced, although it has no chunk yet.
     SnapshotProgress,
     /// The state is durable up to this index. A driver that reports this at the join is asked for flushes.
     #[doc(hidden)]
@@ -67,7 +67,8 @@ pub enum MachineReport {
     Corrupt(String),
     /// The application has found the state corrupt, for this reason. A copy of it may still pass verification.
     ReportedCorrupt(String),
-    /// The same, but found on the disk at the join. It must be in the same step as [`Event::Join`].
+    /// Like [`Self::ReportedCorrupt`], for a report that was found on the disk at the join. It must be in the same step
+    /// as [`Event::Join`].
     #[doc(hidden)]
     ReportedBeforeJoin(String),
     /// Replaces a [`SnapshotChunk`](super::event::MachineEvent::SnapshotChunk) that has been compressed outside the core.

@@ -46,7 +46,7 @@ impl LinkSetup {
         match progress {
             LinkProgress::Accepted => self.reach(now, Step::Accepted),
             LinkProgress::Answered => self.reach(now, Step::Answered),
-            // Both nodes may dial, so this says nothing about a link that is up.
+            // Both nodes may dial, so a failed attempt says nothing about a link that is up.
             LinkProgress::Failed if self.furthest == Step::Linked => {}
             LinkProgress::Failed => self.give_up(),
         }

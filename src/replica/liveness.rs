@@ -34,17 +34,18 @@ pub(crate) enum SuspicionChange {
 /// What the holder of a ballot says about itself, in heartbeats and in answers to challenges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// Its failover is under way. The counter changes while it makes progress.
+    /// The holder's failover is under way. The counter changes while it makes progress.
     Candidate { progress: u64 },
-    /// It leads, but its state machine is still applying entries of earlier terms.
+    /// The holder leads, but its state machine is still applying entries of earlier terms.
     Applying,
-    /// It leads and answers clients.
+    /// The holder leads and answers clients.
     Serving,
 }
 
 /// The result of a challenge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
+    /// The holder leads.
     Leading,
     /// The holder's failover is under way. The counter changes while it makes progress.
     Succeeding(u64),

@@ -53,7 +53,7 @@ pub(crate) enum Body {
     /// The leader cannot write to the snapshot store, and asks whether the receiver can. Release 0.1.0 ignores it.
     #[prost(message, tag = "9")]
     StoreCheck(StoreCheck),
-    /// The answer to that.
+    /// A follower answers a `StoreCheck`: it has tried to write to the snapshot store, and says whether that worked.
     #[prost(message, tag = "10")]
     StoreChecked(StoreChecked),
     /// A follower that is nearer to ZooKeeper, or leads fewer groups, asks for the leadership.
@@ -74,29 +74,32 @@ pub(crate) struct ReplicaReport {
     /// The sender has no report from the receiver, and so none of its digests.
     #[prost(bool, tag = "2")]
     pub(crate) wants_report: bool,
-    /// Why the replica has stopped.
+    /// Why the sender's replica has stopped, if it has.
     #[prost(string, optional, tag = "3")]
     pub(crate) stopped: Option<String>,
-    /// The highest version that its state machine supports, and that no operator holds back.
+    /// The highest version that the sender's state machine supports, and that no operator holds back.
     #[prost(uint32, tag = "4")]
     pub(crate) version_max: u32,
-    /// The first index at which it knows the receiver to differ.
+    /// The first index at which the sender knows the receiver to differ.
     #[prost(uint64, optional, tag = "5")]
     pub(crate) diverged_at: Option<u64>,
+    /// The state digests differ at that index, rather than the answers.
     #[prost(bool, tag = "6")]
     pub(crate) diverged_in_state: bool,
-    /// The index of the snapshot that its state derives from, or 0.
+    /// The index of the snapshot that the sender's state derives from, or 0.
     #[prost(uint64, tag = "7")]
     pub(crate) restored: u64,
-    /// The indexes of the last snapshots that it has taken since.
+    /// The indexes of the last snapshots that the sender has taken since that restore.
     #[prost(uint64, repeated, tag = "8")]
     pub(crate) taken: Vec<u64>,
-    /// Release 0.1.1 sends none, and computes the digests of typed answers in another way.
+    /// Whether the sender could take over. Release 0.1.1 omits this field, and computes the digests of typed answers in
+    /// another way.
     #[prost(message, optional, tag = "9")]
     pub(crate) standing: Option<Standing>,
-    /// Its commit index. A change of this or the next field alone is no reason to send a report.
+    /// The sender's commit index. A change of `commit` or `applied` alone is no reason to send a report.
     #[prost(uint64, tag = "10")]
     pub(crate) commit: u64,
+    /// The sender's applied index.
     #[prost(uint64, tag = "11")]
     pub(crate) applied: u64,
 }
@@ -104,23 +107,25 @@ pub(crate) struct ReplicaReport {
 /// Whether a replica could take over.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct Standing {
+    /// Why the sender could not take over now, if it could not.
     #[prost(enumeration = "super::status::Unready", optional, tag = "1")]
     pub(crate) unready: Option<i32>,
+    /// The sender's takeover time.
     #[prost(uint64, tag = "2")]
     pub(crate) takeover_ms: u64,
-    /// The highest version that its state machine supports, even if that is held back.
+    /// The highest version that the sender's state machine supports, even if an operator holds it back.
     #[prost(uint32, tag = "3")]
     pub(crate) version_max: u32,
-    /// The version of the notes' znode that it has read.
+    /// The version of the notes' znode that the sender has read.
     #[prost(int32, optional, tag = "4")]
     pub(crate) notes_version: Option<i32>,
-    /// It leads with a bound on the takeover time, and wants to hear of the receiver's progress.
+    /// The sender leads with a bound on the takeover time, and wants to hear of the receiver's progress.
     #[prost(bool, tag = "5")]
     pub(crate) wants_progress: bool,
-    /// It leads, and its state machine has committed an entry of this term.
+    /// The sender leads, and its state machine has committed an entry of this term.
     #[prost(bool, tag = "6")]
     pub(crate) is_answering: bool,
-    /// The limit that delays or refuses the writes that it leads.
+    /// The limit that delays or refuses writes while the sender leads.
     #[prost(enumeration = "crate::busy::Busy", optional, tag = "7")]
     pub(crate) bottleneck: Option<i32>,
 }
@@ -177,7 +182,7 @@ pub(crate) struct StoreCheck {
 pub(crate) struct StoreChecked {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) group: Bytes,
-    /// The version in the question.
+    /// The version in the [`StoreCheck`] that this message answers.
     #[prost(int32, tag = "2")]
     pub(crate) version: i32,
     #[prost(bool, tag = "3")]
@@ -214,13 +219,13 @@ pub(crate) enum ForwardBody {
 /// The state of the snapshot that a peer has asked for.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct FreshSnapshot {
-    /// That of the request.
+    /// The nonce of the request that this message answers.
     #[prost(fixed64, tag = "1")]
     pub(crate) nonce: u64,
-    /// Its index, once it is published.
+    /// The snapshot's index, once it is published.
     #[prost(uint64, optional, tag = "2")]
     pub(crate) index: Option<u64>,
-    /// Why it does not advance.
+    /// Why the snapshot does not advance.
     #[prost(string, optional, tag = "3")]
     pub(crate) problem: Option<String>,
 }
@@ -273,10 +278,10 @@ pub(crate) struct Refused {
     pub(crate) first: u64,
     #[prost(uint64, tag = "3")]
     pub(crate) last: u64,
-    /// Set if the first one is too large. Otherwise the leader is busy.
+    /// The limit on a proposal's size, if the attempt `first` exceeds it. Otherwise the leader is busy.
     #[prost(uint64, optional, tag = "4")]
     pub(crate) size_limit: Option<u64>,
-    /// They have waited for the rate cap for as long as they may, and need no retry.
+    /// The attempts have waited for the rate cap for as long as they may, and need no retry.
     #[prost(bool, tag = "5")]
     pub(crate) is_capped: bool,
     /// Why the leader is busy. Older releases do not say.
@@ -300,7 +305,7 @@ pub(crate) struct Heartbeat {
     /// The ballots under which the sender leads.
     #[prost(message, repeated, tag = "1")]
     pub(crate) leading: Vec<GroupVersion>,
-    /// The ballots under which it is a candidate.
+    /// The ballots under which the sender is a candidate, or leads but still applies entries of earlier terms.
     #[prost(message, repeated, tag = "2")]
     pub(crate) succeeding: Vec<GroupVersion>,
     /// The silence after which the sender may be challenged, in microseconds, if it uses fast timers.
@@ -315,7 +320,7 @@ pub(crate) struct Heartbeat {
     /// The last number that the sender has received from the receiver.
     #[prost(uint64, optional, tag = "6")]
     pub(crate) echo: Option<u64>,
-    /// Those of `succeeding` for which it must copy the state before it can lead.
+    /// The ballots in `succeeding` for which the sender must copy the state before it can lead.
     #[prost(message, repeated, tag = "7")]
     pub(crate) restoring: Vec<GroupVersion>,
 }

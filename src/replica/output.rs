@@ -112,11 +112,12 @@ pub struct MemberLink {
 
 #[cfg(feature = "node-lite")]
 impl MemberLink {
-    /// Its readiness, if it is linked and has not stopped.
+    /// The member's readiness, or `None` if it has no link or has stopped.
     pub(crate) fn readiness(&self) -> Option<super::status::Readiness> {
-        let unready = self.unready;
-        let takeover_time = self.takeover_time.unwrap_or_default();
-        self.silent_for.filter(|_| self.stopped.is_none()).map(|_| super::status::Readiness { unready, takeover_time })
+        if self.silent_for.is_none() || self.stopped.is_some() {
+            return None;
+        }
+        Some(super::status::Readiness { unready: self.unready, takeover_time: self.takeover_time.unwrap_or_default() })
     }
 }
 

@@ -256,7 +256,9 @@ mod tests {
     #[test]
     fn only_the_oldest_settled_payloads_beyond_the_budget_are_evicted() {
         let mut entries = Entries::new(Position::START);
-        (1..=100).for_each(|index| entries.push(entry(index, 100), EntryHash::default()));
+        for index in 1..=100 {
+            entries.push(entry(index, 100), EntryHash::default());
+        }
         let each = 100 + ENTRY_MEMORY;
         entries.shrink(100, 100 * each);
         assert_eq!(entries.whole_from(), 1);

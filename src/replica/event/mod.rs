@@ -152,7 +152,7 @@ pub enum LinkEvent {
 /// An event of a state machine.
 #[derive(Clone, Debug)]
 pub enum MachineEvent {
-    /// It has not returned from its current call, such as a query, for a long time.
+    /// The state machine has not returned from its current call, such as a query, for a long time.
     Silent,
     /// Everything up to this index is applied.
     Applied {

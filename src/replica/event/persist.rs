@@ -62,7 +62,8 @@ impl Persist {
         let mut entries = std::mem::take(&mut self.entries).into_iter().peekable();
         loop {
             let mut bytes = 0;
-            while let Some((entry, hash)) = entries.next_if(|_| bytes < bytes_max.max(1)) {
+            while bytes < bytes_max.max(1) {
+                let Some((entry, hash)) = entries.next() else { break };
                 bytes += entry.data.len();
                 self.entries.push((entry, hash));
             }

@@ -5,6 +5,7 @@
 //! seven nodes, so every majority includes a witness, and no commit or election can happen without ZooKeeper.
 
 use std::collections::VecDeque;
+use std::ops::{Deref, DerefMut};
 
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bytes::Bytes;
@@ -62,11 +63,15 @@ pub(crate) struct Outputs {
 /// A `Ready` that waits for a write to the local log.
 #[derive(Debug)]
 struct Unpersisted {
+    /// The number of the disk write.
     write: u64,
+    /// The number of the `Ready`.
     ready: u64,
-    /// The last index that is on disk once all earlier writes are. `last` is the same once this write is too.
+    /// The last index that is on disk once all earlier writes have completed.
     after: u64,
+    /// The last index that is on disk once this write has completed too.
     last: u64,
+    /// The messages that may be sent only after this write.
     messages: Vec<Message>,
 }
 
@@ -74,7 +79,7 @@ struct Unpersisted {
 #[derive(Debug)]
 pub(crate) struct Engine {
     node: NodeId,
-    raft: Raw,
+    raw: Raw,
     unpersisted: VecDeque<Unpersisted>,
     /// The highest index that has been returned for applying.
     handed: u64,
@@ -82,7 +87,22 @@ pub(crate) struct Engine {
     term_written: u64,
 }
 
+/// A `RawNode` that implements `Debug`.
 struct Raw(RawNode<Log>);
+
+impl Deref for Raw {
+    type Target = RawNode<Log>;
+
+    fn deref(&self) -> &RawNode<Log> {
+        &self.0
+    }
+}
+
+impl DerefMut for Raw {
+    fn deref_mut(&mut self) -> &mut RawNode<Log> {
+        &mut self.0
+    }
+}
 
 impl std::fmt::Debug for Raw {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -122,35 +142,35 @@ impl Engine {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         // This fails only for an invalid configuration, and ours is constant.
         let raft = RawNode::new(&config, log, &logger).unwrap_or_else(|error| panic!("raft configuration: {error}"));
-        Self { node, raft: Raw(raft), unpersisted: VecDeque::new(), handed, term_written: term }
+        Self { node, raw: Raw(raft), unpersisted: VecDeque::new(), handed, term_written: term }
     }
 
     /// Returns the log, so that another engine can be built on it.
     pub(crate) fn into_log(self) -> Log {
         // `RawNode` cannot be destructured, so swap the log out.
-        let Raw(mut raft) = self.raft;
+        let Raw(mut raft) = self.raw;
         std::mem::replace(raft.mut_store(), Log::new(Entries::new(Position::START), ConfState::default()))
     }
 
     pub(crate) fn log(&self) -> &Log {
-        self.raft.0.store()
+        self.raw.store()
     }
 
     pub(crate) fn log_mut(&mut self) -> &mut Log {
-        self.raft.0.mut_store()
+        self.raw.mut_store()
     }
 
     pub(crate) fn term(&self) -> u64 {
-        self.raft.0.raft.term
+        self.raw.raft.term
     }
 
     pub(crate) fn commit(&self) -> u64 {
-        self.raft.0.raft.raft_log.committed
+        self.raw.raft.raft_log.committed
     }
 
     /// The highest index that is in the local log on disk.
     pub(crate) fn persisted(&self) -> u64 {
-        let reported = self.raft.0.raft.raft_log.persisted;
+        let reported = self.raw.raft.raft_log.persisted;
         self.unpersisted.front().map_or(reported, |oldest| reported.min(oldest.after))
     }
 
@@ -161,38 +181,42 @@ impl Engine {
     /// This is safe because every quorum needs witnesses, which acknowledge only what ZooKeeper has (I1). The messages
     /// that wait for these writes stay in `unpersisted`, and a restart takes the missing entries from ZooKeeper.
     pub(crate) fn apply_ahead_of_disk(&mut self, index: u64) {
-        if let Some(write) = self.unpersisted.iter().rfind(|write| write.last <= index).filter(|_| self.is_leader()) {
-            self.raft.0.on_persist_ready(write.ready);
+        if !self.is_leader() {
+            return;
+        }
+        if let Some(write) = self.unpersisted.iter().rfind(|write| write.last <= index) {
+            self.raw.on_persist_ready(write.ready);
         }
     }
 
+    /// The highest index that has been handed to the replica for applying. The state machine may not have reached it.
     pub(crate) fn handed(&self) -> u64 {
         self.handed
     }
 
     /// The highest index that a witness has acknowledged to this leader, or 0 if there is none yet.
     pub(crate) fn witnessed(&self) -> u64 {
-        let witnesses = self.raft.0.raft.prs().iter().filter(|(id, _)| is_witness(**id));
+        let witnesses = self.raw.raft.prs().iter().filter(|(id, _)| is_witness(**id));
         witnesses.map(|(_, progress)| progress.matched).max().unwrap_or(0)
     }
 
     pub(crate) fn last(&self) -> u64 {
-        self.raft.0.raft.raft_log.last_index()
+        self.raw.raft.raft_log.last_index()
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.raft.0.raft.state == StateRole::Leader
+        self.raw.raft.state == StateRole::Leader
     }
 
     /// Whether an entry of the current term is committed.
     pub(crate) fn committed_own_term(&self) -> bool {
-        self.is_leader() && self.raft.0.raft.commit_to_current_term()
+        self.is_leader() && self.raw.raft.commit_to_current_term()
     }
 
     /// Passes a validated message to raft-rs.
     pub(crate) fn step(&mut self, message: Message) {
         // Errors concern only unknown senders and local message types, which validation has already dropped.
-        let _ = self.raft.0.step(message);
+        let _ = self.raw.step(message);
     }
 
     /// Appends commands to the leader's log, all or none. Returns `false` if raft-rs refuses them for now.
@@ -208,20 +232,20 @@ impl Engine {
         message.set_msg_type(MessageType::MsgPropose);
         message
             .set_entries(commands.map(|(data, context)| RaftEntry { data, context, ..RaftEntry::default() }).collect());
-        self.raft.0.step(message).is_ok()
+        self.raw.step(message).is_ok()
     }
 
     /// Advances a leader's heartbeat timer. Other roles are never ticked, so raft-rs never starts an election.
     pub(crate) fn tick(&mut self) {
         if self.is_leader() {
-            self.raft.0.tick();
+            self.raw.tick();
         }
     }
 
     /// Becomes a follower at `term`, or at the current term if that is higher.
     pub(crate) fn follow(&mut self, term: u64) {
         let term = term.max(self.term());
-        self.raft.0.raft.become_follower(term, raft::INVALID_ID);
+        self.raw.raft.become_follower(term, raft::INVALID_ID);
     }
 
     /// Campaigns at `term`, and casts the witnesses' votes. Returns whether this node is now the leader.
@@ -234,8 +258,8 @@ impl Engine {
             "campaign must be for the term after raft-rs's: raft={} ballot={term}",
             self.term()
         );
-        assert!(!self.raft.0.has_ready(), "campaign with an unprocessed Ready");
-        if self.raft.0.campaign().is_err() || self.term() != term {
+        assert!(!self.raw.has_ready(), "campaign with an unprocessed Ready");
+        if self.raw.campaign().is_err() || self.term() != term {
             return false;
         }
         for witness in witnesses() {
@@ -259,19 +283,19 @@ impl Engine {
             "witness acknowledgement needs a leader and an index within the log: index={index}"
         );
         for witness in witnesses() {
-            let progress = self.raft.0.raft.mut_prs().get_mut(witness);
-            let known =
-                progress.filter(|progress| progress.state == ProgressState::Replicate && witness != LAST_WITNESS);
-            if let Some(progress) = known {
-                // All witnesses acknowledge the same index, so raft-rs need count only once, on the last one's message.
-                progress.maybe_update(index);
-                continue;
+            // All witnesses acknowledge the same index, so raft-rs need count only once, on the last one's message. For
+            // the others, updating their progress is enough, once a first message has put them into `Replicate`.
+            if let Some(progress) = self.raw.raft.mut_prs().get_mut(witness) {
+                if progress.state == ProgressState::Replicate && witness != LAST_WITNESS {
+                    progress.maybe_update(index);
+                    continue;
+                }
             }
             let mut response = self.witness_message(witness, MessageType::MsgAppendResponse);
             response.index = index;
             self.step(response);
             // Nothing is ever sent to a witness, so keep raft-rs from building such messages.
-            self.raft.0.raft.adjust_max_inflight_msgs(witness, 0);
+            self.raw.raft.adjust_max_inflight_msgs(witness, 0);
         }
     }
 
@@ -315,7 +339,7 @@ impl Engine {
             return;
         }
         let last = self.last();
-        let raft = &mut self.raft.0.raft;
+        let raft = &mut self.raw.raft;
         let Some(progress) = raft.mut_prs().get_mut(peer.0) else { return };
         progress.matched = 0;
         progress.committed_index = 0;
@@ -330,13 +354,13 @@ impl Engine {
     /// Whether the peer has acknowledged all entries up to `released`, and the commit index, so that nothing needs
     /// resending.
     pub(crate) fn is_up_to_date(&self, peer: NodeId, released: u64) -> bool {
-        let progress = self.raft.0.raft.prs().get(peer.0);
+        let progress = self.raw.raft.prs().get(peer.0);
         progress.is_some_and(|progress| progress.matched >= released && progress.committed_index >= self.commit())
     }
 
     /// The last index that the peer has acknowledged to this leader, or 0 if there is none yet.
     pub(crate) fn matched(&self, peer: NodeId) -> u64 {
-        self.raft.0.raft.prs().get(peer.0).map_or(0, |progress| progress.matched)
+        self.raw.raft.prs().get(peer.0).map_or(0, |progress| progress.matched)
     }
 
     /// Returns the follower among `peers` with the longest log, and its last index.
@@ -344,7 +368,7 @@ impl Engine {
     /// Entries in flight count too if they fit into one message and raft-rs is streaming to that follower, because it
     /// will have them in a moment.
     pub(crate) fn most_caught_up(&self, peers: impl Iterator<Item = NodeId>) -> Option<(NodeId, u64)> {
-        let progress = self.raft.0.raft.prs();
+        let progress = self.raw.raft.prs();
         let reached = peers.filter_map(|peer| {
             let progress = progress.get(peer.0)?;
             let matched = progress.matched;
@@ -361,7 +385,7 @@ impl Engine {
     ///
     /// `write` is the number of the disk write that will hold its entries. It is unused if there is nothing to write.
     pub(crate) fn process_ready(&mut self, write: u64) -> Option<Outputs> {
-        let raw = &mut self.raft.0;
+        let raw = &mut *self.raw;
         if !raw.has_ready() {
             return None;
         }
@@ -412,7 +436,7 @@ impl Engine {
     pub(crate) fn is_quiet(&self) -> bool {
         let requests = self.log().requests.borrow();
         let fetches = requests.fetch.as_ref().is_some_and(|wanted| !wanted.asked);
-        !fetches && requests.snapshot_peers.is_empty() && !self.raft.0.has_ready()
+        !fetches && requests.snapshot_peers.is_empty() && !self.raw.has_ready()
     }
 
     /// The number of the oldest pending write to the local log.
@@ -425,7 +449,7 @@ impl Engine {
         let mut messages = Vec::new();
         while self.unpersisted.front().is_some_and(|first| first.write <= write) {
             if let Some(done) = self.unpersisted.pop_front() {
-                self.raft.0.on_persist_ready(done.ready);
+                self.raw.on_persist_ready(done.ready);
                 messages.extend(done.messages);
             }
         }
@@ -435,7 +459,7 @@ impl Engine {
     /// Delivers payloads that were fetched from disk, so that raft-rs retries the sends that needed them.
     pub(crate) fn on_fetched(&mut self, entries: Vec<Entry>) {
         for context in self.log_mut().fetched(entries) {
-            self.raft.0.on_entries_fetched(context);
+            self.raw.on_entries_fetched(context);
         }
         self.log_mut().drop_fetched();
     }

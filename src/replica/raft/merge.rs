@@ -17,7 +17,11 @@ pub(crate) fn merged(messages: Vec<Message>) -> Vec<Message> {
         let bytes = message.entries.iter().map(size).sum();
         // Merge only with the last message to the same peer, so that nothing is reordered.
         let last = list.iter_mut().rev().find(|(before, _)| before.to == message.to);
-        if !last.is_some_and(|last| absorb(last, &mut message, bytes)) {
+        let is_merged = match last {
+            Some(last) => absorb(last, &mut message, bytes),
+            None => false,
+        };
+        if !is_merged {
             list.push((message, bytes));
         }
     }

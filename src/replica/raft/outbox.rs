@@ -52,34 +52,39 @@ impl Outbox {
         for mut message in held.into_iter().chain(list) {
             if message.get_msg_type() == MessageType::MsgAppend {
                 // Appends end with the tenure that built them, even if a disk write has delayed them into a later one.
-                let Some(LeaderProgress { acknowledged, commit, .. }) =
-                    leads.filter(|leads| leads.term == message.term)
-                else {
-                    continue;
-                };
+                let Some(leader) = leads.filter(|leader| leader.term == message.term) else { continue };
                 let last = message.entries.last().map_or(message.index, |entry| entry.index);
-                let early = last > acknowledged && !planted!(ToldBeforeZooKeeper);
-                if early || self.held.iter().any(|before| before.to == message.to) {
-                    // raft-rs repeats an append to a peer that does not answer, and the peer cannot answer one that is
-                    // held back. Keep the first copy: if longer ones kept replacing it, it might never be sent.
-                    let is_first = |before: &Message| before.to == message.to && before.index == message.index;
-                    let first = self.held.iter().position(|before| is_first(before) && !before.entries.is_empty());
-                    if first.is_some_and(|first| self.held[first].entries.len() >= message.entries.len()) {
-                        continue;
-                    }
-                    let mut place = 0..;
-                    self.held.retain(|before| {
-                        place.next() == first || before.to != message.to || before.index < message.index
-                    });
-                    self.held.push(message);
+                let is_early = last > leader.acknowledged && !planted!(ToldBeforeZooKeeper);
+                if is_early || self.held.iter().any(|held| held.to == message.to) {
+                    self.hold(message);
                     continue;
                 }
-                // As if the message were built now. The receiver commits no further than the message's last entry.
-                message.commit = message.commit.max(commit);
+                // Use the commit index that the message would have if it were built now. The receiver commits no
+                // further than the message's last entry.
+                message.commit = message.commit.max(leader.commit);
             }
             sendable.push(message);
         }
         merged(sendable)
+    }
+
+    /// Holds an append back. It supersedes the held appends to the same peer that begin at its index or later.
+    fn hold(&mut self, append: Message) {
+        // raft-rs repeats an append to a peer that does not answer, and the peer cannot answer one that is held back.
+        // Keep the first copy: if longer ones kept replacing it, it might never be sent.
+        let is_copy = |held: &Message| held.to == append.to && held.index == append.index && !held.entries.is_empty();
+        let first_copy = self.held.iter().position(is_copy);
+        if first_copy.is_some_and(|first| self.held[first].entries.len() >= append.entries.len()) {
+            return;
+        }
+        let mut position = 0;
+        self.held.retain(|held| {
+            let is_first_copy = first_copy == Some(position);
+            position += 1;
+            let is_superseded = held.to == append.to && held.index >= append.index;
+            is_first_copy || !is_superseded
+        });
+        self.held.push(append);
     }
 }
 

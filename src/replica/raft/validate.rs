@@ -39,7 +39,8 @@ pub(crate) enum Judgement {
     Drop,
     /// Drop it, and tell the sender this log's last index. The sender believes that this log is longer.
     Short,
-    /// Drop it, and have the sender read the WAL. It has acknowledged or committed entries beyond this leader's log.
+    /// Drop it, and have the sender read the WAL. The sender has acknowledged or committed entries beyond this leader's
+    /// log.
     Long,
     /// Drop it, and read the ballot again. The message has a term that this node has not seen there.
     Ahead,
@@ -47,7 +48,9 @@ pub(crate) enum Judgement {
 
 /// Decides whether a message from `peer` may be passed to this engine.
 pub(crate) fn judge(message: &Message, peer: NodeId, own: NodeId, engine: &Engine, holder: Holder) -> Judgement {
-    if message.from != peer.0 || message.to != own.0 || !message.context.is_empty() || message.request_snapshot != 0 {
+    let is_misaddressed = message.from != peer.0 || message.to != own.0;
+    let uses_unsupported_fields = !message.context.is_empty() || message.request_snapshot != 0;
+    if is_misaddressed || uses_unsupported_fields {
         return Judgement::Drop;
     }
     // Terms come only from the ballot, never from a peer.
@@ -98,32 +101,43 @@ pub(crate) fn is_of_another_history(append: &Message, before: EntryHash, engine:
         let held = log.position(index).filter(|held| held.term == term || index <= handed);
         held.is_some_and(|held| held.hash != hash)
     };
+    if differs(append.index, append.log_term, before) {
+        return true;
+    }
     let mut hash = before;
-    differs(append.index, append.log_term, before)
-        || append.entries.iter().take_while(|entry| entry.index <= log.last().index).any(|entry| {
-            hash = hash.next(&from_raft(entry.clone()));
-            differs(entry.index, entry.term, hash)
-        })
+    for entry in append.entries.iter().take_while(|entry| entry.index <= log.last().index) {
+        hash = hash.next(&from_raft(entry.clone()));
+        if differs(entry.index, entry.term, hash) {
+            return true;
+        }
+    }
+    false
 }
 
+/// Whether the sender may lead in the message's term: it holds the newest ballot, or the term is an earlier one.
 fn from_leader(message: &Message, holder: Holder) -> bool {
     message.term > 0 && (message.term < holder.term || message.from == holder.node)
 }
 
+/// Whether an append is well-formed: its entries are ordinary ones within the size limit, their indexes follow the
+/// message's without a gap, and their terms never fall and never exceed the message's.
 fn entries_fit(message: &Message) -> bool {
     let Some(end) = message.index.checked_add(message.entries.len() as u64) else { return false };
     if end == u64::MAX || message.log_term > message.term || (message.index == 0) != (message.log_term == 0) {
         return false;
     }
-    let mut term = message.log_term;
-    message.entries.iter().enumerate().all(|(at, entry)| {
-        let ascends = entry.term >= term && entry.term <= message.term && entry.term > 0;
-        term = entry.term;
-        ascends
-            && entry.index == message.index + 1 + at as u64
-            && entry.get_entry_type() == EntryType::EntryNormal
-            && entry.data.len() + entry.context.len() <= ENTRY_BYTES_MAX
-    })
+    let mut previous_term = message.log_term;
+    for (at, entry) in message.entries.iter().enumerate() {
+        let term_fits = entry.term >= previous_term && entry.term <= message.term && entry.term > 0;
+        let index_fits = entry.index == message.index + 1 + at as u64;
+        let is_normal = entry.get_entry_type() == EntryType::EntryNormal;
+        let size_fits = entry.data.len() + entry.context.len() <= ENTRY_BYTES_MAX;
+        if !(term_fits && index_fits && is_normal && size_fits) {
+            return false;
+        }
+        previous_term = entry.term;
+    }
+    true
 }
 
 #[cfg(test)]

@@ -57,6 +57,7 @@ pub(crate) struct Readiness {
 pub(crate) enum Need {
     /// To replace a leader that still serves, without an operator: placement, and a leader that yields.
     Automatic,
+    /// To take over in a failover drill.
     Drill,
     /// An operator's transfer, or a graceful stop.
     Transfer,
@@ -64,7 +65,7 @@ pub(crate) enum Need {
     Standby,
     /// To lead while the leader is rebuilt.
     Rebuild,
-    /// The same, once it has caught up.
+    /// To lead while the leader is rebuilt, once the replica has caught up. It may still be behind now.
     RebuildLater,
     /// To be waited for by writers, under a takeover bound.
     Pacing,
@@ -75,12 +76,13 @@ pub(crate) enum Need {
 }
 
 impl Readiness {
+    /// Whether the replica is good enough for this need. Each need limits the takeover time, and tolerates some causes.
     pub(crate) fn meets(self, need: Need) -> bool {
         use Unready::{
             Corrupt, Declining, Disconnected, Diverged, Lagging, NoCandidate, Recovering, Stalled, Withdrawn,
         };
         const PLANNED: Duration = Duration::from_millis(999);
-        // Without a limit here, `Lagging` is the limit.
+        // A need without a time limit still excludes a replica that is far behind, unless it tolerates `Lagging`.
         let (time_max, tolerated): (_, &[_]) = match need {
             Need::Automatic => (Duration::ZERO, &[]),
             Need::Drill => (PLANNED, &[]),
@@ -95,10 +97,14 @@ impl Readiness {
         self.takeover_time <= time_max && self.unready.is_none_or(|cause| tolerated.contains(&cause))
     }
 
-    /// Why it does not meet the need. This continues a sentence that begins with the node.
+    /// Why the replica does not meet the need, or `None` if it does. The text continues a sentence that begins with the
+    /// node.
     #[cfg(feature = "node-lite")]
     pub(crate) fn obstacle(self, need: Need) -> Option<String> {
-        (!self.meets(need)).then(|| match (self.takeover_time.as_secs(), self.unready) {
+        if self.meets(need) {
+            return None;
+        }
+        Some(match (self.takeover_time.as_secs(), self.unready) {
             (0, Some(cause)) => cause.to_string(),
             (seconds, _) => {
                 format!("needs {seconds} s or more to apply the log; check its network, state machine and disk")

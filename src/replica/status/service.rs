@@ -16,11 +16,11 @@ use crate::replica::NODES_MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
-    /// There is current evidence that it serves this group well.
+    /// There is current evidence that the peer serves this group well.
     pub(crate) serves: bool,
-    /// How many groups it serves that this node is a member of, but does not run.
+    /// How many groups the peer serves that this node is a member of, but does not run.
     pub(crate) unjoined: u32,
-    /// Its release fails the check of load balancers for any group that has stopped or not started on it.
+    /// The peer's release fails the check of load balancers for any group that has stopped or not started on it.
     pub(crate) needs_every_group: bool,
 }
 
@@ -51,14 +51,16 @@ pub struct Service {
     pub(crate) presence: Presence,
     pub(crate) callers: Callers,
     pub(crate) peers: Peers,
-    /// It completes calls, even if its state is corrupt or its node has lost ZooKeeper.
+    /// The replica completes calls, even if its state is corrupt or its node has lost ZooKeeper.
     pub(crate) answers: bool,
-    /// It began to answer long enough ago for the evidence of its peers to have arrived.
+    /// The replica began to answer long enough ago for the evidence of its peers to have arrived.
     pub(crate) has_answered: bool,
+    /// The replica's callers have been [`Callers::Served`] at some time.
     pub(crate) has_served: bool,
     pub(crate) leads: bool,
-    /// Its only fault is that it has stopped applying, so recently that its callers should still wait.
+    /// The replica's only fault is that it has stopped applying, so recently that its callers should still wait.
     pub(crate) is_briefly_stuck: bool,
+    /// The leader that this replica could not reach. It stays set until the replica serves again.
     pub(crate) unreachable_leader: Option<NodeId>,
 }
 
@@ -82,12 +84,21 @@ impl Service {
         let is_served = |group: &Self| group.callers == Callers::Served;
         let covers = |peer: &NodeId| serves_all(node, *peer, is_served);
         let members = node.iter().filter(|group| is_served(group)).flat_map(Self::peers).map(|peer| peer.node);
-        !BTreeSet::from_iter(members).iter().all(covers)
-            && !serving_any(node, |group| !is_served(group)).iter().any(covers)
+        let every_peer_covers = BTreeSet::from_iter(members).iter().all(covers);
+        if every_peer_covers {
+            return false;
+        }
+        let some_peer_serves_more = serving_any(node, |group| !is_served(group)).iter().any(covers);
+        !some_peer_serves_more
     }
 
     fn peers(&self) -> impl Iterator<Item = &Peer> {
         self.peers.iter().flatten()
+    }
+
+    /// Whether the group is known to have another member.
+    fn has_peers(&self) -> bool {
+        self.peers[0].is_some()
     }
 
     fn is_running(&self) -> bool {
@@ -109,13 +120,14 @@ impl BalancerCheck {
     /// Why clients should use another node.
     pub fn judge(&self, node: &[Service]) -> Result<(), &'static str> {
         let has_served = !node.is_empty() && node.iter().all(|group| group.has_served);
-        let has_started = self.has_started.fetch_or(has_served, Ordering::Relaxed) || has_served;
+        let had_started = self.has_started.fetch_or(has_served, Ordering::Relaxed);
+        let has_started = had_started || has_served;
         let is_stopped = |group: &Service| group.presence == Presence::Stopped;
         let is_lacking = |group: &Service| is_stopped(group) || !(has_started || group.has_served);
         let has_clients = node.iter().any(|group| group.is_running() && (has_started || group.has_answered));
         // Only a node that serves nothing may act on old evidence.
-        let has_lost_clients = (!node.iter().any(|group| group.answers) || planted!(ClientsNeverReturn))
-            && node.iter().any(|group| group.callers == Callers::BetterOffElsewhere);
+        let serves_nothing = !node.iter().any(|group| group.answers) || planted!(ClientsNeverReturn);
+        let has_lost_clients = serves_nothing && node.iter().any(|group| group.callers == Callers::BetterOffElsewhere);
         let is_incomplete = planted!(AnyLackingGroupFailsTheCheck) && node.iter().any(is_lacking);
         if has_clients && !has_lost_clients && !is_incomplete && !has_substitute(node, is_lacking) {
             Ok(())
@@ -137,8 +149,9 @@ fn has_substitute(node: &[Service], is_lacking: impl Fn(&Service) -> bool) -> bo
         better.extend(peers().filter(|peer| peer.unjoined > 0).map(|peer| peer.node));
     }
     better.into_iter().any(|better| match peers().find(|peer| peer.node == better) {
+        // A peer of an older release passes its own check only with all of its groups, so it must serve them all.
         Some(peer) if peer.needs_every_group => {
-            let is_unjoined = |group: &&Service| !group.is_running() || (group.peers[0].is_none() && !group.has_served);
+            let is_unjoined = |group: &&Service| !group.is_running() || (!group.has_peers() && !group.has_served);
             let unjoined = node.iter().filter(is_unjoined).count();
             let is_shared = |group: &Service| group.answers || group.peers().any(|peer| peer.node == better);
             peer.unjoined as usize >= unjoined && serves_all(node, better, is_shared)
@@ -153,12 +166,17 @@ fn serving_any(node: &[Service], is_selected: impl Fn(&Service) -> bool) -> BTre
     peers.filter(|peer| peer.serves).map(|peer| peer.node).collect()
 }
 
-/// Whether the peer serves all selected groups. One without other members is not what clients of a balancer come for.
+/// Whether the peer serves all selected groups. A group without other members does not count, because the clients of a
+/// balancer do not come for such a group.
 fn serves_all(node: &[Service], peer: NodeId, is_selected: impl Fn(&Service) -> bool) -> bool {
     // A peer that this node cannot reach as a leader presumably cannot forward its calls to this node either.
     let is_unreachable = node.iter().any(|group| group.unreachable_leader == Some(peer));
-    let mut groups = node.iter().filter(|group| is_selected(group) && group.peers[0].is_some());
-    groups.all(|group| group.peers().any(|it| it.node == peer && it.serves) && !(group.leads && is_unreachable))
+    let mut groups = node.iter().filter(|group| is_selected(group) && group.has_peers());
+    groups.all(|group| {
+        let serves = group.peers().any(|member| member.node == peer && member.serves);
+        let cannot_forward = group.leads && is_unreachable;
+        serves && !cannot_forward
+    })
 }
 
 #[cfg(test)]
