@@ -1,6 +1,7 @@
 //! Writes the leader's entries to the WAL, and reports ZooKeeper's acknowledgements to raft-rs.
 //!
-//! A new leader skips the node's append queue, because the crash of one node can leave a thousand groups leaderless.
+//! The groups of a node take *turns* in its append queue. A new leader skips that queue, because the crash of one node
+//! can leave a thousand groups leaderless.
 
 use std::time::Duration;
 
@@ -21,10 +22,11 @@ use crate::replica::group::shared::Shared;
 const EAGER_SEGMENTS: usize = 3;
 /// With more requests of the node in flight, one partly filled segment is enough: it queues behind them anyway.
 const CROWDED_REQUESTS: usize = 16;
-/// Timeouts without an acknowledgement for any group that make a stall. ZooKeeper pauses for its garbage collector and
-/// its disk, and another leader would not help then.
+/// Appends are stalled after this many timeouts without an acknowledgement for any group. One timeout is too few:
+/// ZooKeeper pauses for its garbage collector and its disk, and another leader would not help then.
 const NODE_STALL_TIMEOUTS: u32 = 4;
-/// The same for one group, while other groups make progress.
+/// Appends are also stalled after this many timeouts without an acknowledgement for this group, while other groups make
+/// progress.
 const GROUP_STALL_TIMEOUTS: u32 = 8;
 const STALL_MAX: Duration = Duration::from_secs(10);
 
@@ -40,7 +42,7 @@ pub(super) struct Appender {
     retry_at: Option<Now>,
     /// When the WAL last made progress, or got work after being idle.
     progressed_at: Now,
-    /// A new leader skips the append queue, because a node's crash can leave a thousand groups without a leader.
+    /// Appends wait in the node's append queue. This is set at the term's first commit.
     takes_turns: bool,
 }
 
@@ -112,7 +114,10 @@ impl Appender {
         }
         let (asks, events) = self.writer.take(tag, outcome);
         send(shared, cx, Lane::Urgent, asks);
-        events.into_iter().try_for_each(|event| self.event(shared, cx, event))
+        for event in events {
+            self.event(shared, cx, event)?;
+        }
+        Ok(())
     }
 
     fn event(&mut self, shared: &mut Shared, cx: &Context<'_>, event: WriterEvent) -> Result<(), Exit> {
@@ -178,6 +183,7 @@ impl Appender {
         is_sent && (self.writer.in_flight() == 0 || self.has_room(cx, is_full))
     }
 
+    /// Whether one more segment may be sent now. More full segments than partly filled ones may be in flight.
     fn has_room(&self, cx: &Context<'_>, segment_is_full: bool) -> bool {
         // ZooKeeper would refuse a segment whose predecessor is missing.
         if self.retry_at.is_some() || self.writer.is_interrupted() {
@@ -195,6 +201,7 @@ impl Appender {
         in_flight < cx.config.segments_in_flight && (segment_is_full || in_flight < eager)
     }
 
+    /// Whether the node's append queue lets this group send now.
     fn has_turn(&self, cx: &Context<'_>) -> bool {
         !self.takes_turns || cx.calls.turns.allow(self.group, cx.config.appends_in_flight)
     }
@@ -217,6 +224,7 @@ impl Appender {
         self.progressed_at = cx.facts.without_outage(cx.now, self.progressed_at);
     }
 
+    /// Whether a fenced transaction may be sent: the node has a connection, and no back-off is running.
     pub(super) fn can_send(&self, cx: &Context<'_>) -> bool {
         self.retry_at.is_none() && cx.facts.usable()
     }
@@ -250,8 +258,8 @@ fn send(shared: &Shared, cx: &mut Context<'_>, lane: Lane, asks: Vec<Ask>) {
     }
 }
 
-/// `own` and `any` are the times since this group, and any group of the node, made progress. A group in the admission
-/// queue will get its turn as long as the others make progress.
+/// Whether waiting appends count as stalled. `own` and `any` are the times since this group, and any group of the node,
+/// made progress. A group in the append queue will get its turn as long as the others make progress.
 fn is_stall(own: Duration, any: Duration, timeout: Duration, is_queued: bool) -> bool {
     let limit = |timeouts| (timeout * timeouts).min(STALL_MAX).max(timeout);
     own.min(any) >= limit(NODE_STALL_TIMEOUTS) || (own >= limit(GROUP_STALL_TIMEOUTS) && !is_queued)

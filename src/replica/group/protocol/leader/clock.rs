@@ -55,7 +55,8 @@ impl Clock {
 
     /// Returns the next tick, which the entries up to `last_index` follow.
     ///
-    /// I9: their proposals must have arrived by `now`. Time before `now` is then never counted against their deadlines.
+    /// I9: the proposals of those entries must have arrived by `now`. Time before `now` is then never counted against
+    /// their deadlines.
     pub(super) fn tick(&mut self, now: Now, last_index: u64) -> Duration {
         // The mutant logs the measurement of an earlier step, and the rest with the next tick.
         if !planted!(TickSampledEarly) || self.pending.is_zero() {
@@ -76,6 +77,7 @@ impl Clock {
         self.delayed += std::mem::take(&mut self.pending);
     }
 
+    /// Whether a tick is due and waits for the rate cap.
     pub(super) fn is_delayed(&self) -> bool {
         !self.delayed.is_zero()
     }
@@ -107,6 +109,7 @@ impl Clock {
         Some(self.measured_at + remaining.min(interval).max(TICK_INTERVAL_MIN).saturating_sub(self.pending))
     }
 
+    /// Whether the state machine has yet to apply entries that this clock knows to be logged.
     fn is_waiting(&self) -> bool {
         self.applied < self.logged
     }

@@ -21,7 +21,9 @@ use crate::replica::message::{Attempts, ForwardBody, Refused};
 pub(super) struct HighWaterMarks(BTreeMap<u64, u64>);
 
 impl HighWaterMarks {
-    /// Returns whether the attempts may be considered. I5: each is considered once, and never after a later one.
+    /// Raises the origin's mark to the last of the attempts. Returns `false` if the leader must ignore them instead.
+    ///
+    /// I5: the leader considers each attempt once, only in the attempt's own term, and never after a later one.
     pub(super) fn advance(&mut self, term: u64, attempts: &Attempts) -> bool {
         if attempts.term != term && !planted!(AttemptOfAnyTerm) {
             return false;
@@ -55,7 +57,7 @@ pub(super) fn admit_remote(
     let Attempts { origin, first, commands, waits_ms, .. } = attempts;
     let end = first + commands.len() as u64;
     for (number, data) in (first..end).zip(commands) {
-        // No correct peer sends this, and it would stop every replica that applied it.
+        // No correct peer forwards such a command, and it would stop every replica that applied it.
         if !may_be_forwarded(&data, shared.info.level()) {
             continue;
         }
@@ -83,26 +85,30 @@ pub(super) fn admit_local(
     mut check: impl FnMut(&Shared, &Context<'_>, usize) -> Result<(), Busy>,
 ) {
     while let Some(size) = shared.forwarder.writes.next_size() {
-        match shared.check_wal_capacity(size, Tag::BYTES).map(|()| check(shared, cx, size + Tag::BYTES)) {
-            Ok(Ok(())) => {
+        if let Err(error) = shared.check_wal_capacity(size, Tag::BYTES) {
+            shared.forwarder.writes.reject_next(cx, error);
+            continue;
+        }
+        match check(shared, cx, size + Tag::BYTES) {
+            Ok(()) => {
                 let (tag, data, wait_ms) =
                     shared.forwarder.writes.start_attempt(cx, term).expect("there is a next proposal");
                 let caller = Caller::Forwarded(tag);
                 let node = cx.config.node;
                 shared.accept(cx, Proposal { caller, node, data, wait_ms: Some(wait_ms) });
             }
-            Ok(Err(busy)) => {
+            Err(busy) => {
                 shared.forwarder.writes.back_off(cx.now + RETRY, busy);
                 if !shared.forwarder.writes.overtake() {
                     return;
                 }
             }
-            Err(error) => shared.forwarder.writes.reject_next(cx, error),
         }
     }
 }
 
-/// Whether every replica at `level` can apply this. Only the leader itself sets the state limit, ticks and splits.
+/// Whether a peer may forward `data`, which every replica at `level` must be able to apply. Only the leader itself sets
+/// the state limit, logs ticks, raises the version and splits commands.
 fn may_be_forwarded(data: &Bytes, level: u32) -> bool {
     match Payload::decode(data) {
         Ok(Payload::Command(_)) => true,

@@ -40,14 +40,11 @@ impl Fragments {
             return None;
         }
         let command = self.0.remove(&peer)?.data.freeze();
+        if command.len() as u64 != size {
+            return None;
+        }
         let waits_ms = Vec::from_iter(wait_ms);
-        (command.len() as u64 == size).then(|| Attempts {
-            term,
-            origin,
-            first: number,
-            commands: vec![command],
-            waits_ms,
-        })
+        Some(Attempts { term, origin, first: number, commands: vec![command], waits_ms })
     }
 
     /// Frees an attempt whose remaining fragments were lost.

@@ -76,9 +76,9 @@ pub(crate) struct Leader {
     elected_at: Now,
     /// The index of this term's first entry.
     first_index: u64,
-    /// That entry is committed.
+    /// The entry at `first_index` is committed.
     serving: bool,
-    /// No other leader has logged anything.
+    /// This is the group's first leader: no other has logged anything.
     is_first: bool,
     ticked_at: Now,
     proposals: Proposals,
@@ -96,8 +96,8 @@ pub(crate) struct Leader {
     takeover_bound: TakeoverBound,
     /// The WAL limit or takeover bound that a write last met, and when.
     bottleneck: Option<(Busy, Now)>,
-    /// Since when a standby has been ready while this node could not do all its work.
-    outdone_since: Option<Now>,
+    /// Since when this leader has had both a reason to yield and a standby that is ready.
+    may_yield_since: Option<Now>,
     transfer: Option<Transfer>,
 }
 
@@ -126,7 +126,7 @@ impl Leader {
             store_failover: StoreFailover::default(),
             takeover_bound: TakeoverBound::default(),
             bottleneck: None,
-            outdone_since: None,
+            may_yield_since: None,
             transfer: None,
             failover,
         }
@@ -135,7 +135,7 @@ impl Leader {
     /// Sends this step's output. What callers wait for goes first.
     fn send(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
         self.appender.append(shared, cx);
-        // This only queues the rest of the backlog: a turn of this step has been used.
+        // This step's turn under the rate cap has been used, so this call only queues the group for the next turn.
         self.take_write_turn(shared, cx);
         let awaits_follower = cx.facts.applies_ahead_of_disk && late_disk::is_bypassed(shared);
         let may_delay = self.serving && self.transfer.is_none() && !awaits_follower;
@@ -146,7 +146,7 @@ impl Leader {
         }
         self.reads.serve(shared, cx, &mut self.appender);
         if !shared.forwarder.is_idle() {
-            // Requested only now, so that the answers above have made room.
+            // The read index is requested only now, after the answers above have made room for the request.
             self.request_own_read_index(shared, cx);
             shared.serve_forwarded_reads(cx);
         }
@@ -169,7 +169,8 @@ impl Leader {
         }
     }
 
-    /// Logs the batch behind a tick. They share a segment, so the tick costs no further transaction.
+    /// Logs the batch, behind a tick if the group uses time. The two share a segment, so the tick costs no further
+    /// transaction.
     fn submit_batch(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if let Some(clock) = &mut self.clock {
             let last_index = shared.log.last_index() + shared.batch.len() as u64 + 1;
@@ -204,12 +205,18 @@ impl Leader {
 
     /// Moves proposals from the backlog to the batch. With a rate cap, that is up to a segment on this group's turn.
     fn drain_backlog(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        let standby = self.waits_for_standby(shared, cx).then_some(Busy::Standby);
-        if let Some(busy) = standby.or(cx.calls.cap.reached().map(|_| Busy::RateCap)) {
+        let delayed_by = if self.waits_for_standby(shared, cx) {
+            Some(Busy::Standby)
+        } else if cx.calls.cap.reached().is_some() {
+            Some(Busy::RateCap)
+        } else {
+            None
+        };
+        if let Some(busy) = delayed_by {
             let overdue = shared.backlog.take_overdue(cx.now);
             forwarded::refuse(shared, cx, overdue, busy);
         }
-        // A transfer does not wait: the check below refuses the backlog.
+        // During a transfer the backlog does not wait for a turn, because `check_room` below refuses all of it.
         let is_capped = cx.calls.cap.is_on();
         if is_capped && self.transfer.is_none() && !self.take_write_turn(shared, cx) {
             return;
@@ -242,6 +249,7 @@ impl Leader {
         forwarded::refuse(shared, cx, overtaken, Busy::WalReserve);
     }
 
+    /// Whether the takeover bound holds the backlog back. If so, records that as the bottleneck.
     fn waits_for_standby(&mut self, shared: &Shared, cx: &Context<'_>) -> bool {
         let waits = !self.takeover_bound.admits(shared, cx);
         if waits {
@@ -250,7 +258,10 @@ impl Leader {
         waits
     }
 
-    /// A turn that sends nothing costs nothing, so a group that waits for its standby would get turns without end.
+    /// Asks the rate cap for a turn to send from the backlog. Returns whether the group may send now.
+    ///
+    /// The leader asks only if it could use the turn. A turn that sends nothing costs nothing, so a group that waits
+    /// for its standby would otherwise get turns without end.
     fn take_write_turn(&mut self, shared: &Shared, cx: &mut Context<'_>) -> bool {
         !shared.backlog.is_empty()
             && !self.waits_for_standby(shared, cx)
@@ -286,11 +297,13 @@ impl Leader {
         }
     }
 
-    /// I5: this term's first entry commits everything that earlier leaders acknowledged.
+    /// The index that a new read must see. I5: it is at least that of this term's first entry, whose commit also
+    /// commits everything that earlier leaders acknowledged.
     fn read_index(&self, shared: &Shared) -> u64 {
         shared.log.engine().commit().max(self.first_index)
     }
 
+    /// Carries out the exit that a component has asked for, if it has asked for one.
     fn exit_on(&mut self, result: Result<(), Exit>, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         match result {
             Ok(()) => STAY,
@@ -340,8 +353,8 @@ impl Leader {
             && shared.running_peers(cx).all(|peer| engine.is_up_to_date(peer, acknowledged))
     }
 
-    /// Why this leader should resign or yield now. `writer` is a follower that has just written to the store while this
-    /// node cannot, with the time of its first success.
+    /// Why this leader should resign or yield now, if it should. `writer` is a follower that has just written to the
+    /// store while this node cannot, with the time of its first success.
     ///
     /// The delay before yielding grows each time, in case the cause is the same on every node.
     fn reason_to_step_down(
@@ -352,31 +365,39 @@ impl Leader {
     ) -> Option<Exit> {
         let resignation = first_cause([
             (self.transfer.is_some_and(|transfer| transfer.has_timed_out(cx)), Condition::TransferTimedOut),
-            // Safety does not need this, but callers should look for another leader.
+            // Safety does not require a leader without a session to resign, but its callers should look for another
+            // leader.
             (cx.facts.cut_off(cx.now), Condition::SessionExpired),
         ]);
-        let resignation = resignation.or(shared.reason_to_yield(cx).map(Condition::Stalled));
-        if resignation.is_some() || !self.serving || self.transfer.is_some() {
-            return resignation.map(Exit::Resign);
+        if let Some(why) = resignation.or(shared.reason_to_yield(cx).map(Condition::Stalled)) {
+            return Some(Exit::Resign(why));
+        }
+        if !self.serving || self.transfer.is_some() {
+            return None;
         }
         let has_lasted = |since: Now| cx.now.since(since) >= shared.yields.delay(cx.now);
-        let writer = writer.filter(|(_, since)| has_lasted(*since) || planted!(FirstStoreAnswerSuffices));
-        if let Some(peer) =
-            writer.and_then(|(writer, _)| shared.peers_for(cx, Need::Standby).find(|peer| *peer == writer))
-        {
-            return Some(Exit::Yield(peer, StepDownCause::StoreUnavailable));
+        if let Some((writer, since)) = writer {
+            let has_waited = has_lasted(since) || planted!(FirstStoreAnswerSuffices);
+            if has_waited && shared.peers_for(cx, Need::Standby).any(|peer| peer == writer) {
+                return Some(Exit::Yield(writer, StepDownCause::StoreUnavailable));
+            }
         }
         let has_never_answered = shared.lag.is_excessive() && shared.apply.applied() < self.first_index;
         // A command can outlast a sample of the speed, so only the start of the wait needs progress.
-        let is_slow = shared.lag.is_excessive() && (shared.lag.is_moving() || self.outdone_since.is_some());
+        let is_slow = shared.lag.is_excessive() && (shared.lag.is_moving() || self.may_yield_since.is_some());
         let cause = first_cause([
             (has_never_answered || is_slow, StepDownCause::Slow),
             (late_disk::is_far_behind(shared, cx), StepDownCause::DiskStalled),
             (self.snapshotter.machine_fails(cx), StepDownCause::SnapshotFailing),
         ]);
-        let peer = cause.filter(|_| cx.facts.sends_reports).and_then(|_| shared.peers_for(cx, Need::Automatic).next());
-        self.outdone_since = peer.map(|_| self.outdone_since.unwrap_or(cx.now));
-        (has_never_answered || has_lasted(self.outdone_since?)).then_some(Exit::Yield(peer?, cause?))
+        let may_yield = cause.is_some() && cx.facts.sends_reports;
+        let standby = if may_yield { shared.peers_for(cx, Need::Automatic).next() } else { None };
+        let (Some(cause), Some(standby)) = (cause, standby) else {
+            self.may_yield_since = None;
+            return None;
+        };
+        let since = *self.may_yield_since.get_or_insert(cx.now);
+        (has_never_answered || has_lasted(since)).then_some(Exit::Yield(standby, cause))
     }
 }
 
@@ -394,8 +415,11 @@ impl RoleState for Leader {
         let snapshot_problem = self.snapshotter.problem(cx).or(self.snapshotter.starvation());
         let store_problem = self.snapshotter.store_problem();
         let corruption = self.snapshotter.corruption();
-        let recent = self.bottleneck.filter(|(_, at)| cx.now.since(*at) < BOTTLENECK_TIME);
-        let bottleneck = recent.map(|(busy, _)| busy).or(cx.calls.cap.reached().map(|_| Busy::RateCap));
+        let bottleneck = match self.bottleneck {
+            Some((busy, at)) if cx.now.since(at) < BOTTLENECK_TIME => Some(busy),
+            _ if cx.calls.cap.reached().is_some() => Some(Busy::RateCap),
+            _ => None,
+        };
         RoleStatus {
             wal_segments,
             snapshot_problem,
@@ -459,12 +483,21 @@ impl RoleState for Leader {
     fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
         let next_tick = self.ticked_at + cx.config.beat * HEARTBEATS_PER_TICK;
         let tick = if self.is_idle(shared, cx) { shared.status.due_at() } else { Some(next_tick) };
-        let timers =
-            [tick, self.appender.retry_at(), self.replication.due_at(self.appender.writer()), self.time_due_at(shared)];
-        // No event shows that a standby has hung.
-        let recheck = self.bottleneck.filter(|_| !shared.backlog.is_empty()).map(|(_, at)| at + RETRY);
-        let backlog = shared.backlog.next_expiry().into_iter().chain(recheck).filter(|at| *at > cx.now);
-        Timers::at(timers.into_iter().flatten().chain(backlog).chain(self.snapshotter.wake_at(cx)).min())
+        // No event shows that a standby has hung, so a backlog that waits for one is checked by a timer.
+        let recheck = match self.bottleneck {
+            Some((_, at)) if !shared.backlog.is_empty() => Some(at + RETRY),
+            _ => None,
+        };
+        let backlog = [shared.backlog.next_expiry(), recheck].into_iter().flatten().filter(|at| *at > cx.now).min();
+        let timers = [
+            tick,
+            self.appender.retry_at(),
+            self.replication.due_at(self.appender.writer()),
+            self.time_due_at(shared),
+            backlog,
+            self.snapshotter.wake_at(cx),
+        ];
+        Timers::at(timers.into_iter().flatten().min())
     }
 
     fn is_blocked(&self, _: &Shared, _: &Context<'_>) -> bool {
@@ -481,7 +514,8 @@ impl RoleState for Leader {
             // A pause of the whole process is no stall of the disk or the state machine.
             shared.watchdog.advance(shared.log.engine(), &shared.apply, elapsed.min(interval * 2));
         }
-        self.reason_to_step_down(shared, cx, None).map_or(STAY, |exit| self.exit_on(Err(exit), shared, cx))
+        let Some(exit) = self.reason_to_step_down(shared, cx, None) else { return STAY };
+        self.exit_on(Err(exit), shared, cx)
     }
 
     fn connected(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
@@ -538,7 +572,8 @@ impl RoleState for Leader {
             self.snapshotter.expedite_uploads(cx.now);
         }
         let writer = self.store_failover.answered(shared, cx.now, peer, is_writable).map(|since| (peer, since));
-        self.reason_to_step_down(shared, cx, writer).map_or(STAY, |exit| self.exit_on(Err(exit), shared, cx))
+        let Some(exit) = self.reason_to_step_down(shared, cx, writer) else { return STAY };
+        self.exit_on(Err(exit), shared, cx)
     }
 
     fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
@@ -598,14 +633,15 @@ impl RoleState for Leader {
 
     fn read_index_request(&mut self, shared: &Shared, cx: &Context<'_>, from: NodeId, request: Tag) {
         let index = self.read_index(shared);
-        // The origin repeats a request that finds no room.
-        if self.reads.push(cx, &self.appender, Reader::Origin(from, request), index).is_ok() && from != cx.config.node {
+        // If there is no room for the request, its origin will repeat it.
+        let is_queued = self.reads.push(cx, &self.appender, Reader::Origin(from, request), index).is_ok();
+        if is_queued && from != cx.config.node {
             self.replication.expedite(index);
         }
     }
 
     fn snapshot_request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
-        // The peer must find the side of this snapshot in the notes. It repeats the request.
+        // The peer must find the side of this snapshot in the notes. A request that is ignored here is repeated.
         if self.transfer.is_none() && !shared.notes.has_unstored_origins() {
             self.snapshotter.request(shared, cx, peer, nonce);
         }
@@ -646,7 +682,9 @@ impl RoleState for Leader {
         match event {
             MachineEvent::Applied { index, .. } => {
                 self.proposals.applied(index);
-                self.clock.iter_mut().for_each(|clock| clock.applied(cx.now, index));
+                if let Some(clock) = &mut self.clock {
+                    clock.applied(cx.now, index);
+                }
             }
             // The watchdog notices a hang only if there is something to apply.
             MachineEvent::Silent if shared.apply.applied() >= shared.log.last_index() => {
@@ -695,9 +733,8 @@ impl RoleState for Leader {
 
     fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         late_disk::apply_ahead(shared, cx);
-        for peer in
-            or_fail(shared.log.process_ready(cx, &shared.apply, self.proposals.waiters(), &mut shared.forwarder))?
-        {
+        let result = shared.log.process_ready(cx, &shared.apply, self.proposals.waiters(), &mut shared.forwarder);
+        for peer in or_fail(result)? {
             self.replication.ask_to_catch_up(shared, cx, peer);
         }
         STAY

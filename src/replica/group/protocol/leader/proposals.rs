@@ -22,7 +22,7 @@ const SHORT_BYTES_MAX: usize = 4 * 1024;
 struct Unapplied {
     index: u64,
     bytes: usize,
-    /// The entry is a part of a run, and not its last.
+    /// The entry is a part of a split command, and not the last part.
     is_part: bool,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Proposals {
     waiters: Waiters,
     unapplied: VecDeque<Unapplied>,
     unapplied_bytes: usize,
-    /// How many entries of an unfinished run the state machine has buffered.
+    /// How many parts of an incomplete split command the state machine has buffered.
     buffered_parts: u64,
 }
 
@@ -61,7 +61,9 @@ impl Proposals {
             let (callers, commands): (Vec<_>, Vec<_>) = slice.into_iter().unzip();
             let sizes: Vec<_> = commands.iter().map(Bytes::len).collect();
             if !engine.propose_with_contexts(pack(commands).into_iter().zip(contexts(&callers))) {
-                callers.iter().for_each(|caller| caller.reject(cx, &Busy::Raft.into()));
+                for caller in &callers {
+                    caller.reject(cx, &Busy::Raft.into());
+                }
                 continue;
             }
             for ((caller, bytes), index) in callers.into_iter().zip(sizes).zip(first..) {
@@ -82,7 +84,7 @@ impl Proposals {
         }
     }
 
-    /// The index that a snapshot taken now would at least have. It precedes an unfinished run.
+    /// The lowest index that a snapshot taken now could have. It precedes the parts of an incomplete split command.
     pub(super) fn snapshot_index(&self, shared: &Shared) -> u64 {
         shared.apply.applied() - self.buffered_parts
     }
@@ -129,7 +131,9 @@ fn pack(commands: Vec<Bytes>) -> Vec<Bytes> {
     let is_short = |command: &Bytes| command.len() <= SHORT_BYTES_MAX;
     let bytes = commands.iter().filter(|command| is_short(command)).map(Bytes::len).sum();
     let mut buffer = BytesMut::with_capacity(bytes);
-    commands.iter().filter(|command| is_short(command)).for_each(|command| buffer.extend_from_slice(command));
+    for command in commands.iter().filter(|command| is_short(command)) {
+        buffer.extend_from_slice(command);
+    }
     let mut buffer = buffer.freeze();
     let place = |command: Bytes| if is_short(&command) { buffer.split_to(command.len()) } else { command };
     commands.into_iter().map(place).collect()

@@ -23,9 +23,9 @@ const CHECKS_IN_FLIGHT_MAX: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reader {
-    /// Queries the leader's state machine.
+    /// A caller whose query runs on the leader's state machine.
     Local(Token),
-    /// Wants the read index, and repeats its request if it gets none. The node may be this one.
+    /// A node that wants the read index, and repeats its request if it gets none. It may be the leader's own node.
     Origin(NodeId, Tag),
 }
 
@@ -114,7 +114,7 @@ impl Reads {
                     reason => Exit::Resign(Condition::FenceRefused(reason)),
                 });
             }
-            // Any later transaction will do instead.
+            // The check proves nothing, so the unconfirmed reads wait for the next fenced transaction instead.
             Outcome::Unknown(_) => {
                 for read in self.waiting.iter_mut().filter(|read| !appender.is_confirmed(read.fence)) {
                     read.fence = appender.next_fence();

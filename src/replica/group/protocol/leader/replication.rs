@@ -1,7 +1,8 @@
 //! Decides when followers receive entries.
 //!
-//! They get only what ZooKeeper has, and small amounts with a short delay. Sending each entry at once would keep both
-//! nodes busy just when the caller sends its next write. A follower that takes over reads the rest from the WAL.
+//! Followers receive only entries that ZooKeeper has, and small amounts only after a short delay. Sending each entry at
+//! once would keep both nodes busy just when the caller sends its next write. A follower that takes over reads the rest
+//! from the WAL.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,7 +48,9 @@ impl Replication {
 
     /// An entry has taken `index`, which moves the batched proposals up by one.
     pub(super) fn entry_inserted(&mut self, index: u64) {
-        self.awaited += u64::from(self.awaited >= index);
+        if self.awaited >= index {
+            self.awaited += 1;
+        }
     }
 
     pub(super) fn send(&mut self, shared: &mut Shared, cx: &mut Context<'_>, writer: &Writer, may_delay: bool) {
@@ -71,7 +74,8 @@ impl Replication {
         (writer.acknowledged().index > self.released).then(|| self.released_at + DELAY_MAX)
     }
 
-    /// Sends a peer to ZooKeeper, because this leader's log does not overlap with the end of its log.
+    /// Asks a peer to catch up from ZooKeeper, because this leader's log does not overlap with the end of the peer's
+    /// log.
     pub(super) fn ask_to_catch_up(&mut self, shared: &Shared, cx: &mut Context<'_>, peer: NodeId) {
         if self.asked_to_catch_up.get(&peer).is_none_or(|at| cx.now.since(*at) >= CATCH_UP_INTERVAL) {
             self.asked_to_catch_up.insert(peer, cx.now);

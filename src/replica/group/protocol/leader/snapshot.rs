@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
+use bequest_recovery::catalog::Extent;
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::reader::{Ask, Tail};
 use bequest_recovery::record::SnapshotName;
@@ -97,6 +98,7 @@ impl Snapshotter {
         self.archive.segments()
     }
 
+    /// Why snapshots fail or stall, if they do.
     pub(super) fn problem(&self, cx: &Context<'_>) -> Option<&str> {
         self.offloader
             .as_ref()
@@ -104,19 +106,21 @@ impl Snapshotter {
             .or(self.schedule.problem(cx.now))
     }
 
-    /// Says so if snapshots keep being cut short, whichever leader takes them.
+    /// A text for the status if snapshots keep being cut short, whichever leader takes them.
     pub(super) fn starvation(&self) -> Option<&str> {
         self.offloader.as_ref()?.starvation()
     }
 
-    /// Whether the problem is the state machine's, rather than ZooKeeper's or the store's.
+    /// Whether snapshots fail because of the state machine, rather than because of ZooKeeper or the store.
     pub(super) fn machine_fails(&self, cx: &Context<'_>) -> bool {
         self.is_incomplete && self.problem(cx).is_some() && self.store_problem().is_none()
     }
 
     pub(super) fn progressed(&mut self, now: Now) {
         self.schedule.progressed(now);
-        self.offloader.iter_mut().for_each(|offloader| offloader.snapshot_progressed(now));
+        if let Some(offloader) = &mut self.offloader {
+            offloader.snapshot_progressed(now);
+        }
     }
 
     pub(super) fn store_problem(&self) -> Option<&str> {
@@ -130,7 +134,9 @@ impl Snapshotter {
 
     /// Takes a peer's report of unreadable data.
     pub(super) fn report(&mut self, shared: &Shared, now: Now, report: RepairRequest) {
-        self.offloader.iter_mut().for_each(|offloader| offloader.report(now, report.objects()));
+        if let Some(offloader) = &mut self.offloader {
+            offloader.report(now, report.objects());
+        }
         if let Some(znode) = report.znode {
             self.znode_repair.reported(shared, &mut self.archive, znode, self.schedule.is_taking());
         }
@@ -142,7 +148,8 @@ impl Snapshotter {
         self.requests.received(shared, cx, (peer, nonce), self.newest_state(shared), problem);
     }
 
-    /// The index of the newest published state. With a store, the manifest may be further, by its log.
+    /// The index of the newest published state. With a store, the manifest may reach further, because it also names
+    /// log.
     fn newest_state(&self, shared: &Shared) -> u64 {
         self.archive.catalog().map_or(shared.snapshots.newest().index, |catalog| catalog.snapshot().end.index)
     }
@@ -155,11 +162,13 @@ impl Snapshotter {
 
     /// The snapshots that a restore chooses from. They are exact only while the archive is idle.
     fn stored_states(&self) -> impl Iterator<Item = SnapshotName> + '_ {
-        let catalog = self.archive.catalog();
         let pointer = self.archive.pointer();
-        let in_store = catalog.into_iter().flat_map(|catalog| &catalog.snapshots);
-        let in_zookeeper = [pointer.newest, pointer.previous].into_iter().flatten().filter(move |_| catalog.is_none());
-        in_store.map(|extent| SnapshotName { index: extent.end.index, term: extent.end.term }).chain(in_zookeeper)
+        let (extents, in_zookeeper): (&[Extent], _) = match self.archive.catalog() {
+            Some(catalog) => (&catalog.snapshots, [None, None]),
+            None => (&[], [pointer.newest, pointer.previous]),
+        };
+        let in_store = extents.iter().map(|extent| SnapshotName { index: extent.end.index, term: extent.end.term });
+        in_store.chain(in_zookeeper.into_iter().flatten())
     }
 
     /// If this node cannot write to the store: the size of the largest object that waits for it.
@@ -168,7 +177,9 @@ impl Snapshotter {
     }
 
     pub(super) fn expedite_uploads(&mut self, now: Now) {
-        self.offloader.iter_mut().for_each(|offloader| offloader.expedite(now));
+        if let Some(offloader) = &mut self.offloader {
+            offloader.expedite(now);
+        }
     }
 
     pub(super) fn store_status(&self) -> StoreStatus {
@@ -194,7 +205,7 @@ impl Snapshotter {
 
     pub(super) fn wake_at(&self, cx: &Context<'_>) -> Option<Now> {
         let offloader = self.offloader.as_ref().and_then(|offloader| offloader.wake_at(cx.now));
-        self.schedule.wake_at(cx.now).into_iter().chain(offloader).chain(self.queue.wake_at(cx.now)).min()
+        [self.schedule.wake_at(cx.now), offloader, self.queue.wake_at(cx.now)].into_iter().flatten().min()
     }
 
     pub(super) fn wal_overflowed(&mut self) {
@@ -230,12 +241,13 @@ impl Snapshotter {
         self.handle(shared, cx, output)
     }
 
-    /// Why a snapshot at `index` is due. With a store, that is a manifest, which may add only log.
+    /// Why a snapshot at `index` is due, if one is. With a store, what is due is a manifest, which may add only log.
     ///
-    /// Three causes are floors: snapshots are taken until a stored index reaches them.
+    /// `Rebuild`, `Outdated` and `Repair` each have a *floor*: the leader takes snapshots until a stored index reaches
+    /// it.
     fn due(&mut self, shared: &Shared, cx: &mut Context<'_>, index: u64, is_early: bool) -> Option<SnapshotCause> {
         use SnapshotCause::{Early, Offload, Outdated, Rebuild, Repair, WalFull, WalGrowth};
-        // A floor waits for the state machine, except for one index that a no-op can add.
+        // A floor counts only once the state machine has reached it, or lacks just the one index that a no-op can add.
         let is_below = |stored: u64, floor: u64| stored < floor && floor <= index + 1;
         let mut wanted = first_cause([
             // The request has logged its own no-op.
@@ -246,7 +258,10 @@ impl Snapshotter {
             offloader.review(shared, cx, &self.archive);
             offloader.measure(shared, cx, &self.archive, self.schedule.grown_bytes());
             let is_costly = is_early && early_snapshot::is_costly(shared, &self.archive);
-            offloader.require_snapshot(wanted.or(is_costly.then_some(Early)));
+            if is_costly && wanted.is_none() {
+                wanted = Some(Early);
+            }
+            offloader.require_snapshot(wanted);
             wanted = offloader.wants_publication(cx.now).then_some(Offload);
         } else if self.is_withheld {
             return None;
@@ -269,19 +284,15 @@ impl Snapshotter {
         }
         let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
         self.next_cause = self.due(shared, cx, index, is_early);
-        self.is_overdue &= self.next_cause.is_some();
-        // An engine can shrink its files without a write, and in a full WAL no write will come.
+        if self.next_cause.is_none() {
+            self.is_overdue = false;
+        }
+        // A state that was too large is not tried again at the same index, unless the WAL is full: no write will come
+        // then, and a storage engine can shrink its files without one.
         let is_futile = self.size.has_refused(index) && !is_full;
-        if let Some(cause) = self.next_cause.filter(|_| self.may_start(cx) && !is_futile) {
-            let taken = shared.snapshots.newest().index.max(self.offloader.as_deref().map_or(0, Offloader::attempted));
-            let can_wait = matches!(cause, SnapshotCause::WalGrowth | SnapshotCause::Early);
-            if index > taken && (is_full || cx.calls.uploads.request(group, cx.now)) {
-                self.start(shared, cx, index, cause);
-            } else if !can_wait && shared.log.last_index() == taken && self.archive.deletes() {
-                // The WAL is trimmed up to the previous snapshot, so it takes one more, which needs a new index.
-                // While deletions fail, that would go on forever.
-                propose_no_op(shared);
-            }
+        match self.next_cause {
+            Some(cause) if self.may_start(cx) && !is_futile => self.try_start(shared, cx, index, cause, is_full),
+            _ => {}
         }
         if is_early && !self.schedule.is_taking() {
             self.schedule.return_early_turn(cx.now);
@@ -294,6 +305,27 @@ impl Snapshotter {
         }
         let output = self.archive.advance(cx.now.0);
         self.handle(shared, cx, output)
+    }
+
+    /// Starts the snapshot that is due, if it has a new index, and either the WAL is full or the node has room for
+    /// another upload. An urgent snapshot that lacks a new index gets one from a no-op.
+    fn try_start(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        index: u64,
+        cause: SnapshotCause,
+        is_full: bool,
+    ) {
+        let taken = shared.snapshots.newest().index.max(self.offloader.as_deref().map_or(0, Offloader::attempted));
+        let can_wait = matches!(cause, SnapshotCause::WalGrowth | SnapshotCause::Early);
+        if index > taken && (is_full || cx.calls.uploads.request(shared.info.number(), cx.now)) {
+            self.start(shared, cx, index, cause);
+        } else if !can_wait && shared.log.last_index() == taken && self.archive.deletes() {
+            // The WAL is trimmed only up to the previous snapshot, so trimming takes one more snapshot, which needs a
+            // new index. While deletions fail, the leader logs no such no-op, or it would take snapshots forever.
+            propose_no_op(shared);
+        }
     }
 
     /// I16: a snapshot is published only once the notes name its author, so that a later report can find it.
@@ -314,7 +346,9 @@ impl Snapshotter {
         let group = shared.info.number();
         let mut demand = self.demand(shared, cx);
         // The next snapshot cannot start before the last one's sweep has ended.
-        demand.is_hurried |= !self.schedule.is_taking() && self.next_cause.is_some();
+        if !self.schedule.is_taking() && self.next_cause.is_some() {
+            demand.is_hurried = true;
+        }
         self.queue.send(shared, cx, demand);
         let delay = self.queue.take_delay();
         self.schedule.delayed(delay);
@@ -354,11 +388,11 @@ impl Snapshotter {
             0 => bytes_max,
             reported => bytes_max.min((reported.max(self.archive.newest_bytes()) / 2).saturating_mul(3)).max(reported),
         };
-        match self.schedule.snapshot_room(shared, &self.archive, cause).filter(|_| !self.is_overdue) {
-            Some(room) => {
+        match self.schedule.snapshot_room(shared, &self.archive, cause) {
+            Some(room) if !self.is_overdue => {
                 BackgroundRate::new(self.demand(shared, cx), room, Some(bytes.saturating_mul(MOVES_PER_BYTE)))
             }
-            None => BackgroundRate::default(),
+            _ => BackgroundRate::default(),
         }
     }
 
@@ -368,7 +402,9 @@ impl Snapshotter {
         let bytes_max = self.archive.newest_bytes() + bytes_since_snapshot(shared);
         if let Some(offloader) = &mut self.offloader {
             let begins = offloader.begin(shared, cx, &self.archive, index, demand);
-            self.is_incomplete |= offloader.awaits_state_machine() && !planted!(PostponedSnapshotIsNoFault);
+            if offloader.awaits_state_machine() && !planted!(PostponedSnapshotIsNoFault) {
+                self.is_incomplete = true;
+            }
             if !begins {
                 return;
             }
@@ -384,19 +420,22 @@ impl Snapshotter {
         self.schedule.started(cx.now);
     }
 
-    /// The state machine may never begin this snapshot, because it first waits for an abandoned copy.
+    /// Asks the state machine for a snapshot. The snapshot counts as incomplete from now on, because the state machine
+    /// first waits for any abandoned copy, and so may never begin it.
     fn request_snapshot(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         let group = shared.info.number();
         let upload = shared.snapshots.next_upload_id();
         cx.push(Effect::SnapshotTake { group, upload, credit: REQUESTS_MAX as u32 });
-        self.is_incomplete |= !planted!(PostponedSnapshotIsNoFault);
+        if !planted!(PostponedSnapshotIsNoFault) {
+            self.is_incomplete = true;
+        }
     }
 
     /// Continues the uploads to the store, and publishes them when they are complete.
     fn offload(&mut self, shared: &mut Shared, cx: &mut Context<'_>, is_full: bool) -> Result<(), Exit> {
         let demand = self.demand(shared, cx);
         let Some(offloader) = &mut self.offloader else { return Ok(()) };
-        // Only a probe tells a store that hangs from uploads that are slow.
+        // Only a probe distinguishes a store that hangs from uploads that are slow.
         if is_full {
             shared.store_probe.expedite();
         }
@@ -426,7 +465,7 @@ impl Snapshotter {
         self.handle(shared, cx, output)
     }
 
-    /// Returns whether a pack has been stored.
+    /// Handles a reply of the store. Returns whether it confirms that a pack has been stored.
     pub(super) fn store_reply(
         &mut self,
         shared: &mut Shared,
@@ -443,7 +482,9 @@ impl Snapshotter {
     }
 
     pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
-        self.offloader.iter_mut().for_each(|offloader| offloader.collection_outcome(shared, cx, outcome));
+        if let Some(offloader) = &mut self.offloader {
+            offloader.collection_outcome(shared, cx, outcome);
+        }
     }
 
     /// `compressed` is the compressed form of the event's chunk, if it has one.
@@ -462,10 +503,10 @@ impl Snapshotter {
                 }
             }
             MachineEvent::SnapshotEnd { .. } => self.is_incomplete = false,
+            MachineEvent::SnapshotFailed { .. } => self.is_incomplete = true,
             _ => {}
         }
         let has_failed = matches!(event, MachineEvent::SnapshotFailed { .. });
-        self.is_incomplete |= has_failed;
         if let Some(offloader) = &mut self.offloader {
             offloader.machine_event(shared, cx, event);
             return Ok(());
@@ -478,22 +519,30 @@ impl Snapshotter {
         let output = match event {
             MachineEvent::SnapshotTaken { upload, applied } if upload == current && !self.size.is_dry_run() => {
                 let is_new = archive.pointer().newest.is_none_or(|newest| newest.index < applied);
-                if let Some(base) = shared.log.engine().log().position(applied).filter(|_| is_new && archive.idle()) {
-                    archive.begin(base, voters(shared));
-                    return Ok(());
+                match shared.log.engine().log().position(applied) {
+                    Some(base) if is_new && archive.idle() => {
+                        archive.begin(base, voters(shared));
+                        return Ok(());
+                    }
+                    _ => archive.abandon(format!("no snapshot can be made of index {applied}")),
                 }
-                archive.abandon(format!("no snapshot can be made of index {applied}"))
             }
             MachineEvent::SnapshotChunk { upload, chunk } if upload == current => {
                 match self.size.add(shared, archive, chunk.len()) {
                     Ok(()) if self.size.is_dry_run() => (Vec::new(), vec![ArchiveEvent::Credit(1)]),
                     Ok(()) => {
-                        let stored = compressed.filter(|_| self.is_compressed).unwrap_or_else(|| chunk.clone());
+                        let stored = match compressed {
+                            Some(compressed) if self.is_compressed => compressed,
+                            _ => chunk.clone(),
+                        };
                         let bytes = chunk.len() as u64;
                         let (asks, events) = archive.chunk_stored_as(chunk, stored);
-                        // A chunk that exists needs at most a read.
-                        let moves =
-                            asks.first().map_or(0, |ask| 1 + u64::from(matches!(ask.request, Request::Multi(_))));
+                        // A new chunk is written and read back. A chunk that exists needs at most a read.
+                        let moves = match asks.first().map(|ask| &ask.request) {
+                            Some(Request::Multi(_)) => 2,
+                            Some(_) => 1,
+                            None => 0,
+                        };
                         self.queue.skipped(bytes * (MOVES_PER_BYTE - moves));
                         (asks, events)
                     }
@@ -518,10 +567,14 @@ impl Snapshotter {
         };
         self.schedule.progressed(cx.now);
         self.handle(shared, cx, output)?;
-        self.is_incomplete |= has_failed;
+        // Abandoning the snapshot has cleared the flag, but this failure is the state machine's.
+        if has_failed {
+            self.is_incomplete = true;
+        }
         Ok(())
     }
 
+    /// Queues the archive's requests, and acts on its events.
     fn handle(
         &mut self,
         shared: &mut Shared,
@@ -543,9 +596,12 @@ impl Snapshotter {
                     let was_overdue = std::mem::take(&mut self.is_overdue);
                     self.schedule.published(bytes_since_snapshot(shared));
                     let room = self.schedule.sweep_room(shared, &self.archive);
-                    self.queue
-                        .set_rate((!was_overdue).then(|| BackgroundRate::new(self.demand(shared, cx), room, None)));
-                    self.offloader.iter_mut().for_each(|offloader| offloader.published(shared, cx));
+                    let rate =
+                        if was_overdue { None } else { Some(BackgroundRate::new(self.demand(shared, cx), room, None)) };
+                    self.queue.set_rate(rate);
+                    if let Some(offloader) = &mut self.offloader {
+                        offloader.published(shared, cx);
+                    }
                     if let Some((cause, at)) = self.started.take() {
                         let index = self.newest_state(shared);
                         let bytes = self.archive.newest_bytes();

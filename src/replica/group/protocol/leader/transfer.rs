@@ -47,8 +47,8 @@ impl Transfer {
         Self::new(cx, target, cause.unwrap_or(StepDownCause::Requested))
     }
 
-    /// Asks the ready follower with the longest log, or else any, once it has been sent everything. Without a follower,
-    /// the leader resigns.
+    /// Chooses the ready follower with the longest log, or else any follower, and asks it to seal once it has been sent
+    /// every entry. Without a follower, the leader resigns.
     pub(super) fn advance(
         &mut self,
         shared: &Shared,
@@ -58,9 +58,9 @@ impl Transfer {
         let engine = shared.log.engine();
         let is_target = |peer: &NodeId| self.target.is_none_or(|target| target == *peer);
         let needs = [Need::Automatic, Need::Standby, Need::Rebuild, Need::LastResort];
-        let (peer, sent) = (needs.into_iter().skip(if planted!(LaggingStandbyIsChosen) { 3 } else { 0 }))
-            .find_map(|need| engine.most_caught_up(shared.peers_for(cx, need).filter(is_target)))
-            .ok_or(Exit::Resign(Condition::HandedOver))?;
+        let needs = if planted!(LaggingStandbyIsChosen) { &needs[3..] } else { &needs[..] };
+        let best = needs.iter().find_map(|need| engine.most_caught_up(shared.peers_for(cx, *need).filter(is_target)));
+        let Some((peer, sent)) = best else { return Err(Exit::Resign(Condition::HandedOver)) };
         // The request follows the entries on the same link, so it need not wait for their acknowledgement.
         if sent == engine.last() && self.asked_at.is_none() {
             self.asked_at = Some(cx.now);
@@ -72,7 +72,8 @@ impl Transfer {
         Ok(())
     }
 
-    /// The follower may be shutting down too, or be unable to lead.
+    /// Whether the leader should stop waiting for a follower's seal. The follower may be shutting down too, or be
+    /// unable to lead.
     pub(super) fn has_timed_out(&self, cx: &Context<'_>) -> bool {
         let seal_timeout = cx.config.election_timeout * 2 + SEAL_TIME * cx.facts.groups;
         cx.now.since(self.started_at) >= TRANSFER_TIMEOUT

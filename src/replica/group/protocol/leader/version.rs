@@ -24,7 +24,8 @@ impl VersionRaiser {
         }
     }
 
-    /// Adds a rise to the batch, once the running process of every member supports it and no operator holds it back.
+    /// Adds an entry that raises the version to the batch, once the running process of every member supports the new
+    /// version and no operator holds it back.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &Context<'_>) {
         let current = self.logged.max(shared.apply.version());
         let own = *shared.apply.supported_versions().end();

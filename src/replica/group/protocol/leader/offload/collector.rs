@@ -41,7 +41,7 @@ impl Keep {
     /// Records the published objects that the listing lacks, and returns the garbage in it.
     fn examine(&self, shared: &mut Shared, names: &BTreeSet<ObjectName>) -> Vec<ObjectName> {
         let group = shared.info.uuid();
-        // These were stored before the listing began.
+        // The published objects were stored before the listing began, so the listing must have them.
         for extent in &self.published {
             if let Some(name) = extent.objects(group).find(|name| !names.contains(name)) {
                 shared.snapshots.mark_bad(BadObject { name, what: "object missing".to_owned() });
@@ -50,7 +50,8 @@ impl Keep {
         names.iter().filter(|name| name.group == group && self.is_garbage(name.upload)).copied().collect()
     }
 
-    /// A higher term is a successor's, of which a paused leader knows nothing.
+    /// Whether an upload is closed and not needed. An upload of a higher term never counts as garbage: it belongs to a
+    /// later leader, of which a paused leader knows nothing.
     fn is_garbage(&self, upload: UploadId) -> bool {
         let is_own = (upload.term, upload.nonce) == (self.next.term, self.next.nonce);
         let is_older = upload.term < self.next.term || (planted!(CollectsHigherTerms) && !is_own);
@@ -64,7 +65,8 @@ enum State {
     /// The next listing is due at this time.
     Waiting(Now),
     Listing(Keep),
-    /// After a rollback of ZooKeeper, the pointer could name this garbage again.
+    /// A transaction must confirm the pointer before these objects are deleted. After a rollback of ZooKeeper, the
+    /// pointer could name them again.
     Confirming(Vec<ObjectName>),
     /// A deletion is in flight, and these objects remain.
     Deleting(Vec<ObjectName>),
@@ -75,7 +77,7 @@ pub(super) struct Collector {
     state: State,
     /// The uploads that were needed at the last review.
     needed: BTreeSet<UploadId>,
-    /// One of them has been released since the last listing began.
+    /// An upload has ceased to be needed since the last listing began.
     has_garbage: bool,
     /// Why the last round failed, and the delay after it. Only a complete round clears it.
     failure: Option<(String, Duration)>,
@@ -93,7 +95,9 @@ impl Collector {
 
     /// Records which uploads are needed now.
     pub(super) fn review(&mut self, needed: BTreeSet<UploadId>) {
-        self.has_garbage |= !self.needed.is_subset(&needed);
+        if !self.needed.is_subset(&needed) {
+            self.has_garbage = true;
+        }
         self.needed = needed;
     }
 
@@ -107,14 +111,16 @@ impl Collector {
         shared.call_store(cx, StorePurpose::List, Request::List(shared.info.uuid()));
     }
 
-    /// Nothing may be deleted while the contents of a manifest are unknown.
+    /// Tries the round again shortly. The leader skips a round while the contents of a manifest are unknown, because
+    /// nothing may be deleted then.
     pub(super) fn skip(&mut self, now: Now) {
         self.state = State::Waiting(now + RETRY_DELAY);
         self.has_garbage = false;
     }
 
     pub(super) fn reply(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, reply: Reply) {
-        match (std::mem::replace(&mut self.state, State::Waiting(cx.now + INTERVAL)), reply) {
+        let state = std::mem::replace(&mut self.state, State::Waiting(cx.now + INTERVAL));
+        match (state, reply) {
             (State::Listing(keep), Reply::Names(names)) => {
                 let garbage = keep.examine(shared, &names.into_iter().collect());
                 if garbage.is_empty() || planted!(CollectionUnconfirmed) {
@@ -126,7 +132,10 @@ impl Collector {
             }
             (State::Deleting(rest), Reply::Done) => self.delete(shared, cx, rest),
             (state, reply) => {
-                let Reply::Failed(cause) = reply else { return self.skip(cx.now) };
+                let Reply::Failed(cause) = reply else {
+                    self.skip(cx.now);
+                    return;
+                };
                 let delay = match (state, &self.failure) {
                     (State::Deleting(_), Some((_, delay))) => DELETE_RETRY.after(*delay),
                     _ => RETRY_DELAY,

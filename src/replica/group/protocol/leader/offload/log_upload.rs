@@ -68,6 +68,9 @@ impl LogUpload {
 
     /// The extent, once all of it is stored.
     pub(super) fn extent(&self) -> Option<Extent> {
-        self.packs.extent(self.after, self.packed).filter(|_| self.packed.index == self.last)
+        if self.packed.index != self.last {
+            return None;
+        }
+        self.packs.extent(self.after, self.packed)
     }
 }

@@ -1,8 +1,8 @@
 //! Moves the log and snapshots of a group to its object store.
 //!
-//! Every few MiB, and wherever a group without a store takes a snapshot, this one uploads the entries since its newest
-//! manifest, and publishes a manifest with them. Snapshots are uploaded beside that, and join a later manifest. The
-//! order is always packs, manifest, pointer, so a crash or a late PUT leaves only garbage.
+//! Every few MiB, and whenever a group without a store would take a snapshot, the leader uploads the entries since its
+//! newest manifest, and publishes a manifest that names them. It uploads snapshots in parallel, and adds each to a
+//! later manifest. The order is always packs, manifest, pointer, so a crash or a late PUT leaves only garbage.
 
 mod collector;
 mod held_log;
@@ -43,7 +43,7 @@ const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(4);
 const PROMPT_RETRIES: u32 = 8;
 /// A manifest waits for a snapshot of up to this many packs, which saves a second publication.
 const SMALL_SNAPSHOT_PACKS: u32 = 2;
-/// It waits no longer than this, because the WAL grows meanwhile.
+/// A manifest waits no longer than this for a small snapshot, because the WAL grows meanwhile.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(1);
 /// While the WAL is full, a probe that takes this long counts as failed. The store's client would wait much longer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -64,11 +64,12 @@ pub(super) struct Offloader {
     state_size: StateSize,
     /// The catalog shows that snapshots keep being cut short.
     is_overdue: bool,
-    /// The WAL shows that even the log's uploads are, so the catalog gets no evidence.
+    /// The WAL shows that even the log's uploads keep being cut short. The catalog cannot show that, because it does
+    /// not change then.
     is_backlog_overdue: bool,
     withholds_snapshots: bool,
     /// The uploads of manifests that may have been published, or may still be, since the pointer last moved.
-    in_doubt: BTreeSet<UploadId>,
+    maybe_published: BTreeSet<UploadId>,
     /// The highest index of such a manifest. A late request could replace another manifest of the same index.
     attempted: u64,
     held_log: HeldLog,
@@ -106,7 +107,7 @@ impl Offloader {
             is_overdue: false,
             is_backlog_overdue: false,
             withholds_snapshots: false,
-            in_doubt: BTreeSet::new(),
+            maybe_published: BTreeSet::new(),
             attempted: 0,
             held_log: HeldLog::default(),
             collector: Collector::new(),
@@ -122,22 +123,26 @@ impl Offloader {
         self.attempted
     }
 
-    /// Takes the size of the WAL after the newest manifest. Without a catalog, only a snapshot can shorten it.
+    /// Sets when the next manifest is due, given the size of the WAL after the newest one. Without a catalog to extend,
+    /// none is due, because only a snapshot can shorten the WAL.
     pub(super) fn measure(&mut self, shared: &Shared, cx: &Context<'_>, archive: &Archive, grown_bytes: u64) {
-        self.due_at = basis(shared, archive).and_then(|_| self.trigger.due_at(shared, cx, grown_bytes));
+        let has_base = base_catalog(shared, archive).is_some();
+        self.due_at = if has_base { self.trigger.due_at(shared, cx, grown_bytes) } else { None };
     }
 
     /// Whether a manifest should be published, however far the WAL is from its limits.
     pub(super) fn wants_publication(&self, now: Now) -> bool {
+        if self.due_at.is_some_and(|at| at <= now) {
+            return true;
+        }
         match &self.snapshot {
-            _ if self.due_at.is_some_and(|at| at <= now) => true,
             Some(snapshot) => snapshot.extent().is_some(),
             None if self.snapshot_failures > PROMPT_RETRIES => false,
             None => (self.needs.snapshot.is_some() || self.needs.publication) && self.may_retry_snapshot(now),
         }
     }
 
-    /// A cause makes a snapshot due until the next publication, however little log there is.
+    /// Makes a snapshot due until the next publication, however little log there is. `None` changes nothing.
     pub(super) fn require_snapshot(&mut self, cause: Option<SnapshotCause>) {
         self.needs.snapshot = cause.or(self.needs.snapshot);
     }
@@ -164,13 +169,14 @@ impl Offloader {
         index: u64,
         demand: Demand,
     ) -> bool {
-        let catalog = basis(shared, archive);
+        let catalog = base_catalog(shared, archive);
         let expected_bytes = shared.apply.reported_bytes().and_then(|bytes| self.state_size.expected_bytes(bytes));
         let has_shrunk = |old: &Catalog| expected_bytes.is_some_and(|bytes| offload_policy::has_shrunk(old, bytes));
         let is_due = catalog
             .is_none_or(|old| policy(shared, cx).snapshot_is_due(old, unpacked_bytes(shared, old)) || has_shrunk(old));
-        let cause = self.needs.snapshot.or(is_due.then_some(SnapshotCause::Offload));
-        if let Some(cause) = cause.filter(|_| self.snapshot.is_none() && self.may_retry_snapshot(cx.now)) {
+        let may_start_snapshot = self.snapshot.is_none() && self.may_retry_snapshot(cx.now);
+        if may_start_snapshot && (self.needs.snapshot.is_some() || is_due) {
+            let cause = self.needs.snapshot.unwrap_or(SnapshotCause::Offload);
             if !shared.acquire_pack(cx) {
                 return false;
             }
@@ -200,9 +206,13 @@ impl Offloader {
         cause: SnapshotCause,
         demand: Demand,
     ) -> BackgroundRate {
-        // One that is due at this leader's first manifest may have been cut short by the failover.
+        // A snapshot that is due at this leader's first manifest runs at full speed, because the failover may have cut
+        // an earlier attempt short.
         let can_wait = cause == SnapshotCause::Offload && self.attempted > 0 && !self.is_overdue;
-        let Some(catalog) = catalog.filter(|_| can_wait) else { return BackgroundRate::default() };
+        if !can_wait {
+            return BackgroundRate::default();
+        }
+        let Some(catalog) = catalog else { return BackgroundRate::default() };
         let policy = policy(shared, cx);
         let room =
             WalSize { bytes: policy.snapshot_room(catalog, unpacked_bytes(shared, catalog)), segments: u64::MAX };
@@ -221,15 +231,22 @@ impl Offloader {
 
     /// Continues the uploads, the verification and the collection.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, demand: Demand) {
-        let held = self.log.iter().map(LogUpload::held).chain(self.snapshot.iter().map(SnapshotUpload::held));
-        shared.hold_packs(cx, held.sum::<usize>() + self.verifier.held());
+        let log_packs = self.log.as_ref().map_or(0, LogUpload::held);
+        let snapshot_packs = self.snapshot.as_ref().map_or(0, SnapshotUpload::held);
+        shared.hold_packs(cx, log_packs + snapshot_packs + self.verifier.held());
         if self.upload_problem().is_some() {
             shared.store_probe.expedite();
         }
         // The log goes first, because writes wait for it.
-        self.log.iter_mut().for_each(|log| log.advance(shared, cx));
-        self.snapshot.iter_mut().for_each(|snapshot| snapshot.advance(shared, cx, demand));
-        archive.catalog().into_iter().for_each(|catalog| self.verifier.advance(shared, cx, catalog));
+        if let Some(log) = &mut self.log {
+            log.advance(shared, cx);
+        }
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.advance(shared, cx, demand);
+        }
+        if let Some(catalog) = archive.catalog() {
+            self.verifier.advance(shared, cx, catalog);
+        }
         if archive.idle() && self.collector.is_due(cx.now) {
             let published = archive.catalog().into_iter().flat_map(Catalog::extents).copied().collect();
             match self.needed(archive) {
@@ -248,7 +265,7 @@ impl Offloader {
         is_urgent: bool,
     ) -> Option<Catalog> {
         let snapshot = self.finished_snapshot();
-        let catalog = match (basis(shared, archive), &self.log) {
+        let catalog = match (base_catalog(shared, archive), &self.log) {
             (Some(catalog), Some(log)) => {
                 let is_small = |running: &SnapshotUpload| {
                     running.packs.count() <= SMALL_SNAPSHOT_PACKS && cx.now.since(running.started_at) < SNAPSHOT_WAIT
@@ -266,13 +283,13 @@ impl Offloader {
         };
         self.open_log = self.log.take().and_then(|log| log.extent());
         self.attempted = catalog.end().index;
-        self.in_doubt.extend(catalog.extents().map(|extent| extent.upload));
+        self.maybe_published.extend(catalog.extents().map(|extent| extent.upload));
         Some(catalog)
     }
 
     /// The pointer has moved, so no earlier attempt to move it can succeed any more.
     pub(super) fn published(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        let included = self.finished_snapshot().filter(|extent| self.in_doubt.contains(&extent.upload));
+        let included = self.finished_snapshot().filter(|extent| self.maybe_published.contains(&extent.upload));
         if let (Some(upload), Some(Extent { end, bytes, .. })) = (&self.snapshot, included) {
             let cause = upload.cause;
             let took = cx.now.since(upload.started_at);
@@ -282,7 +299,7 @@ impl Offloader {
         }
         self.trigger = Trigger::new(shared, cx.now);
         self.due_at = None;
-        self.in_doubt.clear();
+        self.maybe_published.clear();
         self.log = None;
         self.is_stale = true;
         self.needs = Needs::default();
@@ -296,7 +313,10 @@ impl Offloader {
 
     /// Whether the uploads under way will lead to a manifest. The archive must be idle.
     pub(super) fn is_publishing(&self, shared: &Shared, archive: &Archive) -> bool {
-        basis(shared, archive).map_or(self.snapshot.is_some() && self.log.is_none(), |_| self.log.is_some())
+        match base_catalog(shared, archive) {
+            Some(_) => self.log.is_some(),
+            None => self.snapshot.is_some() && self.log.is_none(),
+        }
     }
 
     pub(super) fn machine_event(&mut self, shared: &Shared, cx: &mut Context<'_>, event: MachineEvent) {
@@ -305,11 +325,14 @@ impl Offloader {
         match event {
             MachineEvent::SnapshotTaken { upload, applied } if upload == current => {
                 let Some(end) = shared.log.engine().log().position(applied) else {
-                    return self.snapshot_failed(shared, cx, &format!("no snapshot can be made of index {applied}"));
+                    self.snapshot_failed(shared, cx, &format!("no snapshot can be made of index {applied}"));
+                    return;
                 };
                 snapshot.taken(end);
                 self.state_size.snapshot_taken(shared.apply.reported_bytes());
-                self.log.iter_mut().for_each(|log| log.extend_to(applied));
+                if let Some(log) = &mut self.log {
+                    log.extend_to(applied);
+                }
             }
             MachineEvent::SnapshotChunk { upload, chunk } if upload == current => snapshot.chunk(cx, chunk),
             MachineEvent::SnapshotEnd { upload } if upload == current => snapshot.ended(),
@@ -326,7 +349,9 @@ impl Offloader {
     }
 
     pub(super) fn snapshot_progressed(&mut self, now: Now) {
-        self.snapshot.iter_mut().for_each(|snapshot| snapshot.progressed_at = now);
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.progressed_at = now;
+        }
     }
 
     /// Takes a reply of the store. Returns whether a pack has been stored.
@@ -339,30 +364,38 @@ impl Offloader {
         reply: Reply,
     ) -> bool {
         if purpose == StorePurpose::Verify {
-            self.is_stale |= self.verifier.reply(shared, cx.now, reply);
+            let is_unreadable = self.verifier.reply(shared, cx.now, reply);
+            if is_unreadable {
+                self.is_stale = true;
+            }
             return false;
         }
         let StorePurpose::Put { upload, pack } = purpose else {
             self.collector.reply(shared, cx, archive, reply);
-            self.is_stale |= purpose == StorePurpose::List;
+            if purpose == StorePurpose::List {
+                self.is_stale = true;
+            }
             return false;
         };
-        self.uploads_mut().find(|packs| packs.id() == upload).is_some_and(|packs| packs.reply(cx.now, pack, reply))
+        let Some(packs) = self.uploads_mut().find(|packs| packs.id() == upload) else { return false };
+        packs.reply(cx.now, pack, reply)
     }
 
-    /// Has the objects verified that a peer could not read.
+    /// Asks the verifier to check objects that a peer could not read.
     pub(super) fn report(&mut self, now: Now, names: impl Iterator<Item = ObjectName>) {
         self.verifier.report(now, names);
     }
 
-    /// Another node can write to the store, so this one tries again too.
+    /// Repeats the failed uploads without further back-off, because another node can write to the store.
     pub(super) fn expedite(&mut self, now: Now) {
-        self.uploads_mut().for_each(|packs| packs.expedite(now));
+        for packs in self.uploads_mut() {
+            packs.expedite(now);
+        }
     }
 
     pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
         let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.wake_at(now));
-        self.verifier.due_at().into_iter().chain(self.due_at).chain(snapshot).filter(|at| *at > now).min()
+        [self.verifier.due_at(), self.due_at, snapshot].into_iter().flatten().filter(|at| *at > now).min()
     }
 
     pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
@@ -396,12 +429,14 @@ impl Offloader {
 
     /// Why no snapshot succeeds. The log is still offloaded meanwhile.
     pub(super) fn snapshot_problem(&self, now: Now) -> Option<&str> {
-        let is_stalled = self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_stalled(now));
-        let failure = self.snapshot_failure.as_ref().map(|(_, cause)| cause.as_str());
-        is_stalled.then_some("the snapshot is making no progress").or(failure)
+        if self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_stalled(now)) {
+            return Some("the snapshot is making no progress");
+        }
+        self.snapshot_failure.as_ref().map(|(_, cause)| cause.as_str())
     }
 
-    /// Like [`Self::snapshot_problem`], but no fault of this node, so no reason to transfer the leadership.
+    /// A text for the status if snapshots keep being cut short. Unlike a [`Self::snapshot_problem`], that is no fault
+    /// of this node, and so no reason to transfer the leadership.
     pub(super) fn starvation(&self) -> Option<&'static str> {
         (self.is_overdue || self.is_backlog_overdue).then_some(
             "a snapshot is overdue: its upload takes longer than a leader lasts, or than the catalog has room for; \
@@ -409,12 +444,13 @@ impl Offloader {
         )
     }
 
-    /// Draws the consequences of a new pointer, a failed attempt or a listing.
+    /// Recomputes what the manifests need, after a new pointer, a failed attempt or a listing.
     pub(super) fn review(&mut self, shared: &Shared, cx: &mut Context<'_>, archive: &Archive) {
-        if !archive.idle() || !std::mem::take(&mut self.is_stale) {
+        if !archive.idle() || !self.is_stale {
             return;
         }
-        let catalog = basis(shared, archive);
+        self.is_stale = false;
+        let catalog = base_catalog(shared, archive);
         let is_obsolete = |index: u64| match catalog {
             Some(catalog) => index <= catalog.snapshot().end.index || catalog.logs_after(index).is_none(),
             None => index <= shared.snapshots.newest().index,
@@ -444,10 +480,12 @@ impl Offloader {
         }
     }
 
-    /// The uploads that must not be deleted, unless the contents of a manifest are unknown.
+    /// The uploads that must not be deleted, or `None` while the contents of a manifest are unknown.
     fn needed(&self, archive: &Archive) -> Option<BTreeSet<UploadId>> {
         let mut needed = archive.needed_uploads()?;
-        needed.extend(self.in_doubt.iter().filter(|_| !planted!(CollectsUploadsInDoubt)));
+        if !planted!(CollectsUploadsInDoubt) {
+            needed.extend(&self.maybe_published);
+        }
         if planted!(CollectsOpenUploads) {
             return Some(needed);
         }
@@ -456,14 +494,15 @@ impl Offloader {
     }
 
     fn uploads(&self) -> impl Iterator<Item = &Packs> {
-        self.log.iter().map(|log| &log.packs).chain(self.snapshot.iter().map(|snapshot| &snapshot.packs))
+        let log = self.log.as_ref().map(|log| &log.packs);
+        let snapshot = self.snapshot.as_ref().map(|snapshot| &snapshot.packs);
+        [log, snapshot].into_iter().flatten()
     }
 
     fn uploads_mut(&mut self) -> impl Iterator<Item = &mut Packs> {
-        self.log
-            .iter_mut()
-            .map(|log| &mut log.packs)
-            .chain(self.snapshot.iter_mut().map(|snapshot| &mut snapshot.packs))
+        let log = self.log.as_mut().map(|log| &mut log.packs);
+        let snapshot = self.snapshot.as_mut().map(|snapshot| &mut snapshot.packs);
+        [log, snapshot].into_iter().flatten()
     }
 
     fn open_upload(&mut self) -> UploadId {
@@ -497,7 +536,7 @@ impl Offloader {
 }
 
 /// The catalog that the next one extends, if the local log continues it.
-fn basis<'a>(shared: &Shared, archive: &'a Archive) -> Option<&'a Catalog> {
+fn base_catalog<'a>(shared: &Shared, archive: &'a Archive) -> Option<&'a Catalog> {
     archive.catalog().filter(|catalog| shared.log.engine().log().position(catalog.end().index) == Some(catalog.end()))
 }
 

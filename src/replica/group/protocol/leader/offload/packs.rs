@@ -64,7 +64,7 @@ impl Packs {
         self.bytes - self.pending.values().map(|pending| pending.pack.bytes()).sum::<u64>()
     }
 
-    /// Takes the memory for one more pack, if `window` and the node's budget allow it.
+    /// Takes the memory for one more pack. Returns `false` if `window` or the node's budget does not allow another.
     pub(super) fn reserve(&self, shared: &Shared, cx: &mut Context<'_>, window: usize) -> bool {
         self.pending.len() < window && shared.acquire_pack(cx)
     }
@@ -75,18 +75,23 @@ impl Packs {
         self.count += 1;
     }
 
-    /// A repetition has the same contents, so it does not matter which attempt takes effect, or when.
+    /// Sends the packs that are due. A repeated request has the same contents, so it does not matter which attempt
+    /// takes effect, or when.
     pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         for (&pack, pending) in &mut self.pending {
-            // The back-off is for a store that takes probes but no packs. An outage must end without it.
+            // The back-off is meant for a store that accepts probes but no packs. After a full outage, the packs go out
+            // without one.
             if shared.store_probe.problem().is_some() {
                 pending.failures = 0;
-                pending.send_at = pending.send_at.and(Some(cx.now));
+                if pending.send_at.is_some() {
+                    pending.send_at = Some(cx.now);
+                }
             }
             let may_work = pending.failure.as_ref().is_none_or(|(at, _)| {
                 shared.store_probe.has_succeeded_since(*at) || cx.now.since(*at) >= PROBE_WAIT_MAX
             });
-            if pending.send_at.take_if(|at| *at <= cx.now && may_work).is_some() {
+            if may_work && pending.send_at.is_some_and(|at| at <= cx.now) {
+                pending.send_at = None;
                 let name = ObjectName { group: shared.info.uuid(), upload: self.id, pack };
                 let purpose = StorePurpose::Put { upload: self.id, pack };
                 shared.call_store(cx, purpose, Request::Put(name, pending.pack.clone()));
@@ -117,8 +122,10 @@ impl Packs {
         (is_stored && self.count > 0).then_some(extent)
     }
 
+    /// Why the last request for a pending pack has failed, if one has.
     pub(super) fn problem(&self) -> Option<&str> {
-        self.pending.values().find_map(|pending| Some(pending.failure.as_ref()?.1.as_str()))
+        let (_, cause) = self.pending.values().find_map(|pending| pending.failure.as_ref())?;
+        Some(cause)
     }
 
     /// The size of the largest pack that is not yet known to be stored.

@@ -26,7 +26,7 @@ pub(super) struct SnapshotUpload {
     pub(super) packs: Packs,
     pub(super) cause: SnapshotCause,
     pub(super) started_at: Now,
-    /// The number by which the state machine knows it.
+    /// The number by which the state machine knows this snapshot.
     number: u64,
     /// What the snapshot covers, once the state machine has taken its view.
     end: Option<Position>,
@@ -37,7 +37,7 @@ pub(super) struct SnapshotUpload {
     /// When the newest pack was begun.
     reserved_at: Now,
     rate: BackgroundRate,
-    /// The stored bytes that `spread` knows of.
+    /// The stored bytes that have been reported to `rate`.
     counted_bytes: u64,
     /// Credit that the state machine has used up.
     spent: u32,
@@ -113,7 +113,8 @@ impl SnapshotUpload {
         self.is_reserved = false;
     }
 
-    /// A pack that has its memory can always be completed, so uploads cannot deadlock on the node's budget.
+    /// Sends the packs that are due, and grants the state machine credit once the next pack has its memory. Such a pack
+    /// can always be completed, so uploads cannot deadlock on the node's budget.
     pub(super) fn advance(&mut self, shared: &Shared, cx: &mut Context<'_>, demand: Demand) {
         self.packs.send(shared, cx);
         if self.has_ended {
@@ -137,7 +138,10 @@ impl SnapshotUpload {
     }
 
     pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
-        self.rate.wake_at(now).filter(|_| !self.has_ended)
+        if self.has_ended {
+            return None;
+        }
+        self.rate.wake_at(now)
     }
 
     /// The packs that this upload has in memory.
