@@ -1,4 +1,4 @@
-//! Bookkeeping over repeated read passes, which tells a race with the leader from real corruption.
+//! Bookkeeping over repeated read passes, which distinguishes a race with the leader from real corruption.
 
 use crate::replica::liveness::RESTORE_PROGRESS_MIN;
 

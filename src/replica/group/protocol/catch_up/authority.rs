@@ -1,4 +1,4 @@
-//! The capacity in which a replica reads the WAL.
+//! Whether a replica reads the WAL as an observer, or as the holder of the ballot.
 
 use bequest_recovery::keeper::Urgency;
 

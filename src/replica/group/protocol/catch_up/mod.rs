@@ -118,13 +118,14 @@ impl CatchUp {
         Ok(None)
     }
 
-    /// Catches up from the old state instead.
+    /// Ends the rebuild, and catches up from the old state instead.
     fn give_up_rebuild(&mut self, shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
         shared.rebuild.interrupt(cx, cause);
         self.cancel_restore(shared, cx);
         self.read.retry_later(cx);
     }
 
+    /// Like [`Self::restore_if_needed`], for a manifest whose data is in the snapshot store.
     fn restore_from_store(
         &mut self,
         shared: &mut Shared,
@@ -136,10 +137,17 @@ impl CatchUp {
         check_catalog(shared, catalog)?;
         match Route::choose(shared, cx, catalog, &tail) {
             Ok(route) if route.is_empty() => return Ok(Some(tail)),
-            Ok(route) if route.snapshot().is_some_and(|it| !trust::may_restore(shared, cx, snapshot_at(it.end))) => {
-                self.read.retry_later(cx);
+            Ok(route) => {
+                let is_allowed = match route.snapshot() {
+                    Some(snapshot) => trust::may_restore(shared, cx, snapshot_at(snapshot.end)),
+                    None => true,
+                };
+                if is_allowed {
+                    self.restore = Some(Transfer::Store(Box::new(StoreRestore::start(shared, cx, tail, &route))));
+                } else {
+                    self.read.retry_later(cx);
+                }
             }
-            Ok(route) => self.restore = Some(Transfer::Store(Box::new(StoreRestore::start(shared, cx, tail, &route)))),
             Err(BadObject { name, what }) => {
                 shared.findings.add_object(name);
                 let object = format!("{}/{name}", shared.store_url());
@@ -201,7 +209,8 @@ impl CatchUp {
     ) -> Result<Option<Box<Tail>>, GroupError> {
         match result {
             Ok(()) => {
-                let is_complete = |restore: &mut Transfer| matches!(restore, Transfer::Store(it) if it.is_complete());
+                let is_complete =
+                    |restore: &mut Transfer| matches!(restore, Transfer::Store(store) if store.is_complete());
                 let Some(restore) = self.restore.take_if(is_complete) else { return Ok(None) };
                 let tail = restore.complete(shared, cx);
                 if tail.is_none() {
@@ -233,13 +242,14 @@ impl CatchUp {
             return;
         }
         // An observer's tail is outdated by the end of a long restore, and would occupy the node's memory until then.
-        if let (Some(Transfer::Store(restore)), true) = (&mut self.restore, self.read.is_observer()) {
-            if restore.drop_tail_if_slow(shared) {
+        if let Some(Transfer::Store(restore)) = &mut self.restore {
+            if self.read.is_observer() && restore.drop_tail_if_slow(shared) {
                 self.read.release();
             }
         }
         if shared.rebuild.is_running() {
-            match self.store_status().problem.filter(|_| self.is_cancellable()) {
+            let problem = if self.is_cancellable() { self.store_status().problem } else { None };
+            match problem {
                 None => shared.rebuild.progressed(cx),
                 Some(problem) if shared.rebuild.is_overdue(cx) => {
                     self.give_up_rebuild(shared, cx, &format!("the snapshot store is unavailable: {problem}"));
@@ -336,12 +346,14 @@ impl CatchUp {
         self.restore.is_some()
     }
 
-    /// I4: no entry may be applied during a restore, because the snapshot already contains it.
+    /// Whether committed entries must wait. I4: no entry may be applied during a restore, because the snapshot already
+    /// contains it.
     pub(crate) fn blocks_apply(&self) -> bool {
         self.is_restoring() && !planted!(ApplyInTheMiddleOfARestore)
     }
 
-    /// I4: once the state machine has been told to install the snapshot, the log must be moved there too.
+    /// Whether the catch-up may be abandoned. I4: once the state machine has been told to install the snapshot, the log
+    /// must be moved there too.
     pub(crate) fn is_cancellable(&self) -> bool {
         !self.restore.as_ref().is_some_and(Transfer::is_finishing)
     }
@@ -357,6 +369,7 @@ impl CatchUp {
         StoreStatus { problem, restore: Some(restore.progress()), ..StoreStatus::default() }
     }
 
+    /// Whether the catch-up can be cancelled, and would lose at most the beginning of a restore.
     pub(crate) fn is_cheap_to_restart(&self) -> bool {
         self.is_cancellable() && self.restore.as_ref().is_none_or(Transfer::has_just_started)
     }
@@ -371,7 +384,10 @@ impl CatchUp {
     }
 
     pub(crate) fn retry_at(&self, cx: &Context<'_>) -> Option<Now> {
-        self.restore.as_ref().map_or(self.read.retry_at().or(self.read.paused_until()), |restore| restore.retry_at(cx))
+        match &self.restore {
+            Some(restore) => restore.retry_at(cx),
+            None => self.read.retry_at().or(self.read.paused_until()),
+        }
     }
 
     pub(crate) fn idle_timeout(&self, cx: &Context<'_>) -> Option<Duration> {
@@ -384,11 +400,12 @@ fn snapshot_at(position: Position) -> SnapshotName {
 }
 
 /// How many entries up to `end` the state has not applied.
-fn lacked(shared: &Shared, end: Position) -> u64 {
+fn unapplied_entries(shared: &Shared, end: Position) -> u64 {
     end.index.saturating_sub(shared.apply.applied().max(shared.apply.baseline()))
 }
 
-/// Whether the pass leads to a snapshot at `floor` or later. It falls back to an older one if that is unreadable.
+/// Whether the pass leads to a snapshot at `floor` or later. A pass falls back to an older snapshot if the newest is
+/// unreadable.
 fn has_fresh_snapshot(shared: &Shared, tail: &Tail, catalog: Option<&Catalog>, floor: u64) -> bool {
     match catalog {
         Some(catalog) => Route::for_rebuild(shared, catalog).is_some(),

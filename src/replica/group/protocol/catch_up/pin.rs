@@ -1,4 +1,4 @@
-//! Asks the leader to keep a snapshot while it is read. Safety does not depend on that.
+//! A pin asks the leader to keep a snapshot while this replica reads it. Safety does not depend on pins.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl Pin {
         }
     }
 
-    /// If this request is lost, the pin expires or the next restore replaces it.
+    /// Releases the pin. If the request is lost, the pin expires or the next restore replaces it.
     pub(super) fn release(self, shared: &Shared, cx: &mut Context<'_>) {
         let request = shared.findings.write_request(&shared.info, cx, ReaderState::Done, true);
         shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace: false }, request);

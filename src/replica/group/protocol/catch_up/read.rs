@@ -95,13 +95,15 @@ impl WalRead {
         self.send(shared, cx, asks);
     }
 
-    /// A takeover never waits for memory.
+    /// Sends a pass's requests. An observer holds them back while the node is short of memory. A holder never does,
+    /// because a failover waits for them.
     fn send(&mut self, shared: &Shared, cx: &mut Context<'_>, asks: Vec<Ask>) {
         if self.authority.is_holder() {
-            return send(shared, cx, self.authority, asks);
+            send(shared, cx, self.authority, asks);
+        } else {
+            self.throttle.push(asks);
+            self.release_reads(shared, cx);
         }
-        self.throttle.push(asks);
-        self.release_reads(shared, cx);
     }
 
     pub(super) fn release_reads(&mut self, shared: &Shared, cx: &mut Context<'_>) {
@@ -118,7 +120,8 @@ impl WalRead {
         Usage { bytes, is_reading: self.throttle.is_reading(), ..Usage::default() }
     }
 
-    /// A finished pass stays in place during a restore, so this covers the tail that waits for it.
+    /// The memory that the current pass holds. A finished pass stays in place during a restore, so this includes the
+    /// tail that waits for the restore.
     fn read_bytes(&self) -> u64 {
         let State::Reading(reader) = &self.state else { return 0 };
         reader.memory_bytes()
@@ -309,9 +312,10 @@ fn plan(shared: &Shared, cx: &Context<'_>, authority: Authority) -> Pass {
 
 /// Whether the state cannot be continued from the local log, whatever the WAL holds.
 pub(super) fn must_restore(shared: &Shared, cx: &Context<'_>) -> bool {
-    shared.rebuild.floor().is_some()
-        || trust::is_discarded(shared, cx)
-        || shared.log.stored().is_some_and(|local| shared.apply.baseline() + 1 < local.entries.whole_from())
+    // The log in memory lacks the payloads of entries that the state has yet to apply.
+    let is_behind_log =
+        shared.log.stored().is_some_and(|local| shared.apply.baseline() + 1 < local.entries.whole_from());
+    shared.rebuild.floor().is_some() || trust::is_discarded(shared, cx) || is_behind_log
 }
 
 fn send(shared: &Shared, cx: &mut Context<'_>, authority: Authority, asks: Vec<Ask>) {
@@ -333,7 +337,7 @@ fn check_not_rolled_back(shared: &Shared, tail: &Tail) -> Result<(), GroupError>
     if known.index > tail.end.index {
         return Err(wal_rolled_back(known, format!("index {}", tail.end.index)));
     }
-    // A snapshot of exactly this index has the hash too. A later one does not.
+    // The hash at the known index is in the tail, or in a snapshot of exactly that index. A later snapshot lacks it.
     let hash = match known.index.checked_sub(tail.base.index) {
         None => None,
         Some(0) => Some(tail.base.hash),

@@ -17,7 +17,8 @@ use crate::replica::raft::log::Log;
 /// I1: the WAL wins every conflict. Local entries beyond its end may be kept if they continue it.
 pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Authority, tail: &mut Tail) {
     shared.log.saw_in_zookeeper(tail.end);
-    shared.snapshots.reset(tail.pointer.0.clone(), tail.pointer.1);
+    let (pointer, pointer_version) = &tail.pointer;
+    shared.snapshots.reset(pointer.clone(), *pointer_version);
     let mut persist = Persist { birth: shared.log.create_if_missing(&shared.info), ..Persist::default() };
     let was_running = shared.log.is_running();
     let LogParts { mut log, term, commit, mut handed } = shared.log.take_parts(&shared.info, &shared.apply);
@@ -40,8 +41,9 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
     merge(&mut log, std::mem::take(&mut tail.entries), &mut persist);
     shared.recovered.wal += persist.entries.len() as u64;
     assert!(log.position(tail.end.index) == Some(tail.end), "log does not hold the WAL's end: {:?}", tail.end);
-    // A fenced leader may have accepted these entries after the state limit changed, so they must not precede the new
-    // limit. They are in no WAL, hence uncommitted, and any other candidate would discard them too.
+    // If the leader logs a state limit, the local entries beyond the WAL are dropped. A fenced leader may have accepted
+    // them after the limit changed, so they must not precede the new limit. They are in no WAL, hence uncommitted, and
+    // any other candidate would discard them too.
     if authority.is_holder() && shared.ballot.current().logged_state_limit().is_some() && log.last() != tail.end {
         persist.truncate_from = Some(tail.end.index + 1);
         log.truncate(tail.end.index + 1);
@@ -64,7 +66,8 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
     shared.hints.set_pass_interrupted(false);
 }
 
-/// Replaces the log from the first entry on that it does not already hold. Entries are compared by hash (I4).
+/// Skips the `entries` that the log already holds, and replaces the rest of the log with the others, if there are any.
+/// Entries are compared by hash (I4).
 fn merge(log: &mut Log, mut entries: Vec<(Entry, EntryHash)>, persist: &mut Persist) {
     let is_held = |(entry, hash): &&(Entry, EntryHash)| {
         log.position(entry.index).is_some_and(|held| held.hash == *hash || planted!(LocalLogIsToldByIndex))
@@ -99,8 +102,9 @@ pub(super) fn replay_prefix(
     local.term = local.term.max(term).max(last.term);
     // Entries that are only on disk, and entries of unknown kinds, are left to the normal path.
     if authority.is_holder() && first >= local.entries.whole_from() {
-        let apply = |(entry, _): (&Entry, _)| (entry.kind == 0).then(|| Apply { entry: entry.clone(), token: None });
-        if let Some(list) = local.entries.range(first, last.index).map(apply).collect() {
+        let unapplied = || local.entries.range(first, last.index).map(|(entry, _)| entry);
+        if unapplied().all(|entry| entry.kind == 0) {
+            let list = unapplied().map(|entry| Apply { entry: entry.clone(), token: None }).collect();
             local.commit = last.index;
             shared.apply.advance_baseline(last.index);
             cx.push(Effect::Apply(shared.info.number(), list));
@@ -118,14 +122,16 @@ fn continuation<'a>(shared: &Shared, read: &'a [(Entry, EntryHash)]) -> Option<&
     }
     let stored = shared.log.stored().map(|local| &local.entries);
     let last = stored.map_or(Position::START, Entries::last);
-    let overlap = (last.index + 1).checked_sub(read.first()?.0.index)?;
+    let (first, _) = read.first()?;
+    let overlap = (last.index + 1).checked_sub(first.index)?;
     let (held, new) = read.split_at((overlap as usize).min(read.len()));
     let continues = held.last().is_none_or(|(entry, hash)| (entry.index, *hash) == (last.index, last.hash));
     // I6: a node that has seen more than its log holds must keep its data intact, in case ZooKeeper was rolled back.
     let known = shared.log.known();
-    let index = shared.log.known().position.index;
-    let has_seen_more = known.term > shared.ballot.current().term
-        || shared.apply.baseline() > last.index
-        || (index > 0 && stored.and_then(|entries| entries.position(index)) != Some(known.position));
+    let index = known.position.index;
+    let has_seen_later_term = known.term > shared.ballot.current().term;
+    let has_applied_more = shared.apply.baseline() > last.index;
+    let lacks_known_entry = index > 0 && stored.and_then(|entries| entries.position(index)) != Some(known.position);
+    let has_seen_more = has_seen_later_term || has_applied_more || lacks_known_entry;
     (continues && !has_seen_more && !new.is_empty()).then_some(new)
 }

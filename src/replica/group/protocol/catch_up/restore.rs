@@ -9,7 +9,7 @@ use bequest_recovery::unstable::open_chunk;
 use bytes::Bytes;
 
 use super::pin::Pin;
-use super::{lacked, snapshot_at};
+use super::{snapshot_at, unapplied_entries};
 use crate::replica::context::{Context, RoleCall, RETRY};
 use crate::replica::event::{Effect, Now};
 use crate::replica::group::integrity::trust;
@@ -43,7 +43,7 @@ pub(super) struct Restore {
     unanswered: Vec<usize>,
     retry_at: Option<Now>,
     /// The entries in the snapshot that the old state has not applied.
-    lacked: u64,
+    unapplied_entries: u64,
     /// The state machine has been told to install the snapshot.
     finishing: bool,
     pub(super) pin: Pin,
@@ -56,7 +56,7 @@ impl Restore {
         let mut restore = Self {
             id,
             pin: Pin::create(shared, cx, tail.base),
-            lacked: lacked(shared, tail.base),
+            unapplied_entries: unapplied_entries(shared, tail.base),
             tail,
             requested: 0,
             delivered: 0,
@@ -73,19 +73,22 @@ impl Restore {
 
     pub(super) fn request_chunks(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         let mut wanted = Vec::new();
-        if self.retry_at.take_if(|at| *at <= cx.now).is_some() {
+        if self.retry_at.is_some_and(|at| at <= cx.now) {
+            self.retry_at = None;
             wanted.append(&mut self.unanswered);
         }
         let end = self.manifest().chunks.len().min(self.consumed + self.window(shared, cx)).max(self.requested);
         cx.calls.memory.charge(shared.info.number(), (end - self.requested) as u64 * self.chunk_bytes());
-        wanted.extend(std::mem::replace(&mut self.requested, end)..end);
+        wanted.extend(self.requested..end);
+        self.requested = end;
         for number in wanted {
             let path = shared.info.paths().chunk(&self.manifest().chunks[number].hash);
             shared.info.call(cx, Urgency::Normal, RoleCall::Chunk(number), Request::Get { path, watch: false });
         }
     }
 
-    /// Fewer chunks are in flight while the node is short of memory, unless a takeover waits for them.
+    /// How many chunks may be in flight. There are fewer while the node is short of memory, unless a takeover waits for
+    /// them.
     fn window(&self, shared: &Shared, cx: &Context<'_>) -> usize {
         if shared.detector.holder_is_gone(cx, shared.ballot.current()) {
             return CHUNKS_IN_FLIGHT;
@@ -143,6 +146,7 @@ impl Restore {
         }
     }
 
+    /// Whether the state machine has consumed every chunk, and has not been told to install the snapshot.
     pub(super) fn is_loaded(&self) -> bool {
         self.consumed == self.manifest().chunks.len() && !self.finishing
     }
@@ -162,7 +166,7 @@ impl Restore {
     /// The state machine has installed the snapshot. Returns the tail to replay.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
         trust::restored(shared, cx, snapshot_at(self.tail.base));
-        shared.recovered.snapshot += self.lacked;
+        shared.recovered.snapshot += self.unapplied_entries;
         self.pin.release(shared, cx);
         self.tail
     }

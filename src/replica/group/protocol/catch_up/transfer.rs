@@ -1,4 +1,4 @@
-//! A restore under way, from either place that holds snapshots.
+//! A restore under way, from ZooKeeper or from the snapshot store. It is unrelated to a transfer of the leadership.
 
 use bequest_recovery::reader::Tail;
 
@@ -69,6 +69,7 @@ impl Transfer {
         }
     }
 
+    /// Whether so little has been restored that a cold start may throw it away.
     pub(super) fn has_just_started(&self) -> bool {
         match self {
             Self::ZooKeeper(restore) => restore.has_just_started(),
@@ -80,7 +81,7 @@ impl Transfer {
     pub(super) fn progress(&self) -> u64 {
         match self {
             Self::ZooKeeper(restore) => restore.progress(),
-            Self::Store(restore) => restore.pulse(),
+            Self::Store(restore) => restore.progress_counter(),
         }
     }
 

@@ -74,22 +74,29 @@ impl Download {
     pub(super) fn reply(&mut self, shared: &mut Shared, now: Now, place: usize, reply: Reply) {
         // The store works again. The other packs may take long to arrive.
         if matches!(reply, Reply::Pack(_)) {
-            self.slots.iter_mut().for_each(|slot| slot.failure = None);
+            for slot in &mut self.slots {
+                slot.failure = None;
+            }
         }
         let Some(slot) = place.checked_sub(self.taken).and_then(|at| self.slots.get_mut(at)) else { return };
         slot.state = State::RetryAt(now + RETRY_DELAY);
         slot.failure = None;
         let defect = match reply {
-            Reply::Pack(pack) => return slot.state = State::Done(Ok(pack)),
+            Reply::Pack(pack) => {
+                slot.state = State::Done(Ok(pack));
+                return;
+            }
             Reply::Missing => "object missing".to_owned(),
             Reply::Corrupt(what) => what,
             Reply::Failed(cause) if planted!(OutageIsDamage) => cause,
             Reply::Failed(cause) => {
                 slot.failures.record(&mut shared.store_probe, now);
                 if slot.failures.count() >= FAILURES_MAX {
-                    return slot.state = State::Done(Err(cause));
+                    slot.state = State::Done(Err(cause));
+                } else {
+                    slot.failure = Some(cause);
                 }
-                return slot.failure = Some(cause);
+                return;
             }
             _ => return,
         };

@@ -14,7 +14,10 @@ use crate::replica::group::shared::Shared;
 
 /// Checks the end of every extent, including those that the restore will not read. The log must be suspended.
 pub(crate) fn check_catalog(shared: &Shared, catalog: &Catalog) -> Result<(), GroupError> {
-    catalog.snapshots.iter().chain(&catalog.logs).try_for_each(|extent| check(shared, extent.end))
+    for extent in catalog.snapshots.iter().chain(&catalog.logs) {
+        check(shared, extent.end)?;
+    }
+    Ok(())
 }
 
 /// Checks a pack before any of its entries is applied. A hash covers all earlier entries, so the last ones suffice.
@@ -46,5 +49,6 @@ pub(super) fn seen_at(shared: &Shared, index: u64) -> Option<Position> {
     if index == known.index {
         return Some(known);
     }
-    shared.log.stored()?.entries.position(index).filter(|_| index <= shared.log.verified().index)
+    let position = shared.log.stored()?.entries.position(index)?;
+    (index <= shared.log.verified().index).then_some(position)
 }

@@ -23,10 +23,9 @@ use bequest_recovery::pack::{LogPack, ObjectName, Pack};
 use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
 use bequest_recovery::store::Reply;
-use bytes::Bytes;
 
 use super::pin::Pin;
-use super::{lacked, snapshot_at};
+use super::{snapshot_at, unapplied_entries};
 use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::event::{Apply, Effect, MachineEvent, Now};
@@ -88,9 +87,9 @@ enum Source {
 pub(super) struct StoreRestore {
     /// The position of the manifest.
     end: Position,
-    /// The entries up to there that the old state has not applied.
-    lacked: u64,
-    /// The entries after it, unless they have been dropped to save memory.
+    /// How many entries up to `end` the old state has not applied.
+    unapplied_entries: u64,
+    /// The entries after `end`, unless they have been dropped to save memory.
     tail: Option<Box<Tail>>,
     pub(super) pin: Pin,
     download: Download,
@@ -102,7 +101,8 @@ pub(super) struct StoreRestore {
     progress: RestoreProgress,
     progressed_at: Now,
     polled_at: Now,
-    pulses: u64,
+    /// How many polls have found the restore making progress.
+    progressing_polls: u64,
 }
 
 impl StoreRestore {
@@ -124,7 +124,7 @@ impl StoreRestore {
         let mut restore = Self {
             pin: Pin::create(shared, cx, tail.base),
             end: tail.base,
-            lacked: lacked(shared, tail.base),
+            unapplied_entries: unapplied_entries(shared, tail.base),
             tail: Some(tail),
             download: Download::new(route.extents().flat_map(|extent| extent.objects(shared.info.uuid())).collect()),
             stage,
@@ -133,7 +133,7 @@ impl StoreRestore {
             progress: RestoreProgress { total_bytes: route.bytes(), ..Default::default() },
             progressed_at: cx.now,
             polled_at: cx.now,
-            pulses: 0,
+            progressing_polls: 0,
         };
         restore.poll(shared, cx);
         restore
@@ -151,9 +151,9 @@ impl StoreRestore {
             None => Condition::Restoring { percent, total_mib, phase: self.progress().phase.as_str() },
         });
         // I8: a candidate that cannot reach the store must make way for a node that does not need it.
-        if (self.problem().is_none() && cx.now.since(self.progressed_at) < PACK_TIMEOUT) || planted!(WaitingIsProgress)
-        {
-            self.pulses += 1;
+        let makes_progress = self.problem().is_none() && cx.now.since(self.progressed_at) < PACK_TIMEOUT;
+        if makes_progress || planted!(WaitingIsProgress) {
+            self.progressing_polls += 1;
         }
     }
 
@@ -176,7 +176,9 @@ impl StoreRestore {
     ) -> Result<(), Failure> {
         match (event, self.stage) {
             (MachineEvent::RestoreTook { restore }, Stage::Loading { id, .. }) if restore == id => {
-                self.queued.iter_mut().take(1).for_each(|chunks| *chunks -= 1);
+                if let Some(chunks) = self.queued.front_mut() {
+                    *chunks -= 1;
+                }
                 self.queued.retain(|chunks| *chunks > 0);
             }
             (MachineEvent::Restored { restore }, Stage::Installing { id, end }) if restore == id => {
@@ -209,7 +211,8 @@ impl StoreRestore {
         }
     }
 
-    /// Passes packs to the state machine in order. Nothing is taken while it installs, so no failure can interrupt that.
+    /// Passes packs to the state machine in order. No pack is taken during an installation, so no failure can interrupt
+    /// one.
     fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Failure> {
         while self.queued.len() < QUEUED_MAX {
             match self.stage {
@@ -244,7 +247,9 @@ impl StoreRestore {
                 self.queued.push_back(chunks.len() as u64);
                 let group = shared.info.number();
                 let restore = *id;
-                chunks.into_iter().for_each(|chunk: Bytes| cx.push(Effect::RestoreChunk { group, restore, chunk }));
+                for chunk in chunks {
+                    cx.push(Effect::RestoreChunk { group, restore, chunk });
+                }
                 Ok(())
             }
             (Pack::Log(log), &mut Stage::Proving { index, packs_left }) => {
@@ -262,11 +267,11 @@ impl StoreRestore {
                 self.stage = Stage::Replaying { position, source: Source::Store };
                 self.apply(shared, cx, name, log, (position, Source::Store))
             }
-            (Pack::Log(_), Stage::Locating { .. }) => Err(misfit(name, "object does not continue the log")),
+            (Pack::Log(_), Stage::Locating { .. }) => Err(unexpected_object(name, "object does not continue the log")),
             (Pack::Log(log), &mut Stage::Replaying { position, source }) => {
                 self.apply(shared, cx, name, log, (position, source))
             }
-            _ => Err(misfit(name, "object holds the wrong kind of pack")),
+            _ => Err(unexpected_object(name, "object holds the wrong kind of pack")),
         }
     }
 
@@ -279,26 +284,29 @@ impl StoreRestore {
         log: LogPack,
         (position, source): (Position, Source),
     ) -> Result<(), Failure> {
-        let begins_in_time = log.prev.index <= position.index;
+        let leaves_no_gap = log.prev.index <= position.index;
         let end = log.end;
         let is_last = self.download.is_finished();
         if end.index > self.end.index || (is_last && end != self.end) {
-            return Err(misfit(name, "object does not end where its manifest does"));
+            return Err(unexpected_object(name, "object does not end where its manifest does"));
         }
-        let position = match log.entries.iter().take_while(|entry| entry.index <= position.index) {
-            _ if planted!(MissingLogPackSkipped) && !begins_in_time => log.prev,
-            skipped if planted!(AnyHistoryIsContinued) => skipped.fold(log.prev, |reached, entry| reached.next(entry)),
-            _ => position,
+        let position = if planted!(MissingLogPackSkipped) && !leaves_no_gap {
+            log.prev
+        } else if planted!(AnyHistoryIsContinued) {
+            let skipped = log.entries.iter().take_while(|entry| entry.index <= position.index);
+            skipped.fold(log.prev, |reached, entry| reached.next(entry))
+        } else {
+            position
         };
         let agrees_with_local_log = history::check_pack(shared, &log);
         let entries = match (log.after(position), source) {
             (Some(entries), _) => entries,
-            (None, Source::Log) if begins_in_time => return Err(Failure::StaleEntry(position.index)),
-            (None, Source::VerifiedLog) if begins_in_time => {
+            (None, Source::Log) if leaves_no_gap => return Err(Failure::StaleEntry(position.index)),
+            (None, Source::VerifiedLog) if leaves_no_gap => {
                 let found = format!("another entry at index {}", position.index);
                 return Err(Failure::Fatal(wal_rolled_back(position, found)));
             }
-            (None, _) => return Err(misfit(name, "object does not continue the log")),
+            (None, _) => return Err(unexpected_object(name, "object does not continue the log")),
         };
         agrees_with_local_log.map_err(Failure::Fatal)?;
         if !entries.is_empty() {
@@ -329,7 +337,7 @@ impl StoreRestore {
 
     /// Returns the tail to replay, if it has been kept.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Option<Box<Tail>> {
-        shared.recovered.store += self.lacked;
+        shared.recovered.store += self.unapplied_entries;
         cx.calls.packs.release(shared.info.number());
         self.pin.release(shared, cx);
         self.tail
@@ -360,8 +368,8 @@ impl StoreRestore {
     }
 
     /// A counter that changes with progress. The offset keeps it apart from the counter of a restore from ZooKeeper.
-    pub(super) fn pulse(&self) -> u64 {
-        2 * RESTORE_PROGRESS_MIN + self.pulses
+    pub(super) fn progress_counter(&self) -> u64 {
+        2 * RESTORE_PROGRESS_MIN + self.progressing_polls
     }
 
     pub(super) fn progress(&self) -> RestoreProgress {
@@ -378,15 +386,17 @@ impl StoreRestore {
     }
 }
 
-/// I20: the state moves to `reached`, so the disk needs a position at or beyond that. `ahead` is one that the catalog has.
+/// I20: records a position on disk before the state moves to `reached`, because a restart needs one at or beyond the
+/// state's index. `ahead` is such a position from the catalog.
 ///
-/// It replaces the earlier record only once the restore is past that, and so has compared the two where it could (I6).
+/// `ahead` replaces the earlier record only once the restore has passed that record, and so has compared it with the
+/// store where it could (I6).
 fn record_history(shared: &mut Shared, cx: &mut Context<'_>, reached: Position, ahead: Position) {
     if reached.index > shared.log.furthest_seen().index {
         shared.log.record_seen(cx, &shared.info, ahead);
     }
 }
 
-fn misfit(name: ObjectName, what: &str) -> Failure {
+fn unexpected_object(name: ObjectName, what: &str) -> Failure {
     Failure::Object(BadObject { name, what: what.to_owned() })
 }

@@ -35,7 +35,7 @@ impl OwnState {
         let hash = match index.checked_sub(tail.base.index) {
             None => return Some(state),
             Some(0) => tail.base.hash,
-            Some(offset) => tail.entries.get(offset as usize - 1)?.1,
+            Some(offset) => tail.entries.get(offset as usize - 1).map(|(_, hash)| *hash)?,
         };
         match state {
             Self::Verified(position) | Self::Logged(position) => (hash == position.hash).then_some(state),
@@ -43,18 +43,27 @@ impl OwnState {
         }
     }
 
+    /// What this node's own records say about the state at `index`, or `None` if they say nothing.
     fn from_records(shared: &Shared, index: u64) -> Option<Self> {
         if let Some(position) = shared.apply.replayed() {
             return Some(Self::Verified(position));
         }
         let logged = shared.log.stored().and_then(|local| local.entries.position(index));
-        match logged {
-            Some(position) if index <= shared.log.verified().index => Some(Self::Verified(position)),
-            _ if planted!(RestartForgetsTheCatchUp) => None,
-            _ if (1..=shared.log.furthest_seen().index).contains(&index) => Some(Self::Covered { index, proof: None }),
-            Some(position) if !shared.hints.is_stale_entry(index) => Some(Self::Logged(position)),
-            _ => None,
+        if let Some(position) = logged {
+            if index <= shared.log.verified().index {
+                return Some(Self::Verified(position));
+            }
         }
+        if planted!(RestartForgetsTheCatchUp) {
+            return None;
+        }
+        if (1..=shared.log.furthest_seen().index).contains(&index) {
+            return Some(Self::Covered { index, proof: None });
+        }
+        if shared.hints.is_stale_entry(index) {
+            return None;
+        }
+        logged.map(Self::Logged)
     }
 
     pub(super) fn index(self) -> u64 {

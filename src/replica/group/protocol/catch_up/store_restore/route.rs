@@ -30,8 +30,10 @@ pub(crate) struct Route {
 impl Route {
     /// Returns the best route that avoids the objects that are known to be unreadable. If none does, the error names one.
     pub(crate) fn choose(shared: &Shared, cx: &Context<'_>, catalog: &Catalog, tail: &Tail) -> Result<Self, BadObject> {
-        if let Some(route) = Self::for_rebuild(shared, catalog).filter(|_| !planted!(RebuildKeepsTheState)) {
-            return Ok(route);
+        if let Some(route) = Self::for_rebuild(shared, catalog) {
+            if !planted!(RebuildKeepsTheState) {
+                return Ok(route);
+            }
         }
         let from_state = if trust::is_discarded(shared, cx) { None } else { Self::from_state(shared, catalog, tail) };
         let from_snapshot =
@@ -39,7 +41,8 @@ impl Route {
         // The previous manifest can still name a snapshot of a side that was discarded.
         let floor = shared.notes.get().resolved.min(catalog.snapshot().end.index);
         let snapshots = catalog.snapshots.iter().filter(|snapshot| snapshot.end.index >= floor);
-        let mut routes: Vec<_> = from_state.into_iter().chain(snapshots.map(from_snapshot)).collect();
+        let mut routes = Vec::from_iter(from_state);
+        routes.extend(snapshots.map(from_snapshot));
         if planted!(NoOlderSnapshot) {
             routes.drain(..routes.len() - 1);
         }
@@ -51,10 +54,8 @@ impl Route {
         let defect = |route: &Self| route.extents().find_map(|extent| shared.snapshots.bad_object(extent)).cloned();
         let mut first_defect = None;
         for route in routes {
-            match defect(&route) {
-                None => return Ok(route),
-                Some(bad) => first_defect.get_or_insert(bad),
-            };
+            let Some(bad) = defect(&route) else { return Ok(route) };
+            first_defect.get_or_insert(bad);
         }
         Err(first_defect.expect("a catalog has a snapshot"))
     }
@@ -102,11 +103,14 @@ impl Route {
 
 /// How many times as long as a snapshot's route the log after the replica's own state may be, and still be preferred.
 ///
-/// Bytes do not show how long an installation takes. If newer snapshots have appeared during one, the replica may only
-/// have been paused. If that has happened twice, they would appear during every further one too.
+/// Bytes do not show how long an installation takes. If newer snapshots have appeared during one installation, the
+/// replica may only have been paused. If that has happened twice, newer ones would appear during every further
+/// installation too.
 fn state_discount(installations: u32) -> u64 {
+    if planted!(InstalledStateIsReplaced) {
+        return 1;
+    }
     match installations {
-        _ if planted!(InstalledStateIsReplaced) => 1,
         0 => 1,
         1 => 8,
         _ => u64::MAX,
