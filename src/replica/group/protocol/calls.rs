@@ -23,17 +23,21 @@ pub(crate) fn check_proposal(
     if let Some(error) = role.error() {
         return Err(ProposeError::Stopped(error.clone()));
     }
-    closing(shared, cx).map_or(Ok(()), Err)
+    match closing_error(shared, cx) {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }
 
 /// The error for new writes while the node shuts down or the replica leaves.
-fn closing(shared: &Shared, cx: &Context<'_>) -> Option<ProposeError> {
+fn closing_error(shared: &Shared, cx: &Context<'_>) -> Option<ProposeError> {
     if cx.facts.shutting_down {
         return Some(ProposeError::ShuttingDown);
     }
     shared.is_leaving.then_some(ProposeError::Stopped(GroupError::Left))
 }
 
+/// Queues a write until a leader can take it, or refuses it.
 pub(crate) fn submit(
     role: &dyn RoleState,
     shared: &mut Shared,
@@ -51,6 +55,7 @@ pub(crate) fn submit(
     }
 }
 
+/// Queues a read, or refuses it. The read waits for `min_index` if there is one, and is linearizable otherwise.
 pub(crate) fn query(
     role: &dyn RoleState,
     shared: &mut Shared,
@@ -69,6 +74,7 @@ pub(crate) fn query(
     }
 }
 
+/// Handles a peer's message about forwarded calls, or about the snapshot for a rebuild.
 pub(crate) fn message(
     role: &mut dyn RoleState,
     shared: &mut Shared,
@@ -82,7 +88,7 @@ pub(crate) fn message(
         ForwardBody::ReadReply(ReadIndex { origin, number, index }) => {
             shared.forwarder.reads.confirm(Tag { origin, number }, index);
         }
-        // Only a member receives the entries that answer these.
+        // Requests of non-members are ignored, because only a member receives the entries that answer them.
         ForwardBody::Attempts(_) | ForwardBody::Fragment(_) | ForwardBody::ReadRequest(_) if !is_member => {}
         ForwardBody::SnapshotRequest(_) | ForwardBody::SnapshotReply(_) if !is_member => {}
         ForwardBody::SnapshotRequest(nonce) => role.snapshot_request(shared, cx, peer, nonce),
@@ -99,7 +105,7 @@ pub(crate) fn message(
 /// Ends the calls that cannot go on, and has the role pass the others to the leader.
 pub(crate) fn dispatch(role: &mut dyn RoleState, shared: &mut Shared, cx: &mut Context<'_>) {
     shared.forwarder.expire(cx, |cx| shared.ballot.other_leader(cx));
-    if let Some(error) = closing(shared, cx) {
+    if let Some(error) = closing_error(shared, cx) {
         shared.forwarder.writes.reject_unsent(cx, &error);
     }
     role.forward(shared, cx);

@@ -31,9 +31,10 @@ pub(crate) struct Candidate {
 enum Stage {
     /// The seal is in flight. The reads in `ahead` were sent behind it, and count only if this very attempt wins.
     Sealing { ahead: Option<Box<Reader>> },
-    /// The seal's outcome is unknown. It is sent again at this time.
+    /// The seal's outcome is unknown. The candidate sends the seal again at this time.
     Retrying(Now),
-    /// The ballot's version has changed. Its nonce will show whether an earlier attempt of this seal did that.
+    /// ZooKeeper has refused the seal, because the ballot's version has changed. The ballot's nonce will show whether
+    /// an earlier attempt of this very seal changed it.
     CheckingWinner,
     /// This node holds the ballot.
     Reading(Box<CatchUp>),
@@ -89,6 +90,7 @@ impl Candidate {
         }
     }
 
+    /// The seal has succeeded, so the read begins. See [`Failover::read`] for `session` and `ahead`.
     fn won(
         &mut self,
         shared: &mut Shared,
@@ -96,7 +98,8 @@ impl Candidate {
         session: Option<SessionNumber>,
         ahead: Option<Reader>,
     ) -> Step {
-        self.stage = Stage::Reading(Box::new(or_fail(self.failover.read(shared, cx, session, ahead))?));
+        let catch_up = or_fail(self.failover.read(shared, cx, session, ahead))?;
+        self.stage = Stage::Reading(Box::new(catch_up));
         shared.observe_ballot(cx, self.failover.ballot().clone());
         // An even newer ballot may have been seen while the outcome was unknown.
         self.ballot_changed(shared, cx)?;
@@ -111,6 +114,7 @@ impl Candidate {
         STAY
     }
 
+    /// Another node has taken the ballot.
     fn lost(&mut self, shared: &mut Shared) -> Step {
         if let Stage::Reading(catch_up) = &mut self.stage {
             if catch_up.outlives_ballot() {
@@ -133,6 +137,7 @@ impl Candidate {
         Break(Transition::Lead(Box::new(self.failover.clone()), tail))
     }
 
+    /// The running catch-up. There is one exactly while this candidate knows that it holds the ballot.
     fn catch_up(&self) -> Option<&CatchUp> {
         match &self.stage {
             Stage::Reading(catch_up) => Some(catch_up),
@@ -151,15 +156,19 @@ impl RoleState for Candidate {
     }
 
     fn held_ballot(&self) -> Option<&VersionedBallot> {
-        self.catch_up().map(|_| self.failover.ballot())
+        match self.stage {
+            Stage::Reading(_) => Some(self.failover.ballot()),
+            Stage::Sealing { .. } | Stage::Retrying(_) | Stage::CheckingWinner => None,
+        }
     }
 
     fn claim(&self, _: &Shared, _: &Context<'_>) -> Option<Claim> {
         self.catch_up().map(|catch_up| Claim::Candidate { progress: catch_up.progress() })
     }
 
-    /// A peer with a worse state must not take the ballot while the state machine works. The heartbeats still stop, so
-    /// that no peer postpones its own restore for a state machine that hangs.
+    /// While the state machine works on a restore, the answer says so, because a peer with a worse state must not take
+    /// the ballot then. The heartbeats still stop, so that no peer postpones its own restore for a state machine that
+    /// hangs.
     fn answer(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
         let catch_up = self.catch_up()?;
         if catch_up.awaits_state_machine() && !planted!(InstallingIsNoProgress) {
@@ -219,7 +228,8 @@ impl RoleState for Candidate {
     ) -> Step {
         match &mut self.stage {
             Stage::Sealing { ahead } => {
-                // Outcomes arrive in order. A read that ends before the seal has failed, so the read-ahead is dropped.
+                // Outcomes arrive in order, so a read that ends before the seal must have failed. In that case the
+                // read-ahead is dropped.
                 let ahead = ahead.take().map(|reader| *reader);
                 if call == RoleCall::Seal {
                     self.seal_outcome(shared, cx, session, outcome, ahead)?;
@@ -234,8 +244,10 @@ impl RoleState for Candidate {
                     Progress::Denied => Break(Transition::Resign(Condition::AccessDenied { path: None })),
                     Progress::Read(tail) => {
                         self.failover.read_ended(cx, &tail);
-                        let ready = or_await_repair(catch_up.restore_if_needed(shared, cx, tail), shared)?;
-                        ready.map_or(STAY, |tail| self.replay_and_campaign(shared, cx, tail))
+                        match or_await_repair(catch_up.restore_if_needed(shared, cx, tail), shared)? {
+                            Some(tail) => self.replay_and_campaign(shared, cx, tail),
+                            None => STAY,
+                        }
                     }
                 }
             }
@@ -250,8 +262,8 @@ impl RoleState for Candidate {
         reply: store::Reply,
     ) -> Step {
         let Stage::Reading(catch_up) = &mut self.stage else { return STAY };
-        let restored = or_fail(catch_up.store_reply(shared, cx, purpose, reply))?;
-        restored.map_or(STAY, |tail| self.replay_and_campaign(shared, cx, tail))
+        let Some(tail) = or_fail(catch_up.store_reply(shared, cx, purpose, reply))? else { return STAY };
+        self.replay_and_campaign(shared, cx, tail)
     }
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
@@ -262,13 +274,15 @@ impl RoleState for Candidate {
         } else if seen.version < ours.version || self.held_ballot().is_some() {
             STAY
         } else if seen.nonce == ours.nonce || planted!(AnyBallotIsOwn) {
-            // An earlier attempt won. A plain read cannot open the pass, because its session may lag (I1).
+            // An earlier attempt of the seal has won. The plain read that showed this cannot open the pass, because its
+            // session may lag (I1).
             self.won(shared, cx, None, None)
         } else {
             self.lost(shared)
         }
     }
 
+    /// If the read has not shown who won, the candidate repeats its seal.
     fn ballot_read_ended(&mut self, cx: &Context<'_>) {
         if matches!(self.stage, Stage::CheckingWinner) {
             self.stage = Stage::Retrying(cx.now + RETRY);

@@ -2,6 +2,9 @@
 //!
 //! Sealing is always safe. These rules make sure that some node does it when needed (I8), and rarely otherwise.
 //! [`FailureDetector::decide`] follows the table under "Failure detection" in `design.md`, from top to bottom.
+//!
+//! A *challenge* is what that page calls a liveness probe: a question to the holder that is asked and answered in
+//! ZooKeeper. Its result is a [`Verdict`].
 
 use std::time::Duration;
 
@@ -23,7 +26,8 @@ const FLAP_TIMEOUTS: u32 = 10;
 /// A follower reports that no leader serves after this much silence, or this many heartbeats if that is longer.
 const UNSERVED_AFTER: Duration = Duration::from_secs(1);
 const UNSERVED_HEARTBEATS: u32 = 3;
-/// How many challenges in a row an unreachable leader may miss. It answers many, and one late answer means little.
+/// How many challenges in a row an unreachable leader may miss. Such a leader answers many, so one late answer means
+/// little.
 const MISSES_MAX: u32 = 2;
 /// A back-off gives other nodes the first chance. It is bounded because there may be no other node.
 const BACK_OFF_MAX: Duration = Duration::from_secs(4);
@@ -46,12 +50,13 @@ struct Evidence {
     verdict: Option<Verdict>,
     /// The counter in a candidate's last answer.
     progress: Option<u64>,
+    /// The unanswered challenges in a row, since the holder last answered that it leads.
     misses: u32,
     /// The ballot is being taken from a holder that may be alive.
     contested: bool,
     /// At its last heartbeat, the holder was serving and this replica was caught up.
     allows_fast_timeout: bool,
-    /// By its last heartbeat or answer, the holder must copy the state before it can lead.
+    /// According to its last heartbeat or answer, the holder must restore a snapshot before it can lead.
     restores: bool,
 }
 
@@ -70,18 +75,21 @@ struct OwnClaim {
 #[derive(Debug, Default)]
 pub(crate) struct FailureDetector {
     holder: Evidence,
+    /// How often the timeout is doubled. See [`FLAP_TIMEOUTS`].
     flaps: u32,
+    /// When the next flap is forgotten.
     decay_at: Now,
     back_off_until: Now,
     transfer: Option<TransferRequest>,
     challenging: bool,
-    /// Waits for the node, which runs one challenge for all its groups.
+    /// Requests to start or end challenges. The node collects them, because it runs one challenge for all its groups.
     changes: Vec<SuspicionChange>,
     /// What this replica put into its own last heartbeat.
     own_claim: Option<OwnClaim>,
 }
 
 impl FailureDetector {
+    /// Decides what to do about the holder of `ballot`. `own` is this node's incarnation.
     pub(crate) fn decide(&self, cx: &Context<'_>, ballot: &VersionedBallot, own: Incarnation) -> Decision {
         let holder = NodeId(ballot.node);
         if holder == cx.config.node && ballot.incarnation == own.0 && !ballot.vacant {
@@ -94,24 +102,38 @@ impl FailureDetector {
         if cx.now < self.back_off_until && !asked {
             return Decision::Wait;
         }
+        if ballot.vacant {
+            let is_due = ballot.served || asked || cx.now >= self.unserved_ballot_due(cx);
+            return if is_due { Decision::Seal(Cause::Vacant) } else { Decision::Wait };
+        }
+        if holder == cx.config.node {
+            return Decision::Seal(Cause::FormerSelf);
+        }
+        if asked {
+            return Decision::Seal(Cause::HandOver);
+        }
+        if has_restarted(cx, ballot) {
+            return Decision::Seal(Cause::HolderSuperseded);
+        }
+        if self.holder.connection_refused {
+            return Decision::Seal(Cause::Refused);
+        }
         // Without a link, no heartbeat is worth waiting for.
         let is_silent = cx.facts.has_only_refused(holder) || self.silent_for(cx) >= self.silence_timeout(cx, holder);
-        Decision::Seal(match self.holder.verdict {
-            _ if ballot.vacant && (ballot.served || asked || cx.now >= self.unserved_ballot_due(cx)) => Cause::Vacant,
-            _ if ballot.vacant => return Decision::Wait,
-            _ if holder == cx.config.node => Cause::FormerSelf,
-            _ if asked => Cause::HandOver,
-            _ if has_restarted(cx, ballot) => Cause::HolderSuperseded,
-            _ if self.holder.connection_refused => Cause::Refused,
-            _ if !is_silent => return Decision::Wait,
-            None if cx.facts.has_only_refused(holder) && planted!(FirstRefusalIsDeath) => Cause::Refused,
-            None if self.fast_timeout(cx, holder).is_some() && cx.facts.is_missing_since_election(holder) => {
-                Cause::MissingSinceElection
+        if !is_silent {
+            return Decision::Wait;
+        }
+        match self.holder.verdict {
+            None if cx.facts.has_only_refused(holder) && planted!(FirstRefusalIsDeath) => {
+                Decision::Seal(Cause::Refused)
             }
-            Some(Verdict::Leading | Verdict::Succeeding(_)) | None => return Decision::Challenge(holder),
-            Some(Verdict::No) => Cause::Denied,
-            Some(Verdict::Silent) => Cause::Silent,
-        })
+            None if self.fast_timeout(cx, holder).is_some() && cx.facts.is_missing_since_election(holder) => {
+                Decision::Seal(Cause::MissingSinceElection)
+            }
+            Some(Verdict::Leading | Verdict::Succeeding(_)) | None => Decision::Challenge(holder),
+            Some(Verdict::No) => Decision::Seal(Cause::Denied),
+            Some(Verdict::Silent) => Decision::Seal(Cause::Silent),
+        }
     }
 
     /// When to decide again, if no event comes first.
@@ -125,7 +147,7 @@ impl FailureDetector {
         } else {
             self.holder.last_heard + self.silence_timeout(cx, NodeId(ballot.node))
         };
-        // After that, the decision waits for a verdict or for ZooKeeper.
+        // Once that time has passed, the decision waits for a verdict or for ZooKeeper.
         if due > cx.now {
             Again::At(due)
         } else {
@@ -147,19 +169,22 @@ impl FailureDetector {
         self.fast_timeout(cx, holder).map_or(normal, |fast| fast.min(normal))
     }
 
+    /// The shorter timeout of fast timers, if they apply to `holder`.
     fn fast_timeout(&self, cx: &Context<'_>, holder: NodeId) -> Option<Duration> {
-        // A holder that has answered a challenge is only unreachable, and flaps show that even this is too short.
+        // A holder that has answered a challenge is alive, and only unreachable. Flaps show that even the normal
+        // timeout is too short.
         if self.holder.verdict == Some(Verdict::Leading) || self.flaps > 0 {
             return None;
         }
-        // Only its heartbeats say whether the holder can answer so fast. It may be far from ZooKeeper.
+        // The holder may be far from ZooKeeper, and only its heartbeats say whether it can answer so fast.
         if !self.holder.allows_fast_timeout {
             return None;
         }
         cx.facts.fast_timeout(cx.now, cx.config, holder)
     }
 
-    /// A node that vacated without serving may be unable to serve, so its peers get some time to go first.
+    /// When to seal a ballot that was vacated without having served. Its last holder may be unable to serve, so the
+    /// wait gives that node's peers some time to go first.
     fn unserved_ballot_due(&self, cx: &Context<'_>) -> Now {
         self.holder.first_seen + (self.timeout(cx) * 2).min(BACK_OFF_MAX)
     }
@@ -222,11 +247,12 @@ impl FailureDetector {
         self.holder.restores = restores;
     }
 
-    /// Whether the holder copies the state, and this replica is not backing off.
+    /// Whether the holder is restoring a snapshot, and this replica is not backing off.
     pub(crate) fn may_overtake_holder(&self, cx: &Context<'_>) -> bool {
         self.holder.restores && cx.now >= self.back_off_until
     }
 
+    /// Records that the ballot is being taken from a holder that may be alive, which can count as a flap.
     pub(crate) fn note_contested(&mut self) {
         self.holder.contested = true;
     }
@@ -243,7 +269,8 @@ impl FailureDetector {
         self.transfer = Some(TransferRequest { from, version });
     }
 
-    /// Whether the holder has asked this node to lead. That stays valid if it has vacated the ballot since.
+    /// Whether the holder has asked this node to lead. The request stays valid if the holder has vacated the ballot
+    /// since.
     pub(crate) fn is_transfer_target(&self, ballot: &VersionedBallot) -> bool {
         let version = if ballot.vacant { ballot.version.wrapping_sub(1) } else { ballot.version };
         self.transfer == Some(TransferRequest { from: NodeId(ballot.node), version })
@@ -258,6 +285,7 @@ impl FailureDetector {
         ballot.vacant || self.holder.connection_refused || ballot.node == cx.config.node.0 || has_restarted(cx, ballot)
     }
 
+    /// Whether the holder has answered a challenge as the leader, or has recently been heard.
     pub(crate) fn holder_serves(&self, cx: &Context<'_>) -> bool {
         self.holder.verdict == Some(Verdict::Leading) || self.holder_is_heard(cx)
     }
@@ -292,7 +320,9 @@ impl FailureDetector {
         holder.restores = matches!(verdict, Verdict::Succeeding(progress) if progress >= RESTORE_PROGRESS_MIN);
         if let Verdict::Succeeding(progress) = verdict {
             // A candidate that makes no progress counts as failed, unless it waits for its state machine.
-            if holder.progress.replace(progress) == Some(progress) && progress < AWAITS_STATE_MACHINE {
+            let is_stuck = holder.progress == Some(progress);
+            holder.progress = Some(progress);
+            if is_stuck && progress < AWAITS_STATE_MACHINE {
                 holder.verdict = Some(Verdict::No);
             }
         }
@@ -311,13 +341,17 @@ impl FailureDetector {
         std::mem::take(&mut self.changes)
     }
 
-    /// Returns whether the claim differs from the one in the previous heartbeat.
+    /// Records the claim for this replica's next heartbeat. Returns whether it differs from the one in the previous
+    /// heartbeat.
     pub(crate) fn record_own_claim(&mut self, version: i32, claim: Claim) -> bool {
         let new = OwnClaim { version, claim };
-        self.own_claim.replace(new) != Some(new)
+        let has_changed = self.own_claim != Some(new);
+        self.own_claim = Some(new);
+        has_changed
     }
 }
 
+/// Whether the holder's node is known to run a later incarnation than the ballot names.
 fn has_restarted(cx: &Context<'_>, ballot: &Ballot) -> bool {
     cx.facts.peers.get(&NodeId(ballot.node)).is_some_and(|peer| peer.known > Some(Incarnation(ballot.incarnation)))
 }
@@ -368,7 +402,9 @@ mod tests {
         let mut env = env(0);
         let detector = FailureDetector::default();
         let peer = env.facts.peers.entry(NodeId(1)).or_default();
-        (0..9).for_each(|beat| peer.jitter.beat(at(beat * 140), env.config.beat, env.config.election_timeout));
+        for beat in 0..9 {
+            peer.jitter.beat(at(beat * 140), env.config.beat, env.config.election_timeout);
+        }
         let check = detector.next_check(&env.context(), &ballot(false));
         assert!(matches!(check, Again::At(due) if due > at(200)), "{check:?}");
         assert_eq!(detector.next_check(&env.context(), &ballot(true)), Again::At(at(300)));

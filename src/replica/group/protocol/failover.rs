@@ -42,7 +42,10 @@ impl Failover {
     ///
     /// Sealing is always safe, so a wrong decision costs only availability (I8).
     pub(crate) fn detect(shared: &Shared, cx: &Context<'_>) -> Decision {
-        let Some(own) = cx.facts.incarnation().filter(|_| cx.facts.usable()) else { return Decision::Wait };
+        if !cx.facts.usable() {
+            return Decision::Wait;
+        }
+        let Some(own) = cx.facts.incarnation() else { return Decision::Wait };
         let may_seal = || {
             shared.may_lead(cx)
                 && shared.reason_to_yield(cx).is_none()
@@ -134,8 +137,10 @@ impl Failover {
         if self.is_cold || tail.snapshot.is_some() {
             shared.apply.set_replay_end(cx, tail.end.index);
         }
-        // An earlier pass may have found that out.
-        tail.newest_is_damaged |= shared.snapshots.newest_is_unreadable();
+        // An earlier pass may have found the newest snapshot corrupt, even if the last pass did not.
+        if shared.snapshots.newest_is_unreadable() {
+            tail.newest_is_damaged = true;
+        }
         if planted!(ReadBeforeSeal) {
             self.send_seal(shared, cx);
         }
@@ -151,7 +156,8 @@ impl Failover {
         shared.may_lead(cx) && shared.log.engine_mut().campaign(self.ballot.term)
     }
 
-    /// Step 6, **first commit**: completes the failover if an entry of the new term is committed. Returns whether it is.
+    /// Step 6, **first commit**: completes the failover, and returns `true`, once an entry of the new term is
+    /// committed.
     ///
     /// That entry's append checked the ballot, which proves that no other node sealed or trimmed during the read (I1).
     pub(crate) fn first_commit(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> bool {
@@ -177,12 +183,15 @@ impl Failover {
         shared.ballot.current().version > self.ballot.version
     }
 
+    /// Returns how long the current step has taken, and starts to time the next.
     fn end_step(&mut self, cx: &Context<'_>) -> Duration {
-        cx.now.since(std::mem::replace(&mut self.step_started, cx.now))
+        let took = cx.now.since(self.step_started);
+        self.step_started = cx.now;
+        took
     }
 }
 
-/// I19: whether this replica should lead instead of a holder that is still copying the state.
+/// I19: whether this replica should lead instead of a holder that is still restoring a snapshot.
 fn overtakes_holder(shared: &Shared, cx: &Context<'_>) -> bool {
     shared.detector.may_overtake_holder(cx)
         && shared.log.is_running()

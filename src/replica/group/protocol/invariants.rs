@@ -11,8 +11,8 @@ use crate::replica::group::shared::Shared;
 /// Whether this is a debug build or the simulator's build, which is optimized and has no debug assertions.
 pub(crate) const CHECKS_ALL: bool = cfg!(any(debug_assertions, planted));
 
-/// False only while a test injects a bug. The simulator must then find the bug by its outcome, and a panic here would
-/// hide that its own checkers had missed it.
+/// Whether the roles check their invariants. They always do, except while a test injects a bug. The simulator must then
+/// find the bug by its outcome, and a panic here would hide that its own checkers had missed it.
 pub(crate) fn are_enabled() -> bool {
     #[cfg(planted)]
     {

@@ -19,7 +19,8 @@ pub(crate) fn check(shared: &mut Shared, cx: &Context<'_>) -> Step {
             shared.detector.challenge(cx, &shared.info, holder, shared.ballot.current());
             STAY
         }
-        // Only a read pass shows whether this replica needs a copy too. Two that do must not depose each other.
+        // Only a read pass shows whether this replica needs a restore too. Two replicas that both need one must not
+        // depose each other.
         Decision::Seal(Cause::HolderRestores) if !shared.hints.has_caught_up_under(shared.ballot.current().version) => {
             Break(Transition::CatchUp)
         }

@@ -25,7 +25,7 @@ pub(crate) fn greet_all(shared: &Shared, cx: &mut Context<'_>) {
 /// Why a Raft message must not be stepped.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Rejected {
-    /// It needs no further action.
+    /// The message needs no further action.
     Dropped,
     /// The sender has committed more than this log holds, so it must compare its log with the WAL.
     SenderAhead,

@@ -52,7 +52,7 @@ pub(crate) fn or_await_repair<T>(result: Result<T, GroupError>, shared: &mut Sha
 pub(crate) enum Transition {
     /// Read the log from ZooKeeper without taking the ballot.
     CatchUp,
-    /// Follow. The log has been read up to this place in the WAL.
+    /// Follow. The replica has read the log up to this place in the WAL.
     CaughtUp(Place),
     /// Become a candidate.
     Seal(Cause),
@@ -74,7 +74,8 @@ pub(crate) enum Transition {
     AwaitRepair(GroupError),
     /// Vacate the ballot if this node holds it, then stop.
     Fail(GroupError),
-    /// Stop without vacating the ballot. If a deletion of the group could explain the error, look for that first.
+    /// Stop without vacating the ballot. If a deletion of the group could explain the error, check for a deletion
+    /// first.
     Stop(GroupError),
     /// Stop for this cause, which is final.
     Halt(GroupError),
@@ -97,9 +98,9 @@ impl Timers {
 /// What a peer link has revealed about the holder of the ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HolderNews {
-    /// It reads or applies the WAL.
+    /// The holder reads or applies the WAL.
     Recovering,
-    /// It copies the state, which can take any time.
+    /// The holder restores a snapshot, which can take any time.
     Restoring,
     Serving,
     Dead,
@@ -137,12 +138,12 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         matches!(self.kind(), Role::Successor | Role::Leader | Role::Resigning)
     }
 
-    /// What to tell peers about the held ballot. `None` invites them to take over.
+    /// The claim that this replica's heartbeats make about the held ballot. `None` invites the peers to take over.
     fn claim(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
         None
     }
 
-    /// The claim in an answer to a challenge.
+    /// The claim with which this replica answers a liveness probe.
     fn answer(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
         self.claim(shared, cx)
     }
@@ -157,7 +158,7 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         false
     }
 
-    /// Whether the replica has yet to read the log for the first time, and could postpone that cheaply.
+    /// Whether the replica is *cold*: it has yet to read the log for the first time, and could postpone that cheaply.
     fn is_cold(&self, shared: &Shared) -> bool {
         false
     }
@@ -253,7 +254,7 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         STAY
     }
 
-    /// A challenge of the leader has a verdict.
+    /// A liveness probe of the leader has been answered, or has timed out.
     fn challenge_ended(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         self.check_leader(shared, cx)
     }
@@ -265,6 +266,7 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
 
     // Peers.
 
+    /// A heartbeat or a refused connection has shown what the holder of the ballot is doing.
     fn holder_news(&mut self, shared: &mut Shared, cx: &mut Context<'_>, news: HolderNews) {}
 
     /// Only followers and leaders step Raft messages: nothing may change the log between the seal and the campaign.
@@ -280,11 +282,13 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         STAY
     }
 
+    /// A peer has forwarded proposals.
     fn peer_attempts(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, attempts: Attempts) {}
 
     /// Handles a piece of a peer's large attempt.
     fn peer_fragment(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, fragment: Fragment) {}
 
+    /// The node `from` asks for a read index, to serve linearizable reads from its own state machine.
     fn read_index_request(&mut self, shared: &Shared, cx: &Context<'_>, from: NodeId, request: Tag) {}
 
     /// A peer asks for a snapshot to rebuild its state from.
@@ -325,13 +329,14 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         STAY
     }
 
+    /// Asks a leader to transfer its leadership to `peer`.
     fn transfer_to(&mut self, shared: &Shared, cx: &Context<'_>, peer: NodeId) {}
 
     fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
         STAY
     }
 
-    /// `event` is a snapshot's chunk, and `data` its compressed form. Only a leader has a use for that.
+    /// `event` is a snapshot's chunk, and `data` its compressed form. Only a leader uses the compressed form.
     fn compressed_chunk(
         &mut self,
         shared: &mut Shared,

@@ -53,6 +53,8 @@ impl Starting {
         shared.info.call(cx, Urgency::Normal, RoleCall::GroupExists, anchor::probe(shared.info.paths()));
     }
 
+    /// Advances the startup by one request: check that the group exists, install its anchor if that is missing, and
+    /// read its metadata. `context/anchor.rs` explains anchors.
     fn metadata_outcome(
         &mut self,
         shared: &mut Shared,
@@ -104,12 +106,15 @@ impl Starting {
 
     /// Whether this replica may seal before it reads: every peer is cold too, and none has a longer log or the ballot.
     fn goes_first(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let Some(ballot) = shared.ballot.get().filter(|_| self.is_cold(shared)) else { return false };
+        let Some(ballot) = shared.ballot.get() else { return false };
+        if !self.is_cold(shared) {
+            return false;
+        }
         // I6: a ballot that was rolled back must be reported, and a seal would hide the evidence.
         if shared.log.known().term > ballot.term {
             return false;
         }
-        // This replica has already failed to recover, however long its log is.
+        // A replica that has already failed to recover does not go first, however long its log is.
         if shared.repair_wait.is_some() || self_repair::is_suspect(shared, cx) {
             return false;
         }
@@ -222,10 +227,10 @@ impl RoleState for Starting {
                 catch_up.retry_later(cx);
                 STAY
             }
-            Progress::Read(tail) => {
-                let ready = or_await_repair(catch_up.restore_if_needed(shared, cx, tail), shared)?;
-                ready.map_or(STAY, |tail| replay_and_follow(catch_up, shared, cx, *tail))
-            }
+            Progress::Read(tail) => match or_await_repair(catch_up.restore_if_needed(shared, cx, tail), shared)? {
+                Some(tail) => replay_and_follow(catch_up, shared, cx, *tail),
+                None => STAY,
+            },
         }
     }
 
@@ -237,12 +242,12 @@ impl RoleState for Starting {
         reply: store::Reply,
     ) -> Step {
         let Self::CatchingUp(catch_up) = self else { return STAY };
-        let restored = or_fail(catch_up.store_reply(shared, cx, purpose, reply))?;
-        restored.map_or(STAY, |tail| replay_and_follow(catch_up, shared, cx, *tail))
+        let Some(tail) = or_fail(catch_up.store_reply(shared, cx, purpose, reply))? else { return STAY };
+        replay_and_follow(catch_up, shared, cx, *tail)
     }
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        // The first greeting went to the members of the genesis.
+        // The first greeting went to the initial members. The ballot has been reconfigured, so it may list others.
         if matches!(self, Self::Identifying { .. }) && shared.ballot.current().revision() > 0 {
             peers::greet_all(shared, cx);
         }
@@ -257,7 +262,7 @@ impl RoleState for Starting {
 
     fn ballot_unreadable(&mut self, shared: &mut Shared, cx: &mut Context<'_>, denied: bool) -> Step {
         match self {
-            // At startup this is a configuration error.
+            // At startup, denied access to the ballot is a configuration error.
             Self::Identifying { .. } if denied => {
                 return Break(Transition::Fail(GroupError::Denied { path: shared.info.paths().ballot() }));
             }
@@ -274,25 +279,27 @@ impl RoleState for Starting {
         }
         match Failover::detect(shared, cx) {
             Decision::Seal(cause) => Break(Transition::Seal(cause)),
-            // These can wait until the log has been read.
+            // Vacating the ballot and probing its holder can wait until the log has been read.
             Decision::Wait | Decision::Vacate | Decision::Challenge(_) => STAY,
         }
     }
 
     fn holder_news(&mut self, shared: &mut Shared, cx: &mut Context<'_>, news: HolderNews) {
-        if let (true, Self::CatchingUp(catch_up)) = (self.is_cold(shared), self) {
-            let has_store = shared.ballot.current().snapshot_store().is_some();
-            let waits = match news {
-                HolderNews::Recovering => true,
-                HolderNews::Restoring if planted!(RestoringHolderIsAwaited) => true,
-                HolderNews::Restoring => !has_store && catch_up.needs_snapshot(shared, cx),
-                HolderNews::Serving | HolderNews::Dead => false,
-            };
-            if waits {
-                catch_up.postpone(shared, cx);
-            } else {
-                catch_up.resume_if_postponed(shared, cx);
-            }
+        if !self.is_cold(shared) {
+            return;
+        }
+        let Self::CatchingUp(catch_up) = self else { return };
+        let has_store = shared.ballot.current().snapshot_store().is_some();
+        let waits = match news {
+            HolderNews::Recovering => true,
+            HolderNews::Restoring if planted!(RestoringHolderIsAwaited) => true,
+            HolderNews::Restoring => !has_store && catch_up.needs_snapshot(shared, cx),
+            HolderNews::Serving | HolderNews::Dead => false,
+        };
+        if waits {
+            catch_up.postpone(shared, cx);
+        } else {
+            catch_up.resume_if_postponed(shared, cx);
         }
     }
 
@@ -302,7 +309,8 @@ impl RoleState for Starting {
         if matches!(restored, Err(GroupError::Failed { .. })) && self_repair::begin_once(shared, cx) {
             return Break(Transition::Rebuild);
         }
-        or_fail(restored)?.map_or(STAY, |tail| replay_and_follow(catch_up, shared, cx, *tail))
+        let Some(tail) = or_fail(restored)? else { return STAY };
+        replay_and_follow(catch_up, shared, cx, *tail)
     }
 
     fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {

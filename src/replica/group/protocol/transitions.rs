@@ -78,7 +78,8 @@ impl CurrentRole {
                 self.check_leader(shared, cx)?;
             }
             Transition::Seal(cause) => {
-                // I8: the old state is better than no leader. Its own snapshots must not complete the rebuild.
+                // I8: a leader with the old state is better than no leader. The rebuild ends here, or this node's own
+                // snapshots would complete it.
                 if !planted!(RebuildSurvivesItsSeal) {
                     shared.rebuild.interrupt(cx, "no other member leads, so this node takes over");
                 }
@@ -139,6 +140,7 @@ impl CurrentRole {
         STAY
     }
 
+    /// Enters the role of a replica that does not hold the ballot, which is usually `Follower`.
     fn follow(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         self.leave(shared, cx);
         shared.reject_batch(cx);
@@ -151,6 +153,7 @@ impl CurrentRole {
         }
     }
 
+    /// Stops leading, and vacates the ballot. Afterwards the replica takes the transition `then`, or else follows.
     fn resign(&mut self, shared: &mut Shared, cx: &mut Context<'_>, why: Condition, then: Option<Transition>) {
         // A follower resigns when it finds its own name in the ballot, after a seal that took effect late.
         let ballot = self.held_ballot().unwrap_or(shared.ballot.current()).clone();
@@ -162,6 +165,7 @@ impl CurrentRole {
         self.enter(Resigning::new(shared, &ballot, served, then), shared, cx);
     }
 
+    /// Replaces the role. The outcomes of the old role's requests will be ignored.
     fn enter(&mut self, role: impl RoleState + 'static, shared: &mut Shared, cx: &mut Context<'_>) {
         shared.info.ignore_pending_calls();
         cx.calls.packs.release(shared.info.number());

@@ -22,10 +22,14 @@ pub(super) fn send(shared: &mut Shared, cx: &mut Context<'_>) {
     let ballot = shared.ballot.current();
     let leader = NodeId(ballot.node);
     let peer = cx.facts.peers.get(&leader).filter(|peer| peer.link.is_some_and(|link| link.0 == ballot.incarnation));
-    let forwards = peer.and_then(|peer| peer.features).map(|features| features & FORWARDING != 0);
+    // This is `None` without a link to the holder's process, or while its features are unknown.
+    let supports_forwarding = peer.and_then(|peer| peer.features).map(|features| features & FORWARDING != 0);
     let is_cut_off = shared.detector.holder_is_unreachable(cx) && shared.detector.silent_for(cx) >= UNREACHABLE_TIMEOUT;
-    match (forwards, shared.forwarding_term()) {
-        _ if is_cut_off => shared.forwarder.redirect(cx, shared.ballot.other_leader(cx)),
+    if is_cut_off {
+        shared.forwarder.redirect(cx, shared.ballot.other_leader(cx));
+        return;
+    }
+    match (supports_forwarding, shared.forwarding_term()) {
         (Some(true), Some(term)) => send_to(shared, cx, leader, term),
         // The leader runs a release without forwarding.
         (Some(false), Some(_)) => shared.forwarder.redirect(cx, shared.ballot.other_leader(cx)),
@@ -44,8 +48,9 @@ fn send_to(shared: &mut Shared, cx: &mut Context<'_>, leader: NodeId, term: u64)
         let limit = writes.sent_bytes() + MESSAGE_BYTES;
         let Some((first, command, wait_ms)) = writes.start_attempt(cx, term) else { break };
         if sizes.is_split(command.len()) {
-            fragments(term, first, &command, sizes.part_bytes(), wait_ms)
-                .for_each(|body| shared.info.forward(cx, leader, body));
+            for body in fragments(term, first, &command, sizes.part_bytes(), wait_ms) {
+                shared.info.forward(cx, leader, body);
+            }
             continue;
         }
         let mut commands = vec![command];
@@ -68,6 +73,7 @@ fn send_to(shared: &mut Shared, cx: &mut Context<'_>, leader: NodeId, term: u64)
     }
 }
 
+/// Splits the attempt `tag` into messages that each carry at most `bytes` of its command.
 fn fragments(
     term: u64,
     tag: Tag,

@@ -109,7 +109,8 @@ impl RoleState for Follower {
         self.tick(shared, cx)
     }
 
-    /// A leader that is known to be dead causes no further event. One that is only silent keeps its timeout.
+    /// Checks the leader at once if it is known to be dead, because a dead leader causes no further event. A leader
+    /// that is only silent keeps its timeout.
     fn became_eligible(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         if shared.detector.holder_is_gone(cx, shared.ballot.current()) {
             self.check_leader(shared, cx)?;
@@ -173,6 +174,8 @@ impl RoleState for Follower {
     }
 }
 
+/// Whether another node holds the ballot and has shown since `moment` that it serves, or currently answers liveness
+/// probes as the leader.
 fn other_leader_served_since(shared: &Shared, cx: &Context<'_>, moment: Now) -> bool {
     let was_heard = shared.detector.silent_for(cx) < cx.now.since(moment) && !shared.awaits_new_leader(cx);
     shared.ballot.other_leader(cx).is_some() && (was_heard || shared.detector.holder_is_unreachable(cx))
@@ -195,13 +198,16 @@ fn shed_entries_if_full(shared: &Shared, cx: &mut Context<'_>, message: &mut Mes
     let guaranteed = if shared.log.settled(&shared.apply) >= last { last + 1 } else { last };
     let mut fitting = 0;
     let mut bytes = 0;
-    for entry in message.entries.iter().filter(|_| !is_full) {
-        let size = if entry.index > last { (entry.data.len() + entry.context.len()) as u64 + ENTRY_MEMORY } else { 0 };
-        if entry.index > guaranteed && bytes + size > room {
-            break;
+    if !is_full {
+        for entry in &message.entries {
+            let size =
+                if entry.index > last { (entry.data.len() + entry.context.len()) as u64 + ENTRY_MEMORY } else { 0 };
+            if entry.index > guaranteed && bytes + size > room {
+                break;
+            }
+            fitting += 1;
+            bytes += size;
         }
-        fitting += 1;
-        bytes += size;
     }
     memory.charge(group, bytes);
     if fitting < message.entries.len() && !message.entries.iter().any(conflicts) {

@@ -83,7 +83,7 @@ impl WalTail {
                     self.request(shared, cx, next);
                 }
             }
-            // It has been trimmed, so no watch would fire.
+            // The segment has been trimmed, so no watch would fire.
             (RoleCall::NextSegment, _) if shared.snapshots.previous_index() >= place.index => self.next = None,
             (RoleCall::NextSegment, _) => {
                 self.retry_at = Some(cx.now + cx.config.election_timeout);
@@ -112,7 +112,8 @@ fn path(shared: &Shared, place: Place) -> String {
     shared.info.paths().segment(place.wal, place.ordinal, place.index)
 }
 
-/// Adds a segment to the log and returns the next place, unless it is invalid, ends the WAL or does not continue the log.
+/// Adds a segment to the log, and returns the place of the next one. Returns `None` if the segment is invalid, ends the
+/// WAL or does not continue the log.
 fn adopt(shared: &mut Shared, place: Place, bytes: &Bytes) -> Option<Place> {
     let segment = segment::decode(bytes, shared.info.uuid(), place.wal.term, place.index).ok()?;
     let Body::Entries(entries) = &segment.body else { return None };
@@ -130,10 +131,12 @@ fn adopt(shared: &mut Shared, place: Place, bytes: &Bytes) -> Option<Place> {
     Some(Place { ordinal: place.ordinal + 1, index: segment.end().index + 1, ..place })
 }
 
+/// Whether the follower holds so many entries in memory that it must pause its reads.
 fn is_full(shared: &Shared, cx: &Context<'_>) -> bool {
     let allowance = cx.calls.memory.allowance();
     let engine = shared.log.engine();
-    // Only a snapshot commits these entries. Once there is one beyond them, reading on is what frees them.
+    // Without a link, only a snapshot commits entries. Once a snapshot lies beyond the end of the log, the follower
+    // must keep reading, because only reaching that snapshot frees the entries.
     let awaits_snapshot = engine.last() > engine.commit() && engine.last() >= shared.snapshots.newest().index;
     backlog_bytes(shared) > allowance.min(BACKLOG_BYTES_MAX)
         || (awaits_snapshot && engine.log().resident_bytes() > allowance)

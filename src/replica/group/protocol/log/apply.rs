@@ -23,7 +23,7 @@ pub(crate) struct ApplyProgress {
     version: u32,
     /// The last restored snapshot, or one at index 0.
     last_restored: SnapshotName,
-    /// It replaced a snapshot from the store, before the replica had caught up with that one.
+    /// The last restored snapshot replaced another one from the store, before the replica had caught up from that one.
     was_restore_repeated: bool,
     /// The state was not empty at the join.
     was_recovered: bool,
@@ -65,6 +65,7 @@ impl ApplyProgress {
         self.baseline
     }
 
+    /// Whether both the state machine and the application's `candidate` setting let this node lead.
     pub(crate) fn ready_to_lead(&self) -> bool {
         self.ready_to_lead && self.is_candidate
     }
@@ -110,6 +111,7 @@ impl ApplyProgress {
         self.version = version;
     }
 
+    /// Whether the state machine lets this node lead, whatever the `candidate` setting is.
     pub(crate) fn machine_would_lead(&self) -> bool {
         self.ready_to_lead
     }
@@ -118,6 +120,7 @@ impl ApplyProgress {
         self.replay_end = if cx.facts.sends_reports { index } else { 0 };
     }
 
+    /// Whether the state machine has yet to apply entries that the last catch-up has read.
     pub(crate) fn is_replaying(&self) -> bool {
         self.applied < self.replay_end
     }
@@ -141,11 +144,12 @@ impl ApplyProgress {
         self.state_bytes.unwrap_or(0)
     }
 
-    /// The size that the state machine reports, if it does.
+    /// The size that the state machine reports, or `None` if it reports none.
     pub(crate) fn reported_bytes(&self) -> Option<u64> {
         self.state_bytes
     }
 
+    /// Whether the state machine already had a state when the replica joined.
     pub(crate) fn was_recovered(&self) -> bool {
         self.was_recovered
     }
@@ -157,7 +161,9 @@ impl ApplyProgress {
     /// Records a report of the state machine. Returns whether it has just become ready to lead.
     pub(crate) fn update(&mut self, index: u64, ready_to_lead: bool) -> bool {
         self.applied = self.applied.max(index);
-        !std::mem::replace(&mut self.ready_to_lead, ready_to_lead) && ready_to_lead
+        let became_ready = ready_to_lead && !self.ready_to_lead;
+        self.ready_to_lead = ready_to_lead;
+        became_ready
     }
 
     pub(crate) fn advance_baseline(&mut self, index: u64) {
@@ -180,7 +186,11 @@ impl ApplyProgress {
         if self.last_restored.index == 0 || self.replayed().is_none() {
             return 0;
         }
-        1 + u32::from(self.was_restore_repeated)
+        if self.was_restore_repeated {
+            2
+        } else {
+            1
+        }
     }
 
     pub(crate) fn restored(&mut self, snapshot: SnapshotName) {

@@ -29,9 +29,9 @@ pub(crate) const BACKLOG_BYTES_MAX: u64 = 64 << 20;
 enum State {
     /// The disk has nothing of this group.
     Missing,
-    /// What the disk has. It has not been compared with the WAL yet.
+    /// The log as the disk has it. It has not been compared with the WAL yet.
     Stored(Box<LocalGroup>),
-    /// Followers and leaders are always in this state.
+    /// raft-rs runs on the log. Followers and leaders are always in this state.
     Running(Box<Engine>),
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct LocalLog {
     known: Known,
     known_on_disk: Known,
     last_write: u64,
-    /// The disk answers in this order.
+    /// Who has asked the disk for entries, in the order in which the disk answers.
     fetchers: VecDeque<Fetcher>,
     /// The last answer for [`Self::read_committed`].
     fetched: Vec<Entry>,
@@ -314,8 +314,9 @@ impl LocalLog {
             let what = format!("membership change of kind {}", entry.kind);
             return Err(GroupError::UnknownEntry { index: entry.index, what });
         }
-        // I1: every later leader has what was in a WAL. One that replaces it shows that ZooKeeper was rolled back.
-        // Nothing of this round is written, so the disk keeps the lost entries.
+        // I1: every later leader has the entries that were in a WAL. A leader that replaces one shows that ZooKeeper
+        // was rolled back. None of these outputs is written then, so the disk keeps the entries that ZooKeeper has
+        // lost.
         if let Some(index) = truncate_from.filter(|index| *index <= self.known.position.index) {
             return Err(wal_rolled_back(self.known.position, format!("a leader with another entry at index {index}")));
         }
@@ -325,9 +326,13 @@ impl LocalLog {
         }
         self.outbox.put(messages);
         if !committed.is_empty() {
-            let pair =
-                |entry| Apply { token: waiters.committed(cx, &entry).or(forwarder.writes.committed(&entry)), entry };
-            let list = committed.into_iter().map(pair).collect();
+            let mut list = Vec::with_capacity(committed.len());
+            for entry in committed {
+                // Both must see every committed entry, even if the other one has its caller.
+                let local_caller = waiters.committed(cx, &entry);
+                let forwarding_caller = forwarder.writes.committed(&entry);
+                list.push(Apply { token: local_caller.or(forwarding_caller), entry });
+            }
             cx.push(Effect::Apply(self.group, list));
         }
         Ok(())
@@ -335,7 +340,8 @@ impl LocalLog {
 
     /// Numbers a write and sends it to the disk.
     pub(crate) fn persist(&mut self, cx: &mut Context<'_>, mut persist: Persist) {
-        if std::mem::replace(&mut self.known_on_disk, self.known) != self.known {
+        if self.known_on_disk != self.known {
+            self.known_on_disk = self.known;
             persist.known = Some(self.known);
         }
         if persist.reset.is_some() {

@@ -13,7 +13,8 @@ use crate::error::{GroupError, Leader};
 use crate::replica::context::{BallotCall, Context};
 use crate::replica::event::{Incarnation, NodeId, Now};
 
-/// How long a peer's claim to a newer ballot counts. It is false if ZooKeeper has been rolled back.
+/// How long a peer's claim to a newer ballot counts. Claims expire because they are false if ZooKeeper has been rolled
+/// back.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(10);
 
 /// A ballot with the version of its znode, which is the fence.
@@ -78,10 +79,12 @@ impl BallotView {
         self.get().map(|ballot| ballot.version)
     }
 
+    /// Whether the newest ballot has this version and names `node`.
     pub(crate) fn names(&self, node: NodeId, version: i32) -> bool {
         self.get().is_some_and(|ballot| ballot.node == node.0 && ballot.version == version)
     }
 
+    /// Whether the newest ballot names this incarnation of `node`.
     pub(crate) fn names_process(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.get().is_some_and(|ballot| ballot.node == node.0 && ballot.incarnation == incarnation.0)
     }
@@ -132,7 +135,7 @@ impl BallotView {
         self.read_pending = false;
     }
 
-    /// Reads the ballot if the poll interval has passed, and returns whether it has.
+    /// Reads the ballot if the poll interval has passed. Returns whether a poll was due.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>, info: &GroupInfo) -> bool {
         let interval = cx.facts.poll(cx.config.poll, info.number());
         let is_due = cx.facts.usable() && info.is_identified() && cx.now.since(self.polled_at) >= interval;
@@ -151,7 +154,8 @@ impl BallotView {
 
     /// I6: a ballot without this node may predate its addition, so a transaction must confirm it.
     pub(crate) fn confirm_if_excluded(&self, cx: &mut Context<'_>, info: &GroupInfo) {
-        if let Some(version) = self.version().filter(|_| cx.facts.usable() && !info.is_member(cx)) {
+        let Some(version) = self.version() else { return };
+        if cx.facts.usable() && !info.is_member(cx) {
             check_version(cx, info, BallotCall::ConfirmExcluded { version }, version);
         }
     }
@@ -205,7 +209,8 @@ impl BallotView {
         check_czxid("ballot", info.czxid(), stat.czxid)?;
         let record = StoredBallot::decode(&bytes, None).map_err(|error| bad_record(info.paths().ballot(), error))?;
         let version = stat.version;
-        // A copy that batches its creates keeps the two together, but a ballot is created at term 0.
+        // A tool that copies znodes may create both in one transaction too. Such a copy shows in its version: a real
+        // ballot of version 0 is at term 0.
         if version == 0 && record.term > 0 {
             return Err(GroupError::recreated("ballot", format!("term {}", record.term), "version 0"));
         }

@@ -69,7 +69,7 @@ impl RecoveryHints {
         self.cold_peers.get(&peer).copied()
     }
 
-    /// Records a cold peer. Returns whether this incarnation of it is new.
+    /// Records a cold peer. Returns `true` unless this incarnation of the peer was already recorded.
     pub(crate) fn peer_is_cold(&mut self, peer: NodeId, incarnation: Incarnation, last: u64) -> bool {
         let before = self.cold_peers.insert(peer, ColdPeer { incarnation, last });
         before.is_none_or(|before| before.incarnation != incarnation)

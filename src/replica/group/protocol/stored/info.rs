@@ -35,6 +35,8 @@ pub(crate) struct GroupInfo {
     expected_uuid: Option<Uuid>,
     /// The node has indexed the identity.
     announced: bool,
+    /// Marks the role's requests, so that their outcomes can be dropped. It is unrelated to the epochs of restored
+    /// backups.
     epoch: u64,
 }
 
@@ -57,7 +59,8 @@ impl GroupInfo {
 
     /// Decodes the metadata, and checks that it fits this node and its disk (I6).
     ///
-    /// Unless the genesis `is_original`, members may have been added, and only the ballot can exclude this node.
+    /// `is_original` says that the metadata has never been rewritten. If it has, members may have been added, and only
+    /// the ballot can exclude this node.
     pub(crate) fn identify(
         &mut self,
         cx: &Context<'_>,
@@ -95,7 +98,9 @@ impl GroupInfo {
         self.expected_uuid = Some(self.uuid());
         let (Some(identity), Some(config)) = (&mut self.identity, &ballot.config) else { return };
         let voters: Vec<_> = config.members.iter().copied().map(NodeId).collect();
-        self.announced &= voters == identity.voters;
+        if voters != identity.voters {
+            self.announced = false;
+        }
         *identity = Identity { level: ballot.level(), voters, limits: config.limits.clone(), ..*identity };
     }
 
@@ -103,6 +108,7 @@ impl GroupInfo {
         self.identity.is_some()
     }
 
+    /// Returns the group's UUID and voters if they are new or have changed since the last call.
     pub(crate) fn take_new_identity(&mut self) -> Option<(Uuid, &[NodeId])> {
         let identity = self.identity.as_ref()?;
         if self.announced {
@@ -191,8 +197,10 @@ impl GroupInfo {
     /// I2: every transaction checks the group's anchor, so it cannot reach another group at the same path.
     fn send(&self, cx: &mut Context<'_>, urgency: Urgency, purpose: Purpose, mut request: Request) {
         let sets_up_anchor = matches!(purpose, Purpose::Role { call: RoleCall::GroupExists | RoleCall::Anchor(_), .. });
-        let identity = self.identity.as_ref().filter(|_| !sets_up_anchor);
-        let guard = identity.and_then(|identity| Guard::add(&mut request, &self.paths, identity.uuid));
+        let guard = match &self.identity {
+            Some(identity) if !sets_up_anchor => Guard::add(&mut request, &self.paths, identity.uuid),
+            _ => None,
+        };
         cx.call(Owner::Group(self.number, GroupCall { purpose, guard }), urgency, request);
     }
 
@@ -201,6 +209,7 @@ impl GroupInfo {
         self.epoch += 1;
     }
 
+    /// Whether the outcome of a request that was sent in `epoch` still counts.
     pub(crate) fn is_current(&self, epoch: u64) -> bool {
         epoch == self.epoch
     }

@@ -83,7 +83,8 @@ impl SnapshotState {
         self.bad_objects.clear();
     }
 
-    /// An older manifest may name only the packs before the unreadable one.
+    /// The first object of `extent` that is known to be unreadable. An older manifest's extent may end before the
+    /// upload's unreadable pack, and then has none.
     pub(crate) fn bad_object(&self, extent: &Extent) -> Option<&BadObject> {
         self.bad_objects.get(&extent.upload).filter(|bad| bad.name.pack < extent.packs)
     }

@@ -15,7 +15,7 @@ use crate::replica::event::{Effect, Token, ENTRY_MEMORY, ENTRY_OVERHEAD};
 
 /// The part of the WAL that snapshots cannot free, because they need internal entries.
 const WAL_RESERVED_BYTES: u64 = 256;
-/// Large writes leave the WAL limit divided by this to small ones, such as lease renewals.
+/// The WAL limit divided by this number is reserved for small writes, such as lease renewals.
 const SMALL_WRITES_DIVISOR: u64 = 16;
 
 /// Returns the size of the largest encoded command that a group accepts on every node, in bytes.
@@ -50,13 +50,14 @@ impl InFlight {
 /// How a proposal's caller gets its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// From this leader.
+    /// This leader answers the caller.
     Local(Token),
-    /// From its origin, which finds the tag in the log. If the proposal is dropped, the log shows that too.
+    /// The origin answers the caller when it finds the tag in the log. If the proposal is dropped, the log shows that
+    /// too.
     Forwarded(Tag),
-    /// From a later entry: this one is a part of a run, and not its last.
+    /// A later entry answers the caller. This entry is a part of a split command, and not the last part.
     Part,
-    /// Not at all: this entry is a tick or raises the version.
+    /// There is no caller: the entry is a tick, or raises the version.
     Nobody,
 }
 
@@ -100,6 +101,8 @@ impl ProposalBatch {
         InFlight { count: self.list.len(), bytes: self.bytes }
     }
 
+    /// Checks that one more proposal of `size` bytes is within the limits on proposals in flight. `logged` counts those
+    /// outside the batch.
     pub(crate) fn check_in_flight(&self, cx: &Context<'_>, logged: InFlight, size: usize) -> Result<(), Busy> {
         let count = logged.count + self.list.len();
         if count >= cx.config.proposals_in_flight {
@@ -115,8 +118,10 @@ impl ProposalBatch {
         Ok(())
     }
 
-    /// `used` comes from the local log. A candidate's may be shorter than the WAL, which then exceeds `limit` once, by
-    /// no more than the bytes in flight.
+    /// Checks that the WAL has room for the batch and one more proposal of `size` bytes.
+    ///
+    /// `used` is measured on the local log. A candidate's log may be shorter than the WAL, which then exceeds `limit`
+    /// once, by no more than the bytes in flight.
     pub(crate) fn check_wal_room(&self, used: u64, limit: u64, size: usize) -> Result<(), Busy> {
         let needed = size as u64 + ENTRY_OVERHEAD;
         // Two snapshots trim the whole WAL, so one of them frees half of it, however many small writes arrive. A command
@@ -129,10 +134,12 @@ impl ProposalBatch {
         Ok(())
     }
 
-    /// Adds a proposal, as a run of parts if it is large. The batch is logged whole, so nothing comes between them.
+    /// Adds a proposal, and splits it into consecutive parts if it is large. The batch is logged whole, so nothing
+    /// comes between the parts.
     pub(crate) fn push(&mut self, sizes: Sizes, caller: Caller, data: Bytes) {
         if !sizes.is_split(data.len()) {
-            return self.push_entry(caller, data);
+            self.push_entry(caller, data);
+            return;
         }
         let mut parts = Part::split(&data, sizes.part_bytes());
         while let Some(part) = parts.next() {

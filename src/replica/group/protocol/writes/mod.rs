@@ -1,4 +1,4 @@
-//! Proposals on their way into the log, and the callers that wait for them.
+//! Proposals that are not yet committed, and the callers that wait for them.
 
 pub(crate) mod batch;
 pub(crate) mod forward;

@@ -48,6 +48,7 @@ impl Waiters {
         }
     }
 
+    /// Removes and returns the waiter for the entry at `index`, if that entry has one.
     fn take(&mut self, index: u64) -> Option<Waiter> {
         let first = self.0.front()?.index;
         assert!(first >= index, "a caller was skipped: first={first} index={index}");

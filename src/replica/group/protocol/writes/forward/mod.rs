@@ -27,7 +27,8 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    /// `nonce` is the process's. With the group's number, it identifies this replica among all that ever existed.
+    /// `nonce` is the random nonce of this process. With the group's number, it identifies this replica among all that
+    /// ever existed.
     pub(crate) fn new(nonce: u64, group: GroupNumber) -> Self {
         let origin = if planted!(RejoinKeepsItsTags) { nonce } else { nonce ^ (u64::from(group.0) << 32) };
         Self { writes: ForwardedWrites::new(origin), reads: ForwardedReads::new(origin), next_deadline: None }
@@ -37,7 +38,7 @@ impl Forwarder {
         self.writes.is_empty() && self.reads.is_empty()
     }
 
-    /// Returns the deadline for a new call, and makes sure that it is noticed.
+    /// Returns the deadline for a new call, and schedules a timer for it.
     pub(crate) fn deadline(&mut self, cx: &Context<'_>, timeout: Duration) -> Now {
         let deadline = cx.now + timeout;
         self.next_deadline = Some(self.next_deadline.map_or(deadline, |next| next.min(deadline)));
@@ -59,13 +60,15 @@ impl Forwarder {
         self.reads.reject_unconfirmed(cx, &ReadError::NotLeader { leader });
     }
 
-    /// Messages may have been lost, so there is no point in waiting for their timeout.
+    /// The link to the leader is new, so messages may have been lost. Makes probes and repetitions due now, instead of
+    /// after their timeout.
     pub(crate) fn link_reset(&mut self, cx: &Context<'_>) {
         self.writes.probe_now(cx);
         self.reads.repeat_now(cx);
     }
 
-    /// The next timer. One that has passed without effect is waiting for a leader, whose arrival is an event.
+    /// The time of the next timer. A retry whose time has passed is left out: it waits for a leader, whose arrival is
+    /// an event.
     pub(crate) fn wake_at(&self, cx: &Context<'_>) -> Option<Now> {
         if self.is_idle() {
             return None;

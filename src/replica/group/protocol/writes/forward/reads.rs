@@ -75,19 +75,20 @@ impl ForwardedReads {
         let has_new = self.unconfirmed.back()?.request > self.last_sent;
         let has_room = self.last_sent - self.last_answered < REQUESTS_IN_FLIGHT_MAX;
         let is_due = (has_new && has_room) || term != self.term || cx.now >= self.repeat_at;
-        is_due.then(|| {
-            self.last_sent += 1;
-            self.term = term;
-            self.repeat_at = cx.now + timeout;
-            Tag { origin: self.origin, number: self.last_sent }
-        })
+        if !is_due {
+            return None;
+        }
+        self.last_sent += 1;
+        self.term = term;
+        self.repeat_at = cx.now + timeout;
+        Some(Tag { origin: self.origin, number: self.last_sent })
     }
 
     pub(super) fn repeat_now(&mut self, cx: &Context<'_>) {
         self.repeat_at = cx.now;
     }
 
-    /// Takes a leader's answer. It stays valid if that leader has been deposed since.
+    /// Records a leader's read index for `request`. The index stays valid even if that leader has been deposed since.
     pub(crate) fn confirm(&mut self, request: Tag, index: u64) {
         if request.origin != self.origin || request.number > self.last_sent {
             return;
@@ -140,6 +141,7 @@ impl ForwardedReads {
         self.unconfirmed.iter().map(|read| read.deadline).chain(self.confirmed.values().copied()).min()
     }
 
+    /// When to repeat the request, if a read waits for its answer.
     pub(super) fn timer(&self) -> Option<Now> {
         (!self.unconfirmed.is_empty()).then_some(self.repeat_at)
     }

@@ -21,9 +21,15 @@ impl Tag {
         buffer.put_u64(self.number);
     }
 
+    /// Returns the tag in an entry's context, or `None` if the context is not a tag.
     pub(super) fn decode(mut context: &[u8]) -> Option<Self> {
-        let is_tag = context.len() == Self::BYTES && context.get_u8() == FORMAT;
-        is_tag.then(|| Self { origin: context.get_u64(), number: context.get_u64() })
+        if context.len() != Self::BYTES {
+            return None;
+        }
+        let format = context.get_u8();
+        let origin = context.get_u64();
+        let number = context.get_u64();
+        (format == FORMAT).then_some(Self { origin, number })
     }
 }
 

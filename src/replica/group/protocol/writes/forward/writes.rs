@@ -40,8 +40,9 @@ struct Write {
     token: Token,
     data: Bytes,
     deadline: Now,
-    /// When it must leave the backlog. The rest of its time is left for the commit, or the result would be unknown.
-    cap_deadline: Now,
+    /// When the write must leave the leader's backlog. The rest of its time is left for the commit, because a write
+    /// that times out during its commit has an unknown result.
+    backlog_deadline: Now,
 }
 
 #[derive(Debug)]
@@ -54,7 +55,7 @@ struct Attempt {
 pub(crate) struct ForwardedWrites {
     origin: u64,
     last_number: u64,
-    /// These certainly have had no effect.
+    /// Writes without an open attempt. They certainly have had no effect.
     unsent: VecDeque<Write>,
     unsent_bytes: usize,
     /// Attempts with an open result, by rising number. All are bound to `term`.
@@ -109,8 +110,8 @@ impl ForwardedWrites {
             self.losses = 0;
         }
         self.unsent_bytes += data.len();
-        let cap_deadline = cx.now + deadline.since(cx.now) / 4 * 3;
-        self.unsent.push_back(Write { token, data, deadline, cap_deadline });
+        let backlog_deadline = cx.now + deadline.since(cx.now) / 4 * 3;
+        self.unsent.push_back(Write { token, data, deadline, backlog_deadline });
         Ok(())
     }
 
@@ -127,7 +128,7 @@ impl ForwardedWrites {
         let write = self.pop_unsent()?;
         let tag = self.next_tag();
         let data = write.data.clone();
-        let wait_ms = write.cap_deadline.since(cx.now).as_millis().try_into().unwrap_or(u32::MAX);
+        let wait_ms = write.backlog_deadline.since(cx.now).as_millis().try_into().unwrap_or(u32::MAX);
         self.term = term;
         let overtakes = self.busy == Some(Busy::WalReserve) && data.len() <= SMALL_BYTES_MAX && !self.unsent.is_empty();
         if !overtakes {
@@ -151,7 +152,8 @@ impl ForwardedWrites {
         self.probe_at = self.has_open_attempts().then_some(cx.now);
     }
 
-    /// Must see every committed entry in order. Returns the caller that waits for this one.
+    /// Settles the attempts that `entry` decides, and returns the caller that waits for it, if there is one. Must be
+    /// called for every committed entry, in order.
     pub(crate) fn committed(&mut self, entry: &Entry) -> Option<Token> {
         if self.sent.is_empty() {
             return None;
@@ -163,7 +165,9 @@ impl ForwardedWrites {
         let tag = Tag::decode(&entry.context).filter(|tag| tag.origin == self.origin)?;
         let lost = self.sent.iter().take_while(|attempt| attempt.number < tag.number).count();
         self.retry(0, lost);
-        self.losses = self.losses.saturating_add(u32::from(lost > 0));
+        if lost > 0 {
+            self.losses = self.losses.saturating_add(1);
+        }
         if self.sent.front()?.number != tag.number {
             return None;
         }
@@ -176,6 +180,8 @@ impl ForwardedWrites {
         Some(write.token)
     }
 
+    /// Handles the leader's refusal of a range of attempts. None of them can commit, so their writes are retried or
+    /// rejected.
     pub(crate) fn refused(&mut self, cx: &mut Context<'_>, refused: &Refused) {
         let from = self.sent.partition_point(|attempt| attempt.number < refused.first);
         let to = self.sent.partition_point(|attempt| attempt.number <= refused.last);
@@ -184,11 +190,14 @@ impl ForwardedWrites {
         }
         self.retry(from, to);
         let busy = if refused.is_capped { Busy::RateCap } else { refused.busy() };
-        match (refused.size_limit, self.next_size()) {
-            // These have waited in the backlog for as long as they may.
-            _ if matches!(busy, Busy::RateCap | Busy::Standby) => {
-                (from..to).for_each(|_| self.reject_next(cx, busy.into()));
+        if matches!(busy, Busy::RateCap | Busy::Standby) {
+            // These writes have waited in the leader's backlog for as long as they may.
+            for _ in from..to {
+                self.reject_next(cx, busy.into());
             }
+            return;
+        }
+        match (refused.size_limit, self.next_size()) {
             (Some(limit), Some(size)) if size as u64 > limit => {
                 self.reject_next(cx, ProposeError::ProposalTooLarge { size, limit: limit as usize });
             }
@@ -208,9 +217,11 @@ impl ForwardedWrites {
         self.term != term || self.retry_at.is_none_or(|at| cx.now >= at) || self.overtake()
     }
 
-    /// Moves a small write to the front if the leader refuses only large ones. I5: unsent writes have no numbers yet.
+    /// Moves a small write to the front if the leader refuses only large ones. Returns whether a small write is now
+    /// first.
     ///
-    /// It passes no request of its own session, which its answer could supersede.
+    /// I5: this reorders no attempts, because unsent writes have no numbers yet. The small write passes no request of
+    /// its own session, because its answer could supersede that request.
     pub(crate) fn overtake(&mut self) -> bool {
         if self.busy != Some(Busy::WalReserve) {
             return false;
@@ -282,7 +293,7 @@ impl ForwardedWrites {
     }
 
     pub(super) fn timers(&self) -> impl Iterator<Item = Now> {
-        self.probe_at.into_iter().chain(self.retry_at)
+        [self.probe_at, self.retry_at].into_iter().flatten()
     }
 
     /// Moves a range of `sent` to the front of `unsent`, in order.
@@ -296,7 +307,9 @@ impl ForwardedWrites {
     }
 
     fn pop_unsent(&mut self) -> Option<Write> {
-        self.unsent.pop_front().inspect(|write| self.unsent_bytes -= write.data.len())
+        let write = self.unsent.pop_front()?;
+        self.unsent_bytes -= write.data.len();
+        Some(write)
     }
 
     fn next_tag(&mut self) -> Tag {
