@@ -10,61 +10,43 @@
 //!
 //! # Invariants
 //!
-//! Comments cite these by name. `design.md` states them in full.
-//!
-//! | Name | Rule |
-//! |---|---|
-//! | W1 | A witness acknowledges an entry only after ZooKeeper has acknowledged its segment and all earlier ones. |
-//! | W2 | A witness votes only for the ballot's holder, whose log contains every sealed WAL. |
-//! | I1 | An acknowledged write is in every later leader's log and state. |
-//! | I2 | After a seal, no append under a lower ballot version succeeds. |
-//! | I3 | A WAL is a verified prefix without gaps. |
-//! | I4 | All nodes apply the same entry at the same index. |
-//! | I5 | Client histories are linearizable, and a retried session request takes effect once. |
-//! | I6 | Corrupt data is repaired or refused, never served. |
-//! | I7 | An unknown outcome is reported as unknown. |
-//! | I8 | After the last fault, some node serves without operator action. |
-//! | I9 | Group time never decreases, and never runs ahead of real time. |
-//! | I10 | Every object of a published manifest is stored, holds the committed history, and is not deleted or rewritten. |
-//! | I11 | After a divergence, no member reports `ok` while a state or snapshot is of a side that was not chosen. |
-//! | I12 | If a settled group reports a ready standby, killing its leader leads to an acknowledged write. |
-//! | I13 | A node on which a lasting fault makes small calls fail reports itself unhealthy within 8 s, and stays so. |
-//! | I14 | While every group commits under such a fault, some node is ready. A node that serves a group fails a load balancer's check only while a running peer passes it. |
-//! | I15 | A state that its application has reported as corrupt is not published, unless an operator accepts it. |
-//! | I16 | No snapshot of a reported state replaces a sound state without a saved copy, and the replica says so. |
-//! | I17 | A replica that restores a snapshot which no report concerns counts as sound. |
-//! | I18 | While a sound, current member runs, is linked and may lead, writes resume without an operator. |
+//! Comments cite invariants by name. `design.md` states W1, W2 and I1 to I10, and has an index of where I11 to I20 are
+//! stated. To audit the protocol, follow the reading order in `group/protocol/mod.rs`.
 //!
 //! # One write
 //!
 //! 1. A `Client` sends `GroupInput::Submit`, which queues the command until a leader can take it
-//!    (`group/protocol/writes/forward/writes.rs`). On the leader, it is admitted in the same step (`group/protocol/leader/forwarded.rs`).
-//!    A follower sends it there first (`group/protocol/follower/forward.rs`). The leader checks the limits, tags the command
-//!    with its origin, and adds it to a batch (`group/protocol/writes/batch.rs`). With a rate cap or a takeover bound, it first
-//!    waits for its turn (`group/pacing/backlog.rs`).
-//! 2. At the end of the step, the leader gives the batch to raft-rs (`group/protocol/leader/proposals.rs`). The new entries go
-//!    to the local disk (`group/protocol/log/local_log.rs`).
+//!    (`group/protocol/writes/forward/writes.rs`). The leader admits its own node's command in the same step
+//!    (`group/protocol/leader/forwarded.rs`). A follower first sends the command to the leader
+//!    (`group/protocol/follower/forward.rs`). The leader checks the limits, tags the command with its origin, and adds
+//!    it to a batch (`group/protocol/writes/batch.rs`). With a rate cap or a takeover bound, the command first waits in
+//!    the backlog (`group/pacing/backlog.rs`).
+//! 2. At the end of the step, the leader gives the batch to raft-rs (`group/protocol/leader/proposals.rs`). The new
+//!    entries go to the local disk (`group/protocol/log/local_log.rs`).
 //! 3. In parallel, they go to ZooKeeper as a segment, in a transaction that also checks the ballot's version
 //!    (`group/protocol/leader/append.rs`). A deposed leader fails that check (I2).
 //! 4. When ZooKeeper confirms the transaction, the witnesses acknowledge the entries (W1), and raft-rs commits them.
 //! 5. `Effect::Apply` passes them to the state machine. Followers receive them only now
-//!    (`group/protocol/leader/replication.rs`). The origin finds its tag in the entry, and its state machine answers the caller.
+//!    (`group/protocol/leader/replication.rs`). The origin finds its tag in the entry, and its state machine answers
+//!    the caller.
 //!
-//! `Event::Propose` is the leader-only path. It adds the command to the batch directly, without a queue, a tag or a retry.
+//! `Event::Propose` is the leader-only path. It gives the command directly to the leader's batch or backlog, without a
+//! tag or a retry.
 //!
 //! # One failover
 //!
 //! `group/protocol/failover.rs` has a function for each step.
 //!
-//! 1. **Detect.** A follower finds that the leader's port is closed, or that it is silent and ignores a challenge.
+//! 1. **Detect.** A follower finds that the leader's port is closed, or that the leader is silent and does not answer a
+//!    liveness probe (`challenge` in the source).
 //! 2. **Seal.** It becomes a candidate and takes the ballot by compare-and-set, which fences the old leader (I2).
 //! 3. **Read.** It reads the part of the WAL that its own log may lack, and a snapshot if it is too far behind.
 //! 4. **Replay.** It merges that into its log, which now holds every acknowledged write (I1).
 //! 5. **Campaign.** The witnesses vote for it, because it holds the ballot (W2).
 //! 6. **First commit.** It appends an entry of its own term, and serves once that is committed.
 //!
-//! A transfer replaces step 1 by the leader's request (`group/protocol/leader/transfer.rs`). A follower that is nearer to
-//! ZooKeeper, or leads fewer groups, can ask for one (`node/placement.rs`).
+//! A transfer replaces step 1 by the leader's request (`group/protocol/leader/transfer.rs`). A follower that is nearer
+//! to ZooKeeper, or leads fewer groups, can ask for one (`node/placement.rs`).
 //!
 //! # One membership change
 //!
@@ -75,14 +57,14 @@
 //! # One offload
 //!
 //! In a group with a snapshot store, the leader uploads older entries and snapshots as packs, and publishes a manifest
-//! that names them (`group/protocol/leader/offload`). The WAL is trimmed behind it as behind any snapshot. A replica that is
-//! further behind streams the packs into its state machine (`group/protocol/catch_up/store_restore`).
+//! that names them (`group/protocol/leader/offload`). The WAL is trimmed behind that manifest as behind any snapshot. A
+//! replica that is further behind streams the packs into its state machine (`group/protocol/catch_up/store_restore`).
 //!
 //! # One repair
 //!
-//! A replica that cannot read stored data reports it in ZooKeeper and waits (`group/integrity/awaiting_repair.rs`). The leader
-//! reads the report (`group/integrity/repair.rs`), or finds the defect itself (`group/integrity/verifier.rs`), and
-//! takes a new snapshot.
+//! A replica that cannot read stored data reports it in ZooKeeper and waits (`group/integrity/awaiting_repair.rs`). The
+//! leader reads the report (`group/integrity/repair.rs`), or finds the defect itself (`group/integrity/verifier.rs`),
+//! and takes a new snapshot.
 //!
 //! # Leaving and rebuilding
 //!
@@ -91,16 +73,18 @@
 //!
 //! # Modules
 //!
-//! Each module imports only those below it in this table.
+//! Each module imports only those in its own row of this table or below it. The one exception is that `status` uses the
+//! constant [`NODES_MAX`] of `raft`.
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | `node` | [`Core`]: registration, peer links, challenges, placement, timers, and routing of events to groups |
-//! | `group` | one replica: its roles, the transitions between them, and the state that they share |
+//! | `node` | [`Core`]: registration, peer links, liveness probes, placement, timers, and routing of events to groups |
+//! | `group` | one replica: the `protocol`, and the `integrity`, `health` and `pacing` that protect it |
 //! | `raft` | raft-rs, its in-memory log, and validation of its messages |
 //! | `context` | what every handler can use in a step: time, node-wide facts, ZooKeeper requests |
 //! | `message`, `liveness` | what nodes send each other, directly and through ZooKeeper |
-//! | [`Options`], [`input`], [`output`], [`event`], [`status`], `notice` | the interface to the driver |
+//! | `report_custody` | when the driver may remove the file of a corruption report |
+//! | [`Options`], [`input`], [`output`], [`event`], [`status`], `notice`, `safeguard`, `link_setup` | the interface to the driver |
 
 mod context;
 pub mod event;

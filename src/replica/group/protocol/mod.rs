@@ -1,4 +1,97 @@
-//! The protocol: who leads, what commits, and how a replica recovers (I1 to I10).
+//! The protocol: who leads, what commits, and how a replica recovers.
+//!
+//! Read `design.md` first. It explains the terms, and states the invariants W1, W2 and I1 to I10, which comments cite
+//! by name. `src/replica/mod.rs` follows one write and one failover through the files.
+//!
+//! A replica is in one *role* at a time. Every handler of a role receives `shared`, the state that outlives roles
+//! (`group/shared.rs`), and `cx`, the time and the node's facts. A handler does no I/O: it adds requests and effects to
+//! `cx`, and their results return as events, which `group/mod.rs` passes to the role.
+//!
+//! # Reading order
+//!
+//! | File | What it does | Invariants |
+//! |---|---|---|
+//! | `transitions.rs` | Changes roles, and has a diagram of them. | |
+//! | `role.rs` | Lists the events that a role handles, and the order of work at the end of a step. | |
+//! | `failover.rs` | Has one function for each of the six steps of a failover. | W2, I1, I2 |
+//! | `stored/ballot.rs` | Reads the ballot, and detects its rollback. | I6 |
+//! | `stored/info.rs` | Checks the group's identity, and sends its ZooKeeper requests. | I2, I6 |
+//! | `candidate.rs` | Drives a failover up to the campaign, and resolves a seal whose outcome is unknown. | W2, I1, I2 |
+//! | `catch_up/` | Reads the WAL (`read.rs`), restores a snapshot (`restore.rs`) and replays (`replay.rs`). | I1, I4, I5, I6 |
+//! | `leader/append.rs` | Appends to the WAL. It is the only place where the witnesses acknowledge. | W1, I2, I3 |
+//! | `leader/mod.rs` | Orders the leader's work, and steps down when fenced. Begin with `check_invariants`. | W1, W2, I1 to I5 |
+//! | `writes/batch.rs`, `leader/proposals.rs`, `writes/waiters.rs` | Turn proposals into entries, and match committed entries to callers. | I7 |
+//! | `log/` | Passes the output of raft-rs to the disk and the state machine, and remembers what ZooKeeper had. | I1, I4, I6 |
+//! | `leader/replication.rs` | Sends followers only the entries that ZooKeeper has. | I1 |
+//! | `leader/reads.rs` | Confirms each linearizable read by a fenced transaction. | I5 |
+//! | `follower/mod.rs`, `peers.rs` | Validate Raft messages, and take the leader's entries. | I4 |
+//! | `follower/tail.rs` | Reads entries from the WAL while the leader is unreachable, without applying them. | I5 |
+//! | `starting.rs` | Recovers as an observer, without the ballot. | I5, I6 |
+//! | `leader/snapshot.rs`, `stored/snapshots.rs` | Publish snapshots, behind which the WAL is trimmed. | I1 |
+//! | `detector.rs`, `leader_watch.rs` | Decide when to seal. Sealing is always safe. | I8 |
+//! | `leader/transfer.rs`, `leader/exit.rs`, `resigning.rs` | Give up the leadership. | I8 |
+//! | `stopped.rs` | Rejects every call after a fatal error. | I6 |
+//! | `invariants.rs` | Has the assertions that several roles share. | W2, I4 |
+//!
+//! These files drive parts of the protocol that lie elsewhere, and an audit needs those too:
+//!
+//! | File | What it does | Invariants |
+//! |---|---|---|
+//! | `src/replica/raft/engine.rs` | Casts the witnesses' votes and acknowledgements in raft-rs. | W1, W2 |
+//! | `recovery/src/ballot.rs` | Builds the transactions that seal and vacate the ballot. | I2 |
+//! | `recovery/src/wal/writer.rs` | Builds the fenced appends, and resolves their unknown outcomes. | W1, I2, I3 |
+//! | `recovery/src/wal/reader.rs` | Runs one read pass, and verifies the chain of segments. | I1, I3, I6 |
+//! | `recovery/src/snapshot/archive.rs` | Writes the chunks, the manifest and the pointer, and only then trims. | I1 |
+//!
+//! # What a first reading can skip
+//!
+//! | Feature | Files | Invariants |
+//! |---|---|---|
+//! | Snapshot store | `leader/offload/`, `catch_up/store_restore/` | I4, I6, I10 |
+//! | Forwarding, by which a call works on any node | `calls.rs`, `writes/forward/`, `follower/forward.rs`, `leader/forwarded.rs`, `leader/fragments.rs` | I5, I7 |
+//! | Group time | `leader/clock.rs` | I9 |
+//! | Versions of the state machine | `leader/version.rs` | |
+//! | Hints, which only save time | `stored/hints.rs`, `catch_up/pin.rs` | |
+//!
+//! # What the protocol asks of the other folders
+//!
+//! The folders `integrity`, `health` and `pacing` answer the questions below. The protocol can be read without knowing
+//! how they decide.
+//!
+//! | Question | Answered by | What the answer can do |
+//! |---|---|---|
+//! | May this proposal enter the log now? | `pacing` (backlog, takeover bound), `health` (failing appends) | Delay it, or refuse it before it is in any log. |
+//! | May this node seal? | `health` (hangs, refused appends), `integrity` (a suspect state) | Delay the seal. |
+//! | Should this leader go on leading, and who should follow it? | `health` (hangs, lag, the store, placement), `integrity` (doubt), `pacing` (a late disk) | Make it resign or transfer, and choose the target. |
+//! | Is a snapshot due, and how fast may it run? | `pacing`, `integrity` (repairs, rebuilds, floors) | Ask for a snapshot, delay it, or refuse one that is too large. |
+//! | May this state be published? | `integrity` | Delay or abandon the snapshot, and with it the trim. |
+//! | May this replica keep its state, and which snapshot may replace it? | `integrity` | Ask for a restore, choose its snapshot, delay it or restart it. |
+//! | May an observer read now? | `pacing` (memory) | Delay the read pass. |
+//! | Can an error be repaired, and what caused it? | `integrity` | Wait for a repair or rebuild instead of stopping, or delay the stop. |
+//! | May the version rise? | `health` (the peers' reports), `integrity` (an operator's hold) | Delay the entry that raises it. |
+//!
+//! The protocol also reports to them, for example through `shared.status`. Four further roles live in `integrity`:
+//! `Rebuilding`, `AwaitingRepair`, `CheckingDeletion` and `Failing`. None of them leads or appends.
+//!
+//! **No answer can commit or acknowledge a write that ZooKeeper does not have.** Every quorum needs witnesses, and
+//! nothing in those folders makes a witness vote or acknowledge, appends to the WAL, or passes an entry to the state
+//! machine. A wrong answer can cost availability (I8). One of `integrity` can also keep or spread a corrupt or diverged
+//! state, which I6, I11 and I15 to I18 forbid.
+//!
+//! These files do more than answer, so a complete audit includes them:
+//!
+//! - `pacing/late_disk.rs` **can make a write be acknowledged sooner**. It tells raft-rs that the leader's pending disk
+//!   writes are complete, as far as a follower has written the entries. raft-rs then counts the leader's copy towards a
+//!   quorum, and releases the committed entries for applying. The quorum still needs the witnesses (W1).
+//! - `pacing/backlog.rs` holds accepted proposals. It must release them in order, or an origin would retry a forwarded
+//!   write that can still commit (I5).
+//! - `pacing/archive_queue.rs` and `pacing/throttle.rs` send the ZooKeeper requests of the archive and of an observer's
+//!   read pass. They delay those requests, but change neither their contents nor their order.
+//! - `pacing/retention.rs` and `pacing/disk_compaction.rs` choose how far the local log is compacted. They only keep
+//!   entries that the protocol would let go, and never touch the WAL.
+//! - `integrity/trust.rs` moves the applied index to that of an installed snapshot, and the replay continues from there
+//!   (I4).
+//! - `integrity/snapshot_requests.rs` proposes a no-op, which commits like any other entry.
 
 pub(super) mod calls;
 mod candidate;
