@@ -20,7 +20,7 @@
 //!    (`group/protocol/leader/forwarded.rs`). A follower first sends the command to the leader
 //!    (`group/protocol/follower/forward.rs`). The leader checks the limits, tags the command with its origin, and adds
 //!    it to a batch (`group/protocol/writes/batch.rs`). With a rate cap or a takeover bound, the command first waits in
-//!    the backlog (`group/pacing/backlog.rs`).
+//!    the backlog (`group/protocol/writes/backlog.rs`).
 //! 2. At the end of the step, the leader gives the batch to raft-rs (`group/protocol/leader/proposals.rs`). The new
 //!    entries go to the local disk (`group/protocol/log/local_log.rs`).
 //! 3. In parallel, they go to ZooKeeper as a segment, in a transaction that also checks the ballot's version

@@ -52,12 +52,12 @@ pub use integrity::notes::{NotesRequest, NotesView};
 #[cfg(any(test, fuzzing))]
 pub(crate) use integrity::repair_request::RepairRequest;
 use integrity::{divergence, notes_calls, self_repair, trust};
-use pacing::backlog::Proposal;
-use pacing::late_disk;
+use protocol::leader::late_disk;
 pub(crate) use protocol::role::HolderNews;
 use protocol::role::{or_fail, RoleState, Step, Transition, STAY};
 use protocol::stored::ballot::BallotNews;
 use protocol::transitions::CurrentRole;
+use protocol::writes::backlog::Proposal;
 pub use protocol::writes::batch::proposal_bytes_max;
 use protocol::writes::batch::Caller;
 use protocol::{calls, invariants, peers};

@@ -2,12 +2,12 @@
 
 mod challenge;
 mod compat;
+mod group_index;
 mod latency;
 mod links;
 mod placement;
 mod registry;
 mod replicas;
-mod roster;
 mod shutdown;
 mod timers;
 

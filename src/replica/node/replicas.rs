@@ -10,7 +10,7 @@ use std::time::Duration;
 use bequest_recovery::path::GroupPaths;
 use bytes::Bytes;
 
-use super::roster::GroupIndex;
+use super::group_index::GroupIndex;
 use super::timers::TimerQueue;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::replica::context::plan::Plan;

@@ -4,48 +4,8 @@ use bequest_recovery::keeper::Reason;
 use thiserror::Error;
 
 use crate::error::GroupError;
+use crate::replica::group::protocol::detector::Cause;
 use crate::replica::notice::StepDownCause;
-use crate::replica::status::FailoverCause;
-
-/// Why a node seals.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub(crate) enum Cause {
-    #[error("the ballot names an earlier incarnation of this node")]
-    FormerSelf,
-    #[error("the ballot is vacant")]
-    Vacant,
-    #[error("the leader's process was replaced")]
-    HolderSuperseded,
-    #[error("the leader's process is gone")]
-    Refused,
-    #[error("the leader says it does not lead")]
-    Denied,
-    #[error("the leader is silent and did not answer a challenge")]
-    Silent,
-    #[error("the leader has been silent since zookeeper lost its own leader")]
-    MissingSinceElection,
-    #[error("the ballot's holder must copy the state first, and this node need not")]
-    HolderRestores,
-    #[error("the leader handed over")]
-    HandOver,
-    #[error("the leader handed over because this node is nearer to zookeeper")]
-    Nearer,
-}
-
-impl From<Cause> for FailoverCause {
-    fn from(cause: Cause) -> Self {
-        match cause {
-            Cause::FormerSelf | Cause::HolderSuperseded => Self::LeaderRestarted,
-            Cause::Vacant => Self::Vacant,
-            Cause::Refused => Self::LeaderDied,
-            Cause::Denied => Self::LeaderStalled,
-            Cause::Silent | Cause::MissingSinceElection => Self::LeaderSilent,
-            Cause::HolderRestores => Self::CandidateRestoring,
-            Cause::HandOver => Self::Transfer,
-            Cause::Nearer => Self::NearZooKeeper,
-        }
-    }
-}
 
 /// A local component that hangs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]

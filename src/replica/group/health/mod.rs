@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `service.rs` | decides whether this replica's callers are served, and whether a peer serves them better (I13) |
 //! | `status_publisher.rs` | builds the status with its reason code, and publishes it when it changes |
-//! | `condition.rs` | names the reasons why no leader serves, and why a node seals |
+//! | `condition.rs` | names the reasons why no leader serves |
 //! | `peer_reports.rs` | exchanges reports with the peers: readiness, progress, versions and digests |
 //! | `lag.rs` | estimates this replica's takeover time |
 //! | `watchdog.rs` | detects a leader's disk or state machine that hangs |

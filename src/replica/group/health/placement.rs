@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bequest_recovery::backoff::Backoff;
 
-use super::condition::Cause;
 use crate::replica::context::Context;
 use crate::replica::event::{Incarnation, NodeId, Now};
+use crate::replica::group::protocol::detector::Cause;
 use crate::replica::message::TransferRequest;
 
 /// How long a leadership stays where an operator, an application or a local fault has moved it.

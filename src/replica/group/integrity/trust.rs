@@ -15,7 +15,7 @@ use crate::replica::event::NodeId;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::Need;
 
-fn local_state(shared: &Shared, cx: &Context<'_>) -> LocalState {
+pub(crate) fn local_state(shared: &Shared, cx: &Context<'_>) -> LocalState {
     let apply = &shared.apply;
     LocalState {
         applied: apply.applied(),
@@ -105,15 +105,14 @@ pub(crate) fn may_install(shared: &mut Shared, cx: &mut Context<'_>) -> Verdict 
     verdict
 }
 
-/// The state machine has installed a snapshot, so the state has that snapshot's side and doubt.
-pub(crate) fn restored(shared: &mut Shared, cx: &mut Context<'_>, snapshot: SnapshotName) {
-    let old = local_state(shared, cx);
+/// The state machine has installed a snapshot, so the state has that snapshot's side and doubt. `old` is the
+/// [`local_state`] from before the applied index moved to the snapshot.
+pub(crate) fn restored(shared: &mut Shared, cx: &mut Context<'_>, old: LocalState, snapshot: SnapshotName) {
     let purpose = shared.rebuild.restore_purpose();
     let was_requested_or_reported = shared.rebuild.is_requested() || shared.corruption.is_reported();
     if shared.corruption.defect().is_some() {
         shared.rebuild.pause(cx.now);
     }
-    shared.apply.restored(snapshot);
     verification_passed(shared);
     shared.corruption.restored(&mut shared.notes, old, snapshot, purpose);
     carry_out_consequences(shared, cx);

@@ -15,19 +15,15 @@
 //! | `state_size.rs` | predicts the size of the next snapshot in the store |
 //! | `background_rate.rs` | sets how many requests a background job may have in flight |
 //! | `archive_queue.rs` | holds the archive's requests until that rate and the node's rate cap allow them |
-//! | `backlog.rs` | holds proposals that wait for the rate cap or the takeover bound |
 //! | `takeover_bound.rs` | slows writers down to the speed of a standby |
-//! | `late_disk.rs` | lets a leader apply committed entries before its own slow disk has them |
 //! | `throttle.rs` | holds back an observer's reads while the node is short of memory |
 //! | `retention.rs` | keeps trimmed entries in the leader's log for a lagging follower |
 //! | `disk_compaction.rs` | decides when the log on disk is compacted, and how far |
 
 pub(super) mod archive_queue;
 pub(super) mod background_rate;
-pub(super) mod backlog;
 pub(super) mod disk_compaction;
 pub(super) mod early_snapshot;
-pub(super) mod late_disk;
 pub(super) mod offload_policy;
 pub(super) mod offload_trigger;
 pub(super) mod retention;

@@ -9,6 +9,7 @@ use bequest_recovery::reader::{Reader, Tail};
 use bequest_recovery::store;
 
 use super::catch_up::{self, CatchUp, Progress};
+use super::detector::Cause;
 use super::failover::Failover;
 use super::invariants::{self, CHECKS_ALL};
 use super::role::{or_await_repair, or_fail, RoleState, Step, Timers, Transition, STAY};
@@ -16,7 +17,7 @@ use super::stored::ballot::VersionedBallot;
 use crate::error::{GroupError, NodeError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
 use crate::replica::event::{Effect, MachineEvent, Now};
-use crate::replica::group::health::condition::{Cause, Condition};
+use crate::replica::group::health::condition::Condition;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::{Claim, AWAITS_STATE_MACHINE};
 use crate::replica::status::{Role, StoreStatus};

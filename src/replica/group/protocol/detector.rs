@@ -11,14 +11,15 @@ use std::time::Duration;
 use bequest_recovery::backoff::Backoff;
 use bequest_recovery::planted;
 use bequest_recovery::record::Ballot;
+use thiserror::Error;
 
 use super::stored::ballot::VersionedBallot;
 use super::stored::info::GroupInfo;
 use crate::replica::context::plan::Again;
 use crate::replica::context::Context;
 use crate::replica::event::{Incarnation, NodeId, Now};
-use crate::replica::group::health::condition::Cause;
 use crate::replica::liveness::{Claim, Suspect, SuspicionChange, Verdict, AWAITS_STATE_MACHINE, RESTORE_PROGRESS_MIN};
+use crate::replica::status::FailoverCause;
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// A contested ballot that lasted fewer timeouts than this is a flap. Each flap doubles the timeout.
@@ -39,6 +40,46 @@ pub(crate) enum Decision {
     Seal(Cause),
     /// The ballot names this very process, which does not lead.
     Vacate,
+}
+
+/// Why a node seals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub(crate) enum Cause {
+    #[error("the ballot names an earlier incarnation of this node")]
+    FormerSelf,
+    #[error("the ballot is vacant")]
+    Vacant,
+    #[error("the leader's process was replaced")]
+    HolderSuperseded,
+    #[error("the leader's process is gone")]
+    Refused,
+    #[error("the leader says it does not lead")]
+    Denied,
+    #[error("the leader is silent and did not answer a challenge")]
+    Silent,
+    #[error("the leader has been silent since zookeeper lost its own leader")]
+    MissingSinceElection,
+    #[error("the ballot's holder must copy the state first, and this node need not")]
+    HolderRestores,
+    #[error("the leader handed over")]
+    HandOver,
+    #[error("the leader handed over because this node is nearer to zookeeper")]
+    Nearer,
+}
+
+impl From<Cause> for FailoverCause {
+    fn from(cause: Cause) -> Self {
+        match cause {
+            Cause::FormerSelf | Cause::HolderSuperseded => Self::LeaderRestarted,
+            Cause::Vacant => Self::Vacant,
+            Cause::Refused => Self::LeaderDied,
+            Cause::Denied => Self::LeaderStalled,
+            Cause::Silent | Cause::MissingSinceElection => Self::LeaderSilent,
+            Cause::HolderRestores => Self::CandidateRestoring,
+            Cause::HandOver => Self::Transfer,
+            Cause::Nearer => Self::NearZooKeeper,
+        }
+    }
 }
 
 /// What is known about the holder of the current ballot.

@@ -13,12 +13,12 @@ use bequest_recovery::reader::{Reader, Tail};
 use bequest_recovery::record::{Ballot, FORMAT};
 
 use super::catch_up::{self, Authority, CatchUp};
-use super::detector::Decision;
+use super::detector::{Cause, Decision};
 use super::stored::ballot::VersionedBallot;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall};
 use crate::replica::event::{Effect, NodeId, Now};
-use crate::replica::group::health::condition::{Cause, Condition};
+use crate::replica::group::health::condition::Condition;
 use crate::replica::group::integrity::trust;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::SuccessionReport;

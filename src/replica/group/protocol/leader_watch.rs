@@ -2,13 +2,13 @@
 
 use std::ops::ControlFlow::Break;
 
-use super::detector::Decision;
+use super::detector::{Cause, Decision};
 use super::failover::Failover;
 use super::role::{Step, Timers, Transition, STAY};
 use crate::replica::context::plan::Again;
 use crate::replica::context::Context;
 use crate::replica::event::Now;
-use crate::replica::group::health::condition::{Cause, Condition};
+use crate::replica::group::health::condition::Condition;
 use crate::replica::group::shared::Shared;
 
 /// Acts on the decision of [`Failover::detect`].

@@ -21,8 +21,10 @@
 //! | `leader/append.rs` | Appends to the WAL. It is the only place where the witnesses acknowledge. | W1, I2, I3 |
 //! | `leader/mod.rs` | Orders the leader's work, and steps down when fenced. Begin with `check_invariants`. | W1, W2, I1 to I5 |
 //! | `writes/batch.rs`, `leader/proposals.rs`, `writes/waiters.rs` | Turn proposals into entries, and match committed entries to callers. | I7 |
+//! | `writes/backlog.rs` | Holds accepted proposals while `pacing` delays them, and releases them in order. | I5, I7 |
 //! | `log/` | Passes the output of raft-rs to the disk and the state machine, and remembers what ZooKeeper had. | I1, I4, I6 |
 //! | `leader/replication.rs` | Sends followers only the entries that ZooKeeper has. | I1 |
+//! | `leader/late_disk.rs` | Lets the leader apply and acknowledge committed entries before its own slow disk has them. | W1, I1 |
 //! | `leader/reads.rs` | Confirms each linearizable read by a fenced transaction. | I5 |
 //! | `follower/mod.rs`, `peers.rs` | Validate Raft messages, and take the leader's entries. | I4 |
 //! | `follower/tail.rs` | Reads entries from the WAL while the leader is unreachable, without applying them. | I5 |
@@ -60,9 +62,10 @@
 //!
 //! | Question | Answered by | What the answer can do |
 //! |---|---|---|
-//! | May this proposal enter the log now? | `pacing` (backlog, takeover bound), `health` (failing appends) | Delay it, or refuse it before it is in any log. |
+//! | May this proposal enter the log now? | `pacing` (takeover bound), `health` (failing appends) | Delay it, or refuse it before it is in any log. |
 //! | May this node seal? | `health` (hangs, refused appends), `integrity` (a suspect state) | Delay the seal. |
-//! | Should this leader go on leading, and who should follow it? | `health` (hangs, lag, the store, placement), `integrity` (doubt), `pacing` (a late disk) | Make it resign or transfer, and choose the target. |
+//! | Should this leader go on leading, and who should follow it? | `health` (hangs, lag, the store, placement), `integrity` (doubt) | Make it resign or transfer, and choose the target. |
+//! | Is the leader's disk late? | `health` (the watchdog) | Make the leader wait for a follower's disk instead of its own. |
 //! | Is a snapshot due, and how fast may it run? | `pacing`, `integrity` (repairs, rebuilds, floors) | Ask for a snapshot, delay it, or refuse one that is too large. |
 //! | May this state be published? | `integrity` | Delay or abandon the snapshot, and with it the trim. |
 //! | May this replica keep its state, and which snapshot may replace it? | `integrity` | Ask for a restore, choose its snapshot, delay it or restart it. |
@@ -80,17 +83,10 @@
 //!
 //! These files do more than answer, so a complete audit includes them:
 //!
-//! - `pacing/late_disk.rs` **can make a write be acknowledged sooner**. It tells raft-rs that the leader's pending disk
-//!   writes are complete, as far as a follower has written the entries. raft-rs then counts the leader's copy towards a
-//!   quorum, and releases the committed entries for applying. The quorum still needs the witnesses (W1).
-//! - `pacing/backlog.rs` holds accepted proposals. It must release them in order, or an origin would retry a forwarded
-//!   write that can still commit (I5).
 //! - `pacing/archive_queue.rs` and `pacing/throttle.rs` send the ZooKeeper requests of the archive and of an observer's
 //!   read pass. They delay those requests, but change neither their contents nor their order.
 //! - `pacing/retention.rs` and `pacing/disk_compaction.rs` choose how far the local log is compacted. They only keep
 //!   entries that the protocol would let go, and never touch the WAL.
-//! - `integrity/trust.rs` moves the applied index to that of an installed snapshot, and the replay continues from there
-//!   (I4).
 //! - `integrity/snapshot_requests.rs` proposes a no-op, which commits like any other entry.
 
 pub(super) mod calls;

@@ -9,6 +9,7 @@ use bequest_recovery::store;
 use bytes::Bytes;
 
 use super::catch_up::CatchUp;
+use super::detector::Cause;
 use super::failover::Failover;
 use super::stored::ballot::VersionedBallot;
 use super::writes::forward::Tag;
@@ -16,7 +17,7 @@ use crate::busy::Busy;
 use crate::error::{GroupError, ReadError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
 use crate::replica::event::{MachineEvent, NodeId, Now, Token};
-use crate::replica::group::health::condition::{Cause, Condition};
+use crate::replica::group::health::condition::Condition;
 use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::Claim;

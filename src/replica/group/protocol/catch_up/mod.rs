@@ -395,6 +395,16 @@ impl CatchUp {
     }
 }
 
+/// Records that the state machine has installed the snapshot that ends at `end`, from ZooKeeper or from the store. The
+/// applied index moves there, and the replay continues from it (I4).
+fn snapshot_installed(shared: &mut Shared, cx: &mut Context<'_>, end: Position) {
+    let snapshot = snapshot_at(end);
+    // The rules of corruption reports need the state that the snapshot has replaced.
+    let old = trust::local_state(shared, cx);
+    shared.apply.restored(snapshot);
+    trust::restored(shared, cx, old, snapshot);
+}
+
 fn snapshot_at(position: Position) -> SnapshotName {
     SnapshotName { index: position.index, term: position.term }
 }

@@ -9,10 +9,9 @@ use bequest_recovery::unstable::open_chunk;
 use bytes::Bytes;
 
 use super::pin::Pin;
-use super::{snapshot_at, unapplied_entries};
+use super::{snapshot_installed, unapplied_entries};
 use crate::replica::context::{Context, RoleCall, RETRY};
 use crate::replica::event::{Effect, Now};
-use crate::replica::group::integrity::trust;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::RESTORE_PROGRESS_MIN;
 
@@ -165,7 +164,7 @@ impl Restore {
 
     /// The state machine has installed the snapshot. Returns the tail to replay.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
-        trust::restored(shared, cx, snapshot_at(self.tail.base));
+        snapshot_installed(shared, cx, self.tail.base);
         shared.recovered.snapshot += self.unapplied_entries;
         self.pin.release(shared, cx);
         self.tail

@@ -10,7 +10,7 @@ use crate::command::{Control, Payload};
 use crate::error::ProposeError;
 use crate::replica::context::{Context, RETRY};
 use crate::replica::event::NodeId;
-use crate::replica::group::pacing::backlog::Proposal;
+use crate::replica::group::protocol::writes::backlog::Proposal;
 use crate::replica::group::protocol::writes::batch::Caller;
 use crate::replica::group::protocol::writes::forward::Tag;
 use crate::replica::group::shared::Shared;

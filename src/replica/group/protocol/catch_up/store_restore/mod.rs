@@ -25,12 +25,11 @@ use bequest_recovery::reader::Tail;
 use bequest_recovery::store::Reply;
 
 use super::pin::Pin;
-use super::{snapshot_at, unapplied_entries};
+use super::{snapshot_installed, unapplied_entries};
 use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::event::{Apply, Effect, MachineEvent, Now};
 use crate::replica::group::health::condition::Condition;
-use crate::replica::group::integrity::trust;
 use crate::replica::group::protocol::log::local_log::wal_rolled_back;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
@@ -182,7 +181,7 @@ impl StoreRestore {
                 self.queued.retain(|chunks| *chunks > 0);
             }
             (MachineEvent::Restored { restore }, Stage::Installing { id, end }) if restore == id => {
-                trust::restored(shared, cx, snapshot_at(end));
+                snapshot_installed(shared, cx, end);
                 record_history(shared, cx, end, end);
                 shared.apply.replayed_to(end);
                 self.stage = Stage::Replaying { position: end, source: Source::Store };

@@ -4,6 +4,10 @@
 //! written the entry. That keeps it from outrunning a standby whose disk is just as slow, and leaves every acknowledged
 //! write on some node's disk for a rescue.
 //!
+//! [`apply_ahead`] tells raft-rs that the leader's pending disk writes are complete, as far as a follower has written the
+//! entries. raft-rs then counts the leader's copy towards a quorum, and releases the committed entries for applying. A
+//! write can thus be acknowledged sooner, but its quorum still needs the witnesses (W1).
+//!
 //! A leader that stays 32 MiB ahead of its disk yields to a follower that is ready.
 
 use crate::replica::context::Context;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bequest_recovery::planted;
 use bytes::Bytes;
 
+use super::batch::{Caller, InFlight};
 use crate::replica::event::{NodeId, Now};
-use crate::replica::group::protocol::writes::batch::{Caller, InFlight};
 
 /// How long a proposal waits if its caller has not said.
 const WAIT_DEFAULT: Duration = Duration::from_secs(2);
