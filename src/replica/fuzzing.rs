@@ -122,9 +122,9 @@ fn engine(source: &mut Source<'_>) -> (Engine, Holder) {
         log.push(entry, end.hash);
     }
     let commit = base.index + u64::from(source.pick(16)).min(end.index - base.index);
-    let handed = base.index + u64::from(source.pick(16)).min(commit - base.index);
+    let delivered = base.index + u64::from(source.pick(16)).min(commit - base.index);
     let ahead = 1 + u64::from(source.pick(3));
-    let mut engine = Engine::new(OWN, Log::new(log, conf_state(&NODES)), end.term.max(1), commit, handed);
+    let mut engine = Engine::new(OWN, Log::new(log, conf_state(&NODES)), end.term.max(1), commit, delivered);
     let leads = source.pick(2) == 1;
     let ballot = end.term.max(1) + ahead;
     if !leads {
@@ -220,7 +220,7 @@ mod tests {
             Body::Heartbeat(Heartbeat {
                 fast_timeout_micros: Some(30_000),
                 leading: vec![version.clone()],
-                succeeding: vec![version.clone()],
+                recovering: vec![version.clone()],
                 ..Heartbeat::default()
             }),
             Body::Raft(RaftBytes {
@@ -237,7 +237,7 @@ mod tests {
             }),
             Body::Hello(Hello {
                 groups: vec![GroupLast { group: group.clone(), last: u64::MAX }],
-                newborns: vec![GroupLast { group: group.clone(), last: u64::MAX }],
+                starting: vec![GroupLast { group: group.clone(), last: u64::MAX }],
             }),
             Body::TransferRequest(TransferRequest { group: group.clone(), version: 4, is_placement: false }),
             Body::Fetch(version.clone()),
@@ -320,7 +320,7 @@ mod tests {
             }),
             Body::Heartbeat(Heartbeat { number: Some(90_000), echo: Some(u64::MAX), ..Heartbeat::default() }),
             Body::Heartbeat(Heartbeat {
-                succeeding: vec![version.clone()],
+                recovering: vec![version.clone()],
                 restoring: vec![version],
                 ..Heartbeat::default()
             }),

@@ -307,7 +307,7 @@ pub(crate) struct Heartbeat {
     pub(crate) leading: Vec<GroupVersion>,
     /// The ballots under which the sender is a candidate, or leads but still applies entries of earlier terms.
     #[prost(message, repeated, tag = "2")]
-    pub(crate) succeeding: Vec<GroupVersion>,
+    pub(crate) recovering: Vec<GroupVersion>,
     /// The silence after which the sender may be challenged, in microseconds, if it uses fast timers.
     #[prost(uint64, optional, tag = "3")]
     pub(crate) fast_timeout_micros: Option<u64>,
@@ -320,7 +320,7 @@ pub(crate) struct Heartbeat {
     /// The last number that the sender has received from the receiver.
     #[prost(uint64, optional, tag = "6")]
     pub(crate) echo: Option<u64>,
-    /// The ballots in `succeeding` for which the sender must copy the state before it can lead.
+    /// The ballots in `recovering` for which the sender must copy the state before it can lead.
     #[prost(message, repeated, tag = "7")]
     pub(crate) restoring: Vec<GroupVersion>,
 }
@@ -377,7 +377,7 @@ pub(crate) struct Hello {
     pub(crate) groups: Vec<GroupLast>,
     /// The groups that the sender is still starting: it must read their WALs before it can follow.
     #[prost(message, repeated, tag = "2")]
-    pub(crate) newborns: Vec<GroupLast>,
+    pub(crate) starting: Vec<GroupLast>,
 }
 
 /// A group and the last index of its log.

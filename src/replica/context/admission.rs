@@ -17,8 +17,8 @@ pub(crate) struct AppendQueue {
     queue: VecDeque<GroupNumber>,
     /// The groups in `queue`, for quick lookup.
     waiting: BTreeSet<GroupNumber>,
-    /// The group whose turn it is: the one that `call` has last taken from the queue.
-    called: Option<GroupNumber>,
+    /// The group whose turn it is: the one that `grant_turn` has last taken from the queue.
+    turn: Option<GroupNumber>,
 }
 
 impl AppendQueue {
@@ -34,7 +34,7 @@ impl AppendQueue {
 
     /// Whether this group may append now, given a limit of `max` appends in flight across all groups.
     pub(crate) fn allow(&self, group: GroupNumber, max: usize) -> bool {
-        self.is_called(group) || self.has_room(max)
+        self.has_turn(group) || self.has_room(max)
     }
 
     /// Whether any group could append now.
@@ -43,8 +43,8 @@ impl AppendQueue {
     }
 
     /// Whether it is this group's turn.
-    pub(crate) fn is_called(&self, group: GroupNumber) -> bool {
-        self.called == Some(group)
+    pub(crate) fn has_turn(&self, group: GroupNumber) -> bool {
+        self.turn == Some(group)
     }
 
     /// Whether any group waits for its turn.
@@ -68,12 +68,12 @@ impl AppendQueue {
 
     /// Gives the turn to the next group in the queue, and returns that group. Returns `None` if no group waits, or
     /// `max` appends are in flight. The turn lasts until the next call of this function, whether it is used or not.
-    pub(crate) fn call(&mut self, max: usize) -> Option<GroupNumber> {
-        self.called = if self.appends < max { self.queue.pop_front() } else { None };
-        if let Some(group) = &self.called {
+    pub(crate) fn grant_turn(&mut self, max: usize) -> Option<GroupNumber> {
+        self.turn = if self.appends < max { self.queue.pop_front() } else { None };
+        if let Some(group) = &self.turn {
             self.waiting.remove(group);
         }
-        self.called
+        self.turn
     }
 }
 
@@ -138,7 +138,7 @@ impl Uploads {
     }
 
     /// Records that the group's upload has made progress. An upload that has lost its slot gets one again.
-    pub(crate) fn moved(&mut self, group: GroupNumber, now: Now) {
+    pub(crate) fn progressed(&mut self, group: GroupNumber, now: Now) {
         let new = Upload { progressed_at: now, is_small: false, is_gentle: false };
         self.running.entry(group).or_insert(new).progressed_at = now;
     }
@@ -164,14 +164,14 @@ mod tests {
         let at = |seconds| Now(Duration::from_secs(seconds));
         for group in 0..4 {
             assert!(uploads.allow(GroupNumber(group), at(0)));
-            uploads.moved(GroupNumber(group), at(0));
+            uploads.progressed(GroupNumber(group), at(0));
         }
         assert!(!uploads.allow(GroupNumber(4), at(1)) && uploads.allow(GroupNumber(3), at(1)));
         assert!(!uploads.is_awaited(at(1)) && !uploads.request(GroupNumber(4), at(1)));
         assert!(uploads.is_awaited(at(1)) && !uploads.is_awaited(at(3)));
         uploads.ended(GroupNumber(3));
         assert!(uploads.allow(GroupNumber(4), at(1)));
-        uploads.moved(GroupNumber(4), at(4));
+        uploads.progressed(GroupNumber(4), at(4));
         assert!(uploads.allow(GroupNumber(5), at(5)), "three of them are silent");
     }
 
@@ -180,10 +180,10 @@ mod tests {
         let mut uploads = Uploads::default();
         let at = |seconds| Now(Duration::from_secs(seconds));
         uploads.started(GroupNumber(0), at(0), SMALL_UPLOAD_BYTES);
-        uploads.moved(GroupNumber(0), at(1));
+        uploads.progressed(GroupNumber(0), at(1));
         assert!(!uploads.any_heavy(at(1)));
         uploads.started(GroupNumber(1), at(1), SMALL_UPLOAD_BYTES + 1);
-        uploads.moved(GroupNumber(1), at(5));
+        uploads.progressed(GroupNumber(1), at(5));
         for is_gentle in [true, false] {
             uploads.set_gentle(GroupNumber(1), is_gentle);
             assert_eq!(uploads.any_heavy(at(9)), !is_gentle);
@@ -203,16 +203,16 @@ mod tests {
         }
         assert!(!turns.allow(groups[1], MAX));
         assert!(turns.enqueue(groups[2]) && turns.enqueue(groups[1]) && !turns.enqueue(groups[2]));
-        assert_eq!(turns.call(MAX), None);
+        assert_eq!(turns.grant_turn(MAX), None);
         turns.append_completed();
         // A newcomer must not pass the queue, even though there is room.
         assert!(!turns.allow(groups[3], MAX));
-        assert_eq!(turns.call(MAX), Some(groups[2]));
+        assert_eq!(turns.grant_turn(MAX), Some(groups[2]));
         assert!(turns.allow(groups[2], MAX) && !turns.allow(groups[1], MAX) && turns.is_waiting(groups[1]));
         // That group had nothing to append, so the next one gets its turn at once.
-        assert_eq!(turns.call(MAX), Some(groups[1]));
+        assert_eq!(turns.grant_turn(MAX), Some(groups[1]));
         turns.append_sent();
-        assert_eq!(turns.call(MAX), None);
+        assert_eq!(turns.grant_turn(MAX), None);
         assert!(!turns.allow(groups[1], MAX) && !turns.is_waiting(groups[1]));
         turns.append_completed();
         assert!(turns.allow(groups[3], MAX));

@@ -28,7 +28,7 @@ impl HeartbeatJitter {
     }
 
     /// Records a heartbeat. `interval` is the usual time between two of them.
-    pub(crate) fn beat(&mut self, now: Now, interval: Duration, election_timeout: Duration) {
+    pub(crate) fn record_heartbeat(&mut self, now: Now, interval: Duration, election_timeout: Duration) {
         let gap = now.since(self.last).min(election_timeout * SAMPLE_MAX);
         // A late heartbeat arrives in a burst with those behind it, which are no samples.
         if gap < interval / 2 {
@@ -60,7 +60,7 @@ mod tests {
         jitter.begin(now);
         for gap in gaps {
             now = now + Duration::from_millis(gap);
-            jitter.beat(now, Duration::from_millis(30), TIMEOUT);
+            jitter.record_heartbeat(now, Duration::from_millis(30), TIMEOUT);
         }
         jitter.timeout(TIMEOUT).as_millis()
     }

@@ -18,7 +18,7 @@ pub(crate) enum Plan {
     /// Due at `at`, or when the core has not been stepped for `idle`.
     Tick { at: Now, idle: Option<Duration> },
     /// The replica is blocked. From the time `from` on, it is ticked in the steps that deliver an event to it. From the
-    /// time `alone` on, it is ticked in any step, even without an event. If `wakes` is set, the core keeps waking up
-    /// meanwhile.
-    Rest { from: Now, alone: Option<Now>, wakes: bool },
+    /// time `timer_at` on, it is ticked in any step, even without an event. If `wakes` is set, the core keeps waking
+    /// up meanwhile.
+    Rest { from: Now, timer_at: Option<Now>, wakes: bool },
 }

@@ -125,8 +125,8 @@ impl Replica {
         }
     }
 
-    pub(crate) fn hand_over(&mut self, cx: &mut Context<'_>) {
-        self.run(cx, |role, shared, cx| role.hand_over(shared, cx));
+    pub(crate) fn give_up_leadership(&mut self, cx: &mut Context<'_>) {
+        self.run(cx, |role, shared, cx| role.give_up_leadership(shared, cx));
     }
 
     pub(crate) fn input(&mut self, cx: &mut Context<'_>, input: GroupInput) {
@@ -144,7 +144,7 @@ impl Replica {
             GroupInput::SetCandidate(false) => {
                 shared.apply.set_candidate(false);
                 shared.was_never_candidate |= !shared.info.is_identified();
-                self.hand_over(cx);
+                self.give_up_leadership(cx);
             }
             GroupInput::TransferTo(peer) => role.transfer_to(shared, cx, peer),
             GroupInput::Expect(uuid) => shared.info.expect_uuid(uuid),
@@ -152,7 +152,7 @@ impl Replica {
             GroupInput::Deadline(remaining) => shared.apply.set_time_to_deadline(remaining),
             GroupInput::Leave => {
                 shared.is_leaving = true;
-                self.hand_over(cx);
+                self.give_up_leadership(cx);
             }
             GroupInput::Abort => operations::abort(role, shared, cx),
             GroupInput::Rebuild(token) => self.run(cx, |role, shared, cx| operations::rebuild(role, shared, cx, token)),
@@ -463,9 +463,9 @@ impl Replica {
             Claim::Candidate { .. } if !is_new => {}
             Claim::Candidate { progress } if progress >= RESTORE_PROGRESS_MIN => {
                 beat.restoring.push(ballot.clone());
-                beat.succeeding.push(ballot);
+                beat.recovering.push(ballot);
             }
-            Claim::Candidate { .. } | Claim::Applying => beat.succeeding.push(ballot),
+            Claim::Candidate { .. } | Claim::Applying => beat.recovering.push(ballot),
         }
     }
 
@@ -522,8 +522,8 @@ impl Replica {
         // A blocked replica still polls and publishes its counters.
         let rest = |from: Now, wakes| {
             let polls = cx.facts.usable() && shared.info.is_identified();
-            let alone = polls.then_some(poll).into_iter().chain(shared.status.due_at()).min();
-            Plan::Rest { from, alone: alone.map(|at| at.max(from)), wakes }
+            let timer_at = polls.then_some(poll).into_iter().chain(shared.status.due_at()).min();
+            Plan::Rest { from, timer_at: timer_at.map(|at| at.max(from)), wakes }
         };
         if self.role.error().is_some() {
             return rest(from, false);
@@ -562,7 +562,7 @@ impl Replica {
         let Shared { log, apply, .. } = &self.shared;
         match log.entries() {
             Some(entries) if self.role.error().is_some() => entries.last().index,
-            Some(_) if log.is_running() => log.settled(apply).min(log.engine().handed()),
+            Some(_) if log.is_running() => log.settled(apply).min(log.engine().delivered()),
             _ => 0,
         }
     }

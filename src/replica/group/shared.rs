@@ -197,8 +197,8 @@ impl Shared {
 
     /// Puts the replica into the state of a restarted one, whose state machine may be ahead of its log.
     pub(super) fn suspend_log(&mut self, cx: &mut Context<'_>) {
-        if let Some(handed) = self.log.suspend(&self.info) {
-            self.apply.advance_baseline(handed);
+        if let Some(delivered) = self.log.suspend(&self.info) {
+            self.apply.advance_baseline(delivered);
         }
         // I7: entries that bypass the log may contain forwarded proposals, which must not be retried.
         if !planted!(RestoreIgnoredByAttempts) {
@@ -314,11 +314,11 @@ impl Shared {
     pub(super) fn forwarding_term(&self) -> Option<u64> {
         let term = self.ballot.holder()?.term;
         let engine = self.log.running()?;
-        (engine.log().position(engine.handed())?.term == term).then_some(term)
+        (engine.log().position(engine.delivered())?.term == term).then_some(term)
     }
 
     pub(super) fn serve_forwarded_reads(&mut self, cx: &mut Context<'_>) {
-        self.forwarder.reads.serve(cx, self.info.number(), self.log.engine().handed());
+        self.forwarder.reads.serve(cx, self.info.number(), self.log.engine().delivered());
     }
 
     pub(super) fn is_caught_up(&self) -> bool {

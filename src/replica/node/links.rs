@@ -146,7 +146,7 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
             state.setup = LinkSetup::default();
             state.fast_timeout = heartbeat.fast_timeout_micros.map(Duration::from_micros);
             state.echo.receive(env.facts.heartbeat_number, heartbeat.number, heartbeat.echo);
-            state.jitter.beat(env.now, interval, env.config.election_timeout);
+            state.jitter.record_heartbeat(env.now, interval, env.config.election_timeout);
             placement.heartbeat(&mut env.context(), replicas, peer, &heartbeat);
             for (ballot, news) in holder_news(&heartbeat) {
                 replicas.with_uuid(env, &ballot.group, |replica, cx| replica.heartbeat(cx, peer, ballot.version, news));
@@ -161,7 +161,7 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
             for log in hello.groups {
                 replicas.with_uuid(env, &log.group, |replica, cx| replica.peer_ready(cx, peer));
             }
-            for log in hello.newborns {
+            for log in hello.starting {
                 replicas.with_uuid(env, &log.group, |replica, cx| replica.peer_is_cold(cx, peer, sender, log.last));
             }
         }
@@ -192,9 +192,9 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
 /// What a heartbeat says about each ballot that its sender holds.
 fn holder_news(heartbeat: &Heartbeat) -> impl Iterator<Item = (&GroupVersion, HolderNews)> {
     let restoring = BTreeSet::from_iter(heartbeat.restoring.iter().map(|ballot| &ballot.group));
-    let succeeding = heartbeat.succeeding.iter().map(move |ballot| {
+    let recovering = heartbeat.recovering.iter().map(move |ballot| {
         let news = if restoring.contains(&ballot.group) { HolderNews::Restoring } else { HolderNews::Recovering };
         (ballot, news)
     });
-    heartbeat.leading.iter().map(|ballot| (ballot, HolderNews::Serving)).chain(succeeding)
+    heartbeat.leading.iter().map(|ballot| (ballot, HolderNews::Serving)).chain(recovering)
 }

@@ -219,10 +219,10 @@ impl Core {
             Event::Machine(group, event) => replicas.with(env, group, |replica, cx| replica.machine_event(cx, event)),
             Event::Propose { group, token, data } => replicas.propose(env, group, token, data),
             Event::Read { group, token } => replicas.read(env, group, token),
-            Event::HandOver { group } => replicas.with(env, group, Replica::hand_over),
+            Event::HandOver { group } => replicas.with(env, group, Replica::give_up_leadership),
             Event::ShutDown => {
                 env.facts.shutting_down = true;
-                replicas.each(env, Replica::hand_over);
+                replicas.each(env, Replica::give_up_leadership);
             }
         }
     }

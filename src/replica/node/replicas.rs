@@ -306,7 +306,7 @@ fn next_turn(cx: &mut Context<'_>) -> Option<GroupNumber> {
     let calls = &mut *cx.calls;
     let now = cx.now;
     let max = cx.config.appends_in_flight;
-    if let Some(group) = calls.turns.call(max) {
+    if let Some(group) = calls.turns.grant_turn(max) {
         return Some(group);
     }
     if let Some(group) = calls.cap.next_turn(calls.turns.has_room(max)) {

@@ -47,9 +47,9 @@ impl TimerQueue {
                     self.idle.insert((idle, group));
                 }
             }
-            Plan::Rest { from: _, alone, wakes } => {
+            Plan::Rest { from: _, timer_at, wakes } => {
                 self.blocked.insert(group);
-                if let Some(at) = alone {
+                if let Some(at) = timer_at {
                     self.blocked_timed.insert((at, group));
                 }
                 self.waking += usize::from(wakes);
@@ -71,9 +71,9 @@ impl TimerQueue {
                     self.idle.remove(&(idle, group));
                 }
             }
-            Some(Plan::Rest { from: _, alone, wakes }) => {
+            Some(Plan::Rest { from: _, timer_at, wakes }) => {
                 self.blocked.remove(&group);
-                if let Some(at) = alone {
+                if let Some(at) = timer_at {
                     self.blocked_timed.remove(&(at, group));
                 }
                 self.waking -= usize::from(wakes);
@@ -134,8 +134,8 @@ mod tests {
             1 => Plan::Tick { at: soon(random), idle: maybe.then(|| Duration::from_millis(10 + random.next() % 20)) },
             _ => {
                 let from = soon(random);
-                let alone = maybe.then(|| soon(random).max(from));
-                Plan::Rest { from, alone, wakes: random.next().is_multiple_of(2) }
+                let timer_at = maybe.then(|| soon(random).max(from));
+                Plan::Rest { from, timer_at, wakes: random.next().is_multiple_of(2) }
             }
         }
     }
@@ -144,7 +144,7 @@ mod tests {
     fn asked(plan: Plan, now: Now, stepped: Now, touched: bool) -> bool {
         match plan {
             Plan::Tick { at, idle } => at <= now || idle.is_some_and(|idle| now.since(stepped) >= idle),
-            Plan::Rest { from, alone, .. } => from <= now && (touched || alone.is_some_and(|at| at <= now)),
+            Plan::Rest { from, timer_at, .. } => from <= now && (touched || timer_at.is_some_and(|at| at <= now)),
         }
     }
 

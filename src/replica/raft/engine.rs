@@ -82,7 +82,7 @@ pub(crate) struct Engine {
     raw: Raw,
     unpersisted: VecDeque<Unpersisted>,
     /// The highest index that has been returned for applying.
-    handed: u64,
+    delivered: u64,
     /// The term last written to disk.
     term_written: u64,
 }
@@ -113,21 +113,21 @@ impl std::fmt::Debug for Raw {
 
 impl Engine {
     /// Creates a follower at `term`. Its log is committed up to `commit`, and has been passed to the state machine up
-    /// to `handed`.
+    /// to `delivered`.
     ///
     /// # Panics
-    /// Unless `base <= handed <= commit <= last`, which the caller must have checked.
-    pub(crate) fn new(node: NodeId, mut log: Log, term: u64, commit: u64, handed: u64) -> Self {
+    /// Unless `base <= delivered <= commit <= last`, which the caller must have checked.
+    pub(crate) fn new(node: NodeId, mut log: Log, term: u64, commit: u64, delivered: u64) -> Self {
         let base = log.base().index;
         let last = log.last().index;
         assert!(
-            base <= handed && handed <= commit && commit <= last,
-            "indexes out of order: base={base} handed={handed} commit={commit} last={last}"
+            base <= delivered && delivered <= commit && commit <= last,
+            "indexes out of order: base={base} handed={delivered} commit={commit} last={last}"
         );
         log.set_hard_state(term, commit);
         let config = RaftConfig {
             id: node.0,
-            applied: handed,
+            applied: delivered,
             // Only leaders are ticked, so the election timer never fires. The ballot replaces elections.
             election_tick: 10,
             heartbeat_tick: 1,
@@ -142,7 +142,7 @@ impl Engine {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         // This fails only for an invalid configuration, and ours is constant.
         let raft = RawNode::new(&config, log, &logger).unwrap_or_else(|error| panic!("raft configuration: {error}"));
-        Self { node, raw: Raw(raft), unpersisted: VecDeque::new(), handed, term_written: term }
+        Self { node, raw: Raw(raft), unpersisted: VecDeque::new(), delivered, term_written: term }
     }
 
     /// Returns the log, so that another engine can be built on it.
@@ -189,9 +189,9 @@ impl Engine {
         }
     }
 
-    /// The highest index that has been handed to the replica for applying. The state machine may not have reached it.
-    pub(crate) fn handed(&self) -> u64 {
-        self.handed
+    /// The highest index that has been delivered to the replica for applying. The state machine may not have reached it.
+    pub(crate) fn delivered(&self) -> u64 {
+        self.delivered
     }
 
     /// The highest index that a witness has acknowledged to this leader, or 0 if there is none yet.
@@ -410,8 +410,13 @@ impl Engine {
         let committed = ready.take_committed_entries();
         outputs.committed.reserve_exact(committed.len());
         for entry in committed {
-            assert!(entry.index == self.handed + 1, "applied out of order: last={} next={}", self.handed, entry.index);
-            self.handed = entry.index;
+            assert!(
+                entry.index == self.delivered + 1,
+                "applied out of order: last={} next={}",
+                self.delivered,
+                entry.index
+            );
+            self.delivered = entry.index;
             outputs.committed.push(from_raft(entry));
         }
         let number = ready.number();
@@ -428,7 +433,7 @@ impl Engine {
             raw.on_persist_ready(number);
             outputs.messages.extend(messages);
         }
-        raw.advance_apply_to(self.handed);
+        raw.advance_apply_to(self.delivered);
         Some(outputs)
     }
 

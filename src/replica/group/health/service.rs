@@ -268,7 +268,7 @@ fn leader_obstacle(shared: &Shared, cx: &Context<'_>) -> Option<Obstacle> {
         return None;
     }
     let engine = shared.log.engine();
-    let awaits_disk = shared.apply.applied() >= engine.handed() && engine.handed() < engine.commit();
+    let awaits_disk = shared.apply.applied() >= engine.delivered() && engine.delivered() < engine.commit();
     Some(Obstacle::Stalled(if awaits_disk { Stall::Disk } else { Stall::StateMachine }))
 }
 

@@ -41,7 +41,7 @@ impl Watchdog {
     /// Accounts for time that this node has spent as the leader.
     pub(crate) fn advance(&mut self, engine: &Engine, apply: &ApplyProgress, elapsed: Duration) {
         self.disk.advance(engine.unwritten(), elapsed);
-        let oldest_unapplied = (apply.applied() < engine.handed()).then_some(apply.applied() + 1);
+        let oldest_unapplied = (apply.applied() < engine.delivered()).then_some(apply.applied() + 1);
         self.apply.advance(oldest_unapplied, elapsed);
     }
 

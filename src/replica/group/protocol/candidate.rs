@@ -110,7 +110,7 @@ impl Candidate {
     /// Acts on a stop that was requested during a seal or an installation, which cannot be cancelled.
     fn resign_if_stopping(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
         if cx.facts.shutting_down || shared.is_leaving {
-            self.hand_over(shared, cx)?;
+            self.give_up_leadership(shared, cx)?;
         }
         STAY
     }
@@ -300,7 +300,7 @@ impl RoleState for Candidate {
         on_fast_path && cx.facts.usable() && shared.may_lead(cx) && shared.log.is_running()
     }
 
-    fn hand_over(&mut self, _: &Shared, _: &Context<'_>) -> Step {
+    fn give_up_leadership(&mut self, _: &Shared, _: &Context<'_>) -> Step {
         if self.catch_up().is_some_and(CatchUp::is_cancellable) {
             return Break(Transition::Resign(Condition::HandedOver));
         }

@@ -444,7 +444,7 @@ mod tests {
         let detector = FailureDetector::default();
         let peer = env.facts.peers.entry(NodeId(1)).or_default();
         for beat in 0..9 {
-            peer.jitter.beat(at(beat * 140), env.config.beat, env.config.election_timeout);
+            peer.jitter.record_heartbeat(at(beat * 140), env.config.beat, env.config.election_timeout);
         }
         let check = detector.next_check(&env.context(), &ballot(false));
         assert!(matches!(check, Again::At(due) if due > at(200)), "{check:?}");

@@ -44,8 +44,11 @@ pub(crate) fn check_passive(shared: &Shared) {
 /// Also if raft-rs is not running.
 pub(crate) fn check_log_order(shared: &Shared) {
     let engine = shared.log.engine();
-    let handed = engine.handed();
+    let delivered = engine.delivered();
     let commit = engine.commit();
     let last = engine.last();
-    assert!(handed <= commit && commit <= last, "indexes out of order: handed={handed} commit={commit} last={last}");
+    assert!(
+        delivered <= commit && commit <= last,
+        "indexes out of order: handed={delivered} commit={commit} last={last}"
+    );
 }

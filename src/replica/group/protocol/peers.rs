@@ -11,7 +11,7 @@ use crate::replica::raft::validate::{decode_raft, judge, Holder, Judgement};
 /// Tells a peer where the local log ends, and whether this replica has yet to read the WAL.
 pub(crate) fn greet(shared: &Shared, cx: &mut Context<'_>, peer: NodeId) {
     let mut hello = Hello::default();
-    let list = if shared.log.is_running() { &mut hello.groups } else { &mut hello.newborns };
+    let list = if shared.log.is_running() { &mut hello.groups } else { &mut hello.starting };
     list.push(GroupLast { group: shared.info.uuid().to_bytes(), last: shared.log.last_index() });
     cx.send(peer, Body::Hello(hello));
 }

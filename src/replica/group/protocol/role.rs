@@ -326,7 +326,7 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     }
 
     /// A caller or a shutdown wants this node to give up the leadership.
-    fn hand_over(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
+    fn give_up_leadership(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
         STAY
     }
 

@@ -43,7 +43,7 @@ impl Spread {
         heartbeat: &Heartbeat,
     ) -> bool {
         let peer = self.peers.entry(peer).or_insert(Peer { changed_at: cx.now, ..Peer::default() });
-        let leads = heartbeat.leading.len() + heartbeat.succeeding.len();
+        let leads = heartbeat.leading.len() + heartbeat.recovering.len();
         if peer.leads != leads {
             peer.leads = leads;
             peer.changed_at = cx.now;

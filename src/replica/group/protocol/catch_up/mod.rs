@@ -3,6 +3,7 @@
 //! Both a starting replica and a candidate do this. The local log is a cache: it is kept where it agrees with the WAL and
 //! replaced where it does not. Apart from an advisory pin, only local state changes, so a crash just starts it over.
 
+mod active_restore;
 mod attempts;
 mod authority;
 mod pin;
@@ -10,7 +11,6 @@ mod read;
 mod replay;
 mod restore;
 mod store_restore;
-mod transfer;
 
 use std::time::Duration;
 
@@ -30,19 +30,19 @@ use crate::replica::group::integrity::corruption::Verdict;
 use crate::replica::group::integrity::trust;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::StoreStatus;
+use active_restore::ActiveRestore;
 pub(crate) use authority::Authority;
 use read::WalRead;
 pub(crate) use read::{read_ahead, Progress};
 pub(crate) use replay::replay;
 use restore::Restore;
 use store_restore::{check_catalog, Failure, Route, StoreRestore};
-use transfer::Transfer;
 
 #[derive(Debug)]
 pub(crate) struct CatchUp {
     /// Kept during a restore, because a corrupt snapshot leads to another pass.
     read: WalRead,
-    restore: Option<Transfer>,
+    restore: Option<ActiveRestore>,
     /// A pass has found that the WAL alone does not suffice.
     has_needed_snapshot: bool,
 }
@@ -72,13 +72,13 @@ impl CatchUp {
     ) -> Result<Progress, GroupError> {
         match (call, &mut self.restore) {
             (RoleCall::Pass(tag), None) => return self.read.outcome(shared, cx, tag, session, outcome),
-            (RoleCall::Pin { replace }, Some(Transfer::ZooKeeper(restore))) => {
+            (RoleCall::Pin { replace }, Some(ActiveRestore::ZooKeeper(restore))) => {
                 restore.pin.outcome(shared, cx, replace, &outcome);
             }
-            (RoleCall::Pin { replace }, Some(Transfer::Store(restore))) => {
+            (RoleCall::Pin { replace }, Some(ActiveRestore::Store(restore))) => {
                 restore.pin.outcome(shared, cx, replace, &outcome);
             }
-            (RoleCall::Chunk(number), Some(Transfer::ZooKeeper(restore))) => {
+            (RoleCall::Chunk(number), Some(ActiveRestore::ZooKeeper(restore))) => {
                 if let Err(bad) = restore.chunk_outcome(shared, cx, number, outcome) {
                     let index = restore.index();
                     self.cancel_restore(shared, cx);
@@ -111,7 +111,7 @@ impl CatchUp {
             return self.restore_from_store(shared, cx, tail, &catalog);
         }
         if trust::may_restore(shared, cx, snapshot_at(tail.base)) {
-            self.restore = Some(Transfer::ZooKeeper(Restore::start(shared, cx, tail)));
+            self.restore = Some(ActiveRestore::ZooKeeper(Restore::start(shared, cx, tail)));
         } else {
             self.read.retry_later(cx);
         }
@@ -143,7 +143,7 @@ impl CatchUp {
                     None => true,
                 };
                 if is_allowed {
-                    self.restore = Some(Transfer::Store(Box::new(StoreRestore::start(shared, cx, tail, &route))));
+                    self.restore = Some(ActiveRestore::Store(Box::new(StoreRestore::start(shared, cx, tail, &route))));
                 } else {
                     self.read.retry_later(cx);
                 }
@@ -167,8 +167,8 @@ impl CatchUp {
     ) -> Result<Option<Box<Tail>>, GroupError> {
         let current = match &mut self.restore {
             None => return Ok(None),
-            Some(Transfer::ZooKeeper(restore)) => restore,
-            Some(Transfer::Store(restore)) => {
+            Some(ActiveRestore::ZooKeeper(restore)) => restore,
+            Some(ActiveRestore::Store(restore)) => {
                 let result = restore.machine_event(shared, cx, event);
                 return self.store_restore_advanced(shared, cx, result);
             }
@@ -194,7 +194,7 @@ impl CatchUp {
         purpose: StorePurpose,
         reply: store::Reply,
     ) -> Result<Option<Box<Tail>>, GroupError> {
-        let (StorePurpose::Get(place), Some(Transfer::Store(restore))) = (purpose, &mut self.restore) else {
+        let (StorePurpose::Get(place), Some(ActiveRestore::Store(restore))) = (purpose, &mut self.restore) else {
             return Ok(None);
         };
         let result = restore.reply(shared, cx, place, reply);
@@ -210,7 +210,7 @@ impl CatchUp {
         match result {
             Ok(()) => {
                 let is_complete =
-                    |restore: &mut Transfer| matches!(restore, Transfer::Store(store) if store.is_complete());
+                    |restore: &mut ActiveRestore| matches!(restore, ActiveRestore::Store(store) if store.is_complete());
                 let Some(restore) = self.restore.take_if(is_complete) else { return Ok(None) };
                 let tail = restore.complete(shared, cx);
                 if tail.is_none() {
@@ -242,7 +242,7 @@ impl CatchUp {
             return;
         }
         // An observer's tail is outdated by the end of a long restore, and would occupy the node's memory until then.
-        if let Some(Transfer::Store(restore)) = &mut self.restore {
+        if let Some(ActiveRestore::Store(restore)) = &mut self.restore {
             if self.read.is_observer() && restore.drop_tail_if_slow(shared) {
                 self.read.release();
             }
@@ -292,7 +292,7 @@ impl CatchUp {
     pub(crate) fn memory(&self, cx: &Context<'_>) -> Usage {
         let mut usage = self.read.memory(cx);
         // Packs from a snapshot store have a budget of their own.
-        if let Some(Transfer::ZooKeeper(restore)) = &self.restore {
+        if let Some(ActiveRestore::ZooKeeper(restore)) = &self.restore {
             usage.bytes += restore.memory_bytes();
         }
         usage
@@ -355,7 +355,7 @@ impl CatchUp {
     /// Whether the catch-up may be abandoned. I4: once the state machine has been told to install the snapshot, the log
     /// must be moved there too.
     pub(crate) fn is_cancellable(&self) -> bool {
-        !self.restore.as_ref().is_some_and(Transfer::is_finishing)
+        !self.restore.as_ref().is_some_and(ActiveRestore::is_finishing)
     }
 
     /// Whether a candidate that loses its ballot goes on with its restore, which can take many minutes.
@@ -364,23 +364,23 @@ impl CatchUp {
     }
 
     pub(crate) fn store_status(&self) -> StoreStatus {
-        let Some(Transfer::Store(restore)) = &self.restore else { return StoreStatus::default() };
+        let Some(ActiveRestore::Store(restore)) = &self.restore else { return StoreStatus::default() };
         let problem = restore.problem().map(str::to_owned);
         StoreStatus { problem, restore: Some(restore.progress()), ..StoreStatus::default() }
     }
 
     /// Whether the catch-up can be cancelled, and would lose at most the beginning of a restore.
     pub(crate) fn is_cheap_to_restart(&self) -> bool {
-        self.is_cancellable() && self.restore.as_ref().is_none_or(Transfer::has_just_started)
+        self.is_cancellable() && self.restore.as_ref().is_none_or(ActiveRestore::has_just_started)
     }
 
     pub(crate) fn awaits_state_machine(&self) -> bool {
-        self.restore.as_ref().is_some_and(Transfer::awaits_state_machine)
+        self.restore.as_ref().is_some_and(ActiveRestore::awaits_state_machine)
     }
 
     /// A counter that changes while there is progress.
     pub(crate) fn progress(&self) -> u64 {
-        self.restore.as_ref().map_or_else(|| self.read.progress(), Transfer::progress)
+        self.restore.as_ref().map_or_else(|| self.read.progress(), ActiveRestore::progress)
     }
 
     pub(crate) fn retry_at(&self, cx: &Context<'_>) -> Option<Now> {

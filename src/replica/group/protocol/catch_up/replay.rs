@@ -21,15 +21,19 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
     shared.snapshots.reset(pointer.clone(), *pointer_version);
     let mut persist = Persist { birth: shared.log.create_if_missing(&shared.info), ..Persist::default() };
     let was_running = shared.log.is_running();
-    let LogParts { mut log, term, commit, mut handed } = shared.log.take_parts(&shared.info, &shared.apply);
+    let LogParts { mut log, term, commit, mut delivered } = shared.log.take_parts(&shared.info, &shared.apply);
     if tail.snapshot.is_some() {
-        assert!(!was_running || handed <= tail.base.index, "restored an older state: applied={handed} {:?}", tail.base);
+        assert!(
+            !was_running || delivered <= tail.base.index,
+            "restored an older state: applied={delivered} {:?}",
+            tail.base
+        );
         // I7: the snapshot may contain forwarded proposals, which must not be retried.
         if !planted!(RestoreIgnoredByAttempts) {
             shared.forwarder.writes.abandon_attempts(cx);
         }
         // A state that was kept may be ahead of the manifest.
-        handed = shared.apply.baseline();
+        delivered = shared.apply.baseline();
         if log.position(tail.base.index) != Some(tail.base) && !planted!(RestoreKeepsTheOldLog) {
             log = Log::new(Entries::new(tail.base), conf_state(shared.info.voters()));
             persist.reset = Some(tail.base);
@@ -52,7 +56,7 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
     // I5: an observer must not apply ahead of the leader, which may not know yet that the end is committed.
     let knows_commit = authority.is_holder() && !planted!(SuccessorKnowsNoCommit);
     let commit = if knows_commit { tail.end.index } else { commit.min(log.last().index) };
-    let commit = commit.max(handed).max(log.base().index);
+    let commit = commit.max(delivered).max(log.base().index);
     assert!(commit <= log.last().index, "committed beyond the log: {commit}");
     let term = match authority {
         Authority::Holder { .. } => authority.replay_term(shared),
@@ -60,7 +64,7 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
     };
     persist.hard_state = Some((term, commit));
     shared.log.persist(cx, persist);
-    shared.log.start(Engine::new(cx.config.node, log, term, commit, handed));
+    shared.log.start(Engine::new(cx.config.node, log, term, commit, delivered));
     shared.status.clear_condition();
     shared.repair_wait = None;
     shared.hints.set_pass_interrupted(false);

@@ -196,7 +196,7 @@ impl Appender {
             return false;
         }
         // On its turn a group also sends the remainder behind its full segments.
-        let is_crowded = cx.calls.outstanding() > CROWDED_REQUESTS && !turns.is_called(self.group);
+        let is_crowded = cx.calls.outstanding() > CROWDED_REQUESTS && !turns.has_turn(self.group);
         let eager = if is_crowded { 1 } else { EAGER_SEGMENTS };
         in_flight < cx.config.segments_in_flight && (segment_is_full || in_flight < eager)
     }

@@ -19,7 +19,7 @@ use crate::replica::group::shared::Shared;
 /// pending writes.
 pub(crate) fn is_bypassed(shared: &Shared) -> bool {
     let engine = shared.log.engine();
-    shared.watchdog.is_disk_late() || engine.handed() > engine.persisted()
+    shared.watchdog.is_disk_late() || engine.delivered() > engine.persisted()
 }
 
 /// Lets the state machine have the committed entries that a follower has written, as far as memory allows.
@@ -33,7 +33,7 @@ pub(crate) fn apply_ahead(shared: &mut Shared, cx: &Context<'_>) {
 /// Whether the disk is so far behind a follower's that the leader will soon have to wait for it again.
 pub(crate) fn is_far_behind(shared: &Shared, cx: &Context<'_>) -> bool {
     let engine = shared.log.engine();
-    engine.handed() > engine.persisted() && unwritten_bytes(shared) >= unwritten_bytes_max(cx) / 2
+    engine.delivered() > engine.persisted() && unwritten_bytes(shared) >= unwritten_bytes_max(cx) / 2
 }
 
 fn unwritten_bytes(shared: &Shared) -> u64 {

@@ -349,7 +349,7 @@ impl Leader {
             && self.snapshotter.is_idle(cx)
             && engine.is_quiet()
             && engine.unwritten().is_none()
-            && shared.apply.applied() >= engine.handed()
+            && shared.apply.applied() >= engine.delivered()
             && shared.running_peers(cx).all(|peer| engine.is_up_to_date(peer, acknowledged))
     }
 
@@ -667,7 +667,7 @@ impl RoleState for Leader {
         self.reads.push(cx, &self.appender, Reader::Local(token), self.read_index(shared))
     }
 
-    fn hand_over(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
+    fn give_up_leadership(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
         self.transfer.get_or_insert(Transfer::requested(shared, cx, None));
         STAY
     }

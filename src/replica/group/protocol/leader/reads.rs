@@ -66,7 +66,7 @@ impl Reads {
     /// Releases the confirmed reads, and sends a check if no transaction in flight will confirm the others.
     pub(super) fn serve(&mut self, shared: &mut Shared, cx: &mut Context<'_>, appender: &mut Appender) {
         while let Some(read) = self.waiting.front().filter(|read| appender.is_confirmed(read.fence)) {
-            if read.index > shared.log.engine().handed() && !planted!(ReadBeforeOwnTerm) {
+            if read.index > shared.log.engine().delivered() && !planted!(ReadBeforeOwnTerm) {
                 break;
             }
             match read.reader {

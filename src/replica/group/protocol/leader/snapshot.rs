@@ -356,7 +356,7 @@ impl Snapshotter {
         // Waiting for the queue is no stall.
         if self.queue.is_held() && self.schedule.is_taking() {
             self.schedule.progressed(cx.now);
-            cx.calls.uploads.moved(group, cx.now);
+            cx.calls.uploads.progressed(group, cx.now);
         }
         cx.calls.uploads.set_gentle(group, self.queue.is_gentle());
     }
@@ -587,7 +587,7 @@ impl Snapshotter {
             match event {
                 ArchiveEvent::Credit(credit) => {
                     self.schedule.progressed(cx.now);
-                    cx.calls.uploads.moved(group, cx.now);
+                    cx.calls.uploads.progressed(group, cx.now);
                     cx.push(Effect::SnapshotCredit { group, upload: shared.snapshots.upload_id(), credit });
                 }
                 ArchiveEvent::Published(pointer) => {

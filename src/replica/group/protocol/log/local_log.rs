@@ -49,7 +49,7 @@ pub(crate) struct LogParts {
     pub(crate) term: u64,
     pub(crate) commit: u64,
     /// The last index given to the state machine.
-    pub(crate) handed: u64,
+    pub(crate) delivered: u64,
 }
 
 /// What a leader adds to its Raft messages.
@@ -233,14 +233,14 @@ impl LocalLog {
             State::Running(engine) => {
                 let term = engine.term();
                 let commit = engine.commit();
-                let handed = engine.handed();
+                let delivered = engine.delivered();
                 let mut log = engine.into_log();
                 // Only a leader uses the voters, and a replay precedes every campaign.
                 log.set_voters(conf_state(info.voters()));
-                return LogParts { log, term, commit, handed };
+                return LogParts { log, term, commit, delivered };
             }
         };
-        LogParts { log: Log::new(entries, conf_state(info.voters())), term, commit, handed: apply.baseline() }
+        LogParts { log: Log::new(entries, conf_state(info.voters())), term, commit, delivered: apply.baseline() }
     }
 
     /// Stops raft-rs and keeps its log. Returns the last index given to the state machine, if raft-rs was running.
@@ -248,13 +248,13 @@ impl LocalLog {
         let engine = self.running_mut()?;
         let term = engine.term();
         let commit = engine.commit();
-        let handed = engine.handed();
+        let delivered = engine.delivered();
         let entries = std::mem::replace(&mut **engine.log_mut(), Entries::new(Position::START));
         let uuid = info.uuid();
         let genesis_czxid = info.czxid();
         self.state =
             State::Stored(Box::new(LocalGroup { uuid, genesis_czxid, term, commit, entries, known: self.known }));
-        Some(handed)
+        Some(delivered)
     }
 
     pub(crate) fn start(&mut self, engine: Engine) {

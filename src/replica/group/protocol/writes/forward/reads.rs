@@ -99,10 +99,10 @@ impl ForwardedReads {
     }
 
     /// Queues the queries whose index the state machine has received.
-    pub(crate) fn serve(&mut self, cx: &mut Context<'_>, group: GroupNumber, handed: u64) {
+    pub(crate) fn serve(&mut self, cx: &mut Context<'_>, group: GroupNumber, delivered: u64) {
         while let Some(first) = self.confirmed.first_entry() {
             let (index, token) = *first.key();
-            if index > handed && !planted!(ReadIndexNotAwaited) {
+            if index > delivered && !planted!(ReadIndexNotAwaited) {
                 break;
             }
             first.remove();

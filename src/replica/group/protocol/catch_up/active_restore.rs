@@ -1,4 +1,4 @@
-//! A restore under way, from ZooKeeper or from the snapshot store. It is unrelated to a transfer of the leadership.
+//! A restore under way, from ZooKeeper or from the snapshot store.
 
 use bequest_recovery::reader::Tail;
 
@@ -9,12 +9,12 @@ use crate::replica::event::Now;
 use crate::replica::group::shared::Shared;
 
 #[derive(Debug)]
-pub(super) enum Transfer {
+pub(super) enum ActiveRestore {
     ZooKeeper(Restore),
     Store(Box<StoreRestore>),
 }
 
-impl Transfer {
+impl ActiveRestore {
     /// Sends the requests that are due.
     pub(super) fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         match self {
