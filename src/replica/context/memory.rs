@@ -162,17 +162,14 @@ impl Memory {
         self.stuck = self.stuck.min(draining);
         while self.overdraft.is_none() {
             let Some(&group) = self.paused.front() else { break };
-            let account = self.accounts.entry(group).or_default();
-            if account.usage.is_reading && draining - self.stuck > self.budget? / 2 {
-                let draining_since = *self.draining_since.get_or_insert(now);
-                if now.since(draining_since) < DRAIN_TIMEOUT {
-                    return None;
-                }
-                self.stuck = draining;
+            // A group whose pass has ended meanwhile just leaves the queue.
+            let is_reading = self.accounts.entry(group).or_default().usage.is_reading;
+            if is_reading && self.must_wait_for_drain(now, draining) {
+                return None;
             }
             self.paused.pop_front();
-            account.is_in_paused = false;
-            if account.usage.is_reading {
+            self.accounts.entry(group).or_default().is_in_paused = false;
+            if is_reading {
                 self.overdraft = Some(group);
                 self.draining_since = None;
                 return Some(group);
@@ -180,6 +177,23 @@ impl Memory {
         }
         self.draining_since = None;
         None
+    }
+
+    /// Whether the next overdraft must wait for state machines and disks to free some of the `draining` bytes.
+    ///
+    /// It waits while those bytes exceed half of the budget, but at most for [`DRAIN_TIMEOUT`]. The bytes then count as
+    /// stuck, and no later overdraft waits for them. Without a budget, no overdraft is ever granted.
+    fn must_wait_for_drain(&mut self, now: Now, draining: u64) -> bool {
+        let Some(budget) = self.budget else { return true };
+        if draining - self.stuck <= budget / 2 {
+            return false;
+        }
+        let draining_since = *self.draining_since.get_or_insert(now);
+        if now.since(draining_since) < DRAIN_TIMEOUT {
+            return true;
+        }
+        self.stuck = draining;
+        false
     }
 }
 

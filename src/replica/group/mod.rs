@@ -63,6 +63,7 @@ use protocol::writes::batch::Caller;
 use protocol::{calls, invariants, peers};
 use shared::{Shared, CAUGHT_UP_ENTRIES};
 
+/// One group's replica: its current role, and the state that outlives roles.
 #[derive(Debug)]
 pub(crate) struct Replica {
     role: CurrentRole,
@@ -104,10 +105,11 @@ impl Replica {
         let Shared { batch, status, .. } = &self.shared;
         let joins_waiting_batch = !batch.is_empty() && status.due_at().is_some() && self.role.leads();
         self.shared.accept(cx, Proposal { caller: Caller::Local(token), node: cx.config.node, data, wait_ms: None });
-        // A full segment does not have to wait.
-        !joins_waiting_batch
-            || !self.shared.backlog.is_empty()
-            || self.shared.batch.entry_bytes() >= cx.config.segment_bytes as u64 / 2
+        if !joins_waiting_batch || !self.shared.backlog.is_empty() {
+            return true;
+        }
+        // A batch that fills half a segment does not have to wait.
+        self.shared.batch.entry_bytes() >= cx.config.segment_bytes as u64 / 2
     }
 
     fn check_proposal(&mut self, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
@@ -143,7 +145,9 @@ impl Replica {
             }
             GroupInput::SetCandidate(false) => {
                 shared.apply.set_candidate(false);
-                shared.was_never_candidate |= !shared.info.is_identified();
+                if !shared.info.is_identified() {
+                    shared.was_never_candidate = true;
+                }
                 self.give_up_leadership(cx);
             }
             GroupInput::TransferTo(peer) => role.transfer_to(shared, cx, peer),
@@ -179,6 +183,7 @@ impl Replica {
         }
     }
 
+    /// Passes the outcome of a ZooKeeper request to the part that sent it.
     pub(crate) fn outcome(&mut self, cx: &mut Context<'_>, call: GroupCall, session: SessionNumber, outcome: Outcome) {
         if let Some(error) = call.guard.and_then(|guard| guard.violation(self.shared.info.paths(), &outcome)) {
             // A replica that is already resigning keeps its role, and still needs the outcome.
@@ -193,21 +198,29 @@ impl Replica {
                 }
                 self.run(cx, |role, shared, cx| role.outcome(shared, cx, call, session, outcome));
             }
+            // The replica has called `ignore_pending_calls` since it sent the request.
             Purpose::Role { .. } => {}
         }
     }
 
-    /// A starting replica waits for the notes as it does for the ballot.
+    /// Takes the outcome of a request for the notes. A starting replica waits for the notes as it does for the ballot,
+    /// so the role hears of them through its handlers for the ballot.
     fn notes_outcome(&mut self, cx: &mut Context<'_>, call: NotesCall, outcome: Outcome) {
         let were_known = self.shared.knows_notes(cx);
         let is_refused = matches!(outcome, Outcome::Refused(_));
         notes_calls::outcome(&mut self.shared.notes, cx, &self.shared.info, call, outcome);
         self_repair::note_report(&mut self.shared, cx);
-        self.run(cx, |role, shared, cx| match shared.knows_notes(cx) {
-            false if is_refused => Break(Transition::Fail(GroupError::Denied { path: shared.info.paths().notes() })),
-            false => role.ballot_unreadable(shared, cx, false),
-            true if !were_known && shared.ballot.get().is_some() => role.ballot_changed(shared, cx),
-            true => STAY,
+        self.run(cx, |role, shared, cx| {
+            let are_known = shared.knows_notes(cx);
+            if !are_known && is_refused {
+                Break(Transition::Fail(GroupError::Denied { path: shared.info.paths().notes() }))
+            } else if !are_known {
+                role.ballot_unreadable(shared, cx, false)
+            } else if !were_known && shared.ballot.get().is_some() {
+                role.ballot_changed(shared, cx)
+            } else {
+                STAY
+            }
         });
     }
 
@@ -259,6 +272,7 @@ impl Replica {
 
     // The disk and the state machine.
 
+    /// The disk has completed all writes up to `number`. If that ends a stall, the replica checks the leader again.
     pub(crate) fn persisted(&mut self, cx: &mut Context<'_>, number: u64) {
         if self.shared.watchdog.write_completed(number) {
             self.check_leader(cx);
@@ -270,6 +284,7 @@ impl Replica {
         self.shared.log.fetched(entries);
     }
 
+    /// Records an event of the state machine in the shared state, and then passes it to the role.
     pub(crate) fn machine_event(&mut self, cx: &mut Context<'_>, event: MachineEvent) {
         if let MachineEvent::Applied { index, ready_to_lead } = event {
             divergence::applied(&mut self.shared, cx, index);
@@ -349,6 +364,7 @@ impl Replica {
         self.check_leader(cx);
     }
 
+    /// Discards the Raft messages that wait for the peer, including those that raft-rs still buffers.
     pub(crate) fn drop_messages_to(&mut self, cx: &mut Context<'_>, peer: NodeId) {
         self.run(cx, RoleState::process_ready);
         self.shared.log.drop_messages_to(peer);
@@ -374,6 +390,7 @@ impl Replica {
         self.run(cx, |role, shared, cx| role.raft_message(shared, cx, peer, bytes));
     }
 
+    /// The peer asks this replica to take over. The request counts only if the peer holds the current ballot.
     pub(crate) fn asked_to_lead(&mut self, cx: &mut Context<'_>, peer: NodeId, request: &TransferRequest) {
         if self.shared.ballot.names(peer, request.version) {
             self.shared.detector.asked_to_lead(peer, request.version);
@@ -445,7 +462,8 @@ impl Replica {
         }
     }
 
-    /// This replica's answer to a challenge of this version of the ballot.
+    /// This replica's answer to a challenge of this version of the ballot. `None` if it does not hold that version, or
+    /// its role makes no claim.
     pub(crate) fn claim(&self, cx: &Context<'_>, version: i32) -> Option<Claim> {
         if self.role.held_ballot()?.version != version {
             return None;
@@ -454,18 +472,18 @@ impl Replica {
     }
 
     /// Adds the held ballot to the node's heartbeat. A replica that makes no progress stays silent and is replaced (I8).
-    pub(crate) fn add_to_heartbeat(&mut self, cx: &Context<'_>, beat: &mut Heartbeat) {
+    pub(crate) fn add_to_heartbeat(&mut self, cx: &Context<'_>, heartbeat: &mut Heartbeat) {
         let (Some(held), Some(claim)) = (self.role.held_ballot(), self.role.claim(&self.shared, cx)) else { return };
         let is_new = self.shared.detector.record_own_claim(held.version, claim);
         let ballot = self.shared.info.ballot_name(held.version);
         match claim {
-            Claim::Serving => beat.leading.push(ballot),
+            Claim::Serving => heartbeat.leading.push(ballot),
             Claim::Candidate { .. } if !is_new => {}
             Claim::Candidate { progress } if progress >= RESTORE_PROGRESS_MIN => {
-                beat.restoring.push(ballot.clone());
-                beat.recovering.push(ballot);
+                heartbeat.restoring.push(ballot.clone());
+                heartbeat.recovering.push(ballot);
             }
-            Claim::Candidate { .. } | Claim::Applying => beat.recovering.push(ballot),
+            Claim::Candidate { .. } | Claim::Applying => heartbeat.recovering.push(ballot),
         }
     }
 
@@ -522,14 +540,15 @@ impl Replica {
         // A blocked replica still polls and publishes its counters.
         let rest = |from: Now, wakes| {
             let polls = cx.facts.usable() && shared.info.is_identified();
-            let timer_at = polls.then_some(poll).into_iter().chain(shared.status.due_at()).min();
+            let poll_at = polls.then_some(poll);
+            let timer_at = [poll_at, shared.status.due_at()].into_iter().flatten().min();
             Plan::Rest { from, timer_at: timer_at.map(|at| at.max(from)), wakes }
         };
         if self.role.error().is_some() {
             return rest(from, false);
         }
         let timers = self.role.timers(shared, cx);
-        let at = timers.at.into_iter().chain(shared.lag.check_at()).fold(poll, Now::min);
+        let at = [timers.at, shared.lag.check_at()].into_iter().flatten().fold(poll, Now::min);
         if let Some(call) = shared.forwarder.wake_at(cx) {
             Plan::Tick { at: at.min(call), idle: timers.idle }
         } else if at <= cx.now && self.role.is_blocked(shared, cx) && shared.log.is_quiet() {
@@ -541,6 +560,7 @@ impl Replica {
 
     // Memory.
 
+    /// What this replica holds of the node's memory budget.
     pub(crate) fn memory(&self, cx: &Context<'_>) -> Usage {
         let mut usage = self.role.memory(cx);
         let entries = self.shared.log.entries();
@@ -616,10 +636,12 @@ impl Replica {
         }
     }
 
+    /// What this replica knows about a member, which may be its own node.
     pub(crate) fn member_link(&self, env: &Environment, node: NodeId) -> MemberLink {
         let Shared { apply, notes, reports, .. } = &self.shared;
         if node == env.config.node {
             let readiness = self.shared.readiness(&env.facts, env.now, node, self.role.kind());
+            let shows_readiness = env.facts.sends_reports && !self.is_stopped();
             return MemberLink {
                 node,
                 addresses: Some(env.config.addresses.clone()),
@@ -627,7 +649,7 @@ impl Replica {
                 lag: None,
                 stopped: self.role.error().map(ToString::to_string),
                 version_max: Some(*apply.supported_versions().end()),
-                unready: readiness.unready.filter(|_| env.facts.sends_reports && !self.is_stopped()),
+                unready: if shows_readiness { readiness.unready } else { None },
                 takeover_time: Some(readiness.takeover_time),
                 is_answering: None,
             };
@@ -655,7 +677,10 @@ impl Replica {
 
     /// The committed entries that the peer has not acknowledged, if this replica leads and has had an acknowledgement.
     fn lag(&self, peer: NodeId) -> Option<u64> {
-        let engine = (self.role.kind() == Role::Leader).then(|| self.shared.log.engine())?;
+        if self.role.kind() != Role::Leader {
+            return None;
+        }
+        let engine = self.shared.log.engine();
         let matched = engine.matched(peer);
         (matched > 0).then(|| engine.commit().saturating_sub(matched))
     }
@@ -686,7 +711,8 @@ impl Replica {
 
     /// Whether a stopped replica has yet to end its challenges, or to store its notes.
     pub(crate) fn has_unfinished_work(&self) -> bool {
-        self.has_suspicion_changes() || !(self.shared.notes.are_stored() || self.is_deleted())
+        let must_store_notes = !self.shared.notes.are_stored() && !self.is_deleted();
+        self.has_suspicion_changes() || must_store_notes
     }
 
     /// What peers need to know of a stopped replica.
@@ -699,7 +725,7 @@ impl Replica {
     pub(crate) fn is_settled(&self) -> bool {
         let Shared { log, status, forwarder, .. } = &self.shared;
         let has_unsent = forwarder.writes.next_size().is_some();
-        // A follower's acknowledgement then lets this leader apply entries.
+        // While a leader bypasses its late disk, a follower's acknowledgement lets it apply entries.
         let awaits_follower = self.role.leads() && late_disk::is_bypassed(&self.shared);
         let is_idle = !has_unsent && !awaits_follower && !log.has_new_messages() && log.is_quiet();
         self.role.is_steady() && is_idle && status.due_at().is_some()

@@ -39,44 +39,80 @@ use crate::replica::status::{Need, Readiness, RecoveredEntries, Role, Unready};
 /// A replica with fewer unapplied entries than this can take over without a noticeable delay.
 pub(super) const CAUGHT_UP_ENTRIES: u64 = 8_192;
 
+/// The state that every role of a replica receives. The fields are grouped by the folder that they belong to.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(super) info: GroupInfo,
-    pub(super) ballot: BallotView,
-    pub(super) log: LocalLog,
-    retention: Retention,
-    pub(super) apply: ApplyProgress,
-    pub(super) snapshots: SnapshotState,
+    // The replica as a whole.
+    /// The application has asked the replica to leave. The replica accepts no more writes, and stops as soon as it can.
+    pub(super) is_leaving: bool,
+    /// The replica joined without being a candidate, and has not been one since.
+    pub(super) was_never_candidate: bool,
+    /// The first index of the last term in which this replica led.
+    pub(super) led_from: u64,
+    /// Counts the entries that this replica did not get from a leader, by their source.
     pub(super) recovered: RecoveredEntries,
+
+    // `protocol/`
+    /// The group's name, identity, members and limits. It also sends the roles' ZooKeeper requests.
+    pub(super) info: GroupInfo,
+    /// The newest ballot that this replica has seen.
+    pub(super) ballot: BallotView,
+    /// Decides when to replace the holder of that ballot.
+    pub(super) detector: FailureDetector,
+    /// The local log, and the raft-rs instance on it.
+    pub(super) log: LocalLog,
+    /// How far the state machine has come, and whether the application lets this node lead.
+    pub(super) apply: ApplyProgress,
+    /// What this replica knows about the group's snapshots.
+    pub(super) snapshots: SnapshotState,
+    /// Hints that speed up a recovery. A wrong one costs only time.
+    pub(super) hints: RecoveryHints,
+    /// Accepted proposals that wait for the rate cap or the takeover bound, before they join the batch.
+    pub(super) backlog: Backlog,
+    /// Accepted proposals that wait for the next segment. They are in no log yet.
+    pub(super) batch: ProposalBatch,
+    /// The calls of this node's clients, which any leader may serve and which outlast failovers.
+    pub(super) forwarder: Forwarder,
+
+    // `integrity/`
+    /// The group's notes, with this replica's changes that are not stored yet.
+    pub(super) notes: NotesView,
+    /// What this replica knows against its own state (I15 to I17).
+    pub(super) corruption: CorruptionReports,
+    /// The replica is stopping, and has added the cause to the notes.
+    pub(super) has_failed: bool,
+    /// The stored data that this replica could not read, for its report to the leader.
     pub(super) findings: Findings,
     /// The path of the last unreadable chunk, if ZooKeeper refused to return it.
     pub(super) refused_chunk: Option<String>,
+    /// When to read that data again. It is set from the first failed recovery to the next successful one.
     pub(super) repair_wait: Option<RepairWait>,
+    /// The progress of replacing this replica's state with a snapshot of another node.
     pub(super) rebuild: Rebuild,
-    /// The replica accepts no more writes, and stops as soon as it can.
-    pub(super) is_leaving: bool,
-    /// It joined as no candidate, and has not been one since.
-    pub(super) was_never_candidate: bool,
-    /// The cause of its stop has been noted.
-    pub(super) has_failed: bool,
-    pub(super) notes: NotesView,
-    pub(super) corruption: CorruptionReports,
-    pub(super) lag: Lag,
-    /// The first index of the last term in which this replica led.
-    pub(super) led_from: u64,
-    pub(super) store_probe: StoreProbe,
-    pub(super) yields: Yields,
-    pub(super) placement: PlacementHistory,
-    pub(super) reports: PeerReports,
-    pub(super) backlog: Backlog,
-    pub(super) batch: ProposalBatch,
-    pub(super) forwarder: Forwarder,
-    pub(super) detector: FailureDetector,
+
+    // `health/`
+    /// Detects a disk or state machine that hangs.
     pub(super) watchdog: Watchdog,
+    /// Estimates this replica's takeover time.
+    pub(super) lag: Lag,
+    /// The consecutive failures to write the WAL.
     pub(super) append_failures: AppendFailures,
-    pub(super) hints: RecoveryHints,
+    /// Tests whether this node can write to the snapshot store.
+    pub(super) store_probe: StoreProbe,
+    /// Slows down repeated leadership transfers that do not help.
+    pub(super) yields: Yields,
+    /// Keeps placement from repeating or undoing a leadership transfer.
+    pub(super) placement: PlacementHistory,
+    /// What this replica and its peers have reported to each other.
+    pub(super) reports: PeerReports,
+    /// Compares how this replica and its peers serve their callers.
     pub(super) service: ServiceWatch,
+    /// Publishes the replica's status.
     pub(super) status: StatusPublisher,
+
+    // `pacing/`
+    /// Accounts for the trimmed entries that a leader keeps in its log for a lagging follower.
+    retention: Retention,
 }
 
 impl Shared {
@@ -88,37 +124,37 @@ impl Shared {
         applied: u64,
     ) -> Self {
         Self {
+            is_leaving: false,
+            was_never_candidate: false,
+            led_from: 0,
+            recovered: RecoveredEntries::default(),
             info: GroupInfo::new(number, name),
             ballot: BallotView::default(),
+            detector: FailureDetector::default(),
             log: LocalLog::new(number, local),
-            retention: Retention::default(),
             apply: ApplyProgress::new(applied),
             snapshots: SnapshotState::default(),
-            recovered: RecoveredEntries::default(),
+            hints: RecoveryHints::default(),
+            backlog: Backlog::default(),
+            batch: ProposalBatch::default(),
+            forwarder: Forwarder::new(config.nonce, number),
+            notes: NotesView::new(config.node),
+            corruption: CorruptionReports::default(),
+            has_failed: false,
             findings: Findings::default(),
             refused_chunk: None,
             repair_wait: None,
             rebuild: Rebuild::default(),
-            is_leaving: false,
-            was_never_candidate: false,
-            has_failed: false,
-            notes: NotesView::new(config.node),
-            corruption: CorruptionReports::default(),
+            watchdog: Watchdog::default(),
             lag: Lag::default(),
-            led_from: 0,
+            append_failures: AppendFailures::default(),
             store_probe: StoreProbe::default(),
             yields: Yields::default(),
             placement: PlacementHistory::default(),
             reports: PeerReports::default(),
-            backlog: Backlog::default(),
-            batch: ProposalBatch::default(),
-            forwarder: Forwarder::new(config.nonce, number),
-            detector: FailureDetector::default(),
-            watchdog: Watchdog::default(),
-            append_failures: AppendFailures::default(),
-            hints: RecoveryHints::default(),
             service: ServiceWatch::default(),
             status: StatusPublisher::default(),
+            retention: Retention::default(),
         }
     }
 
@@ -142,7 +178,7 @@ impl Shared {
                 self.detector = FailureDetector::default();
             }
             self.log.saw_term(self.ballot.current().term);
-            // This ends the challenges of the old members, so it comes before the new ones are set.
+            // The detector ends its challenges of the old members, so it must run before the new members are set.
             self.detector.ballot_changed(cx, &self.info);
             self.info.configure(self.ballot.current());
             if planted!(RetryOnANewBallot) {
@@ -247,6 +283,7 @@ impl Shared {
         }
     }
 
+    /// Compacts the local log up to `trimmed`. With a snapshot store, a leader keeps more for a lagging follower.
     fn compact_to(&mut self, cx: &mut Context<'_>, trimmed: u64) {
         let engine = self.log.engine();
         if trimmed <= engine.log().base().index {
@@ -254,8 +291,8 @@ impl Shared {
         }
         let has_store = self.ballot.current().snapshot_store().is_some();
         let mut index = trimmed;
-        if has_store && engine.is_leader() && self.info.peers(cx.config.node).any(|peer| engine.matched(peer) < trimmed)
-        {
+        let has_lagging_follower = || self.info.peers(cx.config.node).any(|peer| engine.matched(peer) < trimmed);
+        if has_store && engine.is_leader() && has_lagging_follower() {
             index = Retention::compaction_index(engine.log(), trimmed, self.info.limits().wal_bytes);
         }
         let is_frequent = has_store || cx.calls.early.rule().is_some();
@@ -263,10 +300,12 @@ impl Shared {
         self.retention.record(self.log.engine().log(), trimmed);
     }
 
+    /// The size of the WAL, as far as the local log shows it. It is 0 while raft-rs is not running.
     fn wal_bytes(&self) -> u64 {
         self.log.running().map_or(0, |engine| self.retention.wal_bytes(engine.log()))
     }
 
+    /// Checks that a command which needs several segments is within the limit of the group's level and WAL size.
     pub(super) fn check_size(&self, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
         if !cx.facts.sizes.is_split(size) {
             return Ok(());
@@ -286,6 +325,7 @@ impl Shared {
         }
     }
 
+    /// Checks that the WAL has room now for the batch and one more command.
     pub(super) fn check_wal_room(&self, size: usize) -> Result<(), Busy> {
         self.batch.check_wal_room(self.wal_bytes(), self.info.limits().wal_bytes, size)
     }
@@ -305,7 +345,9 @@ impl Shared {
         if !self.batch.is_empty() || !self.backlog.is_empty() {
             let error = ProposeError::NotLeader { leader: self.ballot.other_leader(cx) };
             self.batch.reject(cx, &error);
-            std::iter::from_fn(|| self.backlog.pop()).for_each(|proposal| proposal.caller.reject(cx, &error));
+            while let Some(proposal) = self.backlog.pop() {
+                proposal.caller.reject(cx, &error);
+            }
         }
     }
 
@@ -321,15 +363,18 @@ impl Shared {
         self.forwarder.reads.serve(cx, self.info.number(), self.log.engine().delivered());
     }
 
+    /// Whether the state machine has received an entry of the leader's term, and has few entries left to apply.
     pub(super) fn is_caught_up(&self) -> bool {
         self.forwarding_term().is_some() && self.log.last_index() < self.apply.applied() + CAUGHT_UP_ENTRIES
     }
 
-    /// Only members seal. The seal compares the version of the ballot that the members were read from.
+    /// Whether this replica may seal. Only members do, and the seal compares the version of the ballot that the members
+    /// were read from.
     pub(super) fn may_lead(&self, cx: &Context<'_>) -> bool {
         self.info.is_member(cx) && self.is_willing(cx.facts)
     }
 
+    /// Whether the application lets this replica lead, and neither the node nor the replica is about to stop.
     fn is_willing(&self, facts: &Facts) -> bool {
         self.apply.ready_to_lead() && !facts.shutting_down && !self.is_leaving
     }
@@ -347,6 +392,7 @@ impl Shared {
             && self.placement.may_request(cx.now)
     }
 
+    /// If a local component hangs as the leadership ends, keeps this node from soon asking for it again.
     pub(super) fn leadership_ended(&mut self, cx: &Context<'_>) {
         if self.watchdog.stall(cx).is_some() {
             self.placement.stalled(cx.now);
@@ -355,7 +401,9 @@ impl Shared {
 
     /// The stalled component because of which this node leaves the group to a linked peer, if any (I8).
     pub(super) fn reason_to_yield(&self, cx: &Context<'_>) -> Option<Stall> {
-        self.watchdog.stall(cx).filter(|_| self.peers_for(cx, Need::LastResort).next().is_some())
+        let stall = self.watchdog.stall(cx)?;
+        let has_replacement = self.peers_for(cx, Need::LastResort).next().is_some();
+        has_replacement.then_some(stall)
     }
 
     /// The linked peers whose replicas are not known to have stopped.
@@ -387,7 +435,8 @@ impl Shared {
         Readiness { unready: unready.or(self.notes.distrust(own)), takeover_time: self.lag.takeover_time() }
     }
 
-    /// A follower that is cut off from its leader cannot apply the end of what it has read, so that does not count.
+    /// Whether the state machine is still applying the entries of a catch-up. A follower that is cut off from its
+    /// leader cannot apply the end of what it has read, so those entries do not count.
     pub(super) fn is_replaying(&self, facts: &Facts) -> bool {
         let has_leader = || self.ballot.holder().is_some_and(|holder| facts.is_linked(NodeId(holder.node)));
         self.apply.is_replaying() && (self.apply.applied() < self.commit() || has_leader())
@@ -422,6 +471,7 @@ impl Shared {
     pub(super) fn report_to_peers(&mut self, cx: &mut Context<'_>, role: &RoleStatus<'_>, readiness: Readiness) {
         let applied = self.apply.applied();
         let commit = self.commit();
+        let bottleneck = if self.append_failures.cause().is_some() { Some(Busy::Appends) } else { role.bottleneck };
         let standing = Standing {
             // Peers take a divergence from the notes.
             unready: readiness.unready.filter(|cause| *cause != Unready::Diverged).map(Into::into),
@@ -430,7 +480,7 @@ impl Shared {
             notes_version: self.notes.version(),
             wants_progress: role.kind == Role::Leader && cx.facts.takeover_bound.is_some(),
             is_answering: role.kind == Role::Leader && applied >= self.led_from,
-            bottleneck: self.append_failures.cause().map(|_| Busy::Appends).or(role.bottleneck).map(Into::into),
+            bottleneck: bottleneck.map(Into::into),
         };
         self.reports.send(cx, &self.info, &self.notes, OwnCondition { standing, error: role.error, commit, applied });
     }
@@ -457,6 +507,8 @@ impl Shared {
         !ballot.vacant && ballot.node != cx.config.node.0 && committed_term < ballot.term
     }
 
+    /// Judges whether this replica's callers are served, and passes that and all other parts of the status to the
+    /// publisher.
     pub(super) fn publish_status(&mut self, cx: &mut Context<'_>, role: RoleStatus<'_>) {
         let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
         let obstacle = service::judge(self, cx, role.kind, readiness);

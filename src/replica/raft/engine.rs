@@ -189,7 +189,7 @@ impl Engine {
         }
     }
 
-    /// The highest index that has been delivered to the replica for applying. The state machine may not have reached it.
+    /// The highest index that has been delivered for applying. The state machine may not have reached it.
     pub(crate) fn delivered(&self) -> u64 {
         self.delivered
     }

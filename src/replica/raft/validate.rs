@@ -93,7 +93,8 @@ pub(crate) fn judge(message: &Message, peer: NodeId, own: NodeId, engine: &Engin
 /// raft-rs compares only index and term. After a rollback of ZooKeeper, a term may have been used twice, with different
 /// entries. raft-rs would keep the entries that it has, and append the other history's later entries to them.
 pub(crate) fn is_of_another_history(append: &Message, before: EntryHash, engine: &Engine) -> bool {
-    // Use `delivered`, not the commit index: raft-rs may have committed new entries where this log still has the old ones.
+    // Use `delivered`, not the commit index: raft-rs may have committed new entries where this log still has the
+    // old ones.
     let log = engine.log();
     let delivered = engine.delivered();
     let differs = |index, term, hash| {

@@ -116,12 +116,22 @@ pub struct BalancerCheck {
 impl BalancerCheck {
     /// Judges a node by all the groups that it runs or is required to run.
     ///
+    /// A group is *lacking* if its replica has stopped, or has not served yet while the node is still starting. The
+    /// node fails the check in three cases:
+    ///
+    /// | Case | Condition |
+    /// |---|---|
+    /// | It has no clients. | No replica runs, or the node is starting and no running replica has answered for long enough. |
+    /// | It has lost its clients. | No replica answers, and the callers of some group are better off elsewhere. |
+    /// | It has a substitute. | A peer serves every group that answers here, and one that is lacking or served badly. |
+    ///
     /// # Errors
     /// Why clients should use another node.
     pub fn judge(&self, node: &[Service]) -> Result<(), &'static str> {
         let has_served = !node.is_empty() && node.iter().all(|group| group.has_served);
         let had_started = self.has_started.fetch_or(has_served, Ordering::Relaxed);
         let has_started = had_started || has_served;
+
         let is_stopped = |group: &Service| group.presence == Presence::Stopped;
         let is_lacking = |group: &Service| is_stopped(group) || !(has_started || group.has_served);
         let has_clients = node.iter().any(|group| group.is_running() && (has_started || group.has_answered));
@@ -129,7 +139,8 @@ impl BalancerCheck {
         let serves_nothing = !node.iter().any(|group| group.answers) || planted!(ClientsNeverReturn);
         let has_lost_clients = serves_nothing && node.iter().any(|group| group.callers == Callers::BetterOffElsewhere);
         let is_incomplete = planted!(AnyLackingGroupFailsTheCheck) && node.iter().any(is_lacking);
-        if has_clients && !has_lost_clients && !is_incomplete && !has_substitute(node, is_lacking) {
+        let keeps_clients = has_clients && !has_lost_clients && !is_incomplete && !has_substitute(node, is_lacking);
+        if keeps_clients {
             Ok(())
         } else if node.iter().any(is_stopped) {
             Err(ReasonCode::Stopped.as_str())
@@ -143,21 +154,28 @@ impl BalancerCheck {
 
 /// Whether a peer serves every group in which this node answers, and one that is lacking or served badly here.
 fn has_substitute(node: &[Service], is_lacking: impl Fn(&Service) -> bool) -> bool {
-    let mut better = serving_any(node, |group| is_lacking(group) || group.callers == Callers::BetterOffElsewhere);
-    let peers = || node.iter().flat_map(Service::peers);
+    let is_served_badly = |group: &Service| is_lacking(group) || group.callers == Callers::BetterOffElsewhere;
+    let mut candidates = serving_any(node, is_served_badly);
     if node.iter().any(&is_lacking) {
-        better.extend(peers().filter(|peer| peer.unjoined > 0).map(|peer| peer.node));
+        // This node knows no peers for a group that it has not joined, but they report how many such groups they serve.
+        let peers = node.iter().flat_map(Service::peers);
+        candidates.extend(peers.filter(|peer| peer.unjoined > 0).map(|peer| peer.node));
     }
-    better.into_iter().any(|better| match peers().find(|peer| peer.node == better) {
+    candidates.into_iter().any(|candidate| can_take_all_clients(node, candidate))
+}
+
+/// Whether the peer `candidate` serves every group in which this node answers, and would pass its own check.
+fn can_take_all_clients(node: &[Service], candidate: NodeId) -> bool {
+    match node.iter().flat_map(Service::peers).find(|peer| peer.node == candidate) {
         // A peer of an older release passes its own check only with all of its groups, so it must serve them all.
         Some(peer) if peer.needs_every_group => {
             let is_unjoined = |group: &&Service| !group.is_running() || (!group.has_peers() && !group.has_served);
             let unjoined = node.iter().filter(is_unjoined).count();
-            let is_shared = |group: &Service| group.answers || group.peers().any(|peer| peer.node == better);
-            peer.unjoined as usize >= unjoined && serves_all(node, better, is_shared)
+            let must_serve = |group: &Service| group.answers || group.peers().any(|peer| peer.node == candidate);
+            peer.unjoined as usize >= unjoined && serves_all(node, candidate, must_serve)
         }
-        _ => serves_all(node, better, |group| group.answers),
-    })
+        _ => serves_all(node, candidate, |group| group.answers),
+    }
 }
 
 /// The peers that serve one of the selected groups.

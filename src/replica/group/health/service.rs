@@ -131,7 +131,10 @@ fn is_isolated(facts: &Facts, now: Now, peers: &Peers) -> bool {
 }
 
 /// Returns why this replica's callers are not served, or `None` if they are. Also updates the comparison with its
-/// peers.
+/// peers, which load balancers follow.
+///
+/// The result is normally that of [`obstacle`], with one addition. A follower that is *stuck*, and so applies nothing,
+/// counts as lagging as soon as the comparison shows that its callers are better off on a peer.
 pub(crate) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: Readiness) -> Option<Obstacle> {
     let obstacle = obstacle(shared, cx, role);
     if !cx.facts.sends_reports {
@@ -144,37 +147,56 @@ pub(crate) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: 
     }
     let is_stuck = role == Role::Follower && shared.lag.is_stuck();
     let has_unusable_state = matches!(own.unready, Some(Unready::Corrupt | Unready::Recovering));
-    let grace = if obstacle.is_some() || is_stuck || has_unusable_state {
+    let has_fault = obstacle.is_some() || is_stuck || has_unusable_state;
+    let grace = grace_unless_serving(cx, has_fault);
+    let serves_badly = grace.is_some();
+
+    let leader = working_leader(shared, cx, role, obstacle);
+    let peers = peers(shared, cx, leader);
+    let is_fault_shared = serves_badly && peers.iter().flatten().all(|peer| reports_no_service(shared, cx, peer.node));
+    let unreachable = unreachable_leader(shared, cx, obstacle, is_stuck);
+    let answers = obstacle.is_none() && !is_stuck && !shared.is_replaying(cx.facts);
+
+    let watch = &mut shared.service;
+    watch.service.answers = answers;
+    watch.leader = leader;
+    watch.update(cx.now, peers, grace, is_fault_shared);
+    let service = &mut watch.service;
+    service.is_briefly_stuck = is_stuck && obstacle.is_none();
+    service.leads = role == Role::Leader;
+    service.unreachable_leader = if serves_badly { unreachable.or(before.unreachable_leader) } else { None };
+    if *service != before {
+        cx.add_details(shared.info.number(), false);
+    }
+    if service.is_briefly_stuck && service.callers == Callers::BetterOffElsewhere {
+        return Some(Obstacle::Lagging);
+    }
+    obstacle
+}
+
+/// For how long a peer must serve before this replica's callers are better off there. `None` if this replica serves.
+fn grace_unless_serving(cx: &Context<'_>, has_fault: bool) -> Option<Duration> {
+    if has_fault {
         Some(grace(cx.config))
     } else if !cx.facts.connected {
         // The peers may need this much longer to notice that ZooKeeper is silent.
         Some(grace(cx.config) + cx.facts.session_timeout * 2 / 5)
     } else {
         None
-    };
-    let leader = working_leader(shared, cx, role, obstacle);
-    let peers = peers(shared, cx, leader);
-    let is_fault_shared =
-        grace.is_some() && peers.iter().flatten().all(|peer| reports_no_service(shared, cx, peer.node));
+    }
+}
+
+/// The holder of the ballot, if there are signs that this replica is cut off from it.
+fn unreachable_leader(shared: &Shared, cx: &Context<'_>, obstacle: Option<Obstacle>, is_stuck: bool) -> Option<NodeId> {
     // The last two signs come before a link counts as stalled.
     let is_cut_off = matches!(obstacle, Some(Obstacle::LeaderUnreachable(_)))
         || shared.detector.holder_is_unreachable(cx)
         || (is_stuck && shared.lag.awaits_entries());
-    let unreachable = if is_cut_off { holder(shared) } else { None };
-    shared.service.service.answers = obstacle.is_none() && !is_stuck && !shared.is_replaying(cx.facts);
-    shared.service.leader = leader;
-    shared.service.update(cx.now, peers, grace, is_fault_shared);
-    let service = &mut shared.service.service;
-    service.is_briefly_stuck = is_stuck && obstacle.is_none();
-    service.leads = role == Role::Leader;
-    service.unreachable_leader = if grace.is_some() { unreachable.or(before.unreachable_leader) } else { None };
-    if *service != before {
-        cx.add_details(shared.info.number(), false);
+    if is_cut_off {
+        holder(shared)
+    } else {
+        None
     }
-    if obstacle.is_none() && is_stuck && service.callers == Callers::BetterOffElsewhere {
-        return Some(Obstacle::Lagging);
-    }
-    obstacle
 }
 
 /// The node that holds the ballot, as this replica has last read it.

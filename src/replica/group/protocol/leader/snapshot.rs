@@ -3,6 +3,35 @@
 //! [`Archive`] implements the protocol. This file connects it to the state machine and to the [`Schedule`].
 //! In a group with a store, the [`Offloader`] uploads the data, and the archive only publishes manifests.
 //! [`Snapshotter::due`] decides when a snapshot starts, and a [`BackgroundRate`] how fast it runs.
+//!
+//! # The states of a snapshot
+//!
+//! Without a store, a snapshot passes through these states in order. `schedule.is_taking()` holds from *requested* to
+//! *publishing*.
+//!
+//! | State | Shown by | What happens | Ends with |
+//! |---|---|---|---|
+//! | due | `next_cause` | The leader waits for an idle archive, a new index and an upload slot. | [`Snapshotter::start`] |
+//! | requested | `is_incomplete` | The state machine takes a view of its state. | `SnapshotTaken` |
+//! | dry run, if the state may be too large | `size.is_dry_run()` | The chunks are only counted. Afterwards the snapshot is requested again. | `SnapshotEnd` |
+//! | uploading | `is_incomplete` | The archive writes the chunks, and grants the state machine credit for more. | `SnapshotEnd` |
+//! | awaiting the notes | `awaits_notes` | The notes must first name the snapshot's author (I16). | [`Snapshotter::publish_if_attributed`] |
+//! | publishing | | The archive completes the chunks, and writes the manifest and the pointer. | [`ArchiveEvent::Published`] |
+//! | sweeping | `!archive.idle()` | The archive trims the WAL, and deletes old snapshots. | An idle archive |
+//!
+//! [`ArchiveEvent::Failed`] ends an attempt early, and the schedule decides when the next one may start.
+//!
+//! With a store, `schedule.is_taking()` covers one *manifest* instead, from the start of its uploads to its
+//! publication. A snapshot may outlast several manifests, and the [`Offloader`] keeps its state. `awaits_notes`, `size`
+//! and `started` then play no part.
+//!
+//! # The flags
+//!
+//! | Flag | Meaning | Effect |
+//! |---|---|---|
+//! | `is_incomplete` | The state machine owes a snapshot, or has failed the last one. | A snapshot problem is blamed on the state machine, unless the store has a problem too. |
+//! | `is_overdue` | A snapshot has been due ever since the election. | The snapshot and its sweep run at full speed. |
+//! | `is_withheld` | The state has been reported as corrupt (I15). | A snapshot under way is abandoned, and none starts. A store still receives the log. |
 
 use std::time::Duration;
 

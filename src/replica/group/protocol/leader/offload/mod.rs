@@ -3,6 +3,41 @@
 //! Every few MiB, and whenever a group without a store would take a snapshot, the leader uploads the entries since its
 //! newest manifest, and publishes a manifest that names them. It uploads snapshots in parallel, and adds each to a
 //! later manifest. The order is always packs, manifest, pointer, so a crash or a late PUT leaves only garbage.
+//!
+//! # The states of a manifest
+//!
+//! | State | Shown by | Ends with |
+//! |---|---|---|
+//! | due | [`Offloader::wants_publication`], or a cause of the snapshotter's own | [`Offloader::begin`], which starts the uploads |
+//! | uploading | [`Offloader::is_publishing`] | [`Offloader::take_catalog`], once the packs that the manifest names are stored |
+//! | publishing | The archive is not idle. | [`Offloader::published`] or [`Offloader::publication_failed`] |
+//!
+//! A manifest extends the newest catalog. If the local log continues no catalog, the manifest has no log upload, and
+//! waits for a snapshot instead.
+//!
+//! # The states of a snapshot
+//!
+//! At most one snapshot is under way. It starts together with a manifest, but may outlast several.
+//!
+//! | State | Shown by | Ends with |
+//! |---|---|---|
+//! | due | `needs.snapshot`, or the [`Policy`] | [`Offloader::begin`], which asks the state machine |
+//! | requested | `snapshot` has no index yet. | `SnapshotTaken` |
+//! | uploading | `snapshot` has an index, but no extent. | The last pack is stored, after `SnapshotEnd`. |
+//! | stored | [`Offloader::finished_snapshot`] | [`Offloader::take_catalog`], which adds it to a manifest |
+//! | perhaps published | `maybe_published` has its upload. | [`Offloader::published`]. After a failed publication, it waits for the next manifest. |
+//! | obsolete | The catalog has this snapshot or a newer one, or lacks the log after it. | [`Offloader::review`], which drops it |
+//!
+//! If the state machine fails, the snapshot is dropped, and `snapshot_failure` delays the next one.
+//!
+//! # The flags
+//!
+//! | Flag | Meaning | Effect |
+//! |---|---|---|
+//! | `is_stale` | The manifests or the unreadable objects may have changed. | [`Offloader::review`] recomputes `needs`, `corruption` and the next two flags. |
+//! | `is_overdue` | Snapshots keep being cut short. | A snapshot is due, and runs at full speed. The status reports it. |
+//! | `is_backlog_overdue` | Even the log's uploads keep being cut short. | The status reports it. |
+//! | `withholds_snapshots` | The state has been reported as corrupt (I15). | A snapshot under way is dropped, and only the log is offloaded. |
 
 mod collector;
 mod held_log;
