@@ -135,6 +135,14 @@ impl Connection {
         self.reconnect.is_asked() || *self.port.phase.borrow() >= Phase::Leaving
     }
 
+    /// Serves one request within the port's limits. Responses that the client has not read yet are *charged* to the
+    /// connection and the node, and the limits apply at three points:
+    ///
+    /// | When | Condition | Consequence |
+    /// |---|---|---|
+    /// | Before the request is served | The port is full, or too much is unread. | The request is refused. |
+    /// | Once the response is known | A large response of the HTTP API has no room, and its request had no effect. | A refusal replaces the response. |
+    /// | Once the response is charged | Far too much is unread. | The connection is aborted. |
     async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response, Infallible> {
         let mut request = RequestBody::wrap(request, self.unread.clone());
         request.extensions_mut().insert(self.caller);
@@ -146,6 +154,9 @@ impl Connection {
         }
         let is_read = request.method().is_safe();
         let checked = self.check(&request, api);
+
+        // Three guards last while the request is served. A streamed response keeps the first two until it ends.
+        //
         // The gateway's watches and locks, and a rebuild, may be silent for any length of time. HTTP/1.1 has no pings.
         let may_be_silent = api == Api::Gateway || request.uri().path() == "/rebuild";
         let exemption = (may_be_silent && !is_http2).then(|| self.exemption.clone().hold());
@@ -157,18 +168,24 @@ impl Connection {
             Ok(()) => self.router.clone().oneshot(request).await?,
             Err(overload) => self.refuse(overload, api),
         };
+
+        // A streamed response has no size.
         let size = response.body().size_hint().exact().map(|size| size as usize);
         let is_large = size.is_some_and(|size| size > SMALL_RESPONSE_BYTES_MAX);
         let had_no_effect = is_read || response.status().is_client_error();
-        if is_large && had_no_effect && api == Api::Http && !self.unread.has_room(size.unwrap_or(0), self.limit()) {
+        let may_refuse = is_large && had_no_effect && api == Api::Http;
+        if may_refuse && !self.unread.has_room(size.unwrap_or(0), self.limit()) {
             response = self.refuse(Overload::UnreadResponses, api);
         }
+
         let (mut head, body) = response.into_parts();
         // An operator's request is meant for this very node, so its client is not asked to reconnect. Nor is the client
         // of a streamed response, because Python's clients cannot cancel a stream that has `Connection: close`.
-        if !is_http2 && api != Api::Operator && size.is_some() && self.should_reconnect() {
+        let may_ask_to_reconnect = !is_http2 && api != Api::Operator && size.is_some();
+        if may_ask_to_reconnect && self.should_reconnect() {
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
+
         let body = match size {
             // etcd's server has its own budget for its results.
             Some(_) if is_large && matches!(api, Api::Grpc | Api::Gateway) => body,

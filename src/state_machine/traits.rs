@@ -242,7 +242,8 @@ pub trait StateMachine: Send + 'static {
     /// Takes a consistent view of the state. Must be fast: another thread writes the view out while commands are
     /// applied.
     ///
-    /// # Errors If no view can be taken. The node retries later.
+    /// # Errors
+    /// If no view can be taken. The node retries later.
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError>;
 
     /// Starts replacing the whole state. The old state must remain intact until [`Restore::finish`].

@@ -3,6 +3,22 @@
 //! Each flow is a first-in, first-out queue. Half of the service goes to the oldest call, and half to the flow whose
 //! turn it is under fair queueing. A call therefore waits about twice as long, at most, as under the better of these two
 //! orders. Fair queueing alone would starve a large call beside small calls that take long.
+//!
+//! # Virtual time
+//!
+//! Fair queueing imitates a server that works on all flows at once, each at the same speed. *Virtual time* is the
+//! [`cost`] that such a server would have spent on each flow so far.
+//!
+//! - The first call of a flow has a virtual *begin*, and its virtual *end* is that plus its cost. The call with the
+//!   earliest end has the turn.
+//! - A flow that had no waiting calls begins at the current virtual time, so it saves nothing up while it is idle.
+//! - When a call starts, the next call of its flow begins at that call's end, or at the current virtual time if that is
+//!   later.
+//! - A call that starts by its turn advances the virtual time by its cost divided by the number of flows, but at least
+//!   to its begin and at most to its end. A call that starts because it is the oldest does not advance it.
+//!
+//! For example, let one flow have a call of cost 9, and another many calls of cost 2, all from time 0. The cheap calls
+//! end at 2, 4, 6, 8 and 10, so four of them have their turn before the expensive one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -34,7 +50,7 @@ pub(super) struct FairQueue<T> {
     flows: HashMap<Flow, Waiting<T>, ahash::RandomState>,
     heads: Heads,
     load: Load,
-    /// The virtual time of fair queueing, which advances by the cost of the calls that it serves.
+    /// The current virtual time. It never goes back.
     time: u64,
     arrivals: u64,
     balance: Balance,
@@ -151,12 +167,15 @@ impl<T> FairQueue<T> {
         let (bytes, _) = waiting.calls.get(&arrival)?;
         let cost = cost(*bytes);
         let end = begin + cost as u64;
-        if self.balance.is_oldest_due() && self.heads.by_arrival.keys().next() == Some(&arrival) {
+        let starts_as_oldest = self.balance.is_oldest_due() && self.heads.by_arrival.keys().next() == Some(&arrival);
+        if starts_as_oldest {
             self.balance.add(1, cost as isize, window);
         } else {
             self.balance.add(-1, -(cost as isize), window);
             // A jump to this call's end would put a new small call behind all large ones that arrived with this one.
-            self.time = (self.time + cost.div_ceil(self.flows.len()) as u64).clamp(begin, end).max(self.time);
+            let cost_per_flow = cost.div_ceil(self.flows.len()) as u64;
+            let advanced = (self.time + cost_per_flow).clamp(begin, end);
+            self.time = self.time.max(advanced);
         }
         self.take(place, end.max(self.time))
     }
@@ -166,6 +185,8 @@ impl<T> FairQueue<T> {
         self.take(place, 0)
     }
 
+    /// Removes a call, unless it has left the queue. The next call of its flow begins no earlier than the virtual time
+    /// `next_begin`.
     fn take(&mut self, Place(flow, arrival): Place, next_begin: u64) -> Option<T> {
         let waiting = self.flows.get_mut(&flow).filter(|waiting| waiting.calls.contains_key(&arrival))?;
         self.heads.remove(waiting);

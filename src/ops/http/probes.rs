@@ -56,13 +56,28 @@ impl Check {
         outcomes.reduce(if matches!(self, Self::Alive) { Result::or } else { Result::and }).expect("never empty")
     }
 
-    /// Decides from what the replica knows about itself. Each check also fails for the causes above its arm.
+    /// Decides from what the replica knows about itself. The first row that applies to the check decides, and the check
+    /// passes if none does. The arms below are in the same order.
+    ///
+    /// | Condition | Applies to | Result |
+    /// |---|---|---|
+    /// | The core has stalled, or the replica has stopped. | Every check | The reason code |
+    /// | The store of the node's sole group is unusable. | All but `Alive` | `corrupt` |
+    /// | The replica is not healthy. | `Healthy` | The reason code |
+    /// | Its state is corrupt. | `Intact`, `LocalRead`, `GroupRead` | `corrupt` |
+    /// | It [awaits an older peer](awaits_older_peer). | `LocalRead`, `GroupRead` | Passes |
+    /// | It has not joined, or has not caught up since the start. | `LocalRead`, `GroupRead` | `starting` |
+    /// | It is not healthy. | `GroupRead` | The reason code, or `no_leader` if that code shows no fault |
+    /// | It is a serving leader. | `GroupRead` | Passes |
+    /// | It is configured to take over, but could not. | `GroupRead` | `cannot_take_over` |
     pub(super) fn judge(self, operator: &Operator, replica: &Replica) -> Result<(), &'static str> {
         let status = replica.status();
         let sole = operator.sole.as_ref();
         let code = status.map_or_else(|| operator.why_not_joined(replica).code, |status| status.reason_code);
         let unready = replica.overview.as_ref().and_then(|overview| overview.unready);
         let is_healthy = replica.group.is_some() && status.is_some_and(Status::is_healthy);
+        // The reason code covers a recovery and a lag, and is more recent than `unready`.
+        let could_take_over = matches!(unready, None | Some(Unready::Recovering | Unready::Lagging));
         match self {
             _ if matches!(code, ReasonCode::CoreStalled | ReasonCode::Stopped) => Err(code.as_str()),
             Self::Alive => Ok(()),
@@ -76,13 +91,11 @@ impl Check {
                 Err(ReasonCode::Starting.as_str())
             }
             Self::LocalRead => Ok(()),
-            _ if !is_healthy => Err(if code.serves(false) { ReasonCode::NoLeader } else { code }.as_str()),
+            _ if !is_healthy && code.serves(false) => Err(ReasonCode::NoLeader.as_str()),
+            _ if !is_healthy => Err(code.as_str()),
             _ if status.is_some_and(Status::is_serving_leader) => Ok(()),
             // A rolling restart must not go on to the leader while this follower could not take over.
-            // The reason code has covered a recovery and a lag, and is more recent than `unready`.
-            _ if operator.is_candidate && !matches!(unready, None | Some(Unready::Recovering | Unready::Lagging)) => {
-                Err("cannot_take_over")
-            }
+            _ if operator.is_candidate && !could_take_over => Err("cannot_take_over"),
             Self::GroupRead => Ok(()),
         }
     }

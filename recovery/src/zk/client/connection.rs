@@ -72,6 +72,20 @@ struct Current {
     expiry: Expiry,
 }
 
+/// Whether the current session has a connection, and how stable its connections have been.
+#[derive(Default)]
+struct Connectivity {
+    is_connected: bool,
+    /// When the current connection began.
+    connected_since: Option<Instant>,
+    /// The last connection that ended lasted less than [`STABLE_AFTER`].
+    was_short_lived: bool,
+    /// Since when there has been no stable connection.
+    unstable_since: Option<Instant>,
+    /// While there is no connection: when to abandon the session.
+    abandon_at: Option<Instant>,
+}
+
 pub(super) struct Connection {
     config: Config,
     security: Security,
@@ -254,54 +268,27 @@ impl Connection {
     }
 
     /// Sends requests and reports their outcomes until the session ends or the client is dropped.
+    ///
+    /// Each iteration takes a new state of the library if there is one, moves to a faster session if one waits and
+    /// nothing is in flight, sends what the window allows, and then waits for one event.
     async fn serve_requests(&mut self, current: &mut Current, outstanding: &mut Outstanding) -> End {
         let Current { client, server, diagnostics, credentials, expiry } = current;
         let mut states = client.state_watcher();
         // The client may have lost its connection, or even its session, since it was built.
         let mut new_state = Some(states.state());
-        let mut is_connected = false;
-        let mut connected_since = None::<Instant>;
-        // Since when there has been no stable connection, and whether the last connection was short-lived.
-        let mut unstable_since = None::<Instant>;
-        let mut was_short_lived = false;
-        // While there is no connection: when to abandon the session.
-        let mut abandon_at = None;
+        let mut connectivity = Connectivity::default();
         let mut alarm = self.expire(outstanding);
         let mut batch = Vec::new();
         // A faster session, which waits for the requests in flight.
         let mut faster = None;
         loop {
             if let Some(state) = new_state.take() {
-                if let Some(end) = self.note_state(state, &mut is_connected, client, diagnostics) {
+                if let Some(end) = self.note_state(state, &mut connectivity.is_connected, client, diagnostics) {
                     return end;
                 }
-                let now = Instant::now();
-                if let Some(since) = connected_since.take() {
-                    was_short_lived = now - since < STABLE_AFTER;
-                    if !was_short_lived {
-                        unstable_since = None;
-                    }
+                if let Some(end) = self.review_stability(&mut connectivity, diagnostics) {
+                    return end;
                 }
-                if is_connected {
-                    self.watchdog.heard();
-                } else if !was_short_lived {
-                    // Short-lived connections may be caused by a request, which would break the next server's too.
-                    self.watchdog.disconnected();
-                }
-                if !is_connected || was_short_lived {
-                    unstable_since.get_or_insert(now);
-                }
-                // Every new connection may break at once. When the library restores many watches, it sends several
-                // requests with the same ID, and then treats the second response as a protocol error.
-                let ends = unstable_since.and_then(|since| since.checked_add(self.config.search));
-                if is_connected && was_short_lived && ends.is_some_and(|ends| now > ends) {
-                    return self.abandon_session(diagnostics, was_short_lived);
-                }
-                connected_since = is_connected.then_some(now);
-                // After that time, a new session replaces this one. Resuming the session in a new client would be
-                // unsafe: servers match the outcomes of writes by session and request number, and each client numbers
-                // its requests from 1. The new client could thus receive the outcome of an old request.
-                abandon_at = if is_connected { None } else { ends };
             }
             if outstanding.len() == 0 {
                 if let Some(faster) = faster.take() {
@@ -313,14 +300,14 @@ impl Connection {
             if faster.is_none() && states.peek_state() == SessionState::SyncConnected {
                 self.launch(client, outstanding).await;
             }
-            if is_connected && outstanding.len() > 0 {
+            if connectivity.is_connected && outstanding.len() > 0 {
                 self.watchdog.expect_answer();
             }
             tokio::select! {
                 biased;
                 event = outstanding.next() => match event {
                     SessionEvent::Answered(again) => {
-                        if is_connected {
+                        if connectivity.is_connected {
                             self.watchdog.heard();
                         }
                         for (ticket, ops) in again {
@@ -345,7 +332,9 @@ impl Connection {
                     }
                 }
                 () = wait_until(alarm) => alarm = self.expire(outstanding),
-                () = wait_until(abandon_at) => return self.abandon_session(diagnostics, was_short_lived),
+                () = wait_until(connectivity.abandon_at) => {
+                    return self.abandon_session(diagnostics, connectivity.was_short_lived);
+                }
                 () = expiry.reached() => return self.abandon_session(diagnostics, false),
                 // A session cannot drop an identity.
                 () = credentials.next() => return End::Over("the credentials changed".to_owned()),
@@ -355,6 +344,40 @@ impl Connection {
                 }
             }
         }
+    }
+
+    /// Updates `connectivity` and the watchdog after a change of the library's state. Returns the end of the session if
+    /// its connections have been short-lived for too long, or `None` if the session continues.
+    fn review_stability(&mut self, connectivity: &mut Connectivity, diagnostics: &Diagnostics) -> Option<End> {
+        let now = Instant::now();
+        if let Some(since) = connectivity.connected_since.take() {
+            connectivity.was_short_lived = now - since < STABLE_AFTER;
+            if !connectivity.was_short_lived {
+                connectivity.unstable_since = None;
+            }
+        }
+        if connectivity.is_connected {
+            self.watchdog.heard();
+        } else if !connectivity.was_short_lived {
+            // Short-lived connections may be caused by a request, which would break the next server's too.
+            self.watchdog.disconnected();
+        }
+        if !connectivity.is_connected || connectivity.was_short_lived {
+            connectivity.unstable_since.get_or_insert(now);
+        }
+        // Every new connection may break at once. When the library restores many watches, it sends several
+        // requests with the same ID, and then treats the second response as a protocol error.
+        let deadline = connectivity.unstable_since.and_then(|since| since.checked_add(self.config.search));
+        let is_past_deadline = deadline.is_some_and(|deadline| now > deadline);
+        if connectivity.is_connected && connectivity.was_short_lived && is_past_deadline {
+            return Some(self.abandon_session(diagnostics, connectivity.was_short_lived));
+        }
+        connectivity.connected_since = connectivity.is_connected.then_some(now);
+        // After the deadline, a new session replaces this one. Resuming the session in a new client would be
+        // unsafe: servers match the outcomes of writes by session and request number, and each client numbers
+        // its requests from 1. The new client could thus receive the outcome of an old request.
+        connectivity.abandon_at = if connectivity.is_connected { None } else { deadline };
+        None
     }
 
     /// Sends queued requests while the window has room.

@@ -189,6 +189,18 @@ impl Identities {
         }
     }
 
+    /// Judges endpoint `at` by its last answer. The first row that matches decides.
+    ///
+    /// | Answer | Condition | Verdict |
+    /// |---|---|---|
+    /// | None | Its history is blank, and the group's UUID is unknown. | `Unchecked` |
+    /// | None, or `Pending` | | `Unknown` |
+    /// | A UUID | It is the group's. | `Own` |
+    /// | A UUID | The group has another, and no admitted node confirms the endpoint. | Refused: `OtherUuid` |
+    /// | `Hidden` | It was confirmed on this connection, or its history is blank and [all may be hidden](Self::may_all_be_hidden). | `Own` |
+    /// | `Hidden` | | Refused: `Unreadable` |
+    /// | A UUID, or `Unpublished` | It [is confirmed](Self::is_confirmed), or was on this connection. | `Own`, and its UUID, if any, becomes the group's |
+    /// | A UUID, or `Unpublished` | | See [`Self::judge_unconfirmed`] |
     fn judge(&mut self, at: usize, previous_poll: u64) -> Verdict {
         let is_blank = self.endpoints[at].history == History::Blank;
         let Some(answer) = self.endpoints[at].answer.clone() else {
@@ -236,23 +248,32 @@ impl Identities {
         self.endpoints.iter().all(Endpoint::voted_hidden)
     }
 
+    /// Judges an endpoint that cannot be compared by its UUID, and that no admitted node confirms. The first row that
+    /// matches decides.
+    ///
+    /// | Condition | If it serves | If it does not serve |
+    /// |---|---|---|
+    /// | It has been foreign before, or an admitted node contradicts it by serving under another leader. | Refused: `OtherLeader` | The same, if it has been foreign |
+    /// | It was presumed to belong on this connection. | `Own` | `Own` |
+    /// | It needs evidence: an admitted node serves or is hidden, or it is new to a group with a known UUID, or it has named that UUID before. | Refused: `Unconfirmed` | `Unknown` |
+    /// | Otherwise | `Own`, and presumed to belong from now on | `Own` |
     fn judge_unconfirmed(&mut self, at: usize, answer: &Answer, previous_poll: u64) -> Verdict {
         let endpoint = &self.endpoints[at];
         let presumed = Trust::Presumed { connection: answer.connection };
-        let is_trusted = endpoint.trust == Some(presumed);
+        let was_presumed = endpoint.trust == Some(presumed);
         let contradicts = |peer: &Endpoint| {
             // A peer that has not been polled since this endpoint's previous poll may be a leader that has been
             // replaced.
             let is_recent = peer.polled_at > previous_poll;
-            let outweighs_trust = peer.voted_uuid().is_some();
+            let outweighs_presumption = peer.voted_uuid().is_some();
             let both_serve = peer.serving_leader().is_some() && endpoint.serving_leader().is_some();
-            is_recent && both_serve && (!is_trusted || outweighs_trust)
+            is_recent && both_serve && (!was_presumed || outweighs_presumption)
         };
         if endpoint.history == History::Foreign || self.admitted_peers(at).any(contradicts) {
             self.endpoints[at].history = History::Foreign;
             return Verdict::Refused(Refusal::OtherLeader);
         }
-        if is_trusted {
+        if was_presumed {
             return Verdict::Own;
         }
         let has_alternative = self.admitted_peers(at).any(|it| it.serving_leader().is_some() || it.voted_hidden());
@@ -267,6 +288,7 @@ impl Identities {
         }
     }
 
+    /// Admits endpoint `at`. If its answer names a UUID, that becomes the group's.
     fn trust(&mut self, at: usize, answer: &Answer, trust: Trust) -> Verdict {
         let endpoint = &mut self.endpoints[at];
         endpoint.trust = Some(trust);
