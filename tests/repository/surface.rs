@@ -1,4 +1,5 @@
-//! Checks the sources for the size of the documented API, for uses of superseded calls, and for folded statements.
+//! Checks the sources for the size of the documented API, for uses of superseded calls, and for folded statements and
+//! branches.
 
 use std::path::{Path, PathBuf};
 
@@ -100,4 +101,25 @@ fn few_statements_bind_several_values_at_once() {
     }
     println!("{} statements bind a tuple", found.len());
     assert!(found.len() <= TUPLE_BINDINGS_MAX, "write one statement per value:\n{}", found.join("\n"));
+}
+
+/// Whether a line has a filter that ignores its item, and so is a branch in disguise.
+fn filters_by_a_condition(line: &str) -> bool {
+    line.contains(".filter(|_|")
+}
+
+#[test]
+fn no_branch_is_written_as_a_filter() {
+    assert!(filters_by_a_condition("    leader.filter(|_| is_linked)"));
+    assert!(!filters_by_a_condition("    leader.filter(|leader| is_linked(leader))"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let files = ["src", "recovery"].map(|folder| sources(&root.join(folder))).concat();
+    assert!(files.len() > 50, "only {} files were found", files.len());
+    let mut found = Vec::new();
+    for file in files {
+        let source = std::fs::read_to_string(&file).expect("a readable file");
+        let lines = source.lines().filter(|line| filters_by_a_condition(line));
+        found.extend(lines.map(|line| format!("{}: {}", file.display(), line.trim())));
+    }
+    assert!(found.is_empty(), "write the branch as `if` or `match`:\n{}", found.join("\n"));
 }

@@ -286,7 +286,10 @@ fn a_restore_can_be_repeated_after_a_crash_at_any_step_and_its_late_requests_cha
                 sent.borrow_mut().push(request.clone());
                 let number = sent.borrow().len() - 1;
                 let outcome = (number < step + usize::from(is_applied)).then(|| target.execute(&request));
-                outcome.filter(|_| number < step).ok_or_else(crash)
+                match outcome {
+                    Some(outcome) if number < step => Ok(outcome),
+                    _ => Err(crash()),
+                }
             });
             // Either nobody can use the group, or it is complete.
             let is_complete = target.view().is_ok_and(|view| !view.ballot.is_restoring() && !view.ballot.is_deleted());
