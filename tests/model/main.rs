@@ -1,5 +1,7 @@
-//! Model checking of the failover protocol. Stateright explores every state within some bounds, and `rules.rs` shows
-//! why each rule is needed.
+//! Model checking. Stateright explores every state of a model within some bounds.
+//!
+//! `failover` is a model of the protocol, whose searches are in this file. `rules.rs` shows why each of its rules is
+//! needed. `corruption` runs the product's own rules of corruption reports.
 //!
 //! The ordinary tests use small bounds. `cargo test --release --no-default-features --test model -- --ignored
 //! --nocapture` explores the large ones, as `scripts/nightly` does. `docs/internals/testing.md` has the numbers.
@@ -7,12 +9,18 @@
 // A test program exports nothing. `pub` marks what its other files use.
 #![allow(unreachable_pub)]
 
+// The ordinary tests run this file in `tools/planted/core`, which is optimized and can also inject bugs.
+#[cfg(planted)]
+extern crate bequest_planted as bequest;
+
+mod corruption;
 mod failover;
 mod rules;
 
+use std::fmt::Debug;
 use std::time::Instant;
 
-use failover::{Action, Bounds, FailoverModel, Occurrence, State};
+use failover::{Bounds, FailoverModel, Occurrence};
 use stateright::{Checker, HasDiscoveries, Model, Path};
 
 const THREADS: usize = 2;
@@ -32,7 +40,7 @@ const CALM: Bounds = Bounds {
 };
 
 /// Formats a path, with one action per line and the final state.
-fn describe_path(path: Path<State, Action>) -> String {
+fn describe_path(path: Path<impl Debug, impl Debug>) -> String {
     let mut text = String::new();
     for (state, action) in path.into_vec() {
         match action {

@@ -1,0 +1,101 @@
+//! The searches, and the injected bugs that they must find.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use stateright::{Checker, Expectation, HasDiscoveries, Model};
+
+use super::state::Bounds;
+use super::{coverage, CorruptionModel};
+use crate::{describe_path, THREADS};
+
+const NOTHING: Bounds = Bounds {
+    reports: 0,
+    snapshots: 0,
+    writes: 0,
+    failovers: 0,
+    restores: 0,
+    rebuilds: 0,
+    crashes: 0,
+    acceptances: 0,
+    lags: 0,
+    late_writes: 0,
+    delays: 0,
+};
+
+/// Enough for a fault to reach the sound node through a snapshot of each node.
+const ONE_CRASH: Bounds = Bounds { reports: 1, snapshots: 2, failovers: 1, restores: 2, crashes: 1, ..NOTHING };
+const ONE_RESTORE: Bounds = Bounds { reports: 1, snapshots: 1, restores: 1, crashes: 1, ..NOTHING };
+
+/// Checks the invariants in every state within `bounds`. Returns the situations that were reached.
+fn explore(name: &str, bounds: Bounds) -> Vec<&'static str> {
+    let began = Instant::now();
+    let search = CorruptionModel::new(bounds).checker().threads(THREADS).finish_when(HasDiscoveries::AnyFailures);
+    let checker = search.spawn_bfs().join();
+    let mut reached = Vec::new();
+    for (property, path) in checker.discoveries() {
+        let is_situation = checker.model().property(property).expectation == Expectation::Sometimes;
+        assert!(is_situation, "{name}: {property} is violated:\n{}", describe_path(path));
+        reached.push(property);
+    }
+    assert!(checker.is_done(), "{name}: not explored to the end");
+    println!("{name}: {} states, {:.1} s\n  {bounds:?}", checker.unique_state_count(), began.elapsed().as_secs_f64());
+    reached
+}
+
+/// Explores several bounds, which together must reach every situation.
+fn explore_all(searches: &[(&str, Bounds)]) {
+    let reached = BTreeSet::from_iter(searches.iter().flat_map(|(name, bounds)| explore(name, *bounds)));
+    let situations = coverage::situations().into_iter().map(|situation| situation.name);
+    let missing = Vec::from_iter(situations.filter(|situation| !reached.contains(situation)));
+    assert!(missing.is_empty(), "never reached, so nothing was proven of it: {missing:?}");
+}
+
+#[test]
+fn every_short_run_keeps_the_invariants() {
+    explore_all(&[
+        ("a crash", ONE_CRASH),
+        ("two crashes", Bounds { crashes: 2, ..ONE_CRASH }),
+        ("an acceptance", Bounds { reports: 2, crashes: 1, acceptances: 1, delays: 1, ..NOTHING }),
+        ("a rebuild", Bounds { writes: 1, rebuilds: 1, delays: 1, ..ONE_RESTORE }),
+        ("a slow ZooKeeper", Bounds { lags: 1, late_writes: 1, delays: 1, ..ONE_RESTORE }),
+    ]);
+}
+
+#[test]
+#[ignore = "minutes, and gigabytes of memory"]
+fn every_long_run_keeps_the_invariants() {
+    explore_all(&[
+        ("two reports", Bounds { reports: 2, acceptances: 1, ..ONE_CRASH }),
+        ("a delay", Bounds { writes: 1, rebuilds: 1, delays: 1, ..ONE_CRASH }),
+        ("a slow ZooKeeper", Bounds { failovers: 1, lags: 1, late_writes: 1, delays: 2, ..ONE_RESTORE }),
+    ]);
+}
+
+/// Without a bug, the same bounds are the first search of the ordinary test.
+#[cfg(planted)]
+#[test]
+fn every_injected_bug_in_the_rules_breaks_an_invariant() {
+    use bequest_recovery::planted::{choose, Bug};
+
+    let bugs = [
+        (Bug::ReportedStateIsPublished, "I15"),
+        (Bug::DiscardedStateReturns, "I15"),
+        (Bug::EmptyStartDropsTheReport, "I16, the copy"),
+        (Bug::SnapshotsOutliveTheirDoubt, "I16, the copy"),
+        (Bug::RecoveryClearsTheDoubt, "I16, the copy"),
+        (Bug::RestoreIsNotAnnounced, "I16, the copy"),
+        (Bug::NotesStayInMemory, "I16, the copy"),
+        (Bug::AuthorIsGuessed, "I17"),
+    ];
+    for (bug, invariant) in bugs {
+        // The checker replays a path on this thread.
+        choose(&[bug]);
+        let model = CorruptionModel { bounds: ONE_CRASH, bug: Some(bug) };
+        let checker = model.checker().finish_when(HasDiscoveries::AnyOf([invariant].into())).spawn_bfs().join();
+        let Some(path) = checker.discovery(invariant) else {
+            panic!("{bug:?}: {invariant} holds in all {} states", checker.unique_state_count());
+        };
+        println!("{bug:?} breaks {invariant}: {:?}", path.into_actions());
+    }
+}
