@@ -126,6 +126,7 @@ mod chosen {
         SnapshotsOutliveTheirDoubt: "a report leaves the snapshots of its node trusted",
         AuthorIsGuessed: "the author of a snapshot is guessed from its index",
         RecoveryClearsTheDoubt: "a state that an empty replica recovers from a reported snapshot passes for sound",
+        InterruptedRestoreNeedsNoCopy: "after an interrupted restore, the copy of a sound state is optional",
         DivergedLeaderNeverYields: "a reported leader keeps the leadership during a divergence",
         ReportedStateIsPublished: "a leader takes snapshots of a state that its application has reported as corrupt",
         NotesStayInMemory: "a divergence or a failure is not written to ZooKeeper",

@@ -66,6 +66,7 @@ fn every_short_run_keeps_the_invariants() {
 #[ignore = "minutes, and gigabytes of memory"]
 fn every_long_run_keeps_the_invariants() {
     explore_all(&[
+        ("an interrupted restore", Bounds { restores: 3, crashes: 2, ..ONE_CRASH }),
         ("two reports", Bounds { reports: 2, acceptances: 1, ..ONE_CRASH }),
         ("a delay", Bounds { writes: 1, rebuilds: 1, delays: 1, ..ONE_CRASH }),
         ("a slow ZooKeeper", Bounds { failovers: 1, lags: 1, late_writes: 1, delays: 2, ..ONE_RESTORE }),

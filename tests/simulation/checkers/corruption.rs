@@ -99,7 +99,9 @@ impl Member {
         self.taken_over.remove(&new.origin);
         if was_sound && is_known {
             counts.one("sound state replaced by a faulty one");
-            let is_saved = self.copies.iter().any(|(_, copy)| !copy.is_faulty && copy.applied >= old.applied);
+            // The driver goes on if any other kind of copy fails.
+            let mut required = self.copies.iter().filter(|(safeguard, _)| matches!(safeguard, Safeguard::Required(_)));
+            let is_saved = required.any(|(_, copy)| !copy.is_faulty && copy.applied >= old.applied);
             assert!(is_saved, "I16: the sound state of n{node} was replaced without a copy: {old:?} by {new:?}");
             self.taken_over.insert(new.origin);
         }

@@ -108,6 +108,7 @@ fn by(bug: Bug) -> By {
         EmptyStartDropsTheReport | SnapshotsOutliveTheirDoubt | AuthorIsGuessed | RecoveryClearsTheDoubt | DivergedLeaderNeverYields => {
             By::LatentFaults
         }
+        InterruptedRestoreNeedsNoCopy => By::LatentFaults,
         ReportedStateIsPublished => By::Schedule("a_reported_state_is_not_published_whenever_the_report_arrives"),
         NotesStayInMemory => By::Schedule("a_divergence_outlives_restores_restarts_and_wiped_disks"),
         DivergedStateIsRepaired => By::Schedule("a_diverged_replica_never_rebuilds_itself"),

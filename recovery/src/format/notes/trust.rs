@@ -76,6 +76,10 @@ pub trait Trust {
     /// Whether that report stems from a snapshot, and not from the node's application.
     fn has_taken_over(&self, node: u64) -> bool;
 
+    /// Whether `node` has taken a fault over, but its state at `applied` is still the earlier one: no installation has
+    /// begun since, or a crash has prevented or undone it. That state may be sound.
+    fn still_has_earlier_state(&self, node: u64, applied: u64) -> bool;
+
     /// Whether an operator has overruled a report, and `node` has yet to remove it.
     fn is_accepted(&self, node: u64) -> bool;
 
@@ -147,6 +151,12 @@ impl Trust for Notes {
 
     fn has_taken_over(&self, node: u64) -> bool {
         open_report(self, node).is_some_and(|report| report.taken_over.is_some())
+    }
+
+    fn still_has_earlier_state(&self, node: u64, applied: u64) -> bool {
+        let Some(report @ Corruption { taken_over: Some(_), .. }) = open_report(self, node) else { return false };
+        let installed = self.installations.get(&node).copied().unwrap_or(0);
+        installed <= report.index || applied < installed
     }
 
     fn is_accepted(&self, node: u64) -> bool {
@@ -379,6 +389,17 @@ mod tests {
         assert_eq!((notes.report(1), notes.has_taken_over(1)), (Some("bad page"), false));
         notes.started_at(1, 9, "undone");
         assert_eq!((notes.report(1), notes.has_taken_over(1), notes.state_doubt(1)), (Some("undone"), true, REPORTED));
+    }
+
+    #[test]
+    fn a_state_is_the_earlier_one_until_it_has_reached_an_installation() {
+        let mut notes = reported();
+        notes.add_installation(2, 10);
+        assert!(!notes.still_has_earlier_state(2, 12), "it has taken nothing over");
+        notes.take_over(2, snapshot(20, 2), 12, "taken over");
+        assert!(notes.still_has_earlier_state(2, 12));
+        notes.add_installation(2, 20);
+        assert_eq!([12, 20].map(|applied| notes.still_has_earlier_state(2, applied)), [true, false]);
     }
 
     #[test]

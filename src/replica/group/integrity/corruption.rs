@@ -452,7 +452,10 @@ impl CorruptionReports {
         if replacement.applied == 0 {
             return None;
         }
-        if has_taken_over(notes) && incoming >= own {
+        // An interrupted restore has given a sound state its snapshot's doubt, so less doubt is not always better.
+        let may_be_sound = notes.get().still_has_earlier_state(notes.own().0, replacement.applied)
+            && !planted!(InterruptedRestoreNeedsNoCopy);
+        if (has_taken_over(notes) && incoming >= own) || (may_be_sound && incoming != Doubt::NONE) {
             return Some(Safeguard::Required(replacement.applied));
         }
         // An operator who rebuilds a replica has decided against its state, which may be too corrupt to copy.
