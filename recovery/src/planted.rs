@@ -127,6 +127,8 @@ mod chosen {
         AuthorIsGuessed: "the author of a snapshot is guessed from its index",
         RecoveryClearsTheDoubt: "a state that an empty replica recovers from a reported snapshot passes for sound",
         InterruptedRestoreNeedsNoCopy: "after an interrupted restore, the copy of a sound state is optional",
+        AcceptanceOverrulesALaterReport: "an acceptance that a replica has not read yet counts for its next report too",
+        RecoveredSnapshotEndsTheWarning: "a replica that has taken a fault over says nothing once it has restored a recovered snapshot",
         DivergedLeaderNeverYields: "a reported leader keeps the leadership during a divergence",
         ReportedStateIsPublished: "a leader takes snapshots of a state that its application has reported as corrupt",
         NotesStayInMemory: "a divergence or a failure is not written to ZooKeeper",

@@ -122,8 +122,10 @@ impl World {
         self.nodes[node].state.facts.is_sound = false;
         // The application's report takes the place of a warning.
         self.nodes[node].state.facts.owes_warning = false;
-        // A server that lags can hide an earlier acceptance, which then counts for this report too.
-        let hides_acceptance = self.nodes[node].process.stale.is_some() && self.has_open_acceptance(node);
+        // A server that lags can hide an earlier acceptance from a replica that is already marked corrupt.
+        let process = &self.nodes[node].process;
+        let is_repetition = process.reports.defect().is_some();
+        let hides_acceptance = is_repetition && process.stale.is_some() && self.has_open_acceptance(node);
         self.nodes[node].state.facts.is_reported |= !hides_acceptance;
         self.concern(node);
         self.observe_stored_notes();

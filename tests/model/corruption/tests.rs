@@ -26,6 +26,9 @@ const NOTHING: Bounds = Bounds {
 /// Enough for a fault to reach the sound node through a snapshot of each node.
 const ONE_CRASH: Bounds = Bounds { reports: 1, snapshots: 2, failovers: 1, restores: 2, crashes: 1, ..NOTHING };
 const ONE_RESTORE: Bounds = Bounds { reports: 1, snapshots: 1, restores: 1, crashes: 1, ..NOTHING };
+const AN_ACCEPTANCE: Bounds = Bounds { reports: 2, acceptances: 1, delays: 1, ..ONE_RESTORE };
+const THREE_RESTORES: Bounds = Bounds { restores: 3, ..ONE_CRASH };
+const AN_INTERRUPTED_RESTORE: Bounds = Bounds { restores: 3, crashes: 2, ..ONE_CRASH };
 
 /// Checks the invariants in every state within `bounds`. Returns the situations that were reached.
 fn explore(name: &str, bounds: Bounds) -> Vec<&'static str> {
@@ -55,8 +58,9 @@ fn explore_all(searches: &[(&str, Bounds)]) {
 fn every_short_run_keeps_the_invariants() {
     explore_all(&[
         ("a crash", ONE_CRASH),
+        ("three restores", THREE_RESTORES),
         ("two crashes", Bounds { crashes: 2, ..ONE_CRASH }),
-        ("an acceptance", Bounds { reports: 2, crashes: 1, acceptances: 1, delays: 1, ..NOTHING }),
+        ("an acceptance", AN_ACCEPTANCE),
         ("a rebuild", Bounds { writes: 1, rebuilds: 1, delays: 1, ..ONE_RESTORE }),
         ("a slow ZooKeeper", Bounds { lags: 1, late_writes: 1, delays: 1, ..ONE_RESTORE }),
     ]);
@@ -66,37 +70,49 @@ fn every_short_run_keeps_the_invariants() {
 #[ignore = "minutes, and gigabytes of memory"]
 fn every_long_run_keeps_the_invariants() {
     explore_all(&[
-        ("an interrupted restore", Bounds { restores: 3, crashes: 2, ..ONE_CRASH }),
+        ("an interrupted restore", AN_INTERRUPTED_RESTORE),
         ("two reports", Bounds { reports: 2, acceptances: 1, ..ONE_CRASH }),
         ("a delay", Bounds { writes: 1, rebuilds: 1, delays: 1, ..ONE_CRASH }),
         ("a slow ZooKeeper", Bounds { failovers: 1, lags: 1, late_writes: 1, delays: 2, ..ONE_RESTORE }),
     ]);
 }
 
-/// Without a bug, the same bounds are the first search of the ordinary test.
+/// Injected bugs. Without them, the tests above search the same bounds.
 #[cfg(planted)]
-#[test]
-fn every_injected_bug_in_the_rules_breaks_an_invariant() {
+mod bugs {
     use bequest_recovery::planted::{choose, Bug};
 
-    let bugs = [
-        (Bug::ReportedStateIsPublished, "I15"),
-        (Bug::DiscardedStateReturns, "I15"),
-        (Bug::EmptyStartDropsTheReport, "I16, the copy"),
-        (Bug::SnapshotsOutliveTheirDoubt, "I16, the copy"),
-        (Bug::RecoveryClearsTheDoubt, "I16, the copy"),
-        (Bug::RestoreIsNotAnnounced, "I16, the copy"),
-        (Bug::NotesStayInMemory, "I16, the copy"),
-        (Bug::AuthorIsGuessed, "I17"),
-    ];
-    for (bug, invariant) in bugs {
+    use super::*;
+
+    fn must_break(invariant: &'static str, bug: Bug, bounds: Bounds) {
         // The checker replays a path on this thread.
         choose(&[bug]);
-        let model = CorruptionModel { bounds: ONE_CRASH, bug: Some(bug) };
-        let checker = model.checker().finish_when(HasDiscoveries::AnyOf([invariant].into())).spawn_bfs().join();
+        let model = CorruptionModel { bounds, bug: Some(bug) };
+        let search = model.checker().threads(THREADS).finish_when(HasDiscoveries::AnyOf([invariant].into()));
+        let checker = search.spawn_bfs().join();
         let Some(path) = checker.discovery(invariant) else {
             panic!("{bug:?}: {invariant} holds in all {} states", checker.unique_state_count());
         };
         println!("{bug:?} breaks {invariant}: {:?}", path.into_actions());
+    }
+
+    #[test]
+    fn each_breaks_an_invariant_in_a_short_run() {
+        must_break("I15", Bug::ReportedStateIsPublished, ONE_CRASH);
+        must_break("I15", Bug::DiscardedStateReturns, ONE_CRASH);
+        must_break("I15", Bug::AcceptanceOverrulesALaterReport, AN_ACCEPTANCE);
+        must_break("I16, the copy", Bug::EmptyStartDropsTheReport, ONE_CRASH);
+        must_break("I16, the copy", Bug::SnapshotsOutliveTheirDoubt, ONE_CRASH);
+        must_break("I16, the copy", Bug::RecoveryClearsTheDoubt, ONE_CRASH);
+        must_break("I16, the copy", Bug::RestoreIsNotAnnounced, ONE_CRASH);
+        must_break("I16, the copy", Bug::NotesStayInMemory, ONE_CRASH);
+        must_break("I16, the warning", Bug::RecoveredSnapshotEndsTheWarning, THREE_RESTORES);
+        must_break("I17", Bug::AuthorIsGuessed, ONE_CRASH);
+    }
+
+    #[test]
+    #[ignore = "a minute, and gigabytes of memory"]
+    fn an_optional_copy_breaks_an_invariant_in_a_long_run() {
+        must_break("I16, the copy", Bug::InterruptedRestoreNeedsNoCopy, AN_INTERRUPTED_RESTORE);
     }
 }

@@ -34,6 +34,8 @@ use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::faults::crash::Termination;
 use crate::faults::mix::{Micros, MILLI, OPERATED, SECOND};
 use crate::{panic_message, quietly, setting};
+#[cfg(planted)]
+pub use latent::{interrupted_first_restore, report_after_an_unread_acceptance};
 
 const SEEDS: u64 = 90;
 /// The last round begins with corrupt states, and most others with a divergence.

@@ -11,7 +11,7 @@ use bequest_recovery::planted::{choose, Bug};
 
 use crate::faults::mix::{self, Mix};
 use crate::faults::shrink::Trial;
-use crate::suites::{golden, random, schedules};
+use crate::suites::{golden, operator, random, schedules};
 use crate::{of_seed, panic_message, quietly, setting, THREADS};
 
 mod saved_scripts;
@@ -34,6 +34,8 @@ enum By {
     Engines,
     /// By this schedule, in which an invariant breaks.
     Schedule(&'static str),
+    /// By this sequence of an operator's actions.
+    Scenario(fn()),
     /// By this golden script, whose transcript changes.
     Script(&'static str),
     /// It is masked, for the given reason, by the rules that these other bugs remove. With all of them injected too, an
@@ -108,7 +110,8 @@ fn by(bug: Bug) -> By {
         EmptyStartDropsTheReport | SnapshotsOutliveTheirDoubt | AuthorIsGuessed | RecoveryClearsTheDoubt | DivergedLeaderNeverYields => {
             By::LatentFaults
         }
-        InterruptedRestoreNeedsNoCopy => By::LatentFaults,
+        InterruptedRestoreNeedsNoCopy | RecoveredSnapshotEndsTheWarning => By::Scenario(operator::interrupted_first_restore),
+        AcceptanceOverrulesALaterReport => By::Scenario(operator::report_after_an_unread_acceptance),
         ReportedStateIsPublished => By::Schedule("a_reported_state_is_not_published_whenever_the_report_arrives"),
         NotesStayInMemory => By::Schedule("a_divergence_outlives_restores_restarts_and_wiped_disks"),
         DivergedStateIsRepaired => By::Schedule("a_diverged_replica_never_rebuilds_itself"),
@@ -232,6 +235,7 @@ fn searched(bug: Bug) -> (Option<&'static str>, u64) {
         | By::Engines
         | By::Script(_)
         | By::Schedule(_)
+        | By::Scenario(_)
         | By::Masked(..)
         | By::Mask => (None, 0),
     }
@@ -276,13 +280,14 @@ fn every_planted_bug_is_found() {
         let found = match by(bug) {
             By::Runs | By::RunsOf(..) => failing_run(bug),
             By::LatentFaults => (0..RUNS_MAX).find_map(|seed| {
-                let play = || crate::suites::operator::play_latent_faults(seed);
+                let play = || operator::play_latent_faults(seed);
                 let failure = with(&[bug], play).err().filter(|_| with(&[], play).is_ok())?;
                 Some(format!("seed {seed}: {failure}"))
             }),
             By::SlowCopies => failing_trial(bug, random::with_slow_copies),
             By::Engines => failing_trial(bug, random::with_an_engine),
             By::Schedule(name) => failing_schedule(&[bug], Some(name)),
+            By::Scenario(play) => with(&[bug], play).err(),
             By::Script(name) => differing_script(&[bug], Some(name)),
             By::Masked(_, masks, name) => failing_schedule(&[&[bug], masks].concat(), Some(name)),
             By::Mask => return None,

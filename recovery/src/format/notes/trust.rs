@@ -223,7 +223,7 @@ impl Trust for Notes {
             let old = open_report(self, node).cloned();
             self.remove_report(node, snapshot.index.saturating_sub(1));
             if let Some(report) = old {
-                if report.taken_over.is_some() && doubt != Doubt::NONE {
+                if report.taken_over.is_some() && doubt != Doubt::NONE && !planted!(RecoveredSnapshotEndsTheWarning) {
                     self.corruptions.insert(node, Corruption { taken_over: Some(doubt), ..report });
                 }
             }

@@ -119,8 +119,8 @@ pub struct CorruptionReports {
     /// This replica has dealt with a report, even if that has ended or was of a lost state.
     has_had_report: bool,
     unnoted: Option<UnnotedReport>,
-    /// The application has repeated its report since the notes were last read.
-    is_repeated: bool,
+    /// The application has reported since the notes were last read. An acceptance in them may be older than that report.
+    may_follow_acceptance: bool,
     /// The last restore that this replica has announced. It remains after that restore has ended.
     restoring: Option<Restoring>,
     consequences: Consequences,
@@ -129,16 +129,23 @@ pub struct CorruptionReports {
 impl CorruptionReports {
     /// Step 1, **report**: takes the application's report against the present state.
     pub fn receive(&mut self, notes: &mut NotesView, cause: &str) {
-        self.unnoted.get_or_insert(UnnotedReport::OfPresentState);
-        self.raise(notes, cause);
+        // An operator may have accepted the state before this report, so the notes are read again. A repetition gets
+        // no transaction before that read, or constant repetitions would keep all other requests from ZooKeeper.
+        self.may_follow_acceptance = !planted!(AcceptanceOverrulesALaterReport);
+        if self.has_full_report(notes) {
+            notes.refresh();
+        } else {
+            notes.sync();
+        }
+        self.report_present_state(notes, cause);
     }
 
     /// Step 1 after a restart: takes the report from a file that was found at the join.
     ///
     /// An empty state is not the reported one, but the snapshots of the reported one remain.
-    pub fn find(&mut self, notes: &mut NotesView, state: LocalState, cause: &str) {
+    pub fn find(&mut self, notes: &NotesView, state: LocalState, cause: &str) {
         if state.was_recovered {
-            self.receive(notes, cause);
+            self.report_present_state(notes, cause);
         } else if !planted!(EmptyStartDropsTheReport) {
             self.has_had_report = true;
             self.unnoted = Some(UnnotedReport::OfLostState { cause: printable(cause) });
@@ -346,11 +353,19 @@ impl CorruptionReports {
         is_better_than_snapshot.then(|| notes.get().reported_until())
     }
 
-    /// Opens a report. A repetition counts only if an operator has accepted the state, which the notes may not show yet.
-    fn raise(&mut self, notes: &mut NotesView, cause: &str) {
-        if self.report.is_some() && !is_only_a_warning(notes) {
-            self.is_repeated = true;
-            notes.refresh();
+    fn report_present_state(&mut self, notes: &NotesView, cause: &str) {
+        self.unnoted.get_or_insert(UnnotedReport::OfPresentState);
+        self.raise(notes, cause);
+    }
+
+    /// Whether there is a report that is more than a warning.
+    fn has_full_report(&self, notes: &NotesView) -> bool {
+        self.report.is_some() && !is_only_a_warning(notes)
+    }
+
+    /// Opens a report, unless there is a full one.
+    fn raise(&mut self, notes: &NotesView, cause: &str) {
+        if self.has_full_report(notes) {
             return;
         }
         let cause = printable(cause);
@@ -386,16 +401,16 @@ impl CorruptionReports {
         }
     }
 
-    /// Ends a report that an operator has overruled, unless the application has repeated it.
+    /// Ends a report that an operator has overruled, unless the application has reported again since.
     fn follow_acceptance(&mut self, notes: &mut NotesView, state: LocalState) {
         let is_accepted = notes.get().is_accepted(notes.own().0);
-        if is_accepted && self.is_repeated {
-            // Only the accepted report leaves the notes. The repeated one then takes its place.
+        if is_accepted && self.may_follow_acceptance {
+            // Only the accepted report leaves the notes. The later one then takes its place.
             self.note(notes, Change::ReportEnded { index: state.applied });
         } else if is_accepted {
             self.end_report(notes, state);
-        } else if notes.are_fresh() {
-            self.is_repeated = false;
+        } else if notes.are_fresh() && notes.are_synced() {
+            self.may_follow_acceptance = false;
         }
     }
 

@@ -48,7 +48,7 @@ pub(crate) fn report_received(shared: &mut Shared, cx: &mut Context<'_>, cause: 
 /// Takes a report from before the join.
 pub(crate) fn report_found(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
     let state = local_state(shared, cx);
-    shared.corruption.find(&mut shared.notes, state, cause);
+    shared.corruption.find(&shared.notes, state, cause);
     carry_out_consequences(shared, cx);
 }
 

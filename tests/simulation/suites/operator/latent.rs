@@ -19,6 +19,7 @@ use bequest_recovery::unstable::{Doubt, Trust};
 use rand::Rng;
 
 use super::{play, Action, Operator, ACTIONS, SETTLES_WITHIN};
+use crate::checkers::corruption::CAUSE;
 use crate::environment::bootstrap;
 use crate::environment::world::Pid;
 use crate::faults::crash::Termination;
@@ -243,8 +244,7 @@ fn is_sound(operator: &Operator, node: u64) -> bool {
 
 /// The notes report node 2 before it restores a reported snapshot. It crashes in between, so its state is still sound
 /// when a recovered snapshot replaces it.
-#[test]
-fn a_replica_says_that_it_took_a_fault_over_although_its_first_restore_was_interrupted() {
+pub fn interrupted_first_restore() {
     let mut interrupted = 0;
     for mut operator in (0..12).map(Operator::new).filter(|operator| operator.world.durable) {
         operator.start();
@@ -281,6 +281,11 @@ fn a_replica_says_that_it_took_a_fault_over_although_its_first_restore_was_inter
         operator.recover();
     }
     assert!(interrupted > 0, "no restore was interrupted");
+}
+
+#[test]
+fn a_replica_says_that_it_took_a_fault_over_although_its_first_restore_was_interrupted() {
+    interrupted_first_restore();
 }
 
 /// Node 2 restores a faulty snapshot and reports it. A crash then brings its sound state back, before or after ZooKeeper
@@ -339,6 +344,47 @@ fn undo_a_reported_restore(operator: &mut Operator, is_stored: bool) -> bool {
     let lost = std::mem::replace(disk, sound_disk);
     disk.reports = lost.reports;
     true
+}
+
+/// Node 2 has a warning, which an operator accepts. Its application reports the state before node 2 has read that.
+pub fn report_after_an_unread_acceptance() {
+    let mut warned = 0;
+    for mut operator in (0..12).map(Operator::new).filter(|operator| operator.world.durable) {
+        operator.start();
+        operator.has_latent_fault = true;
+        operator.act(Action::Remove, 3);
+        operator.recover();
+        operator.act(Action::Kill, 2);
+        operator.until("node 1 leads", |this| this.world.leader() == this.pid(1));
+        operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
+        fill(&mut operator, 1, "before the report");
+        operator.report(1);
+        operator.until("the report is stored", |this| this.is_reported(1));
+        operator.act(Action::Wipe, 1);
+        fill(&mut operator, 1, "after the remedy");
+        operator.act(Action::Start, 2);
+        operator.until("node 2 catches up", Operator::has_caught_up);
+        operator.pass(SETTLES_WITHIN);
+        // Node 2 needs no snapshot if the log is still there.
+        if !operator.is_reported(2) || !operator.is_corrupt(2) {
+            continue;
+        }
+        warned += 1;
+
+        // A peer would rebuild node 2, which ends the report.
+        operator.act(Action::Kill, 1);
+        operator.pass(SETTLES_WITHIN);
+        operator.accept(2);
+        operator.report(2);
+        operator.pass(SETTLES_WITHIN);
+        assert_eq!(operator.world.notes().report(2), Some(CAUSE), "I15: the acceptance has overruled a later report");
+    }
+    assert!(warned > 0, "no replica had a warning");
+}
+
+#[test]
+fn a_report_counts_although_it_follows_an_acceptance_that_the_replica_has_not_read() {
+    report_after_an_unread_acceptance();
 }
 
 /// The leader publishes a fault, reports it and exits at once. A state in memory is empty at the next start.
