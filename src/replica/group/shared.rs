@@ -7,8 +7,8 @@ use super::health::condition::{Condition, Stall};
 use super::health::lag::Lag;
 use super::health::peer_reports::{OwnCondition, PeerReports};
 use super::health::placement::PlacementHistory;
-use super::health::service::{self, ServiceWatch};
-use super::health::status_publisher::{Observed, RoleStatus, StatusPublisher};
+use super::health::service_watch::ServiceWatch;
+use super::health::status_publisher::{RoleStatus, StatusPublisher};
 use super::health::store_probe::StoreProbe;
 use super::health::watchdog::Watchdog;
 use super::health::yields::Yields;
@@ -301,7 +301,7 @@ impl Shared {
     }
 
     /// The size of the WAL, as far as the local log shows it. It is 0 while raft-rs is not running.
-    fn wal_bytes(&self) -> u64 {
+    pub(super) fn wal_bytes(&self) -> u64 {
         self.log.running().map_or(0, |engine| self.retention.wal_bytes(engine.log()))
     }
 
@@ -505,32 +505,5 @@ impl Shared {
         let engine = self.log.engine();
         let committed_term = engine.log().position(engine.commit()).map_or(0, |position| position.term);
         !ballot.vacant && ballot.node != cx.config.node.0 && committed_term < ballot.term
-    }
-
-    /// Judges whether this replica's callers are served, and passes that and all other parts of the status to the
-    /// publisher.
-    pub(super) fn publish_status(&mut self, cx: &mut Context<'_>, role: RoleStatus<'_>) {
-        let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
-        let obstacle = service::judge(self, cx, role.kind, readiness);
-        let observed = Observed {
-            role: RoleStatus {
-                store_problem: role.store_problem.or(self.store_probe.problem()),
-                snapshot_problem: self.corruption.defect().or(role.snapshot_problem),
-                ..role
-            },
-            info: &self.info,
-            ballot: &self.ballot,
-            reports: &self.reports,
-            notes: &self.notes,
-            readiness,
-            awaits_entries: self.lag.awaits_entries(),
-            engine: self.log.running(),
-            obstacle,
-            append_failure: self.append_failures.cause(),
-            wal_bytes: self.wal_bytes(),
-            applied: self.apply.applied(),
-            snapshot: self.snapshots.newest().index,
-        };
-        self.status.publish(cx, &observed);
     }
 }

@@ -7,6 +7,7 @@
 //! | File | Responsibility |
 //! |---|---|
 //! | `service.rs` | decides whether this replica's callers are served, and whether a peer serves them better (I13) |
+//! | `service_watch.rs` | remembers that judgement, and for how long a peer has served better |
 //! | `status_publisher.rs` | builds the status with its reason code, and publishes it when it changes |
 //! | `condition.rs` | names the reasons why no leader serves |
 //! | `peer_reports.rs` | exchanges reports with the peers: readiness, progress, versions and digests |
@@ -24,6 +25,7 @@ pub(super) mod lag;
 pub(super) mod peer_reports;
 pub(super) mod placement;
 pub(super) mod service;
+pub(super) mod service_watch;
 pub(super) mod status_publisher;
 pub(super) mod store_failover;
 pub(super) mod store_probe;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::condition::{Condition, Stall};
 use super::peer_reports::{PeerReports, NOT_JOINED};
-use super::service::Obstacle;
+use super::service_watch::Obstacle;
 use crate::busy::Busy;
 use crate::error::{GroupError, Leader, ProposeError};
 use crate::replica::context::Context;
