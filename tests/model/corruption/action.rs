@@ -156,7 +156,7 @@ impl World {
 
     fn has_read_latest_notes(&self, node: usize) -> bool {
         let process = &self.nodes[node].process;
-        process.notes.version() == process.stale.as_ref().unwrap_or(&self.znode).version
+        process.notes.version() == process.stale.as_deref().unwrap_or(&self.znode).version
     }
 
     fn may_lag(&self, node: usize) -> bool {

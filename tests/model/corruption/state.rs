@@ -84,7 +84,7 @@ pub enum Request {
     Sync,
     Read,
     /// The new notes, with the version that they replace.
-    Write(Znode),
+    Write(Box<Znode>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -137,7 +137,7 @@ pub struct Process {
     pub removal: Option<u64>,
     pub request: Option<Request>,
     /// The old version that this node's ZooKeeper server still shows.
-    pub stale: Option<Znode>,
+    pub stale: Option<Box<Znode>>,
     pub tenure: Option<Tenure>,
     pub restore: Option<Restore>,
 }
@@ -211,7 +211,7 @@ pub struct World {
     /// A snapshot whose pointer is in flight. A seal fences it.
     pub publishing: Option<Snapshot>,
     /// A write of the notes whose process has died, with its node.
-    pub late_write: Option<(usize, Znode)>,
+    pub late_write: Option<(usize, Box<Znode>)>,
     pub delayed: BTreeSet<Job>,
     pub left: Bounds,
     pub violation: Option<Invariant>,

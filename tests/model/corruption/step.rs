@@ -95,7 +95,10 @@ impl World {
             None => {}
             Some(NotesRequest::Sync) => *request = Some(Request::Sync),
             Some(NotesRequest::Read) => *request = Some(Request::Read),
-            Some(_) => *request = Some(Request::Write(Znode { notes: notes.get().clone(), version: notes.version() })),
+            Some(_) => {
+                *request =
+                    Some(Request::Write(Box::new(Znode { notes: notes.get().clone(), version: notes.version() })));
+            }
         }
         // The consequences only prompt a rebuild or the removal of the file, and the model tries both in every step.
         reports.take_consequences();
@@ -156,7 +159,7 @@ impl World {
         let process = &mut self.nodes[node].process;
         match process.request.take().expect("it is in flight") {
             Request::Read => {
-                let Znode { notes, version } = process.stale.as_ref().unwrap_or(&self.znode).clone();
+                let Znode { notes, version } = process.stale.as_deref().unwrap_or(&self.znode).clone();
                 process.notes.read_ended(version, Some(notes));
             }
             Request::Sync => {
@@ -177,7 +180,7 @@ impl World {
 
     fn begin_lag(&mut self, node: usize) {
         self.left.lags -= 1;
-        self.nodes[node].process.stale = Some(self.znode.clone());
+        self.nodes[node].process.stale = Some(Box::new(self.znode.clone()));
     }
 
     fn store(&mut self, notes: Notes) {
@@ -367,7 +370,7 @@ impl World {
             let state = replica.local_state();
             let process = &mut replica.process;
             process.custody.found(FiledReport::new(CAUSE.to_owned(), process.serial));
-            process.reports.find(&mut process.notes, state, CAUSE);
+            process.reports.find(&process.notes, state, CAUSE);
             self.reconcile(node);
         }
         self.finish_step(node);

@@ -34,7 +34,8 @@ const AN_INTERRUPTED_RESTORE: Bounds = Bounds { restores: 3, crashes: 2, ..ONE_C
 fn explore(name: &str, bounds: Bounds) -> Vec<&'static str> {
     let began = Instant::now();
     let search = CorruptionModel::new(bounds).checker().threads(THREADS).finish_when(HasDiscoveries::AnyFailures);
-    let checker = search.spawn_bfs().join();
+    // A breadth-first search would find shorter paths, but its frontier takes gigabytes.
+    let checker = search.spawn_dfs().join();
     let mut reached = Vec::new();
     for (property, path) in checker.discoveries() {
         let is_situation = checker.model().property(property).expectation == Expectation::Sometimes;
@@ -67,7 +68,7 @@ fn every_short_run_keeps_the_invariants() {
 }
 
 #[test]
-#[ignore = "minutes, and gigabytes of memory"]
+#[ignore = "minutes"]
 fn every_long_run_keeps_the_invariants() {
     explore_all(&[
         ("an interrupted restore", AN_INTERRUPTED_RESTORE),
@@ -111,7 +112,7 @@ mod bugs {
     }
 
     #[test]
-    #[ignore = "a minute, and gigabytes of memory"]
+    #[ignore = "a minute"]
     fn an_optional_copy_breaks_an_invariant_in_a_long_run() {
         must_break("I16, the copy", Bug::InterruptedRestoreNeedsNoCopy, AN_INTERRUPTED_RESTORE);
     }

@@ -1,5 +1,4 @@
-//! I14, checked in every run: a node that serves a group fails the check of load balancers only while a running peer
-//! passes it.
+//! Checks the part of I14 that concerns load balancers, in every run.
 //!
 //! Whether a node serves is taken from its acknowledged writes and from ZooKeeper's log, not from the check's own
 //! inputs.

@@ -242,21 +242,26 @@ fn is_sound(operator: &Operator, node: u64) -> bool {
     !operator.is_corrupt(node) && operator.world.corruption.as_ref().is_some_and(|corruption| corruption.is_clean(node))
 }
 
+/// While the sound node 2 is down, node 1 publishes snapshots of a fault, and then reports it.
+fn report_a_published_fault(operator: &mut Operator) {
+    operator.start();
+    operator.has_latent_fault = true;
+    operator.act(Action::Remove, 3);
+    operator.recover();
+    operator.act(Action::Kill, 2);
+    operator.until("node 1 leads", |this| this.world.leader() == this.pid(1));
+    operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
+    fill(operator, 1, "before the report");
+    operator.report(1);
+    operator.until("the report is stored", |this| this.is_reported(1));
+}
+
 /// The notes report node 2 before it restores a reported snapshot. It crashes in between, so its state is still sound
 /// when a recovered snapshot replaces it.
 pub fn interrupted_first_restore() {
     let mut interrupted = 0;
     for mut operator in (0..12).map(Operator::new).filter(|operator| operator.world.durable) {
-        operator.start();
-        operator.has_latent_fault = true;
-        operator.act(Action::Remove, 3);
-        operator.recover();
-        operator.act(Action::Kill, 2);
-        operator.until("node 1 leads", |this| this.world.leader() == this.pid(1));
-        operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
-        fill(&mut operator, 1, "before the report");
-        operator.report(1);
-        operator.until("the report is stored", |this| this.is_reported(1));
+        report_a_published_fault(&mut operator);
 
         operator.world.start_process(super::place(2));
         let deadline = operator.world.now + RESUMES_WITHIN;
@@ -350,16 +355,7 @@ fn undo_a_reported_restore(operator: &mut Operator, is_stored: bool) -> bool {
 pub fn report_after_an_unread_acceptance() {
     let mut warned = 0;
     for mut operator in (0..12).map(Operator::new).filter(|operator| operator.world.durable) {
-        operator.start();
-        operator.has_latent_fault = true;
-        operator.act(Action::Remove, 3);
-        operator.recover();
-        operator.act(Action::Kill, 2);
-        operator.until("node 1 leads", |this| this.world.leader() == this.pid(1));
-        operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
-        fill(&mut operator, 1, "before the report");
-        operator.report(1);
-        operator.until("the report is stored", |this| this.is_reported(1));
+        report_a_published_fault(&mut operator);
         operator.act(Action::Wipe, 1);
         fill(&mut operator, 1, "after the remedy");
         operator.act(Action::Start, 2);

@@ -1,5 +1,4 @@
-//! I13: a node on which a lasting fault makes small calls fail reports itself unhealthy within 8 s, and stays so.
-//! I14: while every group commits, some node is ready and keeps its clients.
+//! Schedules for I13 and I14: what nodes say about their health under a lasting fault.
 
 use std::time::Duration;
 
