@@ -214,12 +214,13 @@ impl World {
         if loses_sound_state && !is_saved {
             self.violate(Invariant::Copy);
         }
+        let is_concerned = snapshot.is_concerned || restore.has_late_report;
         StateFacts {
-            is_sound: !snapshot.is_concerned,
+            is_sound: !is_concerned,
             is_reported: false,
             has_inherited_fault: restore.could_know,
             owes_warning: loses_sound_state || (restore.could_know && old.facts.owes_warning),
-            is_concerned: snapshot.is_concerned,
+            is_concerned,
             awaits_end_of_report: old.facts.is_concerned || old.facts.awaits_end_of_report,
         }
     }
@@ -229,6 +230,9 @@ impl World {
         if self.nodes[node].states_mut().any(|state| state.facts.awaits_end_of_report || state.facts.is_concerned) {
             self.nodes[node].renew_unended_report();
             self.concern(node);
+            if let Some(restore) = &mut self.nodes[node].process.restore {
+                restore.has_late_report = true;
+            }
         }
     }
 

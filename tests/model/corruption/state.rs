@@ -109,6 +109,8 @@ pub struct Restore {
     pub phase: Phase,
     /// For the observer: the node could know of a report against the snapshot when it had loaded the last chunk.
     pub could_know: bool,
+    /// For the observer: a dead process's report has reached the notes during this restore.
+    pub has_late_report: bool,
 }
 
 /// A replica's belief that it leads. It outlasts the ballot until the replica follows.

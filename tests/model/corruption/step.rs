@@ -265,7 +265,8 @@ impl World {
         }
         let process = &mut replica.process;
         process.tenure = None;
-        process.restore = Some(Restore { snapshot, purpose, phase: Phase::Announced, could_know: false });
+        process.restore =
+            Some(Restore { snapshot, purpose, phase: Phase::Announced, could_know: false, has_late_report: false });
         self.begin_restore(node);
     }
 
