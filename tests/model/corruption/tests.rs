@@ -73,6 +73,7 @@ fn every_long_run_keeps_the_invariants() {
     explore_all(&[
         ("an interrupted restore", AN_INTERRUPTED_RESTORE),
         ("two reports", Bounds { reports: 2, acceptances: 1, ..ONE_CRASH }),
+        ("a late acceptance", Bounds { lags: 1, restores: 2, ..AN_ACCEPTANCE }),
         ("a delay", Bounds { writes: 1, rebuilds: 1, delays: 1, ..ONE_CRASH }),
         ("a slow ZooKeeper", Bounds { failovers: 1, lags: 1, late_writes: 1, delays: 2, ..ONE_RESTORE }),
     ]);
