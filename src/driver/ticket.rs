@@ -21,10 +21,18 @@ pub(crate) struct Admitted {
 /// The call has succeeded, so its duration measures the group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Served {
-    /// How long the state machine took to commit the call's batch.
-    pub(crate) commit_time: Duration,
+    pub(crate) batch: Batch,
     /// What the replica had applied with this call, if that is a write.
     pub(crate) applied: Option<Applied>,
+}
+
+/// How the state machine spent its time on a call's batch. For a read, all of it is zero.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Batch {
+    pub(crate) commands: u32,
+    /// The mean time of one command.
+    pub(crate) command_time: Duration,
+    pub(crate) commit_time: Duration,
 }
 
 /// The running totals of a replica's applied entries, whichever node proposed them. They wrap around.

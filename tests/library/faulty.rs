@@ -34,6 +34,8 @@ struct Host {
     hangs: bool,
     commit_hangs: bool,
     apply_time: Duration,
+    /// The next commit takes this much longer.
+    commit_delay: Duration,
     /// A copy grows for this many seconds.
     copy_seconds: usize,
     cannot_copy: bool,
@@ -110,6 +112,8 @@ impl DurableStateMachine for List {
     }
 
     fn commit(&mut self, rows: &[RowChange]) -> Result<()> {
+        let delay = std::mem::take(&mut self.host().commit_delay);
+        sleep(delay);
         while self.host().commit_hangs {
             sleep(SECOND / 200);
         }

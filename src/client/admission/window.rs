@@ -25,6 +25,10 @@
 //! the window opens from its current size. An opening window grows up to 16-fold per round trip if the timeout is
 //! shorter than 32 times the base. In any state, one fast call can support a window of up to 256 KiB.
 //!
+//! The state machine reports how long the commands and the commit of each batch took, so that one slow commit is not
+//! taken for a slow group. The time of other commands is load: it never counts as a jump, and it limits the window's
+//! growth. The time of a slow commit counts only for calls whose own commit is as slow.
+//!
 //! A probe begins only while calls wait: on a schedule, or once the window has shrunk below a quarter of its peak load.
 //!
 //! # One surge
@@ -53,7 +57,7 @@
 //! A simpler rule would aim at a fixed share of the timeout, and need no base and no probes. But it cannot tell a slow
 //! group from a loaded one. If the base is above its target, it shrinks the window although that lowers no latency, and
 //! the waiting calls run out of time. If the base is far below, it lets a busy caller delay the others for no gain.
-//! With a share of 0.1, 0.2 or 0.35, such a rule fails five or six of the 15 tests in `policy/tests.rs`, some by
+//! With a share of 0.1, 0.2 or 0.35, such a rule fails five or six tests in `policy/tests.rs`, some by
 //! refusing calls that succeed under this one.
 //!
 //! # Two busy nodes
@@ -70,7 +74,7 @@
 use std::time::{Duration, Instant};
 
 use super::load::Load;
-use crate::driver::ticket::{Admitted, Applied, Served};
+use crate::driver::ticket::{Admitted, Applied, Batch, Served};
 
 /// The size of a new window.
 const INITIAL: usize = 64 << 10;
@@ -120,7 +124,7 @@ struct Probe {
 struct Sample {
     admitted: Admitted,
     latency: Duration,
-    commit_time: Duration,
+    batch: Batch,
     /// The cost in flight at the call's start or at its end, whichever is higher. Later calls may have shared its
     /// batch.
     load: usize,
@@ -211,7 +215,7 @@ impl Window {
         let sample = Sample {
             admitted,
             latency,
-            commit_time: served.commit_time,
+            batch: served.batch,
             load: admitted.load.max(in_flight.cost()),
             is_crowded: self.is_crowded(&admitted, &served, latency),
         };
@@ -253,20 +257,22 @@ impl Window {
     ///
     /// `silence` is the last part of the call's latency, in which no other call was served.
     fn track_base(&mut self, sample: &Sample, silence: Duration, is_alone: bool) {
-        let Sample { admitted, latency, commit_time, .. } = *sample;
+        let Sample { admitted, latency, batch, .. } = *sample;
         // The answers of one batch arrive almost together, so only a longer silence is the pause before a batch.
         if silence > latency / 100 {
             self.batch_time = silence;
         }
         // If the group has suddenly become this slow, the waiting calls have no time for a probe.
         let jump_min = (admitted.timeout / 8).max(latency / 2).max(2 * admitted.previous_latency);
-        let is_jump = silence > jump_min && silence > self.base && !sample.is_crowded;
+        // A long batch is silent too, as after a slow commit. But its other commands are load, and no part of the base.
+        let own_silence = silence.saturating_sub(batch.command_time * batch.commands.saturating_sub(1));
+        let is_jump = own_silence > jump_min && own_silence > self.base && !sample.is_crowded;
         if latency < self.base || (is_alone && !self.is_probing()) {
             self.base = latency;
-            self.commit_time = commit_time;
+            self.commit_time = batch.commit_time;
         } else if is_jump {
-            self.base = silence;
-            self.commit_time = commit_time;
+            self.base = own_silence;
+            self.commit_time = batch.commit_time;
             if !self.is_probing() {
                 self.state = State::Opening;
             }
@@ -349,7 +355,7 @@ impl Window {
         self.state = if now < probe.until { State::Probing(probe) } else { State::Steady };
         if probe.is_scheduled || !fastest.is_crowded {
             self.base = fastest.latency;
-            self.commit_time = fastest.commit_time;
+            self.commit_time = fastest.batch.commit_time;
         }
         // The peak may be the first call of a burst, which began beside no load and so supports next to none.
         let size_min = if probe.peak.latency <= self.base * ROUND_TRIPS { INITIAL } else { 0 };
@@ -359,13 +365,20 @@ impl Window {
 
     /// The latency that a full window should have.
     fn target(&self, sample: &Sample) -> Duration {
-        let efficient = QUEUEING + self.base * ROUND_TRIPS + self.commit_time.min(sample.commit_time) * COMMITS;
-        efficient.min(sample.latency_max()).max(self.base + QUEUEING)
+        let base = self.base_for(sample);
+        let efficient = QUEUEING + base * ROUND_TRIPS + self.commit_time.min(sample.batch.commit_time) * COMMITS;
+        efficient.min(sample.latency_max()).max(base + QUEUEING)
     }
 
     /// Whether the other calls in flight have added next to nothing to this call's latency.
     fn is_unloaded(&self, sample: &Sample) -> bool {
-        sample.latency < self.base.mul_f64(1.2) + self.batch_time.min(self.base)
+        let base = self.base_for(sample);
+        sample.latency < base.mul_f64(1.2) + self.batch_time.min(base)
+    }
+
+    /// The base for this call. If the base's commit was slower than this call's, the difference is left out.
+    fn base_for(&self, sample: &Sample) -> Duration {
+        self.base.saturating_sub(self.commit_time.saturating_sub(sample.batch.commit_time))
     }
 
     /// The load at which this call would have met the target, if latency grows in proportion to load. The growth over
@@ -383,9 +396,12 @@ impl Window {
         };
         // If several calls were as fast as one, latency does not grow with the load yet, so the headroom is no limit.
         let is_load_free = sample.admitted.calls > 2 && self.is_unloaded(sample);
-        let growth = if is_load_free { growth_max } else { headroom.min(growth_max) };
+        // But a slow commit leaves a base that is too high, so the commands' own time still limits the growth.
+        let commands_time = sample.batch.command_time * sample.admitted.calls as u32;
+        let commands_headroom = sample.latency_max().div_duration_f64(commands_time);
+        let growth = if is_load_free { commands_headroom.max(headroom) } else { headroom };
         let load = sample.admitted.load as f64;
-        let grown = (load * growth) as usize;
+        let grown = (load * growth.min(growth_max)) as usize;
         let quickly_opened = QUICK_MAX.min((load * headroom) as usize);
         grown.max(quickly_opened)
     }

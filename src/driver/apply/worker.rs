@@ -25,7 +25,7 @@ use super::upload::{report_failure, ChunkSender};
 use crate::busy::Busy;
 use crate::driver::inbox::{Inbox, Input};
 use crate::driver::sync::lock;
-use crate::driver::ticket::{Applied, Served};
+use crate::driver::ticket::{Applied, Batch, Served};
 use crate::error::{GroupError, ReadError};
 use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent};
 use crate::replica::input::{MachineReport, TICK_INTERVAL};
@@ -326,9 +326,11 @@ impl Worker {
                 self.totals = totals;
                 changes.flush();
                 self.shared.record_size(applier);
+                let commands = count as u32;
+                let batch = Batch { commands, command_time: time / commands.max(1), commit_time: self.commit_time };
                 for ((index, totals), (_, result)) in indexes.into_iter().zip(results) {
                     if let Some(answer) = answers.next().expect("one answer for each token") {
-                        answer.succeed(index, result, Served { commit_time: self.commit_time, applied: Some(totals) });
+                        answer.succeed(index, result, Served { batch, applied: Some(totals) });
                     }
                 }
                 self.report_applied(applier);

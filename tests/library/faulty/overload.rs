@@ -13,9 +13,11 @@ use super::{Pair, SECOND, TIMEOUT};
 
 #[tokio::test]
 async fn a_quiet_caller_overtakes_a_surge_whose_excess_has_no_effect() -> Result<()> {
-    for busy_node in [1, 2] {
+    for (busy_node, commit_ms) in [(1, 0), (2, 0), (1, 60), (2, 60)] {
         let pair = Pair::start().await?;
         [1, 2].into_iter().for_each(|node| pair.host(node).apply_time = SECOND / 20);
+        // After a slow commit, the surge meets a long batch.
+        pair.host(busy_node).commit_delay = SECOND / 1000 * commit_ms;
         pair.push(busy_node, 0).await?;
         let busy = pair.client(busy_node).with_timeout(3 * SECOND);
         let surge = join_all((1..=1_000).map(|number| busy.propose((number, String::new()))));
@@ -36,7 +38,7 @@ async fn a_quiet_caller_overtakes_a_surge_whose_excess_has_no_effect() -> Result
                 }
             }
         }
-        assert!(refused > 900 && applied.contains(&5_000), "{refused} {applied:?}");
+        assert!(refused > 900 && applied.contains(&5_000), "{busy_node} {commit_ms} {refused} {applied:?}");
     }
     Ok(())
 }

@@ -8,20 +8,25 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
-use crate::driver::ticket::Applied;
+use crate::driver::ticket::{Applied, Batch};
 
 pub(super) const MAX: Load = Load { calls: 8192, bytes: 16 << 20 };
 
 /// The group: a server that works on one batch at a time, and then a delay. All times are in seconds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Group {
+    /// A link or a disk needs this time for each byte.
     pub(super) per_byte: f64,
+    /// The state machine needs this time for each command.
     pub(super) per_call: f64,
     pub(super) per_batch: f64,
     /// The part of `per_batch` that the state machine reports as its commit. The rest is ZooKeeper's.
     pub(super) commit_share: f64,
     /// A batch takes no further call once its calls and bytes cost this much.
     pub(super) batch_max: f64,
+    /// The first commit from this time on takes this much longer. As on a node, the next batch may then last ten times
+    /// as long as that, up to a second.
+    pub(super) slow_commit: Option<(f64, f64)>,
     pub(super) delay: f64,
     /// Points in time, with a factor for `per_batch` and `delay`. It is interpolated between them, and 1 without any.
     pub(super) slowness: Vec<(f64, f64)>,
@@ -110,7 +115,7 @@ impl Call {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    Answer(usize, Duration),
+    Answer { call: usize, commands: u32, commit_time: Duration },
     Arrive(usize),
     Enqueue(usize),
     Leave(usize),
@@ -131,6 +136,10 @@ struct World<'a> {
     started: usize,
     unserved: VecDeque<usize>,
     is_serving: bool,
+    /// The slow commit, until it has happened.
+    slow_commit: Option<(f64, f64)>,
+    /// How much longer than usual the last commit took.
+    commit_delay: f64,
     answered_at: f64,
     applied: Applied,
 }
@@ -161,6 +170,8 @@ impl<'a> World<'a> {
             started: 0,
             unserved: Default::default(),
             is_serving: false,
+            slow_commit: group.slow_commit,
+            commit_delay: 0.0,
             answered_at: 0.0,
             applied: Applied::default(),
         }
@@ -183,15 +194,14 @@ impl<'a> World<'a> {
                 Event::Leave(call) => self.leave(call),
                 Event::Enqueue(call) => self.enqueue(call),
                 Event::Serve => self.serve(),
-                Event::Answer(call, commit_time) => {
+                Event::Answer { call, commands, commit_time } => {
                     let node = self.callers[self.calls[call].caller].node;
                     self.applied.add(self.calls[call].bytes);
                     if let Some(admitted) = self.calls[call].admitted {
-                        self.policies[node].finish(
-                            now,
-                            admitted,
-                            Some(Served { commit_time, applied: Some(self.applied) }),
-                        );
+                        let command_time = Duration::from_secs_f64(self.group.per_call);
+                        let batch = Batch { commands, command_time, commit_time };
+                        let served = Served { batch, applied: Some(self.applied) };
+                        self.policies[node].finish(now, admitted, Some(served));
                     }
                     self.calls[call].answered = self.now;
                     self.end(call, Outcome::Served);
@@ -283,10 +293,11 @@ impl<'a> World<'a> {
         let group = self.group;
         let mut batch = Vec::new();
         let mut work = 0.0;
+        let batch_max = group.batch_max.max((10.0 * self.commit_delay).min(1.0));
         while let Some(call) = self.unserved.pop_front() {
             batch.push(call);
             work += group.time_for(self.calls[call].bytes);
-            if work >= group.batch_max {
+            if work >= batch_max {
                 break;
             }
         }
@@ -294,11 +305,13 @@ impl<'a> World<'a> {
         if self.is_serving {
             let begin = group.outages.iter().find(|outage| outage.contains(&self.now)).map_or(self.now, |it| it.end);
             let per_batch = group.per_batch * group.slowness(begin);
-            let end = begin + work + per_batch;
-            let commit_time = Duration::from_secs_f64(per_batch * group.commit_share);
+            self.commit_delay = self.slow_commit.take_if(|(from, _)| *from <= begin).map_or(0.0, |(_, delay)| delay);
+            let end = begin + work + per_batch + self.commit_delay;
+            let commit_time = Duration::from_secs_f64(per_batch * group.commit_share + self.commit_delay);
             self.answered_at = self.answered_at.max(end + group.delay * group.slowness(end));
+            let commands = batch.len() as u32;
             for call in batch {
-                self.schedule(self.answered_at, Event::Answer(call, commit_time));
+                self.schedule(self.answered_at, Event::Answer { call, commands, commit_time });
             }
             self.schedule(end, Event::Serve);
         }

@@ -304,6 +304,34 @@ fn a_surge_keeps_the_capacity_and_spares_a_quiet_caller() {
     }
 }
 
+/// The commit delays the calls in flight, and so does the long batch after it. Neither may let a backlog start.
+#[test]
+fn one_slow_commit_does_not_widen_the_window_for_a_burst_of_slow_commands() {
+    for per_call in [0.01, 0.05] {
+        let group = Group { per_call, batch_max: 0.1, delay: 0.002, ..Group::default() };
+        let busy = Caller { timeout: 3.0, ..Caller::new(Pace::Open(1_000, 10.0), 20, 1.0..2.0) };
+        let quiet = Caller { timeout: 10.0, ..Caller::new(Pace::Open(1, 0.5), 20, 0.94..5.0) };
+        let outcome = |group: &Group| {
+            let calls = run(group, &[busy.clone(), quiet.clone()]);
+            let unknown = calls.iter().filter(|call| call.outcome == Outcome::Unknown).count();
+            // The seconds of work for calls whose callers had left, and the quiet caller's longest wait.
+            (unknown as f64 * per_call, slowest(of(&calls, 1)))
+        };
+        let (usual_waste, usual_wait) = outcome(&group);
+        for from in (0..30).map(|step| 0.9 + f64::from(step) / 10.0) {
+            for delay in [0.02, 0.04, 0.06, 0.1, 0.2, 0.3, 0.5, 0.9] {
+                let (waste, wait) = outcome(&Group { slow_commit: Some((from, delay)), ..group.clone() });
+                // The commit itself, and the longest batch.
+                let allowance = delay + 1.0;
+                assert!(
+                    waste <= usual_waste + allowance && wait <= usual_wait + allowance,
+                    "per_call={per_call} from={from} delay={delay} waste={waste} wait={wait}"
+                );
+            }
+        }
+    }
+}
+
 #[test]
 fn surges_on_two_nodes_do_not_take_each_other_for_a_slow_group() {
     // With slower commands, the second node's first window alone takes over half of the timeout.
