@@ -1,5 +1,5 @@
 //! `soak`: full load through `bequest gateway`, and no fault. Fails if the default timers cause a failover or a ZooKeeper
-//! election, if the gateway closes connections, or if HAProxy removes a node.
+//! election, if the gateway closes connections, or if HAProxy removes a node that has no CPU quota.
 
 use std::time::{Duration, Instant};
 
@@ -127,7 +127,9 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     }
     report.ratio(CLOSINGS, [gateway.closings()? as f64], Some(AtMost(0.0)));
     if balancer.is_some() {
-        report.ratio(REMOVALS, [haproxy::removals(&run.dir) as f64], (!run.common.quick).then_some(AtMost(0.0)));
+        // A quota pauses a node for longer than HAProxy's checks allow, so only the gateway judges such a run.
+        let is_judged = !run.common.quick && cpu_quota.is_none();
+        report.ratio(REMOVALS, [haproxy::removals(&run.dir) as f64], is_judged.then_some(AtMost(0.0)));
     } else {
         report.skip(REMOVALS, "HAProxy is missing; run `apt-get install haproxy`");
     }
