@@ -341,6 +341,11 @@ impl Kind {
         }
     }
 
+    /// Whether its target is a ZooKeeper server, and not a node.
+    pub(crate) fn is_aimed_at_server(self) -> bool {
+        self.parts(0) == MEMBERS || self == Kind::MemberSlowSync
+    }
+
     /// Whether it is a fault of the object store, or of a node's connection to it.
     pub(crate) fn is_store_fault(self) -> bool {
         self.parts(0) & !(STORE | STORE_LINKS) == 0
@@ -383,7 +388,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) kind: Kind,
-    /// The index of a node (taken modulo 2) or of a ZooKeeper server (0 to 2).
+    /// The index of a node (0 or 1) or of a ZooKeeper server (0 to 2).
     pub(crate) target: usize,
     /// When the fault begins, relative to the start of its round.
     pub(crate) begin: Duration,

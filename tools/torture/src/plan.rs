@@ -18,6 +18,7 @@ const GAP: Duration = Duration::from_millis(300);
 const LONG_OUTAGE_SECONDS: (u64, u64) = (70, 150);
 /// The size of the ensemble, and so the number of faults in one rolling upgrade.
 const MEMBERS: usize = 3;
+const NODES: usize = 2;
 
 /// Draws rounds of faults from a shuffled deck that holds every kind once, and one complete rolling upgrade.
 #[derive(Debug)]
@@ -79,7 +80,8 @@ impl Plan {
 
     fn target(&mut self, kind: Kind) -> usize {
         if kind != Kind::MemberUpgrade {
-            return self.random.random_range(0..MEMBERS);
+            let targets = if kind.is_aimed_at_server() { MEMBERS } else { NODES };
+            return self.random.random_range(0..targets);
         }
         if self.upgrade_order.is_empty() {
             self.upgrade_order.extend(0..MEMBERS);
@@ -158,6 +160,19 @@ mod tests {
         assert!(most - fewest <= 1, "fewest={fewest} most={most}");
         let overlaps = |round: &Vec<Fault>| round.windows(2).any(|pair| pair[1].begin < pair[0].end());
         assert!(rounds.iter().filter(|round| overlaps(round)).count() > 30);
+    }
+
+    #[test]
+    fn each_node_and_each_server_is_struck_about_equally_often() {
+        let faults: Vec<Fault> = rounds(1, 20_000).into_iter().flatten().collect();
+        let nodes = ["kill node 1", "kill node 2"].as_slice();
+        let servers = ["member-kill server 1", "member-kill server 2", "member-kill server 3"].as_slice();
+        for names in [nodes, servers] {
+            let count = |name: &&str| faults.iter().filter(|fault| fault.describe() == *name).count();
+            let counts: Vec<usize> = names.iter().map(count).collect();
+            let mean = counts.iter().sum::<usize>() / counts.len();
+            assert!(counts.iter().all(|count| count.abs_diff(mean) < mean / 6), "{names:?}: {counts:?}");
+        }
     }
 
     #[test]
