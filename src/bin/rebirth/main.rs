@@ -27,6 +27,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use bequest_harness::unstable::repeat_command;
 use bequest_harness::{data_folder, interruption};
 use clap::{CommandFactory, Parser};
 
@@ -157,8 +158,7 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64, store: Option<&St
     for failure in &summary.failures {
         println!("FAILED: {failure}");
     }
-    let flag = options.snapshot_store.as_ref().map(|store| format!(" --snapshot-store {store}")).unwrap_or_default();
-    println!("report: {}   to repeat: rebirth{flag} --seed {seed}", options.report.display());
+    println!("report: {}   to repeat: {}", options.report.display(), repeat_command("rebirth", seed));
     println!("{}", summary.last_line());
     Ok(if summary.succeeded() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

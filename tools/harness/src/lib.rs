@@ -72,3 +72,9 @@ pub use proxy::{Close, Framing, Proxy};
 pub use served::{init, node_program, serve, subcommand};
 pub use server::{four_letter_word, Mode, ServerInfo, ZooKeeperServer, ZooKeeperServerBuilder};
 pub use store::{StoreKind, StoredObject, TestStore};
+
+/// Items that only this workspace's programs use. They may change in any release.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::program::repeat_command;
+}

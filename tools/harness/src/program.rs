@@ -1,4 +1,4 @@
-//! Helpers for the programs that test and benchmark nodes: a data folder, signal handling and HTML escaping.
+//! Helpers for the programs that test and benchmark nodes: a data folder, signal handling, and text for reports.
 
 use std::path::{Path, PathBuf};
 
@@ -44,6 +44,33 @@ pub async fn interruption() {
     }
 }
 
+/// The shell command that repeats this process's run: its own arguments, with the seed that it has used.
+#[must_use]
+pub fn repeat_command(program: &str, seed: u64) -> String {
+    let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
+    command_with_seed(program, arguments, seed)
+}
+
+/// Leaves out `--dir`, because the earlier run has filled that folder.
+fn command_with_seed(program: &str, mut arguments: impl Iterator<Item = String>, seed: u64) -> String {
+    let mut words = vec![program.to_owned()];
+    while let Some(argument) = arguments.next() {
+        match argument.as_str() {
+            "--" => break,
+            "--seed" | "--dir" => drop(arguments.next()),
+            _ if argument.starts_with("--seed=") || argument.starts_with("--dir=") => {}
+            _ => words.push(argument),
+        }
+    }
+    words.extend(["--seed".to_owned(), seed.to_string()]);
+    let passed_on: Vec<String> = arguments.collect();
+    if !passed_on.is_empty() {
+        words.push("--".to_owned());
+        words.extend(passed_on);
+    }
+    shlex::try_join(words.iter().map(String::as_str)).expect("a process's arguments hold no NUL")
+}
+
 /// Escapes text for HTML, between tags or in a double-quoted attribute.
 #[must_use]
 pub fn html_escaped(text: &str) -> String {
@@ -53,6 +80,17 @@ pub fn html_escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_command_that_repeats_a_run_keeps_every_option_but_the_folder() {
+        let repeat = |arguments: &[&str]| command_with_seed("torture", arguments.iter().map(|it| (*it).to_owned()), 7);
+        assert_eq!(repeat(&[]), "torture --seed 7");
+        assert_eq!(repeat(&["--seed", "7", "--minutes", "4", "--dir=old"]), "torture --minutes 4 --seed 7");
+        assert_eq!(
+            repeat(&["--dir", "old", "--report", "my $report.html", "--seed=7", "--", "--dir", "x"]),
+            "torture --report 'my $report.html' --seed 7 -- --dir x"
+        );
+    }
 
     #[test]
     fn a_folder_that_holds_something_is_left_alone() {

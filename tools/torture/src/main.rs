@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use bequest_harness::unstable::repeat_command;
 use bequest_harness::{confine, data_folder, interruption, StoreKind};
 use clap::Parser;
 
@@ -215,13 +216,7 @@ async fn run_test(options: &Options, in_namespaces: &Result<(), String>, dir: &P
     print_surges(&records);
     println!("checks in which a follower served writes and reads: {}", nemesis.follower_checks);
     println!("checks in which the gateway led to the leader: {}", nemesis.gateway_checks);
-    let api = if options.api == Api::Etcd { " --api etcd" } else { "" };
-    let store = match store {
-        Some(StoreKind::S3) => " --snapshot-store s3",
-        Some(_) => " --snapshot-store file",
-        None => "",
-    };
-    println!("report: {}   to repeat: torture{api}{store} --seed {seed}", options.report.display());
+    println!("report: {}   to repeat: {}", options.report.display(), repeat_command("torture", seed));
     println!("{last_line}");
     Ok(if clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
