@@ -47,6 +47,10 @@ pub(crate) struct Interference {
 }
 
 impl Interference {
+    pub(crate) fn is_unreliable(self) -> bool {
+        self.unreliable
+    }
+
     pub(crate) fn describe(self) -> String {
         let Self { stolen_percent, other_percent, unreliable } = self;
         let shares =

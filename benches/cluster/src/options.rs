@@ -10,6 +10,8 @@ use clap::{Args, ValueEnum};
 pub(crate) const VALUE_BYTES_MAX: usize = 256 << 10;
 /// A node accepts twice as many requests by default.
 pub(crate) const IN_FLIGHT_MAX: usize = 4096;
+/// The JSON's `commit` if `--commit` is not given.
+pub(crate) const UNKNOWN_COMMIT: &str = "not told";
 const UNITS: [&str; 4] = ["B", "KiB", "MiB", "GiB"];
 
 #[derive(Clone, Debug, Default, Args)]
@@ -42,7 +44,7 @@ pub(crate) struct Common {
     #[arg(long)]
     pub(crate) keep: bool,
     /// The commit that the results name.
-    #[arg(long, value_name = "TEXT", default_value = "not told", hide = true)]
+    #[arg(long, value_name = "TEXT", default_value = UNKNOWN_COMMIT, hide = true)]
     pub(crate) commit: String,
 }
 

@@ -1,5 +1,6 @@
 //! The results of a benchmark: records of samples, charts, and ratios with their goals.
 
+pub(crate) mod overview;
 pub(crate) mod render;
 
 use std::time::Duration;
@@ -11,6 +12,7 @@ use serde::Serialize;
 use serde_json::{json, Map, Value};
 
 use crate::interference::Interference;
+use overview::Overview;
 
 pub(crate) const MIB: f64 = (1 << 20) as f64;
 
@@ -29,6 +31,9 @@ pub(crate) struct Report {
     /// The benchmark's own JSON fields.
     #[serde(flatten)]
     details: Map<String, Value>,
+    /// The main result, which opens the page and ends the terminal's output.
+    #[serde(skip)]
+    pub(crate) overview: Option<Overview>,
     #[serde(skip)]
     charts: Vec<Chart>,
     /// Whether a missed goal fails the run. Otherwise it is only reported.
@@ -46,6 +51,9 @@ pub(crate) struct Record {
     unit: &'static str,
     /// In the order of repetitions. A missing sample is NaN, and `null` in JSON.
     samples: Vec<f64>,
+    /// What a reader must know to interpret the samples. It follows them in their cell.
+    #[serde(skip)]
+    remark: Option<String>,
 }
 
 /// A comparison or a single figure, with its goal. Programs identify it by name.
@@ -103,7 +111,7 @@ impl Report {
 
     /// Selects a row of a table. `case` or `system` is empty if the table does not distinguish them.
     pub(crate) fn row(&mut self, table: impl ToString, case: impl ToString, system: impl ToString) -> Row<'_> {
-        Row { report: self, labels: [table.to_string(), case.to_string(), system.to_string()] }
+        Row { report: self, labels: [table.to_string(), case.to_string(), system.to_string()], remark: None }
     }
 
     /// Adds a ratio, unless it has no finite sample.
@@ -142,14 +150,26 @@ impl Report {
 pub(crate) struct Row<'a> {
     report: &'a mut Report,
     labels: [String; 3],
+    /// The remark of the records that are added from now on.
+    pub(crate) remark: Option<String>,
 }
 
 impl Row<'_> {
     /// Adds a record, unless it has no finite sample.
     pub(crate) fn samples(&mut self, measure: &str, unit: &'static str, samples: impl IntoIterator<Item = f64>) {
-        let ([table, case, system], samples) = (self.labels.clone(), Vec::from_iter(samples));
+        let [table, case, system] = self.labels.clone();
+        let samples = Vec::from_iter(samples);
         if samples.iter().any(|sample| sample.is_finite()) {
-            self.report.records.push(Record { table, case, system, measure: measure.to_owned(), unit, samples });
+            let remark = self.remark.clone();
+            self.report.records.push(Record {
+                table,
+                case,
+                system,
+                measure: measure.to_owned(),
+                unit,
+                samples,
+                remark,
+            });
         }
     }
 

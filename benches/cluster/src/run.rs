@@ -11,11 +11,12 @@ use serde_json::{json, Value};
 use crate::deployment::zookeeper;
 use crate::interference::Reading;
 use crate::machine::Machine;
-use crate::options::Common;
+use crate::options::{Common, UNKNOWN_COMMIT};
 use crate::report::{render, Report};
 
 /// The version that the published figures and the goals are based on.
 const ETCD_VERSION: &str = "3.5.16";
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// The context of one benchmark.
 #[derive(Debug)]
@@ -139,6 +140,7 @@ pub(crate) async fn execute(
 /// A benchmark's object in the JSON file.
 #[derive(Serialize)]
 struct Results<'a> {
+    release: &'static str,
     commit: &'a str,
     seed: u64,
     machine: &'a Machine,
@@ -154,11 +156,19 @@ fn publish(title: &str, run: &Run, machine: &Machine, reports: &[Report]) -> Res
         anyhow::Ok(path)
     };
     reports.iter().for_each(|report| println!("\n{}", render::text(report)));
-    let page = render::page(title, &[format!("commit: {commit}; seed {seed}"), machine.to_string()], reports);
+    let mut build = format!("release {RELEASE}");
+    if commit != UNKNOWN_COMMIT {
+        build += &format!(", commit {commit}");
+    }
+    let page = render::page(title, &[format!("{build}; seed {seed}"), machine.to_string()], reports);
     println!("report: {}", write("--report", report, "html", page)?.display());
-    let results: Vec<_> = reports.iter().map(|report| Results { commit, seed, machine, report }).collect();
+    let results: Vec<_> =
+        reports.iter().map(|report| Results { release: RELEASE, commit, seed, machine, report }).collect();
     let results: Value = if reports[0].name == title { json!(results[0]) } else { json!(results) };
     println!("results: {}", write("--json", json, "json", format!("{results:#}"))?.display());
+    for conclusion in reports.iter().filter_map(render::conclusion) {
+        println!("\n{conclusion}");
+    }
     Ok(())
 }
 

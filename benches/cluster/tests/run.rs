@@ -182,6 +182,9 @@ async fn the_death_of_all_nodes_ends_in_downtime_no_service_or_lost_keys() {
         assert_eq!(row["downtimes_ms"][0].is_null(), is_etcd && row["death"] == "alone", "{output}");
         assert_eq!(row["lost_keys"][0] != 0, is_etcd && row["death"] == "disks", "{output}");
     }
+    let last_line = output.lines().last().unwrap_or_default();
+    assert!(last_line.starts_with("  all nodes lose their disks"), "{output}");
+    assert_eq!(last_line.ends_with("lost keys"), only.contains("etcd"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

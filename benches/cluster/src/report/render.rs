@@ -29,21 +29,45 @@ pub(crate) fn text(report: &Report) -> String {
     lines.join("\n")
 }
 
-pub(crate) fn page(title: &str, head: &[String], reports: &[Report]) -> String {
-    Html::default().list(head).append(reports.iter().map(section).collect::<Html>()).page(&format!("bench {title}"))
+/// The overview's table, if the report has one.
+pub(crate) fn conclusion(report: &Report) -> Option<String> {
+    let table = report.overview.as_ref()?.text();
+    Some(Vec::from_iter(warnings(report).chain([table])).join("\n"))
 }
 
-fn section(report: &Report) -> Html {
-    let ratios = report.ratios.iter().map(|ratio| {
+/// `origin` describes the build and the machine, which all the reports share.
+pub(crate) fn page(title: &str, origin: &[String], reports: &[Report]) -> String {
+    reports.iter().map(|report| section(report, origin)).collect::<Html>().page(&format!("bench {title}"))
+}
+
+fn section(report: &Report, origin: &[String]) -> Html {
+    let mut html = Html::default().title(format!("bench {}", report.name));
+    for warning in warnings(report) {
+        html = html.paragraph(Html::verdict(false, &warning));
+    }
+    html = match &report.overview {
+        Some(overview) => html.append(overview.html()).append(details(report)).append(ratios(report)),
+        None => html.append(ratios(report)).append(details(report)),
+    };
+    let interference = report.interference.describe();
+    html.heading("Method").list(report.about.iter().chain(origin).chain([&interference]))
+}
+
+/// The reasons not to trust the figures.
+fn warnings(report: &Report) -> impl Iterator<Item = String> {
+    let noise = report.interference.is_unreliable().then(|| report.interference.describe());
+    report.failure.clone().into_iter().chain(noise)
+}
+
+fn ratios(report: &Report) -> Html {
+    let rows = report.ratios.iter().map(|ratio| {
         [Html::from(&ratio.name), summary(ratio.spread).into(), Html::verdict(!ratio.is_missed(), &ratio.verdict())]
     });
-    let mut html = Html::default()
-        .title(format!("bench {}", report.name))
-        .paragraph(report.interference.describe())
-        .list(report.failure.iter().chain(&report.about))
-        .heading("Ratios")
-        .table(&["ratio or goal", "median (min..max)", ""], ratios)
-        .plots(report.charts.iter().map(chart));
+    Html::default().heading("Ratios").table(&["ratio or goal", "median (min..max)", ""], rows)
+}
+
+fn details(report: &Report) -> Html {
+    let mut html = Html::default().plots(report.charts.iter().map(chart));
     for Table { title, lines } in tables(&report.records) {
         html = html.heading(title).table(&lines[0].iter().map(String::as_str).collect::<Vec<_>>(), &lines[1..]);
     }
@@ -68,7 +92,7 @@ fn tables(records: &[Record]) -> Vec<Table<'_>> {
         }
         let cell = |line: &String, column: &String| {
             let record = records.iter().find(|record| keys[0](record) == *line && keys[1](record) == *column);
-            record.and_then(|record| Spread::of(record.samples.iter().copied())).map_or("-".to_owned(), summary)
+            record.and_then(|record| cell_text(record)).unwrap_or("-".to_owned())
         };
         let mut lines = vec![[&[String::new()][..], &labels[1]].concat()];
         for line in &labels[0] {
@@ -79,7 +103,15 @@ fn tables(records: &[Record]) -> Vec<Table<'_>> {
     distinct(records.iter().map(|record| record.table.as_str())).into_iter().map(table).collect()
 }
 
-fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+fn cell_text(record: &Record) -> Option<String> {
+    let figures = summary(Spread::of(record.samples.iter().copied())?);
+    Some(match &record.remark {
+        Some(remark) => format!("{figures}, {remark}"),
+        None => figures,
+    })
+}
+
+pub(super) fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut distinct = Vec::new();
     for item in items {
         if !distinct.contains(&item) {
@@ -90,7 +122,7 @@ fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
 }
 
 /// The median, and the range unless all samples are equal.
-fn summary(Spread { median, min, max, .. }: Spread) -> String {
+pub(super) fn summary(Spread { median, min, max, .. }: Spread) -> String {
     if min == max {
         number(median)
     } else {
@@ -99,13 +131,13 @@ fn summary(Spread { median, min, max, .. }: Spread) -> String {
 }
 
 /// Integers are exact. Other numbers keep three significant digits, and at most four decimals.
-fn number(value: f64) -> String {
+pub(super) fn number(value: f64) -> String {
     let decimals = if value.fract() == 0.0 { 0.0 } else { (2.0 - value.abs().log10().floor()).clamp(0.0, 4.0) };
     format!("{value:.0$}", decimals as usize)
 }
 
 /// Pads the cells so that columns line up: the first on the left, the others on the right.
-fn align(lines: &[Vec<String>]) -> impl Iterator<Item = String> + '_ {
+pub(super) fn align(lines: &[Vec<String>]) -> impl Iterator<Item = String> + '_ {
     let pad = move |(column, cell): (usize, &String)| {
         let width = lines.iter().map(|line| line[column].len()).max().unwrap_or(0);
         match column {

@@ -24,6 +24,11 @@ impl Html {
         Self::element("span", &[("class", if passed { "good" } else { "bad" }.to_owned())], text)
     }
 
+    /// Text in bold.
+    pub fn strong(text: &str) -> Self {
+        Self::element("strong", &[], text)
+    }
+
     /// Appends text or another fragment.
     pub fn append(mut self, content: impl Into<Self>) -> Self {
         self.0 += &content.into().0;

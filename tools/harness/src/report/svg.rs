@@ -42,6 +42,12 @@ impl Svg {
         self.shapes.push(Html::element("text", &attributes, text));
     }
 
+    /// Draws text in the style of a class, from its left edge.
+    pub fn styled_label(&mut self, class: &str, (x, y): Point, text: &str) {
+        let attributes = [("x", number(x)), ("y", number(y)), ("class", class.to_owned())];
+        self.shapes.push(Html::element("text", &attributes, text));
+    }
+
     /// Draws a line through `points`.
     pub fn line(&mut self, class: &str, points: impl IntoIterator<Item = Point>) {
         self.shape("polyline", class, vec![("points", point_list(points))], "");

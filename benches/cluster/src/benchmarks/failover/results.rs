@@ -9,14 +9,18 @@ use serde_json::{json, Value};
 use super::{Contender, Fault};
 use crate::load::balanced::{Impact, Proxy};
 use crate::options::name;
+use crate::report::overview::{Cell, Ending, Overview};
 use crate::report::Bound::{AtLeast, AtMost};
-use crate::report::{median, quotients, Axis, Report};
+use crate::report::{median, quotients, Report};
 
 /// How many keys are written just before the last node dies, and read afterwards.
 pub(super) const MARKERS: usize = 10;
 /// The phases of a failover, and the remaining downtime. The campaign takes no time: witnesses vote in the same step.
 const PHASES: [&str; 6] = ["detect", "seal", "read", "replay", "first commit", "rest"];
 const PHASES_IN_JSON: [&str; 6] = ["detect", "seal", "read", "replay", "stand, commit", "rest"];
+/// The sections of the overview. Only the faults of the first are equal for all systems.
+const ONE_FAILS: &str = "A leader fails or steps down";
+const ALL_DIE: &str = "All nodes die: bequest's ZooKeeper stays up, whereas etcd has no other servers";
 
 /// The effect of one fault. Times are in milliseconds.
 #[derive(Clone, Debug, Default)]
@@ -55,6 +59,16 @@ impl Outage {
         self.downtime.is_finite()
     }
 
+    fn ending(&self) -> Ending {
+        if !self.is_served() {
+            Ending::NoService
+        } else if self.lost_keys.is_some_and(|lost| lost > 0) {
+            Ending::LostKeys
+        } else {
+            Ending::Recovered(self.downtime)
+        }
+    }
+
     fn phases(&self) -> Option<[f64; PHASES.len()]> {
         let Succession { detect_us, seal_us, read_us, replay_us, stand_us, .. } = self.succession?;
         let mut phases = [detect_us, seal_us, read_us, replay_us, stand_us, 0].map(|micros| micros as f64 / 1e3);
@@ -75,7 +89,12 @@ pub(super) struct Series {
 impl Series {
     /// Whether the system served again after every fault, with all its keys.
     pub(super) fn has_recovered(&self) -> bool {
-        self.outages.iter().all(|outage| outage.is_served() && outage.lost_keys.unwrap_or(0) == 0)
+        self.outages.iter().all(|outage| matches!(outage.ending(), Ending::Recovered(_)))
+    }
+
+    fn cell(&self) -> Cell {
+        let section = if self.fault.kills_all() { ALL_DIE } else { ONE_FAILS };
+        Cell { section, fault: self.fault.title(), system: name(self.contender), endings: self.each(Outage::ending) }
     }
 
     fn record_survival(&self, report: &mut Report) {
@@ -138,8 +157,10 @@ pub(super) fn record(all: &[Series], fast_failover: bool, report: &mut Report) {
         let (title, system) = (series.fault.title(), name(series.contender));
         let mut row = report.row("Downtime", title, &system);
         row.value("count", "", series.outages.len() as f64);
+        row.remark = series.cell().failures();
         row.samples("downtime", "ms", series.downtimes());
         row.value("p99", "ms", percentile(series.downtimes(), 0.99));
+        row.remark = None;
         for proxy in Proxy::ALL {
             row.samples(proxy.measure(), "ms", series.behind(proxy));
         }
@@ -148,21 +169,18 @@ pub(super) fn record(all: &[Series], fast_failover: bool, report: &mut Report) {
         if series.fault.kills_all() {
             series.record_survival(report);
         }
-        report.plot(&format!("{title}: ms"), Axis::Percentile, &system, distribution(series.downtimes()));
         let failovers: Vec<_> = series.outages.iter().filter_map(Outage::phases).collect();
         for (at, phase) in PHASES.into_iter().enumerate().filter(|_| !failovers.is_empty()) {
-            let times: Vec<_> = failovers.iter().map(|phases| phases[at]).collect();
-            report.row("Failover phases, as reported by the new leader", title, &system).samples(
-                phase,
-                "ms",
-                times.clone(),
-            );
-            report.plot(&format!("{title}: ms of each phase"), Axis::Percentile, phase, distribution(times));
+            let mut row = report.row("Failover phases, as reported by the new leader", title, &system);
+            row.samples(phase, "ms", failovers.iter().map(|phases| phases[at]));
         }
         if series.contender == Contender::Bequest {
             compare(series, all, fast_failover, report);
         }
     }
+    let mut cells = Vec::from_iter(all.iter().map(Series::cell));
+    cells.sort_by_key(|cell| cell.section == ALL_DIE);
+    report.overview = (!cells.is_empty()).then_some(Overview(cells));
     report.detail("measurements", all.iter().map(Series::json).collect::<Vec<_>>());
 }
 
@@ -204,17 +222,10 @@ fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Repo
     }
 }
 
-/// Each sample at its quantile. The largest stays below 1, which a percentile axis cannot show.
-fn distribution(mut samples: Vec<f64>) -> impl Iterator<Item = (f64, f64)> {
-    samples.retain(|sample| sample.is_finite());
-    samples.sort_by(f64::total_cmp);
-    let positions = samples.len() as f64 + 1.0;
-    (1..).map(move |rank| f64::from(rank) / positions).zip(samples)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::render;
 
     fn verdicts(fast_failover: bool, examples: &[(Fault, Contender, &[f64])]) -> Vec<String> {
         let outage = |downtime: &f64| Outage { downtime: *downtime, ..Outage::default() };
@@ -257,7 +268,24 @@ mod tests {
     }
 
     #[test]
-    fn a_distribution_has_every_sample_below_the_quantile_one() {
-        assert!(distribution(vec![3.0, 1.0, 2.0]).eq([(0.25, 1.0), (0.5, 2.0), (0.75, 3.0)]));
+    fn a_system_that_lost_its_keys_never_appears_as_simply_fast() {
+        let series = |fault, contender, downtime, lost_keys| {
+            let outages = vec![Outage { downtime, lost_keys, ..Outage::default() }];
+            Series { fault, contender, outages, balanced: Vec::new() }
+        };
+        let all = [
+            series(Fault::Disks, Contender::Bequest, 200.0, Some(0)),
+            series(Fault::Disks, Contender::Etcd, 77.0, Some(MARKERS)),
+            series(Fault::Kill, Contender::Bequest, 14.0, None),
+        ];
+        let mut report = Report::default();
+        record(&all, false, &mut report);
+        let conclusion = render::conclusion(&report).expect("an overview");
+        let last_lines = Vec::from_iter(conclusion.lines().rev().take(3));
+        assert!(last_lines[0].ends_with("200  lost keys") && last_lines[2].contains("kill -9"), "{conclusion}");
+        for output in [render::text(&report), render::page("failover", &[], &[report])] {
+            assert_eq!(output.matches("77, lost keys").count(), 2, "{output}");
+            assert!(!output.contains("77 ms"), "{output}");
+        }
     }
 }
