@@ -30,8 +30,9 @@ use crate::replica::context::{Context, RETRY};
 use crate::replica::event::{Effect, Now, Token};
 use crate::replica::message::Refused;
 
-/// The wait after the leader has refused a command that is sent in fragments.
-const SPLIT_RETRY: Duration = Duration::from_millis(200);
+/// The first and the longest wait after the leader has refused a command that is sent in fragments.
+const SPLIT_RETRY_MIN: Duration = Duration::from_millis(200);
+const SPLIT_RETRY_MAX: Duration = Duration::from_secs(1);
 /// A broken connection loses attempts once. This many losses in a row show a link that cannot carry them.
 const LOSSES_MAX: u32 = 3;
 
@@ -43,6 +44,18 @@ struct Write {
     /// When the write must leave the leader's backlog. The rest of its time is left for the commit, because a write
     /// that times out during its commit has an unknown result.
     backlog_deadline: Now,
+    /// The wait after the next refusal, if the command is sent in fragments.
+    split_retry: Duration,
+}
+
+impl Write {
+    /// Each retry sends the whole command again, so the wait doubles. It shortens again towards the deadline, or the
+    /// write would miss room that appears in time.
+    fn next_split_retry(&mut self, now: Now) -> Now {
+        let wait = self.split_retry.min(self.deadline.since(now) / 4).max(SPLIT_RETRY_MIN);
+        self.split_retry = (self.split_retry * 2).min(SPLIT_RETRY_MAX);
+        now + wait
+    }
 }
 
 #[derive(Debug)]
@@ -111,7 +124,7 @@ impl ForwardedWrites {
         }
         self.unsent_bytes += data.len();
         let backlog_deadline = cx.now + deadline.since(cx.now) / 4 * 3;
-        self.unsent.push_back(Write { token, data, deadline, backlog_deadline });
+        self.unsent.push_back(Write { token, data, deadline, backlog_deadline, split_retry: SPLIT_RETRY_MIN });
         Ok(())
     }
 
@@ -197,12 +210,16 @@ impl ForwardedWrites {
             }
             return;
         }
-        match (refused.size_limit, self.next_size()) {
-            (Some(limit), Some(size)) if size as u64 > limit => {
+        let write = self.unsent.front_mut().expect("the refused writes are unsent again");
+        let size = write.data.len();
+        match refused.size_limit {
+            Some(limit) if size as u64 > limit => {
                 self.reject_next(cx, ProposeError::ProposalTooLarge { size, limit: limit as usize });
             }
-            // Each retry sends the whole command again.
-            (_, Some(size)) if cx.facts.sizes.is_split(size) => self.back_off(cx.now + SPLIT_RETRY, busy),
+            _ if cx.facts.sizes.is_split(size) => {
+                let until = write.next_split_retry(cx.now);
+                self.back_off(until, busy);
+            }
             _ => self.back_off(cx.now + RETRY, busy),
         }
     }
@@ -340,6 +357,27 @@ mod tests {
         };
         assert!(matches!(first, ProposeError::Busy { .. }), "{first}");
         assert_eq!(*second, ProposeError::NotLeader { leader: None });
+    }
+
+    #[test]
+    fn a_refused_large_command_is_sent_less_often_until_its_deadline_nears() {
+        let deadline = Now(Duration::from_secs(10));
+        let mut write = Write {
+            token: Token(1),
+            data: Bytes::new(),
+            deadline,
+            backlog_deadline: deadline,
+            split_retry: SPLIT_RETRY_MIN,
+        };
+        let mut now = Now::default();
+        let mut waits = Vec::new();
+        while now < deadline {
+            let next = write.next_split_retry(now);
+            waits.push(next.since(now).as_millis());
+            now = next;
+        }
+        assert_eq!(waits[..5], [200, 400, 800, 1000, 1000]);
+        assert!(waits.len() < 20 && waits.ends_with(&[200, 200, 200]), "{waits:?}");
     }
 
     #[test]
