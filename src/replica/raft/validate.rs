@@ -150,6 +150,18 @@ mod tests {
     use crate::replica::raft::engine::conf_state;
     use crate::replica::raft::log::Log;
 
+    /// RUSTSEC-2024-0437 is a stack overflow on nested groups. `deny.toml` relies on this version refusing them.
+    #[test]
+    fn nested_groups_are_refused_without_recursion() {
+        // The tags of the unknown field 100, as varints.
+        const START: [u8; 2] = [0xa3, 0x06];
+        const END: [u8; 2] = [0xa4, 0x06];
+        let nested = |depth: usize| Bytes::from([START.repeat(depth), END.repeat(depth)].concat());
+        assert!(decode_raft(&nested(1)).is_some());
+        assert!(decode_raft(&nested(2)).is_none());
+        assert!(decode_raft(&nested(1 << 22)).is_none());
+    }
+
     #[test]
     fn a_peer_with_the_id_of_a_witness_acknowledges_nothing() {
         let own = NodeId(1);
