@@ -251,3 +251,17 @@ fn each_mode_of_the_nightly_script_reads_its_further_arguments() {
         assert!(output.contains("unknown step 'typo'"), "{output}");
     }
 }
+
+#[test]
+fn every_nightly_step_runs_at_least_once_a_week() {
+    let list = Host::new().script("nightly --list", &[("BEQUEST_FIRST_SEED", "1")], 0);
+    let schedules =
+        Vec::from_iter(list.lines().filter_map(|line| line.split([' ', ',']).filter(|it| !it.is_empty()).nth(1)));
+    assert!(schedules.contains(&"daily") && schedules.contains(&"Sun") && !schedules.contains(&"never"), "{list}");
+}
+
+#[test]
+fn the_nightly_script_refuses_a_seed_that_is_no_number() {
+    let output = Host::new().script("nightly --release", &[("BEQUEST_FIRST_SEED", "1e3")], 1);
+    assert!(output.contains("BEQUEST_FIRST_SEED=1e3 is not a number"), "{output}");
+}

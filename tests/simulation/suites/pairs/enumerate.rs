@@ -119,11 +119,12 @@ fn possible_faults(kinds: &[Kind], from: usize) -> impl Iterator<Item = EffectFa
     })
 }
 
-/// Runs every single fault, and one in `stride` of the `wanted` pairs.
+/// Runs every single fault, and one in `stride` of the `wanted` pairs. `BEQUEST_FIRST_SEED` selects which.
 fn enumerate(stride: u64, wanted: impl Fn(EffectFault, EffectFault) -> bool + Sync) -> Tally {
     let mut all = Tally::default();
     let kinds = run(&[], &mut all);
     let firsts: Vec<EffectFault> = possible_faults(&kinds, 0).collect();
+    let offset = setting("BEQUEST_FIRST_SEED").unwrap_or(0) as usize;
     let (next, all) = (AtomicUsize::new(0), Mutex::new(all));
     std::thread::scope(|scope| {
         for _ in 0..THREADS {
@@ -136,7 +137,7 @@ fn enumerate(stride: u64, wanted: impl Fn(EffectFault, EffectFault) -> bool + Sy
                 let seconds: Vec<EffectFault> = seconds.collect();
                 tally.possible += seconds.len() as u64;
                 // Each first fault has another offset, so that together they cover every second fault.
-                for second in seconds.into_iter().skip(place % stride as usize).step_by(stride as usize) {
+                for second in seconds.into_iter().skip((offset + place) % stride as usize).step_by(stride as usize) {
                     run(&[first, second], &mut tally);
                 }
                 for failure_message in &tally.failure_messages {
