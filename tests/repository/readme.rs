@@ -129,3 +129,24 @@ fn the_rust_that_is_promised_builds_every_crate() {
         }
     }
 }
+
+/// The numbers in a row of a table in the performance page, after its label.
+fn measured(label: &str) -> Vec<f64> {
+    let page = prose(&Path::new(ROOT).join("docs/reference/performance.md"));
+    let row = page.lines().find_map(|line| line.strip_prefix(&format!("| {label} |"))).expect(label);
+    row.split_whitespace().filter_map(|word| word.replace(',', "").parse().ok()).collect()
+}
+
+/// The other figures of the README are in tables that `scripts/draw/tables` writes.
+#[test]
+fn the_times_of_a_rebirth_are_those_of_the_performance_page() {
+    let readme = prose(&Path::new(ROOT).join("README.md")).replace('\n', " ");
+    let small_seconds = measured("Snapshot of 256 MiB")[0] / 1e3;
+    let large_gib = measured("Step")[0];
+    let large_seconds = measured("Rebirth, until the first write")[0] * large_gib;
+    for claim in
+        [format!("256 MiB serves again in {small_seconds:.1} s"), format!("takes {large_seconds:.0} s at best")]
+    {
+        assert!(readme.contains(&claim), "the README should say: {claim}");
+    }
+}
