@@ -507,6 +507,30 @@ fn operator_actions_keep_the_invariants() {
     play(Operator::run, SEEDS, &["Choose", "NoSoundState", "rebuild completed", "ready standby took over"]);
 }
 
+/// The operator keeps a side that a replay of the log does not give. Its member then restarts without its state, but with
+/// a local log that still begins before the differing entry.
+pub fn restart_after_a_resolved_divergence() {
+    let mut restarts = 0;
+    for mut operator in (0..24).map(Operator::new).filter(|operator| !operator.world.durable) {
+        operator.start();
+        operator.diverge(1);
+        let source = operator.wrong;
+        operator.chosen = operator.replica(source).expect("it runs").machine.side();
+        operator.recover();
+
+        operator.act(Action::Restart, source);
+        operator.until("all members report ok", |this| this.has_caught_up() && this.replicas().all(is_ok));
+        assert!(operator.has_chosen_side(source), "I11: n{source} has left the chosen side");
+        restarts += 1;
+    }
+    assert!(restarts > 0, "all states were durable");
+}
+
+#[test]
+fn a_state_in_memory_keeps_the_chosen_side_after_a_restart() {
+    restart_after_a_resolved_divergence();
+}
+
 /// Plays one run with latent faults, and panics if it fails.
 #[cfg(planted)]
 pub fn play_latent_faults(seed: u64) {

@@ -318,10 +318,14 @@ impl CorruptionReports {
     }
 
     /// Whether the replica has started with a state that was discarded, and must restore a snapshot.
+    ///
+    /// That includes an empty state, because a replay of the log may give the side of a divergence that was not chosen.
     pub fn is_discarded(notes: &NotesView, state: LocalState) -> bool {
-        let has_state_from_disk = state.was_recovered && !state.has_restored;
+        if !state.was_recovered && planted!(EmptyStateReplaysADivergence) {
+            return false;
+        }
         let floor = notes.get().state_floor(notes.own().0);
-        has_state_from_disk && state.reached < floor && !planted!(DiscardedStateReturns)
+        !state.has_restored && state.reached < floor && !planted!(DiscardedStateReturns)
     }
 
     /// Whether others can be rebuilt from the state of `node`.
