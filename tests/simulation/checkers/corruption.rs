@@ -105,8 +105,11 @@ impl Member {
             assert!(is_saved, "I16: the sound state of n{node} was replaced without a copy: {old:?} by {new:?}");
             self.taken_over.insert(new.origin);
         }
+        // The notes tell states apart by their index, so they cannot know that a reported state is gone if it does not advance.
+        let may_stay_reported = new.origin <= old.applied && self.standing() != Standing::Clean;
+        let is_clean = snapshot == Standing::Clean && !may_stay_reported;
         (self.origin, self.is_restored) = (new.origin, true);
-        *self.standing_mut() = if is_known || snapshot == Standing::Clean { snapshot } else { Standing::Unclear };
+        *self.standing_mut() = if is_known || is_clean { snapshot } else { Standing::Unclear };
     }
 
     /// Checks what the replica says of its state.
