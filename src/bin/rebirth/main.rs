@@ -9,7 +9,6 @@ mod journal;
 mod ledger;
 mod load;
 mod options;
-mod password;
 mod picture;
 mod recovery;
 mod register;
@@ -27,7 +26,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use bequest_harness::unstable::repeat_command;
+use bequest_harness::unstable::{redact, repeat_command};
 use bequest_harness::{data_folder, interruption};
 use clap::{CommandFactory, Parser};
 
@@ -49,7 +48,7 @@ fn main() -> ExitCode {
         Err(help) => help.exit(),
     };
     let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
-    eprintln!("{}", password::redact(message.trim_end(), arguments));
+    eprintln!("{}", redact(message.trim_end(), arguments));
     ExitCode::from(2)
 }
 

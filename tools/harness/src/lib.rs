@@ -42,6 +42,7 @@ pub mod kv;
 mod launcher;
 pub mod network;
 mod node;
+mod password;
 mod port;
 mod process;
 mod program;
@@ -76,5 +77,6 @@ pub use store::{StoreKind, StoredObject, TestStore};
 /// Items that only this workspace's programs use. They may change in any release.
 #[doc(hidden)]
 pub mod unstable {
+    pub use crate::password::redact;
     pub use crate::program::repeat_command;
 }

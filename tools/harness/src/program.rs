@@ -44,7 +44,8 @@ pub async fn interruption() {
     }
 }
 
-/// The shell command that repeats this process's run: its own arguments, with the seed that it has used.
+/// The shell command that repeats this process's run: its own arguments, with the seed that it has used. Passwords
+/// are masked.
 #[must_use]
 pub fn repeat_command(program: &str, seed: u64) -> String {
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
@@ -68,7 +69,9 @@ fn command_with_seed(program: &str, mut arguments: impl Iterator<Item = String>,
         words.push("--".to_owned());
         words.extend(passed_on);
     }
-    shlex::try_join(words.iter().map(String::as_str)).expect("a process's arguments hold no NUL")
+    // Quoting can change a password's text, so the masking comes first.
+    let masked: Vec<String> = words.iter().map(|word| crate::password::redact(word, [word.clone()])).collect();
+    shlex::try_join(masked.iter().map(String::as_str)).expect("a process's arguments hold no NUL")
 }
 
 /// Escapes text for HTML, between tags or in a double-quoted attribute.
@@ -89,6 +92,15 @@ mod tests {
         assert_eq!(
             repeat(&["--dir", "old", "--report", "my $report.html", "--seed=7", "--", "--dir", "x"]),
             "torture --report 'my $report.html' --seed 7 -- --dir x"
+        );
+    }
+
+    #[test]
+    fn the_command_that_repeats_a_run_has_no_password() {
+        let arguments = ["--zk", "zk://demo:it's$ecret@host:1/a", "--", "--zk=zk://demo:hunter2@host:1/a"];
+        assert_eq!(
+            command_with_seed("rebirth", arguments.into_iter().map(str::to_owned), 7),
+            "rebirth --zk 'zk://demo:***@host:1/a' --seed 7 -- '--zk=zk://demo:***@host:1/a'"
         );
     }
 

@@ -1,9 +1,10 @@
-//! Keeps passwords on the command line out of error messages.
+//! Keeps passwords on the command line out of a program's output.
 
 /// Masks the password of every argument that looks like `[scheme://]user:password@host`.
 ///
 /// Errors quote arguments, and a ZooKeeper URL can be passed to the wrong flag, such as `--zookeeper`.
-pub(crate) fn redact(message: &str, arguments: impl IntoIterator<Item = String>) -> String {
+#[must_use]
+pub fn redact(message: &str, arguments: impl IntoIterator<Item = String>) -> String {
     let mut message = message.to_owned();
     for argument in arguments {
         let credentials = argument.rsplit_once('@').map_or("", |(credentials, _)| credentials);
