@@ -25,9 +25,9 @@
 //! the window opens from its current size. An opening window grows up to 16-fold per round trip if the timeout is
 //! shorter than 32 times the base. In any state, one fast call can support a window of up to 256 KiB.
 //!
-//! The state machine reports how long the commands and the commit of each batch took, so that one slow commit is not
-//! taken for a slow group. The time of other commands is load: it never counts as a jump, and it limits the window's
-//! growth. The time of a slow commit counts only for calls whose own commit is as slow.
+//! The batch after a slow commit may last ten times as long as that commit. It must not be taken for a slow group, so the
+//! state machine reports how long the commands and the commit of each batch took. Commands beyond ten of the batch's own
+//! commits never count as a jump, and the time of the commands limits the window's growth.
 //!
 //! A probe begins only while calls wait: on a schedule, or once the window has shrunk below a quarter of its peak load.
 //!
@@ -264,8 +264,10 @@ impl Window {
         }
         // If the group has suddenly become this slow, the waiting calls have no time for a probe.
         let jump_min = (admitted.timeout / 8).max(latency / 2).max(2 * admitted.previous_latency);
-        // A long batch is silent too, as after a slow commit. But its other commands are load, and no part of the base.
-        let own_silence = silence.saturating_sub(batch.command_time * batch.commands.saturating_sub(1));
+        // A batch that an earlier slow commit has prolonged is silent too. But that excess is load, and no part of the base.
+        let others_time = batch.command_time * batch.commands.saturating_sub(1);
+        let excess = others_time.saturating_sub(batch.commit_time * COMMITS);
+        let own_silence = silence.saturating_sub(excess);
         let is_jump = own_silence > jump_min && own_silence > self.base && !sample.is_crowded;
         if latency < self.base || (is_alone && !self.is_probing()) {
             self.base = latency;
@@ -365,20 +367,13 @@ impl Window {
 
     /// The latency that a full window should have.
     fn target(&self, sample: &Sample) -> Duration {
-        let base = self.base_for(sample);
-        let efficient = QUEUEING + base * ROUND_TRIPS + self.commit_time.min(sample.batch.commit_time) * COMMITS;
-        efficient.min(sample.latency_max()).max(base + QUEUEING)
+        let efficient = QUEUEING + self.base * ROUND_TRIPS + self.commit_time.min(sample.batch.commit_time) * COMMITS;
+        efficient.min(sample.latency_max()).max(self.base + QUEUEING)
     }
 
     /// Whether the other calls in flight have added next to nothing to this call's latency.
     fn is_unloaded(&self, sample: &Sample) -> bool {
-        let base = self.base_for(sample);
-        sample.latency < base.mul_f64(1.2) + self.batch_time.min(base)
-    }
-
-    /// The base for this call. If the base's commit was slower than this call's, the difference is left out.
-    fn base_for(&self, sample: &Sample) -> Duration {
-        self.base.saturating_sub(self.commit_time.saturating_sub(sample.batch.commit_time))
+        sample.latency < self.base.mul_f64(1.2) + self.batch_time.min(self.base)
     }
 
     /// The load at which this call would have met the target, if latency grows in proportion to load. The growth over

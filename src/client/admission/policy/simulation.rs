@@ -27,6 +27,10 @@ pub(super) struct Group {
     /// The first commit from this time on takes this much longer. As on a node, the next batch may then last ten times
     /// as long as that, up to a second.
     pub(super) slow_commit: Option<(f64, f64)>,
+    /// This share of all commits, chosen at random, is slower by this time, with the same effect on the next batch.
+    pub(super) uneven_commits: (f64, f64),
+    /// Chooses those commits.
+    pub(super) seed: u64,
     pub(super) delay: f64,
     /// Points in time, with a factor for `per_batch` and `delay`. It is interpolated between them, and 1 without any.
     pub(super) slowness: Vec<(f64, f64)>,
@@ -140,6 +144,7 @@ struct World<'a> {
     slow_commit: Option<(f64, f64)>,
     /// How much longer than usual the last commit took.
     commit_delay: f64,
+    commit_random: StdRng,
     answered_at: f64,
     applied: Applied,
 }
@@ -172,6 +177,7 @@ impl<'a> World<'a> {
             is_serving: false,
             slow_commit: group.slow_commit,
             commit_delay: 0.0,
+            commit_random: StdRng::seed_from_u64(group.seed),
             answered_at: 0.0,
             applied: Applied::default(),
         }
@@ -306,6 +312,10 @@ impl<'a> World<'a> {
             let begin = group.outages.iter().find(|outage| outage.contains(&self.now)).map_or(self.now, |it| it.end);
             let per_batch = group.per_batch * group.slowness(begin);
             self.commit_delay = self.slow_commit.take_if(|(from, _)| *from <= begin).map_or(0.0, |(_, delay)| delay);
+            let (share, delay) = group.uneven_commits;
+            if self.commit_random.random_bool(share) {
+                self.commit_delay += delay;
+            }
             let end = begin + work + per_batch + self.commit_delay;
             let commit_time = Duration::from_secs_f64(per_batch * group.commit_share + self.commit_delay);
             self.answered_at = self.answered_at.max(end + group.delay * group.slowness(end));

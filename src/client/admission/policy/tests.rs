@@ -321,14 +321,24 @@ fn one_slow_commit_does_not_widen_the_window_for_a_burst_of_slow_commands() {
         for from in (0..30).map(|step| 0.9 + f64::from(step) / 10.0) {
             for delay in [0.02, 0.04, 0.06, 0.1, 0.2, 0.3, 0.5, 0.9] {
                 let (waste, wait) = outcome(&Group { slow_commit: Some((from, delay)), ..group.clone() });
-                // The commit itself, and the longest batch.
-                let allowance = delay + 1.0;
+                // The commit itself, a target of two such bases until the next probe, and the longest batch.
+                let allowance = 3.0 * delay + 1.0;
                 assert!(
                     waste <= usual_waste + allowance && wait <= usual_wait + allowance,
                     "per_call={per_call} from={from} delay={delay} waste={waste} wait={wait}"
                 );
             }
         }
+    }
+}
+
+#[test]
+fn fast_commits_between_slow_ones_do_not_narrow_the_window() {
+    let even = Group { per_call: 1e-5, per_batch: 0.003, commit_share: 1.0, batch_max: 0.1, ..Group::default() };
+    let steady = [Caller { timeout: 10.0, handles: 100, ..Caller::new(Pace::Open(1, 0.01), 16_000, 0.0..60.0) }];
+    for seed in 0..16 {
+        let group = Group { delay: 0.005, uneven_commits: (0.33, 1.3), seed, ..even.clone() };
+        assert_eq!(failed(&run(&group, &steady)), 0, "seed={seed}");
     }
 }
 
