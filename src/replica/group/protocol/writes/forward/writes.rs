@@ -216,10 +216,12 @@ impl ForwardedWrites {
             Some(limit) if size as u64 > limit => {
                 self.reject_next(cx, ProposeError::ProposalTooLarge { size, limit: limit as usize });
             }
-            _ if cx.facts.sizes.is_split(size) => {
+            // Small writes overtake only for this cause. For any other, a longer wait would hold them up too.
+            _ if cx.facts.sizes.is_split(size) && busy == Busy::WalReserve => {
                 let until = write.next_split_retry(cx.now);
                 self.back_off(until, busy);
             }
+            _ if cx.facts.sizes.is_split(size) => self.back_off(cx.now + SPLIT_RETRY_MIN, busy),
             _ => self.back_off(cx.now + RETRY, busy),
         }
     }
