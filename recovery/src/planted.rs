@@ -120,6 +120,7 @@ mod chosen {
         RestoreIsNotAnnounced: "a diverged replica restores a snapshot before the notes say so",
         ReplayKeepsItsSide: "a state that applies the differing entry again still counts as equal to its side",
         DiscardedStateReturns: "a state from before a rebuild continues after a restart",
+        DivergenceEndsDuringAReplay: "a state that has yet to replay the differing entry counts as of the chosen side",
         EmptyStateReplaysADivergence: "an empty state replays a log that begins before a resolved divergence",
         DivergenceIgnoresSnapshots: "a divergence ends while a snapshot still holds the other side",
         RebuildNeedsNoEvidence: "a replica replaces its state without checking that it is corrupt",

@@ -206,17 +206,18 @@ impl Replica {
     /// Takes the outcome of a request for the notes. A starting replica waits for the notes as it does for the ballot,
     /// so the role hears of them through its handlers for the ballot.
     fn notes_outcome(&mut self, cx: &mut Context<'_>, call: NotesCall, outcome: Outcome) {
-        let were_known = self.shared.knows_notes(cx);
+        let was_waiting = !self.shared.may_catch_up(cx);
         let is_refused = matches!(outcome, Outcome::Refused(_));
         notes_calls::outcome(&mut self.shared.notes, cx, &self.shared.info, call, outcome);
         self_repair::note_report(&mut self.shared, cx);
+        divergence::await_differing_entry(&mut self.shared, cx);
         self.run(cx, |role, shared, cx| {
             let are_known = shared.knows_notes(cx);
             if !are_known && is_refused {
                 Break(Transition::Fail(GroupError::Denied { path: shared.info.paths().notes() }))
             } else if !are_known {
                 role.ballot_unreadable(shared, cx, false)
-            } else if !were_known && shared.ballot.get().is_some() {
+            } else if was_waiting && shared.may_catch_up(cx) && shared.ballot.get().is_some() {
                 role.ballot_changed(shared, cx)
             } else {
                 STAY

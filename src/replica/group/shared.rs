@@ -451,6 +451,12 @@ impl Shared {
         self.notes.are_known(cx.facts.sends_reports)
     }
 
+    /// Whether the notes show a starting replica if it may continue from its state. A divergence could still end before
+    /// they have the loss of its side, and that end would discard the state.
+    pub(super) fn may_catch_up(&self, cx: &Context<'_>) -> bool {
+        self.knows_notes(cx) && !self.notes.has_unstored_loss_of_side()
+    }
+
     /// Makes a change to the notes, which is stored in the background.
     pub(super) fn note(&mut self, cx: &mut Context<'_>, change: Change) {
         if self.notes.change(change) {

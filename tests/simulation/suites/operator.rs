@@ -8,6 +8,7 @@
 //! `BEQUEST_FIRST_SEED` and `BEQUEST_SEEDS` select the runs, and `BEQUEST_TRACE=1` traces them.
 
 mod latent;
+mod replays;
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::time::Duration;
@@ -36,6 +37,8 @@ use crate::faults::mix::{Micros, MILLI, OPERATED, SECOND};
 use crate::{panic_message, quietly, setting};
 #[cfg(planted)]
 pub use latent::{interrupted_first_restore, report_after_an_unread_acceptance};
+#[cfg(planted)]
+pub use replays::{restart_after_a_resolved_divergence, restart_as_a_divergence_ends};
 
 const SEEDS: u64 = 90;
 /// The last round begins with corrupt states, and most others with a divergence.
@@ -505,30 +508,6 @@ fn play(run: fn(&mut Operator), default_seeds: u64, outcomes: &[&str]) {
 #[test]
 fn operator_actions_keep_the_invariants() {
     play(Operator::run, SEEDS, &["Choose", "NoSoundState", "rebuild completed", "ready standby took over"]);
-}
-
-/// The operator keeps a side that a replay of the log does not give. Its member then restarts without its state, but with
-/// a local log that still begins before the differing entry.
-pub fn restart_after_a_resolved_divergence() {
-    let mut restarts = 0;
-    for mut operator in (0..24).map(Operator::new).filter(|operator| !operator.world.durable) {
-        operator.start();
-        operator.diverge(1);
-        let source = operator.wrong;
-        operator.chosen = operator.replica(source).expect("it runs").machine.side();
-        operator.recover();
-
-        operator.act(Action::Restart, source);
-        operator.until("all members report ok", |this| this.has_caught_up() && this.replicas().all(is_ok));
-        assert!(operator.has_chosen_side(source), "I11: n{source} has left the chosen side");
-        restarts += 1;
-    }
-    assert!(restarts > 0, "all states were durable");
-}
-
-#[test]
-fn a_state_in_memory_keeps_the_chosen_side_after_a_restart() {
-    restart_after_a_resolved_divergence();
 }
 
 /// Plays one run with latent faults, and panics if it fails.

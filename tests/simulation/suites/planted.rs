@@ -112,6 +112,7 @@ fn by(bug: Bug) -> By {
         }
         InterruptedRestoreNeedsNoCopy | RecoveredSnapshotEndsTheWarning => By::Scenario(operator::interrupted_first_restore),
         EmptyStateReplaysADivergence => By::Scenario(operator::restart_after_a_resolved_divergence),
+        DivergenceEndsDuringAReplay => By::Scenario(operator::restart_as_a_divergence_ends),
         AcceptanceOverrulesALaterReport => By::Scenario(operator::report_after_an_unread_acceptance),
         ReportedStateIsPublished => By::Schedule("a_reported_state_is_not_published_whenever_the_report_arrives"),
         NotesStayInMemory => By::Schedule("a_divergence_outlives_restores_restarts_and_wiped_disks"),

@@ -6,7 +6,7 @@
 
 use prost::Message;
 
-use super::Notes;
+use super::{Notes, UNKNOWN};
 use crate::format::record::SnapshotName;
 use crate::planted;
 
@@ -121,6 +121,9 @@ pub trait Trust {
     /// If that state precedes the node's last installation, its application may have reported the installed one. The
     /// report then gets this `cause`, and counts as one from [`take_over`](Self::take_over).
     fn started_at(&mut self, node: u64, applied: u64, cause: &str);
+
+    /// Records that the state of `node` belongs to no known side of the divergence, if there is one.
+    fn forget_side(&mut self, node: u64);
 }
 
 impl Trust for Notes {
@@ -230,6 +233,12 @@ impl Trust for Notes {
             set_recovered_from(self, node, doubt.recovered_from);
             let floor = self.rebuilt.entry(node).or_default();
             *floor = snapshot.index.max(*floor);
+        }
+    }
+
+    fn forget_side(&mut self, node: u64) {
+        if !self.divergences.is_empty() {
+            self.sides.insert(node, UNKNOWN);
         }
     }
 

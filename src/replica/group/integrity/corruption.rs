@@ -37,6 +37,8 @@ pub struct LocalState {
     pub applied: u64,
     /// The last index that the state has reached, which includes entries that bypassed raft-rs.
     pub reached: u64,
+    /// The last index that raft-rs has given to the state machine, or 0 while raft-rs does not run.
+    pub delivered: u64,
     /// The last index of the local log.
     pub log_end: u64,
     /// The state was not empty at the join.
@@ -325,7 +327,9 @@ impl CorruptionReports {
             return false;
         }
         let floor = notes.get().state_floor(notes.own().0);
-        !state.has_restored && state.reached < floor && !planted!(DiscardedStateReturns)
+        // Delivered entries cannot be taken back, and a snapshot must not precede them.
+        let index = state.reached.max(state.delivered);
+        !state.has_restored && index < floor && !planted!(DiscardedStateReturns)
     }
 
     /// Whether others can be rebuilt from the state of `node`.

@@ -3,8 +3,26 @@
 use bequest_recovery::planted;
 
 use super::notes::Change;
+use super::trust;
 use crate::replica::context::Context;
 use crate::replica::group::shared::Shared;
+
+/// Keeps a divergence open while this replica's state precedes the differing entry, as after a restart. A replay can take
+/// hours, and may not give the chosen side.
+pub(crate) fn await_differing_entry(shared: &mut Shared, cx: &mut Context<'_>) {
+    let Some(first) = shared.notes.get().divergence() else { return };
+    let state = trust::local_state(shared, cx);
+    if state.applied >= first.index || planted!(DivergenceEndsDuringAReplay) {
+        return;
+    }
+    // A discarded state does not replay that entry, and the notes already have the side of the snapshot that it needs.
+    if shared.notes.get().is_trusted(cx.config.node.0) && !trust::is_discarded(shared, cx) {
+        shared.note(cx, Change::SideLost);
+    }
+    if state.reached.max(state.delivered) >= first.index && !planted!(ReplayKeepsItsSide) {
+        shared.note(cx, Change::Replayed);
+    }
+}
 
 /// Takes the state machine's new applied index. A state that passes the divergence by itself is no copy of another.
 pub(crate) fn applied(shared: &mut Shared, cx: &mut Context<'_>, index: u64) {

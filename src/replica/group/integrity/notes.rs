@@ -48,7 +48,9 @@ pub(crate) enum Change {
     Started { applied: u64 },
     /// The state now has the snapshot's side.
     Restored { snapshot: SnapshotName, is_requested: bool },
-    /// The state has applied the first differing entry again.
+    /// The state precedes the first differing entry, so it is not of the chosen side.
+    SideLost,
+    /// The state applies the first differing entry again.
     Replayed,
     /// Both snapshots are of the chosen side, so the divergence ends if all `members` are too.
     Resolve { members: Vec<u64>, term: u64, floor: u64 },
@@ -89,6 +91,7 @@ impl Change {
             }
             Self::Restored { .. } if planted!(AnyRestoreEndsDivergence) => notes.divergences.clear(),
             Self::Restored { snapshot, is_requested } => notes.restored(own.0, *snapshot, *is_requested),
+            Self::SideLost => notes.forget_side(own.0),
             Self::Replayed => notes.replayed(own.0),
             Self::Resolve { members, term, floor } => notes.resolve(members, *term, *floor),
             Self::ReplaceSnapshotsBelow(index) => notes.snapshot_floor = notes.snapshot_floor.max(*index),
@@ -215,6 +218,11 @@ impl NotesView {
         };
         self.unstored.iter().any(|change| is_origin(change) || self.view.divergence().is_some())
             && !planted!(NotesStayInMemory)
+    }
+
+    /// Whether the peers may still take this replica's state for one of the chosen side, although it is not.
+    pub(crate) fn has_unstored_loss_of_side(&self) -> bool {
+        self.unstored.contains(&Change::SideLost)
     }
 
     /// The group's divergence. It counts from when it is found until its end is stored.

@@ -20,6 +20,7 @@ pub(crate) fn local_state(shared: &Shared, cx: &Context<'_>) -> LocalState {
     LocalState {
         applied: apply.applied(),
         reached: apply.applied().max(apply.baseline()),
+        delivered: shared.log.running().map_or(0, |engine| engine.delivered()),
         log_end: shared.log.last_index(),
         was_recovered: apply.was_recovered(),
         has_restored: apply.last_restored().index > 0,

@@ -1,7 +1,7 @@
 //! Writes into the notes what a step has shown about this replica.
 
 use super::notes::Change;
-use super::notes_calls;
+use super::{divergence, notes_calls};
 use crate::replica::context::Context;
 use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::shared::Shared;
@@ -22,6 +22,7 @@ pub(crate) fn update_notes(shared: &mut Shared, cx: &mut Context<'_>, role: &Rol
     if shared.notes.get().divergence().is_some_and(|first| first.index <= snapshot.index) {
         shared.note(cx, Change::Restored { snapshot, is_requested: false });
     }
+    divergence::await_differing_entry(shared, cx);
     // Under release 0.1.1, the version may have risen without a snapshot.
     let lacks_old_versions = (2..=shared.apply.version()).contains(shared.apply.supported_versions().start());
     if lacks_old_versions && shared.led_from > 2 && shared.notes.get().snapshot_floor <= 1 && works {

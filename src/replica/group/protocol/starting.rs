@@ -252,8 +252,7 @@ impl RoleState for Starting {
             peers::greet_all(shared, cx);
         }
         self.check_leader(shared, cx)?;
-        let has_notes = shared.knows_notes(cx);
-        if matches!(self, Self::CatchingUp(_)) || !shared.info.is_member(cx) || !has_notes {
+        if matches!(self, Self::CatchingUp(_)) || !shared.info.is_member(cx) || !shared.may_catch_up(cx) {
             return STAY;
         }
         let rebuilds = self_repair::is_suspect(shared, cx) && self_repair::begin_once(shared, cx);
@@ -274,7 +273,7 @@ impl RoleState for Starting {
     }
 
     fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if !self.goes_first(shared, cx) || !shared.knows_notes(cx) {
+        if !self.goes_first(shared, cx) || !shared.may_catch_up(cx) {
             return STAY;
         }
         match Failover::detect(shared, cx) {
