@@ -67,6 +67,8 @@ struct Member {
     filed_against: Vec<u64>,
     /// The replica has restored a snapshot, and not yet followed or led with it.
     is_restored: bool,
+    /// A restore has replaced a reported state, but ZooKeeper still has the report.
+    has_outdated_report: bool,
     /// The origins of the states that took a reported fault over.
     taken_over: BTreeSet<u64>,
 }
@@ -108,6 +110,7 @@ impl Member {
         // The notes tell states apart by their index, so they cannot know that a reported state is gone if it does not advance.
         let may_stay_reported = new.origin <= old.applied && self.standing() != Standing::Clean;
         let is_clean = snapshot == Standing::Clean && !may_stay_reported;
+        self.has_outdated_report |= self.standing() != Standing::Clean;
         (self.origin, self.is_restored) = (new.origin, true);
         *self.standing_mut() = if is_known || is_clean { snapshot } else { Standing::Unclear };
     }
@@ -229,10 +232,13 @@ impl CorruptionChecker {
         member.lost = (state.applied == 0).then(|| member.standing_of_publication());
         member.origin = state.origin;
         if state.applied == 0 {
-            (member.standings, member.taken_over) = Default::default();
+            (member.standings, member.taken_over, member.has_outdated_report) = Default::default();
         }
         // A replica that has just started may not know yet that its last process replaced the reported state.
         if replica.status.is_none() && std::mem::take(&mut member.is_restored) && state.applied > 0 {
+            *member.standing_mut() = Standing::Unclear;
+        }
+        if replica.status.is_none() && member.has_outdated_report && member.standing() == Standing::Clean {
             *member.standing_mut() = Standing::Unclear;
         }
         member.check_status(node, replica, self.snapshot(state.origin), counts);
@@ -268,6 +274,9 @@ impl World {
                 let reported = Standing::Reported(self.now);
                 corruption.change(node, |standing| if standing == Standing::Unclear { reported } else { standing });
             }
+        }
+        for (node, member) in corruption.members.iter_mut().filter(|(_, it)| it.has_outdated_report) {
+            member.has_outdated_report = self.notes().report(*node).is_some();
         }
         for process in self.processes.values_mut() {
             corruption.observe(self.now, process.place.node, &mut process.replicas[0], &mut self.counts);
