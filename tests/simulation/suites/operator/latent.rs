@@ -18,7 +18,7 @@ use bequest_recovery::store;
 use bequest_recovery::unstable::{Doubt, Trust};
 use rand::Rng;
 
-use super::{play, Action, Operator, ACTIONS, SETTLES_WITHIN};
+use super::{is_ok, play, Action, Operator, ACTIONS, SETTLES_WITHIN};
 use crate::checkers::corruption::CAUSE;
 use crate::environment::bootstrap;
 use crate::environment::world::Pid;
@@ -158,7 +158,22 @@ pub(super) fn accept_what_no_member_can_repair(operator: &mut Operator) {
         if let Some(node) = members.into_iter().find(|node| operator.world.notes().has_taken_over(*node)) {
             operator.log("AcceptTakenOver", node);
             operator.accept(node);
+            accept_again_after_a_rebuild(operator, node);
         }
+    }
+}
+
+/// A rebuild that the member has begun before it reads the acceptance still replaces its state. The acceptance does not
+/// cover the new state, so the member must warn again, and a second acceptance must end that.
+fn accept_again_after_a_rebuild(operator: &mut Operator, node: u64) {
+    let origin = |operator: &Operator| operator.replica(node).map(|replica| replica.machine.state().origin);
+    let accepted = origin(operator);
+    let warns_again = |operator: &Operator| origin(operator) != accepted && operator.world.notes().has_taken_over(node);
+    operator.until("the acceptance takes effect", |this| this.replicas().all(is_ok) || warns_again(this));
+    if warns_again(operator) {
+        operator.pass(SETTLES_WITHIN);
+        operator.log("AcceptAgain", node);
+        operator.accept(node);
     }
 }
 
