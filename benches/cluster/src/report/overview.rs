@@ -107,7 +107,7 @@ impl Overview {
         }
         Html::default()
             .heading("Downtime by fault and system")
-            .paragraph(format!("{DEFINITION} Each dot is one fault, and each bar a median. Shorter is better."))
+            .paragraph(format!("{DEFINITION} Each dot is one fault. Bars and numbers are medians. Shorter is better."))
             .append(self.chart())
             .heading("Downtime in ms: median (min..max)")
             .table(&head, rows)

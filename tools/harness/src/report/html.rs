@@ -62,8 +62,18 @@ impl Html {
 
     /// Appends a table.
     pub fn table(self, head: &[&str], rows: impl IntoIterator<Item: IntoIterator<Item: Into<Self>>>) -> Self {
-        let head = Self::default().block("tr", each("th", head.iter().copied()));
-        self.block("table", rows.into_iter().fold(head, |table, row| table.block("tr", each("td", row))))
+        let mut table = Self::default().block("tr", each("th", head.iter().copied()));
+        for row in rows {
+            let cells: Vec<Self> = row.into_iter().map(Into::into).collect();
+            // A row of one cell is a heading within the table.
+            let row = if cells.len() == 1 && head.len() > 1 {
+                Self::element("td", &[("colspan", head.len().to_string())], Self::from_iter(cells))
+            } else {
+                each("td", cells)
+            };
+            table = table.block("tr", row);
+        }
+        self.block("table", table)
     }
 
     /// Appends plots side by side.
