@@ -1,6 +1,7 @@
 //! This replica's view of the group's [`Notes`]: the stored ones, with its own changes that are not stored yet.
 //!
-//! Every change is idempotent. It is applied to each version that is read, and written, until a version contains it.
+//! The changes are applied to each version that is read, and written, until a version contains them: it equals the view,
+//! or they do not alter it.
 //! The view does no I/O: `notes_calls.rs` sends its requests.
 
 use bequest_recovery::backup::Marks;
@@ -371,8 +372,11 @@ impl NotesView {
     /// Applies the pending changes to newly read notes. Returns what [`read_ended`](Self::read_ended) returns.
     fn merge(&mut self, stored: Notes) -> bool {
         let before = std::mem::replace(&mut self.view, stored.clone());
-        for change in &self.unstored {
-            change.apply(self.own, &mut self.view);
+        // Each change is idempotent, but a sequence need not be: `SideLost` and then `Led` name a new side every time.
+        if stored != before {
+            for change in &self.unstored {
+                change.apply(self.own, &mut self.view);
+            }
         }
         let completes_changes = !self.unstored.is_empty() && self.view == stored;
         if completes_changes {
@@ -381,5 +385,40 @@ impl NotesView {
         let has_news = completes_changes || self.view != before || self.stored != stored;
         self.stored = stored;
         has_news
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_two_changes_are_stored_by_one_write() {
+        let snapshot = SnapshotName { index: 30, term: 6 };
+        let changes = [
+            Change::SideLost,
+            Change::Replayed,
+            Change::Led { term: 7 },
+            Change::Restoring(Replacement { snapshot, applied: 25, is_requested: true }),
+            Change::Restored { snapshot, is_requested: false },
+        ];
+        let mut diverged = Notes::default();
+        diverged.diverged([1, 2], 21, false);
+        diverged.accept(2);
+        for first in &changes {
+            for second in &changes {
+                let mut view = NotesView::new(NodeId(2));
+                view.read_ended(Some(0), Some(diverged.clone()));
+                view.change(first.clone());
+                view.change(second.clone());
+                assert_eq!(view.next_request(), Some(NotesRequest::Write));
+                let written = view.get().clone();
+                view.write_ended();
+                assert_eq!(view.next_request(), Some(NotesRequest::Read));
+                view.read_ended(Some(1), Some(written.clone()));
+                assert_eq!(view.next_request(), None, "{first:?}, {second:?}");
+                assert_eq!(view.get(), &written, "{first:?}, {second:?}");
+            }
+        }
     }
 }
