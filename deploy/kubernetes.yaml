@@ -84,10 +84,6 @@ spec:
             - --advertise=$(POD_IP):7101
             - --http=[::]:8101
             - --http-advertise=bequest-$(POD_INDEX).bequest-nodes.$(POD_NAMESPACE).svc:8101
-            # The service sends requests to either node.
-            - --forward
-            # `curl -f` and many other clients take a redirect for a success.
-            - --redirect=false
           env:
             - name: BEQUEST_ZK
               value: zk://zookeeper:2181/bequest

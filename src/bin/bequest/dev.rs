@@ -116,11 +116,11 @@ Press Ctrl-C to stop.",
 
 /// Returns commands to try, and the one that reads from the follower.
 fn curl_examples(follower: SocketAddr) -> (String, String) {
-    let read = format!("curl -L http://{follower}/kv/greeting");
+    let read = format!("curl http://{follower}/kv/greeting");
     let examples = format!(
-        "The follower redirects to the leader, and -L follows the redirect.
+        "Either node answers, because the follower forwards to the leader.
 
-  curl -L -X PUT -d hello http://{follower}/kv/greeting
+  curl -X PUT -d hello http://{follower}/kv/greeting
   {read}
   curl http://{follower}/status"
     );

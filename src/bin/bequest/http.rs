@@ -55,7 +55,7 @@ pub(crate) const BODY_BYTES_MAX: usize = PROPOSAL_BYTES_MAX;
 pub(crate) struct Service {
     node: u64,
     name: String,
-    /// Whether requests are forwarded to the leader instead of being redirected.
+    /// Whether requests are forwarded to the leader.
     forward: AtomicBool,
     /// Whether a request that this node cannot answer is redirected to the leader instead of being refused.
     redirect: bool,
@@ -77,8 +77,8 @@ impl Service {
         Self {
             node,
             name,
-            forward: AtomicBool::new(false),
-            redirect: true,
+            forward: AtomicBool::new(true),
+            redirect: false,
             group: SetOnce::new(),
             join_timeout: Duration::ZERO,
             has_caught_up: AtomicBool::new(false),

@@ -143,7 +143,7 @@ pub(crate) struct Serve {
     /// Address to listen on for clients: HTTP, and gRPC if the group has etcd's API.
     #[arg(long, value_name = "HOST:PORT", value_parser = values::http_listen, env = "BEQUEST_HTTP")]
     pub(crate) http: String,
-    /// Address that clients are redirected to, if it differs from --http.
+    /// Address that clients and `bequest` commands connect to, if it differs from --http.
     #[arg(long, value_name = "HOST:PORT", value_parser = values::http_advertised, env = "BEQUEST_HTTP_ADVERTISE")]
     pub(crate) http_advertise: Option<String>,
     /// Directory for local data, which is rebuilt from ZooKeeper if it is lost. Keep it after the error "zookeeper went
@@ -165,13 +165,14 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_SYNC_DISK")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     pub(crate) sync_disk: bool,
-    /// Forward requests to the leader instead of redirecting them, and hold them for up to 10 s during a failover.
+    /// Forward requests to the leader, and hold them for up to 10 s during a failover or an overload.
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_FORWARD")]
-    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
-    pub(crate) forward: bool,
-    /// Redirect a request that only the leader can answer. If false it gets 503, which no client takes for a success.
-    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_REDIRECT")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
+    pub(crate) forward: bool,
+    /// Answer 307 instead of 503 to a request that is not forwarded. Clients must follow redirects: `curl -f` without
+    /// -L takes one for a success.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_REDIRECT")]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     pub(crate) redirect: bool,
     /// Suspect a silent leader after this time, or `off`. The flag alone means 30ms. Both nodes must enable it.
     /// Without the flag it is 60ms, or off if --election-timeout is above its default or at most 60ms.

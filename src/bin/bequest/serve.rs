@@ -76,7 +76,7 @@ pub(crate) async fn serve(options: Serve, log_lines_dropped: Arc<AtomicU64>) -> 
     Ok(())
 }
 
-/// Binds the HTTP port, and returns it with the address that clients are redirected to.
+/// Binds the HTTP port, and returns it with the address that the node publishes for clients.
 async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
     let Serve { http, http_advertise, .. } = options;
     let unresolved = || format!("cannot resolve the HTTP address: --http {http}; use a name or address of this host");
@@ -86,7 +86,7 @@ async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
     let address = addresses.min_by_key(SocketAddr::is_ipv6).with_context(unresolved)?;
     ensure!(
         http_advertise.is_some() || !address.ip().to_canonical().is_unspecified(),
-        "clients cannot be redirected to a wildcard address: --http {http}; set --http-advertise HOST:PORT"
+        "clients cannot connect to a wildcard address: --http {http}; set --http-advertise HOST:PORT"
     );
     let listener = listen::bind(address).await.map_err(|error| {
         anyhow!("cannot listen for HTTP: address={address} cause={error}; {} (--http)", listen::remedy(&error))
@@ -102,7 +102,7 @@ async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
     if is_local && !is_loopback(peer) {
         tracing::warn!(
             http = advertised,
-            "clients on other hosts cannot follow redirects to a loopback address; check --http and --http-advertise"
+            "clients on other hosts cannot connect to a loopback address; check --http and --http-advertise"
         );
     }
     if let Some(advertised) = http_advertise {

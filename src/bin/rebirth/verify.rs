@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, Result};
 
-use bequest_harness::client::{Client, Listing, RequestError};
+use bequest_harness::client::{Client, Listing};
 
 use super::ledger::{Ledger, Page, Source, PREFIXES};
 use super::value::FILLERS;
@@ -28,8 +28,7 @@ impl Verifier {
         Self { kv: Client::new(Duration::from_secs(10)), patience }
     }
 
-    /// Checks every acknowledged write with linearizable listings, which start at `node` and follow redirects to the
-    /// leader. Returns the number of keys found.
+    /// Checks every acknowledged write with linearizable listings on `node`. Returns the number of keys found.
     pub(crate) async fn leader(&self, ledger: &Ledger, node: Address) -> Result<u64> {
         self.all(ledger, node, Source::Leader).await
     }
@@ -85,19 +84,14 @@ impl Verifier {
         source: Source,
     ) -> Result<(Page, bool)> {
         let started = Instant::now();
-        let mut http = node.http;
         loop {
             let start = ledger.clock().now();
-            match self.kv.list(http, prefix, after, limit, source != Source::Leader).await {
+            match self.kv.list(node.http, prefix, after, limit, source != Source::Leader).await {
                 Ok(listing) => return page(after, listing, start),
                 Err(failure) if started.elapsed() > self.patience => {
                     bail!("node {} did not list its keys within {:?}: {failure}", node.id, self.patience)
                 }
-                Err(RequestError::Redirect(leader)) if source == Source::Leader => http = leader,
-                Err(_) => {
-                    http = node.http;
-                    tokio::time::sleep(POLL).await;
-                }
+                Err(_) => tokio::time::sleep(POLL).await,
             }
         }
     }

@@ -14,7 +14,7 @@ async fn assert_exits(node: &Member, message: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_members_are_replaced_and_the_data_stays() {
-    let (mut pair, dir) = (ProcessCluster::pair(&[], &["--forward"]).await, tempfile::tempdir().expect("a directory"));
+    let (mut pair, dir) = (ProcessCluster::pair(&[], &[]).await, tempfile::tempdir().expect("a directory"));
     let zk = &pair.zk;
     assert_eq!(send(pair.nodes[0].http, "PUT", "/kv/x", &[], b"kept").await.status, 200);
     let mut new = Member::new(3, zk, dir.path());

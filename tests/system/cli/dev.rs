@@ -19,15 +19,8 @@ fn signal(pid: u32, signal: Signal) {
 async fn curl(arguments: &str) -> String {
     let after = |flag| arguments.split(' ').skip_while(|word| *word != flag).nth(1);
     let (method, body) = (after("-X").unwrap_or("GET"), after("-d").unwrap_or_default());
-    let request = async |url: &str| {
-        let (host, path) = url.split_once("http://").and_then(|(_, url)| url.split_once('/')).expect("a URL");
-        send(host.parse().expect("an address"), method, &format!("/{path}"), &[], body.as_bytes()).await
-    };
-    let response = request(arguments).await;
-    match response.header("location") {
-        Some(location) if after("-L").is_some() => request(location).await.text(),
-        _ => response.text(),
-    }
+    let (host, path) = arguments.split_once("http://").and_then(|(_, url)| url.split_once('/')).expect("a URL");
+    send(host.parse().expect("an address"), method, &format!("/{path}"), &[], body.as_bytes()).await.text()
 }
 
 /// Counts the processes that have `dir` in their command line.

@@ -7,8 +7,8 @@ use crate::support::http::{get_until, send, Answer};
 use crate::support::processes::ProcessCluster;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forwarding_follower_answers_every_kind_of_request() {
-    let pair = ProcessCluster::pair(&[], &["--forward"]).await;
+async fn a_follower_answers_every_kind_of_request() {
+    let pair = ProcessCluster::pair(&[], &[]).await;
     let (leader, follower) = pair.settled().await;
     let (leader, follower) = (pair.nodes[leader].http, pair.nodes[follower].http);
     let created = send(follower, "PUT", "/kv/x", &["If-None-Match: *"], b"a").await;
@@ -37,7 +37,7 @@ async fn a_forwarding_follower_answers_every_kind_of_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_on_the_surviving_node_sees_no_failover() {
-    let mut pair = ProcessCluster::pair(&[], &["--forward", "--fast-failover"]).await;
+    let mut pair = ProcessCluster::pair(&[], &["--fast-failover"]).await;
     for key in ["frozen", "killed"] {
         let (leader, follower) = pair.settled().await;
         let (http, process) = (pair.nodes[follower].http, pair.nodes[leader].process());
@@ -58,21 +58,19 @@ async fn a_caller_on_the_surviving_node_sees_no_failover() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forwarding_follower_without_a_link_redirects() {
-    let (response, location) = put_without_a_link(&["--forward"]).await;
+async fn a_follower_without_a_link_redirects_if_asked_to() {
+    let (response, location) = put_without_a_link(&["--redirect"]).await;
     assert_eq!((response.status, response.header("location")), (307, Some(location.as_str())), "{}", response.text());
 }
 
 /// `curl -f` takes a redirect for a success.
 #[tokio::test(flavor = "multi_thread")]
-async fn with_the_shipped_settings_a_write_that_is_not_stored_fails() {
-    let settings = include_str!("../../../deploy/bequest.env");
-    assert!(settings.contains("\nBEQUEST_FORWARD=true\n") && settings.contains("\nBEQUEST_REDIRECT=false\n"));
-    let manifest = include_str!("../../../deploy/kubernetes.yaml");
-    assert!(manifest.contains(" - --forward\n") && manifest.contains(" - --redirect=false\n"));
-    let (response, _) = put_without_a_link(&["--forward", "--redirect=false"]).await;
-    assert_eq!((response.status, response.header("location")), (503, None), "{}", response.text());
-    assert_eq!(response.json()["error"], "no_leader");
+async fn a_write_that_is_not_stored_fails_by_default_and_with_the_defaults_spelt_out() {
+    for options in [&[][..], &["--forward", "--redirect=false"]] {
+        let (response, _) = put_without_a_link(options).await;
+        assert_eq!((response.status, response.header("location")), (503, None), "{}", response.text());
+        assert_eq!(response.json()["error"], "no_leader");
+    }
 }
 
 /// Returns the response of a follower that is cut off from its leader, and the key's URL on the leader.

@@ -21,7 +21,7 @@ use crate::support::zookeeper::ZooKeeper;
 use crate::support::TestResult;
 
 /// Keeps a busy host from moving the leadership. A dead leader is detected without this timeout.
-const PATIENT: [&str; 2] = ["--election-timeout=5s", "--forward"];
+const PATIENT: [&str; 1] = ["--election-timeout=5s"];
 const CLOSING: &str = "closing connections";
 
 pub(super) struct Gateway {
@@ -100,14 +100,14 @@ async fn assert_is_reset(stream: &mut TcpStream) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_leader_loses_its_connections_once_it_is_replaced() -> TestResult {
     let mut cluster = ProcessCluster::prepare(&[]).await;
-    cluster.add_options(&["--election-timeout=1s"]);
+    cluster.add_options(&["--election-timeout=1s", "--forward=false"]);
     let at = cluster.start_at_once().await;
     let gateway = Gateway::start(cluster.dir(), &cluster.addresses(), &[]).await?;
     let mut held = gateway.connect_to(cluster.nodes[at].id).await?;
     cluster.nodes[at].process().pause().await?;
     assert_is_reset(&mut held).await;
     gateway.process.wait_for_log("it is silent, and another node has replaced it", TIMEOUT).await?;
-    // These nodes redirect, so only the leader acknowledges.
+    // These nodes do not forward, so only the leader acknowledges.
     put(gateway.address, "/kv/key", b"value").await;
 
     cluster.nodes[at].process().resume()?;

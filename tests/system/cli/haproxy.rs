@@ -40,7 +40,7 @@ async fn haproxy(cluster: &ProcessCluster, nodes: [SocketAddr; 2], check: &str) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_cut_off_at_a_stopped_node_even_if_no_node_passes_the_check() -> TestResult {
-    let mut cluster = ProcessCluster::pair(&[], &["--forward"]).await;
+    let mut cluster = ProcessCluster::pair(&[], &[]).await;
     let failing = "/health?group=other";
     let Some((haproxy, proxy)) = haproxy(&cluster, cluster.addresses(), failing).await else { return Ok(()) };
     haproxy.wait_for_log("Running on backup", TIMEOUT).await?;

@@ -5,7 +5,7 @@ use futures::future::join_all;
 use serde_json::{json, Value};
 
 use crate::support::http::ask;
-use crate::support::processes::ProcessCluster;
+use crate::support::processes::{ProcessCluster, REDIRECTING};
 use crate::support::wait::{eventually, require, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,7 +53,7 @@ async fn keys_are_written_read_compared_listed_and_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_points_to_the_leader_and_both_say_how_they_are() {
-    let pair = ProcessCluster::pair(&[], &[]).await;
+    let pair = ProcessCluster::pair(&[], REDIRECTING).await;
     let (leader, follower) = pair.settled().await;
     let leading = pair.nodes[leader].http;
 
@@ -127,7 +127,7 @@ async fn requests_that_make_no_sense_are_refused_by_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_answers_its_forwarded_writes_on_sigterm() {
     // Keeps a busy host from causing a failover.
-    let mut pair = ProcessCluster::pair(&[], &["--forward", "--election-timeout=10s"]).await;
+    let mut pair = ProcessCluster::pair(&[], &["--election-timeout=10s"]).await;
     let (leader, follower) = pair.settled().await;
     let http = pair.nodes[follower].http;
     let writers = join_all((0..20).map(|writer| async move {

@@ -10,7 +10,7 @@ use crate::support::processes::ProcessCluster;
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_to_the_node_that_is_nearer_to_zookeeper() {
     let mut cluster = ProcessCluster::prepare(&[]).await;
-    cluster.add_options(&["--lead-near-zookeeper", "--forward", "--election-timeout=5s"]);
+    cluster.add_options(&["--lead-near-zookeeper", "--election-timeout=5s"]);
     let ProcessCluster { nodes, zookeeper, .. } = &mut cluster;
     let proxy = Proxy::start(zookeeper.address(), Framing::ZooKeeper).await.expect("a proxy");
     nodes[0].zk = format!("zk://{}{}", proxy.address(), zookeeper.chroot());

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use crate::support::http::{get_until, put};
+use crate::support::http::{get_until, put, send};
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{address, bequest, run};
 
@@ -14,7 +14,7 @@ async fn a_capped_group_says_why_it_is_busy_and_keeps_exactly_the_acknowledged_w
     let (leader, _) = pair.settled().await;
     let value: Vec<u8> = (0..200_000).map(|_| rand::random()).collect();
     let paths = Vec::from_iter((0..8).map(|key| format!("/kv/{key}")));
-    let answers = join_all(paths.iter().map(|path| pair.ask(leader, "PUT", path, &value))).await;
+    let answers = join_all(paths.iter().map(|path| send(pair.nodes[leader].http, "PUT", path, &[], &value))).await;
     let (done, refused): (Vec<_>, Vec<_>) = answers.iter().partition(|answer| answer.status == 200);
     assert!(!done.is_empty() && !refused.is_empty());
     assert!(refused.iter().all(|answer| answer.json()["reason"] == "zookeeper rate cap"));

@@ -43,7 +43,6 @@ impl Host {
         fs::create_dir_all(data.join("lost+found")).expect("a writable directory");
         let volume = fs::metadata(&data).expect("a directory").ino();
         let mut node = Node::new(Path::new(BEQUEST), id, "", data).expect("free ports");
-        node.options.push("--forward".to_owned());
         Self { root, node, volume }
     }
 

@@ -129,7 +129,10 @@ async fn a_ballot_denied_at_run_time_stops_writes_until_it_is_allowed_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_denied_at_run_time_ends_the_leadership_and_the_group_goes_on() {
-    let mut cluster = ProcessCluster::start(&[]).await;
+    let mut cluster = ProcessCluster::prepare(&[]).await;
+    // Otherwise the next leader would acknowledge the write.
+    cluster.add_options(&["--forward=false"]);
+    cluster.start_nodes().await;
     cluster.write(5, 10).await;
     let (leader, _) = cluster.settled().await;
     let operator = cluster.operator().await;

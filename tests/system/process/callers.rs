@@ -111,7 +111,7 @@ pub(crate) struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// Asserts that every node has every counter. With `--forward`, a node reads its own state.
+    /// Asserts that every node has every counter. A node reads its own state.
     pub(crate) async fn assert_none_lost(&self, nodes: &[Member]) {
         let client = Client::new(TIMEOUT);
         for node in nodes {

@@ -1,4 +1,4 @@
-//! Callers of `serve --forward` see no error when the leader or ZooKeeper's leader is killed.
+//! Callers of `bequest serve` see no error when the leader or ZooKeeper's leader is killed.
 
 use bequest_harness::client::Client;
 use bequest_harness::{Ensemble, ZooKeeperServer};

@@ -114,7 +114,8 @@ async fn a_host_that_vanishes_without_a_word_is_replaced_and_follows_when_it_is_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_cut_from_zookeeper_alone_acknowledges_nothing_and_the_other_takes_over() {
-    let Some(mut net) = Net::start().await else { return };
+    // A former leader that forwards could get its write acknowledged by the new one.
+    let Some(mut net) = Net::start_with(&["--forward=false"]).await else { return };
     let (leader, follower) = net.cluster.settled().await;
     let before = net.ballots().await;
     net.hosts.cut(Cable::Keeper(leader));

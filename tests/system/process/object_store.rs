@@ -13,6 +13,7 @@ use bequest_recovery::path::number;
 use bequest_recovery::record::{open, Pointer, Uuid};
 use serde_json::{json, Value};
 
+use crate::support::http::send;
 use crate::support::processes::{Member, Operator, ProcessCluster, SMALL};
 use crate::support::program::{init, no_defect, refused};
 use crate::support::skipped;
@@ -215,10 +216,10 @@ async fn an_outage_degrades_the_group_then_refuses_writes_and_does_not_prevent_a
     for number in 0.. {
         assert!(number * VALUE < 2 * WAL_BYTES, "the WAL grows beyond its limit");
         let path = format!("/kv/outage/{number}");
-        match node.ask("PUT", &path, &value).await {
-            Some(answer) if answer.status == 200 => acknowledged.push(path),
-            Some(answer) if answer.json()["error"] == "busy" => break,
-            other => assert!(other.is_none(), "{other:?}"),
+        match send(node.http, "PUT", &path, &[], &value).await {
+            answer if answer.status == 200 => acknowledged.push(path),
+            answer if answer.json()["error"] == "busy" => break,
+            other => assert_eq!(other.status, 504, "{other:?}"),
         }
     }
     assert!(!acknowledged.is_empty(), "the WAL has room when an outage begins");

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 
 use crate::support::http::ask;
 use crate::support::noise::noise;
-use crate::support::processes::ProcessCluster;
+use crate::support::processes::{ProcessCluster, REDIRECTING};
 use crate::support::program::probe_failure;
 use crate::support::skipped;
 use crate::support::wait::{eventually, TIMEOUT};
@@ -45,7 +45,10 @@ async fn a_zookeeper_with_a_slow_disk_makes_writers_wait_or_come_again_and_loses
         skipped(&format!("syncs cannot be made slow: {refusal}"));
         return;
     }
-    let mut cluster = ProcessCluster::start_on(ZooKeeper::own().await, &[]).await;
+    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
+    // The leader's refusals then reach the writers at once.
+    cluster.add_options(REDIRECTING);
+    cluster.start_nodes().await;
     cluster.write(3, 10).await;
     let slow = SlowDisk::of(cluster.zookeeper.server(), cluster.dir()).await;
     eventually("a slow sync", async || {

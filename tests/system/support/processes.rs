@@ -21,6 +21,9 @@ use super::zookeeper::ZooKeeper;
 /// Arguments of `bequest init` under which a few writes cause a snapshot.
 pub(crate) const SMALL: &[&str] = &["--wal-bytes", "400000"];
 
+/// Options of `bequest serve` under which only the leader answers, at once, and a follower names it.
+pub(crate) const REDIRECTING: &[&str] = &["--forward=false", "--redirect"];
+
 /// Nodes 1 and 2 of the group `kv`. Methods panic instead of returning errors.
 ///
 /// Constructors pass `arguments` to `bequest init`, and use the shared ZooKeeper unless they are given one.

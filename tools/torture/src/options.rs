@@ -31,7 +31,7 @@ pub(crate) struct Options {
     /// Only these faults, separated by commas.
     #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
     pub(crate) faults: Vec<Kind>,
-    /// Never runs the nodes with --forward. By default, three of every four starts use it.
+    /// Makes the nodes redirect instead of forwarding. By default, one of every four starts does.
     #[arg(long)]
     pub(crate) no_forward: bool,
     /// Runs no `bequest gateway`. By default, clients use one beside the nodes' own addresses.

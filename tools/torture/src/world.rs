@@ -32,7 +32,6 @@ const DISK_MEGABYTES: u32 = 48;
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// One in this many incarnations redirects instead of forwarding, so that both paths meet faults.
 const REDIRECT_EVERY: u32 = 4;
-const FORWARD: &str = "--forward";
 const SIGTERM: i32 = 15;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Text in a node's log that indicates a defect.
@@ -366,7 +365,7 @@ impl Node {
         self.should_run = false;
     }
 
-    /// Whether this incarnation runs with `--forward`.
+    /// Whether this incarnation forwards requests. Otherwise it redirects them.
     pub(crate) fn forwards(&self) -> bool {
         self.may_forward && !self.incarnation.is_multiple_of(REDIRECT_EVERY)
     }
@@ -380,9 +379,11 @@ impl Node {
         }
         self.incarnation += 1;
         self.suffered_fatal_fault = self.active_fatal_fault;
-        self.inner.options.retain(|option| option != FORWARD);
-        if self.forwards() {
-            self.inner.options.push(FORWARD.to_owned());
+        // Variables, because an older release would refuse a flag that it lacks.
+        let forwards = self.forwards();
+        for (name, value) in [("BEQUEST_FORWARD", forwards), ("BEQUEST_REDIRECT", !forwards)] {
+            self.inner.environment.retain(|(known, _)| known != name);
+            self.inner.environment.push((name.to_owned(), value.to_string()));
         }
         self.inner.log_file = Some(self.log(self.incarnation));
         Ok(self.inner.start()?)

@@ -190,7 +190,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     let mut ended = take_turns(&mut systems, &mut all, rounds, run).await;
     if let (Ok(()), Some(balancer)) = (&ended, balancer) {
         let rounds = if options.brief { 1 } else { rounds.min(BALANCED_ROUNDS_MAX) };
-        report.about(format!("behind proxies: {rounds} more faults of each kind; bequest then runs with --forward"));
+        report.about(format!("behind proxies: {rounds} more faults of each kind"));
         ended = take_balanced_turns(&mut systems, &mut all, balancer, rounds, run).await;
     }
     all.retain(|series| !series.outages.is_empty());
@@ -255,7 +255,7 @@ async fn take_turns(systems: &mut Systems<'_>, all: &mut [Series], rounds: usize
     Ok(())
 }
 
-/// These clients get their own faults, because they need `--forward`, which would change what the writers measure.
+/// These clients get their own faults, because their load would change what the writers measure.
 async fn take_balanced_turns(
     systems: &mut Systems<'_>,
     all: &mut [Series],
@@ -270,7 +270,7 @@ async fn take_balanced_turns(
     };
     let mut all: Vec<_> =
         all.iter_mut().filter(|series| has_proxy(series.contender) && series.has_recovered()).collect();
-    systems.use_balancer(balancer).await?;
+    systems.use_balancer(balancer);
     for round in 0..rounds {
         for turn in run.turns(all.len(), round) {
             let Series { fault, contender, balanced, .. } = &mut *all[turn];

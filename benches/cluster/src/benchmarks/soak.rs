@@ -91,7 +91,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
         quota.add(node.process()?.pid()).map_err(anyhow::Error::msg)?;
     }
     let gateway = nodes.gateway.start().await?;
-    let client = nodes.client_through(gateway.address, state / bytes as u64).await?;
+    let client = nodes.client_through(gateway.address, state / bytes as u64);
     let (servers, credentials) = (nodes.cluster.addresses(), &nodes.cluster.nodes[0].credentials);
     let balancer = match haproxy::program() {
         Some(program) => Some(haproxy::start(&program, &servers, credentials, &run.dir).await?),

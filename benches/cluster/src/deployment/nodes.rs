@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::gateway;
 use crate::load::balanced::{Balanced, Balancer};
-use crate::load::http::{Http, ToLeader};
+use crate::load::http::Http;
 use crate::load::values::Values;
 use crate::load::writers::Writers;
 use crate::wait::{poll, SETTLE_TIMEOUT};
@@ -135,7 +135,7 @@ impl Nodes {
         Arc::new(self.http(WRITE_TIMEOUT))
     }
 
-    /// Starts writers behind the gateway and HAProxy. The nodes must run with `--forward`.
+    /// Starts writers behind the gateway and HAProxy.
     pub(crate) async fn balanced(&self, balancer: &Balancer, recovery_timeout: Duration) -> Result<Balanced> {
         let (credentials, values) = (&self.cluster.nodes[0].credentials, self.values.clone());
         let tls = credentials.clone();
@@ -151,18 +151,14 @@ impl Nodes {
         Http { client, servers, keys: WRITER_KEYS, digits: 4, values: self.values.clone() }
     }
 
-    /// A client that writes `keys` keys at the leader. They differ from the keys of [`Nodes::writers`].
-    pub(crate) async fn leader_client(&self, keys: u64) -> Result<Arc<ToLeader>> {
-        let http = Http { keys: keys.max(1), digits: 12, ..self.http(self.timeout) };
-        Ok(Arc::new(ToLeader { http, leader: self.leader().await?.into() }))
+    /// A client that writes `keys` keys at the present leader. They differ from the keys of [`Nodes::writers`].
+    pub(crate) async fn leader_client(&self, keys: u64) -> Result<Arc<Http>> {
+        Ok(self.client_through(self.cluster.nodes[self.leader().await?].http, keys))
     }
 
-    /// Like [`Nodes::leader_client`], but it reaches the present leader through the proxy at `front`.
-    pub(crate) async fn client_through(&self, front: SocketAddr, keys: u64) -> Result<Arc<ToLeader>> {
-        let (mut http, leader) =
-            (Http { keys: keys.max(1), digits: 12, ..self.http(self.timeout) }, self.leader().await?);
-        http.servers[leader] = front;
-        Ok(Arc::new(ToLeader { http, leader: leader.into() }))
+    /// Like [`Nodes::leader_client`], but it writes to `server`.
+    pub(crate) fn client_through(&self, server: SocketAddr, keys: u64) -> Arc<Http> {
+        Arc::new(Http { servers: vec![server], keys: keys.max(1), digits: 12, ..self.http(self.timeout) })
     }
 
     pub(crate) fn client(&self, timeout: Duration) -> Client {

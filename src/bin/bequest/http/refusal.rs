@@ -5,7 +5,7 @@
 //!
 //! | Status | `error` | |
 //! |---|---|---|
-//! | 307 | `not_leader` | with `Location` and `leader`: retry there |
+//! | 307 | `not_leader` | only with `--redirect`; with `Location` and `leader`: retry there |
 //! | 400 | `bad_request` | with `reason` |
 //! | 400, 415, 417, 501 | `unsupported_header` | with `header` and `reason` |
 //! | 404 | `not_found` | the key is absent |

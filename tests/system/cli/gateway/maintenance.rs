@@ -123,8 +123,8 @@ async fn a_rolling_restart_fails_no_call_of_the_etcd_client() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopping_leader_transfers_first_and_completes_a_slow_write_without_the_option_to_forward() -> TestResult {
-    let mut cluster = ProcessCluster::pair(&[], &["--election-timeout=5s"]).await;
+async fn a_stopping_leader_transfers_first_and_completes_a_slow_write_even_with_forwarding_off() -> TestResult {
+    let mut cluster = ProcessCluster::pair(&[], &["--election-timeout=5s", "--forward=false"]).await;
     let (leader, follower) = ready(&cluster).await;
     let mut slow = TcpStream::connect(cluster.nodes[leader].http).await?;
     assert_eq!(put_on(&mut slow).await?.status, 200);

@@ -11,7 +11,7 @@ use crate::support::program::{check, command, json_of};
 
 const JSON: &str = "Content-Type: application/json";
 /// With this timeout, load on the host causes no failover.
-const PATIENT: [&str; 3] = ["--forward", "--election-timeout", "5s"];
+const PATIENT: [&str; 2] = ["--election-timeout", "5s"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drill_under_load_returns_the_leadership_and_loses_nothing() {

@@ -269,7 +269,7 @@ fn tamper(data_dir: &Path, uuid: [u8; 16]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_divergence_is_shown_with_its_index_until_the_wrong_replica_is_rebuilt() {
     let mut pair = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
-    pair.add_options(&["--forward", "--election-timeout", "5s"]);
+    pair.add_options(&["--election-timeout", "5s"]);
     pair.start_at_once().await;
     let (zk, (leader, follower)) = (&pair.zk.clone(), pair.settled().await);
     let (right, wrong, id) = (pair.nodes[leader].http, pair.nodes[follower].http, pair.nodes[follower].id);

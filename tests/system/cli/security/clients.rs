@@ -6,6 +6,7 @@ use bequest_harness::{Authority, Issued, Node};
 
 use super::raw::{self, assert_closed, assert_has, exchange, http, stall};
 use super::setup::{assert_no_secret_is_logged, open_cluster, secured_cluster, READER, WRITER};
+use crate::support::processes::REDIRECTING;
 use crate::support::wait::{eventually, require};
 use crate::support::zookeeper::ZooKeeper;
 
@@ -23,6 +24,7 @@ fn bearer(token: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_without_the_right_credentials_are_refused_with_the_cause_and_change_nothing() {
     let (mut cluster, ca) = secured_cluster(&[]).await;
+    cluster.add_options(REDIRECTING);
     let at = cluster.start_at_once().await;
     let index = cluster.put("key").await;
     let (leader, follower) = (&cluster.nodes[at], &cluster.nodes[1 - at]);

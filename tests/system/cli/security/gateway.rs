@@ -10,7 +10,6 @@ use crate::support::TestResult;
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_passes_through_and_the_gateway_needs_only_read_access() -> TestResult {
     let (mut cluster, ca) = secured_cluster(&[]).await;
-    cluster.add_options(&["--forward"]);
     let leader = cluster.start_at_once().await;
     let other = Authority::create(cluster.dir().join("other"));
     let reader = ca.issue("reader", &["bequest-read-only"]);

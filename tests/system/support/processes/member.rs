@@ -52,9 +52,9 @@ impl Member {
         self.0.start().expect("the node starts");
     }
 
-    /// Starts with `--forward` and without early snapshots, which would trim the WAL before an audit has read it.
+    /// Starts without early snapshots, which would trim the WAL before an audit has read it.
     pub(crate) fn start_audited(&mut self) {
-        self.options.extend(["--early-snapshots=false", "--forward"].map(String::from));
+        self.options.push("--early-snapshots=false".to_owned());
         self.start();
     }
 

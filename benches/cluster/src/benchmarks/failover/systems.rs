@@ -67,12 +67,9 @@ impl<'a> Systems<'a> {
         Ok(systems)
     }
 
-    /// Puts all further load behind proxies. A follower must then forward writes, as the guide says.
-    pub(super) async fn use_balancer(&mut self, balancer: Balancer) -> Result<()> {
+    /// Puts all further load behind proxies.
+    pub(super) fn use_balancer(&mut self, balancer: Balancer) {
         self.trial.balancer = Some(balancer);
-        let Some(nodes) = &mut self.nodes else { return Ok(()) };
-        nodes.add_options(&["--forward"]);
-        nodes.restart().await
     }
 
     /// Injects a fault under load, measures the outage, and repairs the system.

@@ -36,7 +36,8 @@ pub(super) async fn write(dataset: &Dataset, nodes: [SocketAddr; 2], numbers: Ra
     let (client, dataset, began) = (Client::new(TIMEOUT), dataset.clone(), Instant::now());
     let bytes = (numbers.end - numbers.start) * dataset.pair_bytes();
     let in_flight = WRITERS_MAX.min(IN_FLIGHT_BYTES / dataset.pair_bytes()) as usize;
-    let writer = Arc::new(Writer { client, dataset, nodes, leader: 0.into(), longest_us: 0.into() });
+    let leader = client.settled_leader(nodes).await.unwrap_or(0);
+    let writer = Arc::new(Writer { client, dataset, nodes, leader: leader.into(), longest_us: 0.into() });
     parallel(&writer, numbers, in_flight, Writer::put).await?;
     let longest_seconds = writer.longest_us.load(Relaxed) as f64 / 1e6;
     Ok(Written { bytes, seconds: began.elapsed().as_secs_f64(), longest_seconds })

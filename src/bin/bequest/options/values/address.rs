@@ -20,7 +20,7 @@ pub(crate) fn http_listen(text: &str) -> Result<String, String> {
     Ok(address)
 }
 
-/// Parses the address that other nodes put in the URLs of their redirects.
+/// Parses the address that a node publishes for clients, which must fit into a URL.
 pub(crate) fn http_advertised(text: &str) -> Result<String, String> {
     let address = host_and_port(text, "http")?;
     let address = endpoint::advertised("http_advertise", &address).map_err(cause)?;
