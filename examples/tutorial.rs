@@ -58,7 +58,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
-        served = axum::serve(listener, routes) => served?,
+        () = bequest::http::serve(listener, routes) => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         Some(cause) = seats.client().ended() => return Err(cause.into()),

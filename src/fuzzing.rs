@@ -63,14 +63,21 @@ pub fn handshakes(data: &[u8]) -> bool {
 /// repair must not depend on how reads split the bytes.
 #[cfg(feature = "etcd")]
 pub fn client_frames(data: &[u8]) -> bool {
+    use crate::port::label::Label;
+
     let scanned = |read_bytes| {
         let mut scanner = crate::port::preface::scanner::Scanner::default();
         let mut bytes = data.to_vec();
         for read in bytes.chunks_mut(read_bytes) {
             scanner.scan(read);
         }
-        (scanner.progress(), bytes)
+        ((scanner.progress(), scanner.block_bytes()), bytes)
     };
+    if let Some(label) = Label::from_preamble(data) {
+        assert_eq!(label.preamble(), data);
+    }
+    let text = String::from_utf8_lossy(data);
+    assert!(Label::from_text(&text).is_none_or(|label| label.to_string().eq_ignore_ascii_case(&text)));
     let whole = scanned(usize::MAX);
     assert!(scanned(1) == whole && scanned(7) == whole);
     let (_, repaired) = whole;

@@ -1,4 +1,5 @@
-//! Parts for a service's own axum 0.8 routes: a response for each error, and a client that arrives after the routes.
+//! Parts for a service's own axum 0.8 routes: a response for each error, a client that arrives after the routes, and a
+//! server for a port of their own.
 //!
 //! ```no_run
 //! use axum::{extract::State, routing::post, Router};
@@ -21,7 +22,9 @@
 //! ```
 
 mod error;
+mod serve;
 mod slot;
 
 pub use self::error::HttpError;
+pub use self::serve::serve;
 pub use self::slot::ClientSlot;

@@ -207,7 +207,7 @@ pub mod unstable {
     #[cfg(feature = "node-lite")]
     pub use crate::ops::monitor::{doctor::quorum::Ensemble, drill::transfer_obstacle};
     #[cfg(feature = "http")]
-    pub use crate::port::{announce_shutdown, follow_leadership};
+    pub use crate::port::{announce_shutdown, follow_leadership, label::Label};
     pub use crate::replica::group::{
         Consequences, CorruptionReports, LocalState, NotesRequest, NotesView, RestorePurpose, RestoreVerdict,
     };

@@ -1,7 +1,9 @@
 //! The server of a client port: its accept loop, its limits and its lifecycle.
 //!
-//! Each connection passes through `socket` (timeouts), TLS, `preface` (the start of HTTP/2) and `connection` (requests).
-//! `admission` limits the connections, and `unread` the responses that wait for their clients. `reconnect` moves clients.
+//! Each connection passes through `label` (a proxy's mark), `socket` (timeouts), TLS, `preface` (the start of HTTP/2) and
+//! `connection` (requests). `admission` limits the connections, `heads` the headers that are buffered, and `unread` the
+//! responses that wait for their clients. Read-only callers cannot use up any of these for writers. `reconnect` moves
+//! clients.
 //!
 //! TLS handshakes may take half of the limit on connections, but at most 1,024 places, for 5 s each.
 
@@ -9,6 +11,8 @@ mod admission;
 mod batching;
 mod connection;
 mod etcd;
+mod heads;
+pub(crate) mod label;
 mod overload;
 pub(crate) mod preface;
 mod reconnect;
@@ -21,7 +25,7 @@ mod unread;
 use std::fmt;
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -42,6 +46,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout, Instant};
 
 use self::admission::Admission;
+use self::label::Label;
 use self::overload::{Overload, Overloads};
 use crate::client::group::Group;
 use crate::driver::monitor::status::{ReplicaRole, Status};
@@ -70,7 +75,8 @@ struct Shared {
     phase: watch::Sender<Phase>,
     admission: Arc<Admission>,
     connections: reconnect::Connections,
-    unread_bytes: Arc<AtomicUsize>,
+    heads: Mutex<heads::Budget>,
+    unread_bytes: Arc<unread::Totals>,
     overloads: Overloads,
     /// The time of the last check by a load balancer.
     checked_at: Mutex<Option<Instant>>,
@@ -106,6 +112,7 @@ impl PortServer {
             phase,
             admission,
             connections: Default::default(),
+            heads: Default::default(),
             unread_bytes: Default::default(),
             overloads: Default::default(),
             checked_at: Default::default(),
@@ -126,9 +133,9 @@ impl PortServer {
         *self.0.phase.borrow() >= Phase::Leaving
     }
 
-    /// Asks the open connections from `host` to reconnect, and waits for their calls in flight.
-    pub(crate) async fn ask_host_to_reconnect(&self, host: IpAddr) {
-        self.0.connections.ask_host(host).await;
+    /// Asks the open connections that have `label` or are from `host` to reconnect, and waits for their calls in flight.
+    pub(crate) async fn ask_to_reconnect(&self, label: Option<Label>, host: Option<IpAddr>) {
+        self.0.connections.ask_proxied(label, host).await;
     }
 
     /// Stops accepting, asks clients to send no further requests, and waits up to `limit` for the connections to end.
@@ -270,7 +277,9 @@ impl Shared {
 
 impl Collector for PortServer {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Shared { admission, unread_bytes, overloads, .. } = &*self.0;
+        let Shared { admission, heads, unread_bytes, overloads, .. } = &*self.0;
+        let head_bytes = lock(heads).bytes();
+        let unread_bytes = unread_bytes.all.load(Ordering::Relaxed);
         let gauge = |value: usize| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
         let help = "Open client connections.";
         let mut family = encoder.encode_descriptor("bequest_client_connections", help, None, MetricType::Gauge)?;
@@ -279,7 +288,8 @@ impl Collector for PortServer {
         }
         for (name, help, value) in [
             ("bequest_client_connections_limit", "The limit on admitted connections.", admission.admitted_max),
-            ("bequest_client_unread_bytes", "Responses that wait for clients.", unread_bytes.load(Ordering::Relaxed)),
+            ("bequest_client_unread_bytes", "Responses that wait for clients.", unread_bytes),
+            ("bequest_client_header_bytes", "Long request headers that are buffered.", head_bytes),
         ] {
             gauge(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }

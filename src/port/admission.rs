@@ -3,6 +3,8 @@
 //! A connection is provisional until its first authenticated request that is not for monitoring. It is then admitted, if
 //! there is room, and stays admitted. Admitted connections cannot take all places, and a full port evicts a provisional
 //! one. A health check therefore always finds a place, and a new client always gets a response.
+//!
+//! A connection is a reader's until its first request with write access. On a full port, it must give way to a writer.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -13,6 +15,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use crate::driver::sync::lock;
+use crate::security::Access;
 
 /// Descriptors that a node needs for itself: 512 files of RocksDB, its logs and its links.
 const OWN_FILES_MIN: u64 = 640;
@@ -35,9 +38,15 @@ pub(super) struct Admission {
 #[derive(Debug, Default)]
 struct Table {
     arrivals: u64,
-    admitted: usize,
-    provisional: usize,
-    /// The provisional connections by address and arrival, with the signal that closes each. No inner map is empty.
+    provisional: Evictable,
+    readers: Evictable,
+    writers: usize,
+}
+
+#[derive(Debug, Default)]
+struct Evictable {
+    count: usize,
+    /// The connections by address and arrival, with the signal that closes each. No inner map is empty.
     by_address: HashMap<IpAddr, BTreeMap<u64, Arc<Notify>>>,
 }
 
@@ -47,8 +56,17 @@ pub(super) struct Place {
     address: IpAddr,
     arrival: u64,
     is_admitted: AtomicBool,
+    is_writer: AtomicBool,
     /// Notified when the connection must close at once.
     pub(super) abort: Arc<Notify>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Admitted,
+    /// It was admitted in place of a reader from this address.
+    Replaced(IpAddr),
+    Refused,
 }
 
 impl Admission {
@@ -62,46 +80,63 @@ impl Admission {
         let mut table = lock(&self.table);
         let abort = Arc::<Notify>::default();
         table.arrivals += 1;
-        table.provisional += 1;
         let arrival = table.arrivals;
-        table.by_address.entry(address).or_default().insert(arrival, abort.clone());
-        Place { admission: self.clone(), address, arrival, is_admitted: false.into(), abort }
+        table.provisional.insert(address, arrival, abort.clone());
+        Place { admission: self.clone(), address, arrival, is_admitted: false.into(), is_writer: false.into(), abort }
     }
 
     pub(super) fn is_over_limit(&self) -> bool {
         let table = lock(&self.table);
-        table.admitted + table.provisional > self.connections_max
+        table.admitted() + table.provisional.count > self.connections_max
     }
 
-    /// Closes the oldest provisional connection of the address that has the most, and returns that address.
+    /// Closes a provisional connection, and returns its address.
     pub(super) fn evict(&self) -> Option<IpAddr> {
-        let mut table = lock(&self.table);
-        let oldest =
-            table.by_address.iter().filter_map(|(address, all)| Some((all.len(), all.keys().next()?, address)));
-        let (_, &arrival, &address) = oldest.max_by_key(|(count, arrival, _)| (*count, Reverse(**arrival)))?;
-        table.remove(address, arrival)?.notify_one();
-        Some(address)
+        lock(&self.table).provisional.evict()
     }
 
     pub(super) fn has_admitted(&self) -> bool {
-        lock(&self.table).admitted > 0
+        lock(&self.table).admitted() > 0
     }
 
     pub(super) fn counts(&self) -> [(&'static str, usize); 2] {
         let table = lock(&self.table);
-        [("admitted", table.admitted), ("provisional", table.provisional)]
+        [("admitted", table.admitted()), ("provisional", table.provisional.count)]
     }
 }
 
 impl Table {
+    fn admitted(&self) -> usize {
+        self.readers.count + self.writers
+    }
+}
+
+impl Evictable {
+    fn insert(&mut self, address: IpAddr, arrival: u64, abort: Arc<Notify>) {
+        self.by_address.entry(address).or_default().insert(arrival, abort);
+        self.count += 1;
+    }
+
+    fn contains(&self, address: IpAddr, arrival: u64) -> bool {
+        self.by_address.get(&address).is_some_and(|all| all.contains_key(&arrival))
+    }
+
     fn remove(&mut self, address: IpAddr, arrival: u64) -> Option<Arc<Notify>> {
         let all = self.by_address.get_mut(&address)?;
         let abort = all.remove(&arrival)?;
         if all.is_empty() {
             self.by_address.remove(&address);
         }
-        self.provisional -= 1;
+        self.count -= 1;
         Some(abort)
+    }
+
+    /// Closes the oldest connection of the address that has the most, and returns that address.
+    fn evict(&mut self) -> Option<IpAddr> {
+        let oldest = self.by_address.iter().filter_map(|(address, all)| Some((all.len(), all.keys().next()?, address)));
+        let (_, &arrival, &address) = oldest.max_by_key(|(count, arrival, _)| (*count, Reverse(**arrival)))?;
+        self.remove(address, arrival)?.notify_one();
+        Some(address)
     }
 }
 
@@ -110,27 +145,48 @@ impl Place {
         self.is_admitted.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the connection is now admitted. An evicted one never is, so eviction interrupts no write.
-    pub(super) fn admit(&self) -> bool {
+    pub(super) fn is_writer(&self) -> bool {
+        self.is_writer.load(Ordering::Relaxed)
+    }
+
+    /// Admits the connection for a request with this access. An evicted one is refused, so eviction interrupts no write.
+    pub(super) fn admit(&self, access: Access) -> Verdict {
+        let may_write = access == Access::ReadWrite;
         let mut table = lock(&self.admission.table);
-        if table.admitted < self.admission.admitted_max {
-            let was_provisional = table.remove(self.address, self.arrival).is_some();
-            if was_provisional {
-                table.admitted += 1;
-                self.is_admitted.store(true, Ordering::Relaxed);
-            }
+        let is_reader = table.readers.contains(self.address, self.arrival);
+        if self.is_writer() || (is_reader && !may_write) {
+            return Verdict::Admitted;
         }
-        self.is_admitted()
+        if !is_reader && !table.provisional.contains(self.address, self.arrival) {
+            return Verdict::Refused;
+        }
+        let mut verdict = Verdict::Admitted;
+        if !is_reader && table.admitted() >= self.admission.admitted_max {
+            let evicted = if may_write { table.readers.evict() } else { None };
+            let Some(address) = evicted else { return Verdict::Refused };
+            verdict = Verdict::Replaced(address);
+        }
+        table.provisional.remove(self.address, self.arrival);
+        if may_write {
+            table.readers.remove(self.address, self.arrival);
+            table.writers += 1;
+        } else {
+            table.readers.insert(self.address, self.arrival, self.abort.clone());
+        }
+        self.is_writer.store(may_write, Ordering::Relaxed);
+        self.is_admitted.store(true, Ordering::Relaxed);
+        verdict
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
         let mut table = lock(&self.admission.table);
-        if self.is_admitted() {
-            table.admitted -= 1;
+        if self.is_writer() {
+            table.writers -= 1;
         }
-        table.remove(self.address, self.arrival);
+        table.readers.remove(self.address, self.arrival);
+        table.provisional.remove(self.address, self.arrival);
     }
 }
 
@@ -150,11 +206,28 @@ mod tests {
         let admission = Arc::new(Admission::new(32));
         let [quiet, busy] = [1, 2].map(|host| IpAddr::from([127, 0, 0, host]));
         let [monitor, admitted, oldest, newest] = [quiet, busy, busy, busy].map(|address| admission.enter(address));
-        assert!(admitted.admit());
+        let admit = |place: &Place| place.admit(Access::ReadWrite) == Verdict::Admitted;
+        assert!(admit(&admitted));
         assert_eq!(admission.evict(), Some(busy));
-        assert_eq!([&oldest, &newest, &monitor].map(Place::admit), [false, true, true]);
+        assert_eq!([&oldest, &newest, &monitor].map(admit), [false, true, true]);
         assert_eq!(admission.evict(), None);
         drop((monitor, admitted, oldest, newest));
+        assert_eq!(admission.counts(), [("admitted", 0), ("provisional", 0)]);
+    }
+
+    #[test]
+    fn a_reader_gives_way_to_a_writer_unless_it_has_become_one() {
+        let admission = Arc::new(Admission::new(10));
+        let host = IpAddr::from([127, 0, 0, 1]);
+        let [promoted, reader, late_reader, writer, late_writer] = [(); 5].map(|()| admission.enter(host));
+        assert_eq!(promoted.admit(Access::ReadOnly), Verdict::Admitted);
+        assert_eq!(reader.admit(Access::ReadOnly), Verdict::Admitted);
+        assert_eq!(promoted.admit(Access::ReadWrite), Verdict::Admitted);
+        assert_eq!(late_reader.admit(Access::ReadOnly), Verdict::Refused);
+        assert_eq!(writer.admit(Access::ReadWrite), Verdict::Replaced(host));
+        assert_eq!(reader.admit(Access::ReadWrite), Verdict::Refused);
+        assert_eq!(late_writer.admit(Access::ReadWrite), Verdict::Refused);
+        drop((promoted, reader, late_reader, writer, late_writer));
         assert_eq!(admission.counts(), [("admitted", 0), ("provisional", 0)]);
     }
 }

@@ -9,18 +9,20 @@ use axum::body::{to_bytes, Body, HttpBody};
 use axum::http::{header, HeaderValue, Request, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
+use bequest_security::unstable::accept_opened;
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use serde_json::json;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tower::ServiceExt;
 
-use super::admission::Place;
+use super::admission::{Place, Verdict};
 use super::batching::Streams;
+use super::heads::{self, Meter};
+use super::label::Label;
 use super::overload::Overload;
 use super::preface::Scanned;
 use super::reconnect::Registration;
@@ -29,7 +31,7 @@ use super::socket::{IdleExemption, Socket};
 use super::unread::{Limit, Unread, STREAM_BYTES};
 use super::{etcd, Phase, Shared, NOTICE_TIME};
 use crate::client::admission::Flow;
-use crate::security::{is_health_check, Caller};
+use crate::security::{is_health_check, Access, Caller};
 
 /// Pings keep a quiet HTTP/2 connection from reaching the idle timeout, and detect a dead client.
 const PING_INTERVAL: Duration = Duration::from_secs(45);
@@ -44,6 +46,8 @@ const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 128 * STREAM_WINDOW_BYTES;
 /// A larger response can still be refused, if its request had no effect.
 const SMALL_RESPONSE_BYTES_MAX: usize = 4 << 10;
+/// The APIs limit the number of requests. A larger HTTP/2 head is therefore charged while its request is served.
+const SMALL_HEAD_BYTES_MAX: usize = 4 << 10;
 /// Like the health checks, these are served on a port that is full.
 const OPERATOR_PATHS: [&str; 6] = ["/metrics", "/status", "/ui", "/version", "/leader/transfer", "/rebuild"];
 /// The only error after which etcd's Go client repeats a write, on its next node.
@@ -56,6 +60,7 @@ struct Connection {
     place: Place,
     reconnect: Registration,
     etcd: etcd::Connection,
+    meter: Arc<Meter>,
     unread: Arc<Unread>,
     exemption: IdleExemption,
 }
@@ -84,9 +89,13 @@ async fn run(
     let reconnect = port.connections.register(number, from.ip());
     let exemption = IdleExemption::default();
     let unread = Unread::new(port.unread_bytes.clone());
-    let socket = Socket::new(stream, port.idle_max, exemption.clone(), unread.clone(), streams.clone());
-    let Some(accepted) = port.security.accept(socket, from).await else { return };
-    let mut stream = Scanned::new(accepted.stream);
+    let opening = async {
+        let stream = take_label(&port, stream, &reconnect).await?;
+        Some(Socket::new(stream, port.idle_max, exemption.clone(), unread.clone(), streams.clone()))
+    };
+    let Some(accepted) = accept_opened(&port.security, opening, from).await else { return };
+    let meter = Meter::new(port.clone(), from.ip(), place.abort.clone());
+    let mut stream = Scanned::new(accepted.stream, meter.clone());
     tokio::select! {
         biased;
         // A port that drains serves one request on a new connection, which is usually a load balancer's check.
@@ -96,18 +105,23 @@ async fn run(
     }
 
     let mut builder = Builder::new(streams);
+    builder.http1().max_buf_size(heads::HTTP1_BYTES_MAX);
     builder
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
+        .max_header_list_size(heads::HTTP2_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
         .max_pending_accept_reset_streams(CANCELLED_STREAMS_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let caller = accepted.caller;
-    let state = Arc::new(Connection { port, router, caller, place, reconnect, etcd, unread, exemption });
-    let service = service_fn(|request| Flow::serve_request(number, state.clone().respond(request)));
+    let state = Arc::new(Connection { port, router, caller, place, reconnect, etcd, meter, unread, exemption });
+    let service = service_fn(|request| {
+        let request = RequestBody::wrap(request, state.unread.clone(), &state.meter);
+        Flow::serve_request(number, state.clone().respond(request))
+    });
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
     let outcome = tokio::select! {
         // A request that has already arrived is still served.
@@ -121,6 +135,23 @@ async fn run(
     if let Err(error) = outcome {
         tracing::trace!(%error, "client connection failed");
     }
+}
+
+/// Waits for the client's first bytes, and registers its label if it has one. Returns `None` if the connection must end.
+async fn take_label(port: &Shared, mut stream: TcpStream, reconnect: &Registration) -> Option<TcpStream> {
+    let closing = async {
+        port.reached(Phase::Closing).await;
+        sleep(NOTICE_TIME).await;
+    };
+    let label = tokio::select! {
+        biased;
+        read = timeout(port.idle_max, Label::read(&mut stream)) => read.ok()?.ok()?,
+        () = closing => return None,
+    };
+    if let Some(label) = label {
+        reconnect.set_label(label);
+    }
+    Some(stream)
 }
 
 impl Connection {
@@ -140,11 +171,10 @@ impl Connection {
     ///
     /// | When | Condition | Consequence |
     /// |---|---|---|
-    /// | Before the request is served | The port is full, or too much is unread. | The request is refused. |
+    /// | Before the request is served | The port is full, too much is unread, or a long head has no room. | The request is refused. |
     /// | Once the response is known | A large response of the HTTP API has no room, and its request had no effect. | A refusal replaces the response. |
     /// | Once the response is charged | Far too much is unread. | The connection is aborted. |
-    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response, Infallible> {
-        let mut request = RequestBody::wrap(request, self.unread.clone());
+    async fn respond(self: Arc<Self>, mut request: Request<RequestBody>) -> Result<Response, Infallible> {
         request.extensions_mut().insert(self.caller);
         request.extensions_mut().insert(self.etcd.clone());
         let api = Api::of(&request);
@@ -155,13 +185,15 @@ impl Connection {
         let is_read = request.method().is_safe();
         let checked = self.check(&request, api);
 
-        // Three guards last while the request is served. A streamed response keeps the first two until it ends.
+        // Four guards last while the request is served. A streamed response keeps the first two until it ends.
         //
         // The gateway's watches and locks, and a rebuild, may be silent for any length of time. HTTP/1.1 has no pings.
         let may_be_silent = api == Api::Gateway || request.uri().path() == "/rebuild";
         let exemption = (may_be_silent && !is_http2).then(|| self.exemption.clone().hold());
         // The APIs limit only the requests of admitted connections.
         let charge = (!self.place.is_admitted()).then(|| self.unread.charge(STREAM_BYTES));
+        let head_bytes = if is_http2 { heads::parsed_bytes(&request) } else { 0 };
+        let _head = (head_bytes > SMALL_HEAD_BYTES_MAX).then(|| self.unread.charge(head_bytes));
         let is_brief = api != Api::Operator && !etcd::waits_for_others(request.uri().path());
         let _call = is_brief.then(|| self.reconnect.begin_call());
         let mut response = match checked {
@@ -182,7 +214,9 @@ impl Connection {
         // An operator's request is meant for this very node, so its client is not asked to reconnect. Nor is the client
         // of a streamed response, because Python's clients cannot cancel a stream that has `Connection: close`.
         let may_ask_to_reconnect = !is_http2 && api != Api::Operator && size.is_some();
-        if may_ask_to_reconnect && self.should_reconnect() {
+        // Only the end of the connection frees the buffer of a long head.
+        let frees_head = !is_http2 && size.is_some() && self.meter.is_charged();
+        if frees_head || (may_ask_to_reconnect && self.should_reconnect()) {
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
 
@@ -205,14 +239,32 @@ impl Connection {
 
     fn check(&self, request: &Request<RequestBody>, api: Api) -> Result<(), Overload> {
         // A request without valid credentials goes on to the guard, which refuses it.
-        let needs_admission = !self.place.is_admitted()
-            && api != Api::Operator
-            && self.port.security.authenticate(&self.caller, request.headers()).is_ok();
-        if needs_admission && !self.place.admit() {
-            return Err(Overload::ConnectionLimit);
+        if !self.place.is_writer() && api != Api::Operator {
+            if let Ok(access) = self.port.security.authenticate(&self.caller, request.headers()) {
+                self.admit(access)?;
+            }
+        }
+        if self.place.is_writer() && request.version() != Version::HTTP_2 && !self.meter.protect() {
+            return Err(Overload::LongHeadRefused);
         }
         if !self.unread.has_room(0, self.limit()) {
             return Err(Overload::UnreadResponses);
+        }
+        Ok(())
+    }
+
+    fn admit(&self, access: Access) -> Result<(), Overload> {
+        match self.place.admit(access) {
+            Verdict::Admitted => {}
+            Verdict::Replaced(address) => {
+                let limit = self.port.admission.admitted_max;
+                self.port.overloads.record(Overload::ReaderEvicted, format_args!("from={address} limit={limit}"));
+            }
+            Verdict::Refused => return Err(Overload::ConnectionLimit),
+        }
+        self.meter.record_admission();
+        if self.place.is_writer() {
+            self.unread.record_writer();
         }
         Ok(())
     }
@@ -230,6 +282,7 @@ impl Connection {
             Overload::ConnectionLimit => {
                 ("too many connections", format!("limit={}", self.port.admission.admitted_max))
             }
+            Overload::LongHeadRefused => ("long headers in flight", format!("limit={}", heads::BUDGET_BYTES)),
             _ => {
                 let Limit { connection_bytes, node_bytes } = self.limit();
                 let limit = format!("connection_limit={connection_bytes} node_limit={node_bytes}");

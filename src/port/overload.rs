@@ -16,15 +16,21 @@ pub(super) enum Overload {
     AcceptFailed,
     UnreadResponses,
     NotReading,
+    ReaderEvicted,
+    LongHeadClosed,
+    LongHeadRefused,
 }
 
 /// The metric's label and the log message of each [`Overload`], in the same order.
-const TEXTS: [(&str, &str); 5] = [
+const TEXTS: [(&str, &str); 8] = [
     ("connection_limit", "too many client connections, refusing requests; raise `ulimit -n` or LimitNOFILE"),
     ("evicted", "too many client connections, closing one that has made no authenticated request"),
     ("accept_failed", "cannot accept client connections"),
     ("unread_responses", "clients are not reading their responses, refusing requests"),
     ("not_reading", "closing a connection that sends requests and does not read the responses"),
+    ("reader_evicted", "too many client connections, closing a read-only one for a writer"),
+    ("long_headers_closed", "long request headers take too much memory, closing the oldest such connection"),
+    ("long_headers_refused", "long request headers take too much memory, refusing further ones"),
 ];
 
 /// For each cause, its count and when it was last logged.

@@ -1,10 +1,12 @@
-//! Looks at a client's bytes before hyper does, to hold gRPC clients back and to repair the requests of some.
+//! Looks at a client's bytes before hyper does, to hold gRPC clients back, to repair the requests of some, and to meter
+//! the heads of all.
 
 mod authority;
 pub(crate) mod scanner;
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{ready, Context, Poll};
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 
 use self::scanner::{Progress, Scanner};
+use super::heads::Meter;
 
 /// Covers an ordinary start. After it, a client that tries its addresses one by one moves on to the next.
 const HOLD_MAX: Duration = Duration::from_secs(3);
@@ -24,11 +27,12 @@ pub(super) struct Scanned<S> {
     scanner: Scanner,
     /// Read and scanned, but not yet passed on.
     ahead: BytesMut,
+    meter: Arc<Meter>,
 }
 
 impl<S: AsyncRead + Unpin> Scanned<S> {
-    pub(super) fn new(stream: S) -> Self {
-        Self { stream, scanner: Scanner::default(), ahead: BytesMut::new() }
+    pub(super) fn new(stream: S, meter: Arc<Meter>) -> Self {
+        Self { stream, scanner: Scanner::default(), ahead: BytesMut::new(), meter }
     }
 
     /// Waits for the client to start a request unprompted, and returns whether it did. Cancel safe.
@@ -57,10 +61,8 @@ impl<S: AsyncRead + Unpin> Scanned<S> {
         }
         true
     }
-}
 
-impl<S: AsyncRead + Unpin> AsyncRead for Scanned<S> {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_scanned(&mut self, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.ahead.is_empty() {
             let known = to.filled().len();
             ready!(Pin::new(&mut self.stream).poll_read(context, to))?;
@@ -69,6 +71,27 @@ impl<S: AsyncRead + Unpin> AsyncRead for Scanned<S> {
             let count = self.ahead.len().min(to.remaining());
             to.put_slice(&self.ahead[..count]);
             self.ahead.advance(count);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Scanned<S> {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let known = to.filled().len();
+        let bytes_max = if self.scanner.is_http2() { usize::MAX } else { self.meter.read_bytes_max() };
+        if to.remaining() <= bytes_max {
+            ready!(self.poll_scanned(context, to))?;
+        } else {
+            let mut part = ReadBuf::new(to.initialize_unfilled_to(bytes_max));
+            ready!(self.poll_scanned(context, &mut part))?;
+            let count = part.filled().len();
+            to.advance(count);
+        }
+        if self.scanner.is_http2() {
+            self.meter.record_http2_block(self.scanner.block_bytes());
+        } else {
+            self.meter.record_http1_read(to.filled().len() - known);
         }
         Poll::Ready(Ok(()))
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, Instant};
 
+use super::label::Label;
 use crate::driver::sync::lock;
 
 /// Time for a busy client to send its next request, and for the calls that cross a GOAWAY to arrive.
@@ -22,11 +23,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The open connections of a port, by number.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Connections(Arc<Mutex<HashMap<u64, Arc<Signal>>>>);
+pub(super) struct Connections(Arc<Mutex<HashMap<u64, Entry>>>);
+
+#[derive(Debug)]
+struct Entry {
+    from: IpAddr,
+    /// It works once, so that repeated requests hold no memory.
+    label: Option<Label>,
+    signal: Arc<Signal>,
+}
 
 #[derive(Debug)]
 struct Signal {
-    from: IpAddr,
     is_asked: AtomicBool,
     is_http2: AtomicBool,
     go_away: Notify,
@@ -46,29 +54,34 @@ pub(super) struct Registration {
 impl Connections {
     pub(super) fn register(&self, number: u64, from: IpAddr) -> Registration {
         let signal = Arc::new(Signal {
-            from,
             is_asked: false.into(),
             is_http2: false.into(),
             go_away: Notify::new(),
             calls: 0.into(),
         });
-        lock(&self.0).insert(number, signal.clone());
+        lock(&self.0).insert(number, Entry { from, label: None, signal: signal.clone() });
         Registration { connections: self.clone(), number, signal }
     }
 
     /// Asks every HTTP/1.1 connection to reconnect. It leaves HTTP/2 alone, because clients that are built on hyper
     /// fail the calls that cross a GOAWAY.
     pub(super) fn ask_http1(&self) {
-        for signal in lock(&self.0).values() {
-            signal.is_asked.store(true, Ordering::Relaxed);
+        for entry in lock(&self.0).values() {
+            entry.signal.is_asked.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Asks the connections from `host` to reconnect. That includes HTTP/2, because the proxy on that host is about to
-    /// cut its connections. Returns once they have no call in flight, so that only idle connections and streams are
+    /// Asks the connections that have `label` or are from `host` to reconnect. That includes HTTP/2, because their proxy
+    /// is about to cut them. Returns once they have no call in flight, so that only idle connections and streams are
     /// left to cut.
-    pub(super) async fn ask_host(&self, host: IpAddr) {
-        let asked = Vec::from_iter(lock(&self.0).values().filter(|signal| signal.from == host).cloned());
+    pub(super) async fn ask_proxied(&self, label: Option<Label>, host: Option<IpAddr>) {
+        let mut asked = Vec::new();
+        for entry in lock(&self.0).values_mut() {
+            let has_label = entry.label.take_if(|own| Some(*own) == label).is_some();
+            if has_label || Some(entry.from) == host {
+                asked.push(entry.signal.clone());
+            }
+        }
         for signal in &asked {
             signal.is_asked.store(true, Ordering::Relaxed);
             if signal.is_http2.load(Ordering::Relaxed) {
@@ -84,6 +97,12 @@ impl Connections {
 }
 
 impl Registration {
+    pub(super) fn set_label(&self, label: Label) {
+        if let Some(entry) = lock(&self.connections.0).get_mut(&self.number) {
+            entry.label = Some(label);
+        }
+    }
+
     pub(super) fn record_http2(&self) {
         self.signal.is_http2.store(true, Ordering::Relaxed);
     }

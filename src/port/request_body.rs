@@ -14,6 +14,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::runtime::Handle;
 
+use super::heads::{InBody, Meter};
 use super::unread::{Unread, STREAM_BYTES};
 
 /// How long a client may continue to send after its response.
@@ -24,15 +25,20 @@ pub(super) struct RequestBody {
     body: Option<Incoming>,
     /// The client waits for `100 Continue`, which the first read sends.
     is_withheld: bool,
+    /// Only with HTTP/1.1.
+    in_body: Option<InBody>,
     unread: Arc<Unread>,
 }
 
 impl RequestBody {
-    pub(super) fn wrap(request: Request<Incoming>, unread: Arc<Unread>) -> Request<Self> {
+    /// Call this before the connection reads again.
+    pub(super) fn wrap(request: Request<Incoming>, unread: Arc<Unread>, meter: &Arc<Meter>) -> Request<Self> {
         let expect = request.headers().get(header::EXPECT);
         let expects_continue = expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
         let is_withheld = expects_continue && request.version() == Version::HTTP_11;
-        request.map(|body| Self { body: Some(body), is_withheld, unread })
+        let is_http2 = request.version() == Version::HTTP_2;
+        let in_body = if is_http2 { None } else { meter.end_head(!request.body().is_end_stream()) };
+        request.map(|body| Self { body: Some(body), is_withheld, in_body, unread })
     }
 }
 
@@ -46,6 +52,7 @@ impl Body for RequestBody {
         let frame = ready!(Pin::new(body).poll_frame(context));
         if !matches!(frame, Some(Ok(_))) {
             self.body = None;
+            self.in_body = None;
         }
         Poll::Ready(frame)
     }
@@ -67,10 +74,11 @@ impl Drop for RequestBody {
         }
         let Ok(runtime) = Handle::try_current() else { return };
         let charge = self.unread.charge(STREAM_BYTES);
+        let in_body = self.in_body.take();
         runtime.spawn(async move {
             let discard = async { while let Some(Ok(_)) = body.frame().await {} };
             let _ = tokio::time::timeout(DISCARD_TIME_MAX, discard).await;
-            drop(charge);
+            drop((charge, in_body));
         });
     }
 }

@@ -1,3 +1,6 @@
+mod heads;
+mod readers;
+
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -19,6 +22,7 @@ use crate::security::Tokens;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+const READER: &str = "reader-0123456789abcdef";
 const LARGE: &[u8] = &[7; 1 << 20];
 
 const DATA: u8 = 0;
@@ -27,20 +31,21 @@ const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
+const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// A port with 32 places, of which 24 are for admitted connections.
+/// A port, usually with 32 places, of which 24 are for admitted connections.
 struct Port {
     server: PortServer,
     address: SocketAddr,
 }
 
 impl Port {
-    async fn starting(security: ClientPort) -> Self {
+    async fn starting(security: ClientPort, places: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a loopback port");
         let address = listener.local_addr().expect("bound");
-        let server = PortServer::with_limits(security, 32, IDLE_MAX);
+        let server = PortServer::with_limits(security, places, IDLE_MAX);
         let router = Router::new()
             .route("/health", get("healthy"))
             .route("/large", any(LARGE))
@@ -52,7 +57,11 @@ impl Port {
     }
 
     async fn ready(security: ClientPort) -> Self {
-        let port = Self::starting(security).await;
+        Self::with_places(security, 32).await
+    }
+
+    async fn with_places(security: ClientPort, places: usize) -> Self {
+        let port = Self::starting(security, places).await;
         port.server.set_ready();
         port
     }
@@ -86,7 +95,7 @@ impl Port {
 
 fn with_token() -> (ClientPort, tempfile::NamedTempFile) {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, format!("read-write {TOKEN}\n")).expect("space");
+    std::fs::write(&file, format!("read-write {TOKEN}\nread-only {READER}\n")).expect("space");
     (ClientPort::default().with_tokens(Tokens::load(&file).expect("a token")), file)
 }
 
@@ -143,7 +152,7 @@ async fn next_of(stream: &mut TcpStream, kinds: &[u8]) -> Option<u8> {
 
 #[tokio::test]
 async fn a_starting_port_serves_monitoring_but_sends_grpc_clients_no_settings() {
-    let port = Port::starting(ClientPort::default()).await;
+    let port = Port::starting(ClientPort::default(), 32).await;
     let mut grpc = port.send(preface()).await;
     assert!(port.get("/health", "").await.1.contains(" 200 "));
     assert_eq!(call(&mut port.http2(1 << 16).await, "/health").await.status(), 200);
@@ -176,7 +185,7 @@ async fn a_host_that_asks_to_reconnect_gets_a_goaway_and_learns_when_its_calls_a
     let port = Port::ready(ClientPort::default()).await;
     let mut stream = port.send([preface(), frame(HEADERS, END_HEADERS, 1, &block("/echo"))].concat()).await;
     until(|| port.server.0.admission.has_admitted()).await;
-    let mut asked = std::pin::pin!(port.server.ask_host_to_reconnect(port.address.ip()));
+    let mut asked = std::pin::pin!(port.server.ask_to_reconnect(None, Some(port.address.ip())));
     assert!(timeout(Duration::from_millis(300), &mut asked).await.is_err());
     assert_eq!(next_of(&mut stream, &[GOAWAY]).await, Some(GOAWAY));
     stream.write_all(&frame(DATA, END_STREAM, 1, b"body")).await.expect("it is open");
@@ -276,7 +285,7 @@ async fn unread_responses_of_any_size_are_limited_for_each_connection() {
         let other = call(&mut port.http2(1 << 16).await, "/large").await;
         assert_eq!(other.collect().await.expect("a body").to_bytes(), LARGE);
         drop(unread);
-        until(|| port.server.0.unread_bytes.load(Ordering::Relaxed) < 1 << 20).await;
+        until(|| port.server.0.unread_bytes.all.load(Ordering::Relaxed) < 1 << 20).await;
         assert_eq!(call(&mut slow, path).await.status(), 200);
     }
 }
@@ -284,7 +293,7 @@ async fn unread_responses_of_any_size_are_limited_for_each_connection() {
 #[tokio::test]
 async fn a_write_that_took_effect_is_not_reported_as_refused() {
     let port = Port::ready(ClientPort::default()).await;
-    port.server.0.unread_bytes.fetch_add(unread::Limit::ADMITTED.node_bytes, Ordering::Relaxed);
+    port.server.0.unread_bytes.writers.fetch_add(unread::Limit::ADMITTED.node_bytes, Ordering::Relaxed);
     for (method, status) in [("GET", " 503 "), ("POST", " 200 ")] {
         let head = read_head(&mut port.send(format!("{method} /large HTTP/1.1\r\n\r\n")).await).await;
         assert!(head.contains(status), "{method}: {head}");
@@ -297,7 +306,7 @@ async fn pipelined_requests_wait_for_their_client() {
     let mut stream = port.send("GET /large HTTP/1.1\r\n\r\n".repeat(100)).await;
     for _ in 0..100 {
         assert!(read_head(&mut stream).await.contains(" 200 "));
-        assert!(port.server.0.unread_bytes.load(Ordering::Relaxed) < 4 * LARGE.len());
+        assert!(port.server.0.unread_bytes.all.load(Ordering::Relaxed) < 4 * LARGE.len());
         stream.read_exact(&mut vec![0; LARGE.len()]).await.expect("a body");
     }
 }
@@ -317,7 +326,7 @@ async fn a_client_that_reads_not_even_its_refusals_is_disconnected() {
         }
     }
     assert!(port.overloads("not_reading") > 0 && port.overloads("unread_responses") > 0);
-    until(|| port.server.0.unread_bytes.load(Ordering::Relaxed) == 0).await;
+    until(|| port.server.0.unread_bytes.all.load(Ordering::Relaxed) == 0).await;
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Accounts for the memory of responses, from the handler's return until the socket has taken them.
 
 use std::sync::atomic::{
-    AtomicUsize,
+    AtomicBool, AtomicUsize,
     Ordering::{Acquire, Relaxed, Release},
 };
 use std::sync::Arc;
@@ -26,38 +26,54 @@ impl Limit {
     pub(super) const PROVISIONAL: Self = Self { connection_bytes: 4 << 20, node_bytes: 32 << 20 };
 }
 
+/// The sums of a port's accounts.
+#[derive(Debug, Default)]
+pub(super) struct Totals {
+    pub(super) all: AtomicUsize,
+    /// Writers are limited by this part alone, so that other callers cannot get their requests refused.
+    pub(super) writers: AtomicUsize,
+}
+
 /// One connection's account.
 pub(super) struct Unread {
     own: AtomicUsize,
-    node: Arc<AtomicUsize>,
-    /// The part of `own` that is for headers. hyper does not report when it has written them.
-    headers: AtomicUsize,
+    node: Arc<Totals>,
+    is_writer: AtomicBool,
+    /// The part of `own` that is for headers, from before and since the connection became a writer's. hyper does not
+    /// report when it has written them.
+    headers: [AtomicUsize; 2],
 }
 
 /// A part of an account, returned on drop.
 pub(super) struct Charge {
     account: Arc<Unread>,
     bytes: usize,
+    is_writer: bool,
 }
 
 impl Unread {
-    pub(super) fn new(node: Arc<AtomicUsize>) -> Arc<Self> {
-        Arc::new(Self { own: 0.into(), node, headers: 0.into() })
+    pub(super) fn new(node: Arc<Totals>) -> Arc<Self> {
+        Arc::new(Self { own: 0.into(), node, is_writer: false.into(), headers: Default::default() })
+    }
+
+    pub(super) fn record_writer(&self) {
+        self.is_writer.store(true, Relaxed);
     }
 
     pub(super) fn has_room(&self, bytes: usize, limit: Limit) -> bool {
-        is_within(self.own.load(Relaxed) + bytes, self.node.load(Relaxed) + bytes, limit)
+        is_within(self.own.load(Relaxed) + bytes, self.node_bytes() + bytes, limit)
     }
 
     /// Returns whether the unread responses exceed twice the limit. Refusals take memory too, so only closing the
     /// connection helps then.
     pub(super) fn is_far_over_limit(&self, limit: Limit) -> bool {
-        !is_within(self.own.load(Relaxed) / 2, self.node.load(Relaxed) / 2, limit)
+        !is_within(self.own.load(Relaxed) / 2, self.node_bytes() / 2, limit)
     }
 
     pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
-        self.add(bytes);
-        Charge { account: self.clone(), bytes }
+        let is_writer = self.is_writer.load(Relaxed);
+        self.add(bytes, is_writer);
+        Charge { account: self.clone(), bytes, is_writer }
     }
 
     /// Returns `body`, charged until its last byte is written.
@@ -67,26 +83,40 @@ impl Unread {
 
     /// Charges a response's headers until [`headers_written`](Self::headers_written).
     pub(super) fn charge_headers(&self) {
-        self.add(STREAM_BYTES);
-        self.headers.fetch_add(STREAM_BYTES, Release);
+        let is_writer = self.is_writer.load(Relaxed);
+        self.add(STREAM_BYTES, is_writer);
+        self.headers[usize::from(is_writer)].fetch_add(STREAM_BYTES, Release);
     }
 
     /// Releases the charge for all headers. They are not subject to flow control, so none wait while the socket is
     /// writable.
     pub(super) fn headers_written(&self) {
-        if self.headers.load(Relaxed) > 0 {
-            self.release(self.headers.swap(0, Acquire));
+        for (headers, is_writer) in self.headers.iter().zip([false, true]) {
+            if headers.load(Relaxed) > 0 {
+                self.release(headers.swap(0, Acquire), is_writer);
+            }
         }
     }
 
-    fn add(&self, bytes: usize) {
-        self.own.fetch_add(bytes, Relaxed);
-        self.node.fetch_add(bytes, Relaxed);
+    fn node_bytes(&self) -> usize {
+        let total = if self.is_writer.load(Relaxed) { &self.node.writers } else { &self.node.all };
+        total.load(Relaxed)
     }
 
-    fn release(&self, bytes: usize) {
+    fn add(&self, bytes: usize, is_writer: bool) {
+        self.own.fetch_add(bytes, Relaxed);
+        self.node.all.fetch_add(bytes, Relaxed);
+        if is_writer {
+            self.node.writers.fetch_add(bytes, Relaxed);
+        }
+    }
+
+    fn release(&self, bytes: usize, is_writer: bool) {
         self.own.fetch_sub(bytes, Relaxed);
-        self.node.fetch_sub(bytes, Relaxed);
+        self.node.all.fetch_sub(bytes, Relaxed);
+        if is_writer {
+            self.node.writers.fetch_sub(bytes, Relaxed);
+        }
     }
 }
 
@@ -102,7 +132,7 @@ impl Drop for Unread {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.account.release(self.bytes);
+        self.account.release(self.bytes, self.is_writer);
     }
 }
 
@@ -123,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_full_node_refuses_large_responses_but_not_small_ones() {
-        let node = Arc::<AtomicUsize>::default();
+        let node = Arc::<Totals>::default();
         let limit = Limit { connection_bytes: 2 << 20, node_bytes: 3 << 20 };
         let [first, second, third] = [(); 3].map(|()| Unread::new(node.clone()));
         let rest = first.charge_body(vec![0; 2 << 20].into()).slice(1..);
@@ -135,6 +165,6 @@ mod tests {
         }
         assert!(first.is_far_over_limit(limit) && !second.is_far_over_limit(limit));
         drop((first, rest, charge));
-        assert_eq!(node.load(Relaxed), 0);
+        assert_eq!(node.all.load(Relaxed), 0);
     }
 }

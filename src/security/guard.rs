@@ -25,6 +25,8 @@ const BASIC_CHALLENGE: &str = "Basic realm=\"bequest\"";
 /// | Reading `/health`, `/leader`, `/livez` or `/readyz`, gRPC's health Check, and etcd's Authenticate | nothing |
 /// | Other GET, HEAD and OPTIONS requests, and etcd's reads and watches | [`Access::ReadOnly`] |
 /// | Anything else | [`Access::ReadWrite`] |
+///
+/// A read-only caller's request reaches your routes with the extension [`Access::ReadOnly`].
 pub fn guard(router: Router, port: &ClientPort) -> Router {
     if port.requires_credentials() {
         router.layer(from_fn_with_state(port.clone(), check))
@@ -36,7 +38,7 @@ pub fn guard(router: Router, port: &ClientPort) -> Router {
 async fn check(
     State(port): State<ClientPort>,
     Extension(caller): Extension<Caller>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     let method = request.method();
@@ -47,7 +49,8 @@ async fn check(
     }
     let refusal = match port.authenticate(&caller, request.headers()) {
         Ok(Access::ReadWrite) => return next.run(request).await,
-        Ok(_) if is_read(method) => {
+        Ok(access) if is_read(method) => {
+            request.extensions_mut().insert(access);
             #[cfg(feature = "etcd")]
             let request = etcd::read_only(request);
             return next.run(request).await;

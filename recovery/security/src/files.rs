@@ -72,7 +72,11 @@ fn decode(bytes: &[u8]) -> Option<String> {
     text.filter(|text| !text.contains('\0'))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, SecurityError> {
+/// Reads a file of credentials or certificates.
+///
+/// # Errors
+/// If it is unreadable, or larger than 4 MiB.
+pub fn read(path: &Path) -> Result<Vec<u8>, SecurityError> {
     let mut bytes = Vec::new();
     let read: io::Result<usize> =
         File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));

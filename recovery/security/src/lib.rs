@@ -35,6 +35,9 @@ mod tokens;
 #[doc(hidden)]
 pub mod unstable {
     pub mod dial;
+
+    pub use crate::files::read as read_file;
+    pub use crate::port::accept_opened;
 }
 
 pub use cause::Cause;

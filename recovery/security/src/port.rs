@@ -1,6 +1,7 @@
 //! Authentication on the client port: the handshake of each connection, and the credentials of each request.
 
 use std::borrow::Borrow;
+use std::future::{ready, Future};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -125,17 +126,7 @@ impl ClientPort {
     ///
     /// Returns `None` if the connection ended or was refused. A refusal is recorded, and reported to the client.
     pub async fn accept(&self, stream: impl Stream + Borrow<TcpStream>, from: SocketAddr) -> Option<Accepted> {
-        let Some(tls) = &self.tls else {
-            return Some(Accepted { stream: Box::new(stream), caller: Caller { address: from, certificate: None } });
-        };
-        let handshake = self.handshakes.admit(from.ip()).run(Box::pin(self.handshake(tls, stream, from)));
-        match handshake.await {
-            Ok(accepted) => accepted,
-            Err(cause) => {
-                self.refusals.record(&cause.into(), from);
-                None
-            }
-        }
+        accept_opened(self, ready(Some(stream)), from).await
     }
 
     async fn handshake(
@@ -184,6 +175,27 @@ impl ClientPort {
         };
         // A browser adds certificates and passwords by itself, also to a POST that a foreign page makes.
         Ok(if is_automatic && headers.contains_key(ORIGIN) { Access::ReadOnly } else { access })
+    }
+}
+
+/// Does the work of [`ClientPort::accept`] on the stream that `opening` returns. With TLS, the limits on handshakes
+/// cover `opening` too.
+pub async fn accept_opened<S: Stream + Borrow<TcpStream>>(
+    port: &ClientPort,
+    opening: impl Future<Output = Option<S>>,
+    from: SocketAddr,
+) -> Option<Accepted> {
+    let Some(tls) = &port.tls else {
+        let caller = Caller { address: from, certificate: None };
+        return Some(Accepted { stream: Box::new(opening.await?), caller });
+    };
+    let handshake = Box::pin(async { port.handshake(tls, opening.await?, from).await });
+    match port.handshakes.admit(from.ip()).run(handshake).await {
+        Ok(accepted) => accepted,
+        Err(cause) => {
+            port.refusals.record(&cause.into(), from);
+            None
+        }
     }
 }
 

@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure, Context, Result};
 use bequest::etcd::client::parse_endpoint;
+use bequest::unstable::Label;
 use rustix::process::{getrlimit, Resource};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, Semaphore};
@@ -81,8 +82,9 @@ async fn run(options: Gateway) -> Result<()> {
     };
 
     let (reports, received) = mpsc::channel(endpoints.len());
+    let label = Label::random();
     let poller = |endpoint, requests| {
-        Poller::new(endpoint, requests, options.group.as_deref(), credentials.clone(), tls.clone())
+        Poller::new(endpoint, requests, label, options.group.as_deref(), credentials.clone(), tls.clone())
     };
     let nodes: Vec<_> = endpoints.iter().map(|endpoint| poller(endpoint.clone(), Requests::default())).collect();
     let mut targets = Vec::new();

@@ -17,6 +17,7 @@
 pub(crate) mod collectors;
 mod etcd;
 mod keys;
+mod permits;
 mod preconditions;
 mod refusal;
 mod store;
@@ -26,7 +27,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::body::HttpBody;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -34,19 +34,13 @@ use axum::routing::get;
 use axum::Router;
 use bequest::etcd::Etcd;
 use bequest::limits::{BusyCause, PROPOSAL_BYTES_MAX};
-use bequest::security::Caller;
+use bequest::security::Access;
 use bequest::{operator_routes, Group, Operator, SoleGroup};
-use tokio::sync::{Semaphore, SetOnce};
+use tokio::sync::SetOnce;
 
+use permits::Permits;
 use refusal::Refusal;
 
-/// The maximum number of concurrent requests, each of which may hold a body. Further ones are rejected as busy.
-const REQUESTS_MAX: usize = 1024;
-/// Beyond [`REQUESTS_MAX`], small requests use a reserve with this many parts. The client's port selects the part, so a
-/// few busy connections cannot exhaust the reserve.
-const RESERVE_PARTS: usize = 251;
-const RESERVE_PART_REQUESTS: usize = 4;
-const SMALL_BYTES_MAX: u64 = 4 << 10;
 /// The maximum size of a request's body, which is that of a proposal.
 pub(crate) const BODY_BYTES_MAX: usize = PROPOSAL_BYTES_MAX;
 
@@ -66,8 +60,9 @@ pub(crate) struct Service {
     has_caught_up: AtomicBool,
     /// Set before `group`, if that has etcd's API.
     etcd: OnceLock<Etcd>,
-    requests: Semaphore,
-    reserve: Vec<Semaphore>,
+    permits: Permits,
+    /// Read-only callers have their own, so that they cannot get a write refused.
+    read_only_permits: Permits,
     log_lines_dropped: Arc<AtomicU64>,
 }
 
@@ -83,8 +78,8 @@ impl Service {
             join_timeout: Duration::ZERO,
             has_caught_up: AtomicBool::new(false),
             etcd: OnceLock::new(),
-            requests: Semaphore::new(REQUESTS_MAX),
-            reserve: (0..RESERVE_PARTS).map(|_| Semaphore::new(RESERVE_PART_REQUESTS)).collect(),
+            permits: Permits::new(),
+            read_only_permits: Permits::new(),
             log_lines_dropped,
         }
     }
@@ -183,12 +178,9 @@ fn key_value_routes(service: &Arc<Service>) -> Router<Arc<Service>> {
 
 /// Limits the number of concurrent requests.
 async fn bounded(State(service): State<Arc<Service>>, request: Request, next: Next) -> Response {
-    let is_small = request.body().size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES_MAX);
-    let reserve = match request.extensions().get::<Caller>() {
-        Some(caller) if is_small => Some(&service.reserve[usize::from(caller.address.port()) % RESERVE_PARTS]),
-        _ => None,
-    };
-    let Some(_permit) = service.requests.try_acquire().ok().or_else(|| reserve?.try_acquire().ok()) else {
+    let is_read_only = request.extensions().get::<Access>() == Some(&Access::ReadOnly);
+    let permits = if is_read_only { &service.read_only_permits } else { &service.permits };
+    let Some(_permit) = permits.try_acquire(&request) else {
         if let Some(group) = service.group.get() {
             group.count_overload();
         }

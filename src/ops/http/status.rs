@@ -21,8 +21,9 @@ use crate::error::ReadError;
 use crate::ops::monitor::advice::HELD_BACK_REMEDY;
 use crate::ops::monitor::overview::GroupOverview;
 use crate::ops::monitor::status_fields::{micros, mode, role};
+use crate::port::label::Label;
 use crate::replica::status::ReasonCode;
-use crate::security::Caller;
+use crate::security::{Access, Caller};
 
 /// Time in which a leader must confirm its leadership to pass `/leader`.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,15 +32,12 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn status(
     State(operator): State<Arc<Operator>>,
     caller: Option<Extension<Caller>>,
+    access: Option<Extension<Access>>,
     uri: Uri,
 ) -> Result<Json<Value>, Refusal> {
-    // A gateway that stops asks the node to make its connections reconnect. It uses a parameter, because a route of its
-    // own could collide with one of an embedding service.
-    if !parameter(&uri, "reconnect").is_empty() {
-        if let (Some(port), Some(Extension(caller))) = (operator.port.get(), caller) {
-            port.ask_host_to_reconnect(caller.address.ip()).await;
-        }
-    }
+    let may_write = access.is_none_or(|Extension(access)| access == Access::ReadWrite);
+    let writer = if may_write { caller.map(|Extension(caller)| caller) } else { None };
+    reconnect(&operator, writer, &uri).await;
     let replicas = operator.select(&uri)?;
     let mut body = if operator.sole.is_none() && parameter(&uri, "group").is_empty() {
         let hosted = replicas.iter().filter(|replica| replica.overview.is_some());
@@ -54,8 +52,24 @@ pub(super) async fn status(
     let latency = operator.monitor.get().and_then(|monitor| monitor.zookeeper().write_latency);
     body["node"] = operator.node.into();
     body["zookeeper"] = json!({ "transaction_us": latency.map(micros), "hosts": operator.zookeeper_hosts });
+    body["accepts_labels"] = operator.port.get().is_some().into();
     body["stopping"] = operator.is_stopping.load(Ordering::Relaxed).into();
     Ok(Json(body))
+}
+
+/// Serves `?reconnect`, with which a gateway that stops has its connections ended. It is a parameter, because a route of
+/// its own could collide with one of an embedding service.
+///
+/// Anybody may name connections by their label. Only a `writer` may name all those of its address, which others share.
+async fn reconnect(operator: &Operator, writer: Option<Caller>, uri: &Uri) {
+    let values = parameter(uri, "reconnect");
+    let label = values.iter().find_map(|value| Label::from_text(value));
+    let names_host = values.iter().any(|value| value.is_empty() || value == "true");
+    let host = if names_host { writer.map(|writer| writer.address.ip()) } else { None };
+    let Some(port) = operator.port.get() else { return };
+    if label.is_some() || host.is_some() {
+        port.ask_to_reconnect(label, host).await;
+    }
 }
 
 /// `GET /health`, which describes the replica that is in the worst condition.

@@ -1,14 +1,18 @@
 //! Follows the frames that an HTTP/2 client sends, and passes each `:authority` to its [repair](super::authority).
 //!
-//! The scan ends after the first request unless that needed the repair.
+//! After the first request, it reads only the heads of frames, unless that request needed the repair.
 
 use super::authority::Repair;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
 const HEADERS: u8 = 1;
+const CONTINUATION: u8 = 9;
+const END_HEADERS: u8 = 0x04;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
+/// The server ends the connection at the head of a larger frame.
+const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// The index of `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: u8 = 1;
 
@@ -33,6 +37,10 @@ pub(crate) struct Scanner {
     /// `None` if the rest of the payload is of no interest.
     field: Option<Field>,
     has_repaired: bool,
+    is_http2: bool,
+    /// The size of the frames of the current header block, and whether its last frame has begun.
+    block_bytes: usize,
+    ends_block: bool,
 }
 
 impl Scanner {
@@ -40,12 +48,25 @@ impl Scanner {
         self.progress
     }
 
+    pub(crate) fn is_http2(&self) -> bool {
+        self.is_http2
+    }
+
+    /// Returns the size that an unfinished header block has announced so far, or 0 if there is none.
+    pub(crate) fn block_bytes(&self) -> usize {
+        if self.ends_block && self.payload_left == 0 {
+            0
+        } else {
+            self.block_bytes
+        }
+    }
+
     /// Scans the next bytes of the connection, which may be split anywhere.
     pub(crate) fn scan(&mut self, bytes: &mut [u8]) {
         let mut at = 0;
         while let Some(byte) = bytes.get_mut(at) {
             match self.field {
-                None if self.progress == Progress::Request && !self.has_repaired => return,
+                None if self.progress == Progress::Request && !self.is_http2 => return,
                 None if self.progress == Progress::Nothing => self.scan_preface(*byte),
                 None if self.payload_left == 0 => self.scan_head(*byte),
                 None => {
@@ -76,6 +97,7 @@ impl Scanner {
             seen if seen == PREFACE.len() => (Progress::Http2, 0),
             seen => (Progress::Nothing, seen),
         };
+        self.is_http2 = self.progress == Progress::Http2;
     }
 
     fn scan_head(&mut self, byte: u8) {
@@ -86,7 +108,15 @@ impl Scanner {
         }
         let [high, middle, low, kind, flags, ..] = self.head;
         self.payload_left = u32::from_be_bytes([0, high, middle, low]) as usize;
-        if kind == HEADERS && self.payload_left > 0 {
+        if self.ends_block {
+            self.block_bytes = 0;
+        }
+        if kind == HEADERS || kind == CONTINUATION {
+            self.block_bytes += self.payload_left.min(PAYLOAD_BYTES_MAX);
+            self.ends_block = flags & END_HEADERS != 0;
+        }
+        let may_need_repair = self.progress < Progress::Request || self.has_repaired;
+        if kind == HEADERS && self.payload_left > 0 && may_need_repair {
             let prefix = u8::from(flags & PADDED != 0) + 5 * u8::from(flags & PRIORITY != 0);
             self.progress = Progress::Request;
             self.field = Some(Field::Start { skip: prefix });
@@ -231,6 +261,23 @@ mod tests {
                     scanner.scan(chunk);
                 }
                 assert!(bytes == connection(seed, |length| vec![expected; length]), "seed={seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_header_block_counts_until_its_last_byte() {
+        let frame = |kind, flags| [&[0, 0, 100, kind, flags, 0, 0, 0, 1][..], &[0x82; 100]].concat();
+        let mut scanner = Scanner::default();
+        scanner.scan(&mut PREFACE.to_vec());
+        for _ in 0..2 {
+            let mut last = frame(CONTINUATION, END_HEADERS);
+            let end = last.split_off(50);
+            let parts =
+                [(frame(HEADERS, 0), 100), (frame(CONTINUATION, 0), 200), (last, 300), (end, 0), (frame(0, 0), 0)];
+            for (mut bytes, expected) in parts {
+                scanner.scan(&mut bytes);
+                assert_eq!(scanner.block_bytes(), expected);
             }
         }
     }

@@ -3,6 +3,7 @@
 mod identity;
 mod maintenance;
 mod names;
+mod read_only;
 mod relay;
 
 use std::net::SocketAddr;

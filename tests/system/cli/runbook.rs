@@ -42,7 +42,7 @@ impl Host {
         }
         fs::create_dir_all(data.join("lost+found")).expect("a writable directory");
         let volume = fs::metadata(&data).expect("a directory").ino();
-        let mut node = Node::new(Path::new(BEQUEST), id, "", data).expect("free ports");
+        let node = Node::new(Path::new(BEQUEST), id, "", data).expect("free ports");
         Self { root, node, volume }
     }
 

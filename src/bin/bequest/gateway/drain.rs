@@ -1,7 +1,8 @@
 //! Ends the clients' connections when the gateway stops.
 //!
 //! Only a node can tell a call in flight from a watch or an idle connection. The gateway therefore asks each node to end
-//! its connections, and the node answers once their calls are complete. The gateway then closes what is left.
+//! its connections, and the node answers once their calls are complete. The gateway then closes what is left. It
+//! names the connections by the label that it has sent on each, which needs no write access.
 //!
 //! An older node answers at once, and a service's own port is not asked. A connection whose client has sent the last
 //! bytes therefore stays open for its response in any case.

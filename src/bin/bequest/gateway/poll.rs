@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, Context, Result};
 use bequest::security::{ClientCredentials, ClientTls};
+use bequest::unstable::Label;
 use bequest_security::Stream;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
@@ -16,13 +17,15 @@ use hyper::header::{AUTHORIZATION, HOST};
 use hyper::Request;
 use hyper_util::rt::TokioIo;
 use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{timeout, timeout_at, Instant};
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use super::address::Address;
+use super::address::{self, Address};
 use super::identity::Answer;
 use super::report::{is_shutting_down, Check, Claim, Report, Status};
 
@@ -40,6 +43,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 const STATUS_RETRY: Duration = Duration::from_secs(2);
 /// How often the name of a refused endpoint is searched for another address.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The time before a label that did not get through is tried again.
+const LABEL_RETRY: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: usize = 256 << 10;
 
 /// The result of one poll.
@@ -54,6 +59,8 @@ pub(super) struct Poll {
     pub(super) answer: Option<Answer>,
     /// `None` if the poll failed.
     pub(super) report: Option<Report>,
+    /// The label for connections to `source`, if it is known to get through.
+    pub(super) label: Option<Label>,
 }
 
 /// What the router asks of a [`Poller`].
@@ -70,6 +77,8 @@ pub(super) struct Poller {
     status_path: String,
     check_path: String,
     reconnect_path: String,
+    label: Label,
+    label_trial: Option<LabelTrial>,
     /// When the node last passed its check, unless it has failed since.
     passed_at: Option<Instant>,
     /// When `/status` was last unusable, and why.
@@ -77,6 +86,15 @@ pub(super) struct Poller {
     /// The connection on which the refusals began, if every poll since has succeeded. The node closes a connection
     /// that it refuses, so later ones stand for that one.
     refused_on: Option<u64>,
+}
+
+/// The outcome of a request on a connection with a label.
+#[derive(Clone, Copy)]
+struct LabelTrial {
+    /// The status connection that was open. The next one may reach another process.
+    connection: u64,
+    at: Instant,
+    has_passed: bool,
 }
 
 /// A node's HTTP port.
@@ -119,6 +137,7 @@ impl Poller {
     pub(super) fn new(
         address: Address,
         requests: Requests,
+        label: Label,
         group: Option<&str>,
         credentials: ClientCredentials,
         tls: Option<ClientTls>,
@@ -131,7 +150,10 @@ impl Poller {
             searched_at: Instant::now(),
             status_path: format!("/status{}", with('?')),
             check_path: format!("/health?balancer{}", with('&')),
-            reconnect_path: format!("/status?reconnect{}", with('&')),
+            // The second parameter covers the connections without a label, if the gateway's credentials allow that.
+            reconnect_path: format!("/status?reconnect={label}&reconnect{}", with('&')),
+            label,
+            label_trial: None,
             passed_at: None,
             refusal: None,
             refused_on: None,
@@ -149,6 +171,9 @@ impl Poller {
             let ticket = *tickets.borrow_and_update();
             let mut heard = None;
             let polled = self.poll(&mut heard).await;
+            let status = polled.as_ref().ok().and_then(|report| report.status.as_ref());
+            let label =
+                if status.is_some_and(|status| status.accepts_labels) { self.tried_label().await } else { None };
             if polled.is_err() || self.refusal.is_none() {
                 self.refused_on = None;
             }
@@ -171,18 +196,42 @@ impl Poller {
                 due = if failure.is_none() { began.max(due) + INTERVAL } else { began + RETRY_INTERVAL };
             }
             let (source, answer) = heard.unzip();
-            if polls.send((node, Poll { ticket, is_regular, source, answer, report: polled.ok() })).await.is_err() {
+            let poll = Poll { ticket, is_regular, source, answer, report: polled.ok(), label };
+            if polls.send((node, poll)).await.is_err() {
                 return;
             }
             let _ = timeout_at(due, tickets.changed()).await;
         }
     }
 
-    /// Asks the node to end this host's connections between their requests, and returns once their calls are complete.
+    /// Asks the node to end the gateway's connections between their requests, and returns once their calls are complete.
     pub(super) async fn ask_to_reconnect(mut self) {
         if let Err(error) = self.port.get(&self.reconnect_path).await {
             tracing::debug!(node = %self.port.address, %error, "cannot ask a node to end the connections");
         }
+    }
+
+    /// Returns the label if a request with it has reached the node. A proxy on the way that reads HTTP or TLS would
+    /// reject the label, and with it every client.
+    async fn tried_label(&mut self) -> Option<Label> {
+        let origin = self.port.origin?;
+        let is_current = |trial: &LabelTrial| trial.connection == origin.number;
+        let has_passed = match self.label_trial.filter(is_current) {
+            Some(trial) if trial.has_passed || trial.at.elapsed() < LABEL_RETRY => trial.has_passed,
+            earlier => {
+                let request = Box::pin(self.port.get_with_label(origin.address, self.label, &self.status_path));
+                let has_passed = matches!(timeout(TIMEOUT, request).await, Ok(Ok(200)));
+                if !has_passed && earlier.is_none() {
+                    tracing::info!(
+                        node = %self.port.address,
+                        "cannot label connections to a node, so a stop needs write access to end them between calls"
+                    );
+                }
+                self.label_trial = Some(LabelTrial { connection: origin.number, at: Instant::now(), has_passed });
+                has_passed
+            }
+        };
+        has_passed.then_some(self.label)
     }
 
     /// Closes the status connection of a refused endpoint if its name has another address, and tries that one first.
@@ -289,10 +338,23 @@ impl Port {
         timeout(TIMEOUT, self.exchange(connection, path)).await.ok().with_context(no_response)?
     }
 
+    /// Returns the status code of a request on a connection of its own, which has `label`.
+    async fn get_with_label(&self, to: SocketAddr, label: Label, path: &str) -> Result<u16> {
+        let mut stream = address::dial(&[to]).await?;
+        stream.write_all(&label.preamble()).await?;
+        let mut connection = self.handshake(stream).await?;
+        connection.sender.ready().await?;
+        Ok(connection.sender.send_request(self.request(path)?).await?.status().as_u16())
+    }
+
     async fn open(&mut self) -> Result<Connection> {
         let stream = self.address.connect(self.avoided).await?;
         let number = self.origin.map_or(0, |origin| origin.number + 1);
         self.origin = Some(Origin { number, address: stream.peer_addr()? });
+        self.handshake(stream).await
+    }
+
+    async fn handshake(&self, stream: TcpStream) -> Result<Connection> {
         let stream: Box<dyn Stream> = match &self.tls {
             Some(tls) => {
                 let name = ServerName::try_from(self.address.host().to_owned())?;
@@ -305,14 +367,18 @@ impl Port {
         Ok(Connection { sender, _task: JoinSet::from_iter([connection]) })
     }
 
-    /// Keeps the connection only if the exchange completes.
-    async fn exchange(&mut self, mut connection: Connection, path: &str) -> Result<(u16, Bytes)> {
+    fn request(&self, path: &str) -> Result<Request<Empty<Bytes>>> {
         let mut request = Request::get(path).header(HOST, self.address.to_string());
         if let Some(token) = self.credentials.current_token() {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
+        Ok(request.body(Empty::new())?)
+    }
+
+    /// Keeps the connection only if the exchange completes.
+    async fn exchange(&mut self, mut connection: Connection, path: &str) -> Result<(u16, Bytes)> {
         connection.sender.ready().await?;
-        let (head, body) = connection.sender.send_request(request.body(Empty::new())?).await?.into_parts();
+        let (head, body) = connection.sender.send_request(self.request(path)?).await?.into_parts();
         let body = match Limited::new(body, BODY_BYTES_MAX).collect().await {
             Ok(body) => body.to_bytes(),
             Err(error) if error.is::<LengthLimitError>() => return Ok((head.status.as_u16(), Bytes::new())),

@@ -56,6 +56,7 @@ pub(super) struct Status {
     pub(super) took_over: bool,
     pub(super) has_own_fault: bool,
     pub(super) lacks_zookeeper: bool,
+    pub(super) accepts_labels: bool,
     /// The IDs of the members that it has no working link to, or whose replicas have stopped.
     pub(super) lost: Vec<u64>,
 }
@@ -131,6 +132,7 @@ impl Status {
             took_over: silence >= FAILOVER_SILENCE_MIN,
             has_own_fault: OWN_FAULTS.contains(&code),
             lacks_zookeeper: group["mode"] == "no-keeper",
+            accepts_labels: node["accepts_labels"] == true,
             lost: peers.into_iter().filter(is_lost).filter_map(|peer| peer["node"].as_u64()).collect(),
         }))
     }

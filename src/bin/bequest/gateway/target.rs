@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bequest::unstable::Label;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -41,6 +43,7 @@ struct Checked {
     ticket: u64,
     source: Option<SocketAddr>,
     is_admitted: bool,
+    label: Option<Label>,
 }
 
 impl Target {
@@ -71,7 +74,8 @@ impl Target {
             }
         }
         self.requests.set_refused(matches!(verdict, Verdict::Refused(_)));
-        self.checked.send_replace(Checked { ticket: poll.ticket, source: poll.source, is_admitted: verdict.admits() });
+        let Poll { ticket, source, label, .. } = *poll;
+        self.checked.send_replace(Checked { ticket, source, is_admitted: verdict.admits(), label });
     }
 
     pub(super) fn take_has_sent(&self) -> bool {
@@ -119,7 +123,7 @@ impl Target {
         // A target on another host has no address that a poll could check.
         let is_polled_host = self.address.host().eq_ignore_ascii_case(self.endpoint.host());
         let polled = self.checked.borrow().source;
-        let stream = match polled {
+        let mut stream = match polled {
             // Dial the address that was polled. The name may have other addresses, which no poll has checked.
             Some(mut polled) if is_polled_host => {
                 self.endpoint.refresh();
@@ -132,10 +136,16 @@ impl Target {
         let ticket = self.requests.ask_for_poll();
         let mut checks = self.checked.subscribe();
         let checked = *checks.wait_for(|checked| checked.ticket >= ticket).await.map_err(io::Error::other)?;
-        let dialled = stream.peer_addr()?.ip();
-        let has_moved = is_polled_host && checked.source.is_some_and(|source| source.ip() != dialled);
+        let dialled = stream.peer_addr()?;
+        let has_moved = is_polled_host && checked.source.is_some_and(|source| source.ip() != dialled.ip());
         if has_moved || !checked.is_admitted {
             return Err(io::Error::other("no poll has found the group at this address"));
+        }
+        // A service's own port knows no labels.
+        if checked.source == Some(dialled) {
+            if let Some(label) = checked.label {
+                stream.write_all(&label.preamble()).await?;
+            }
         }
         Ok(stream)
     }
