@@ -9,7 +9,7 @@ use crate::format::pack::{ObjectName, OBJECT_BYTES_MAX};
 pub(super) const LISTED_NAMES_MAX: usize = 1_000_000;
 
 /// Error codes that ask for a retry although their status does not.
-const TRANSIENT_CODES: [&str; 12] = [
+const TRANSIENT_CODES: [&str; 13] = [
     "BadDigest",
     "ConditionalRequestConflict",
     "IDPCommunicationError",
@@ -22,6 +22,7 @@ const TRANSIENT_CODES: [&str; 12] = [
     "SlowDown",
     "Throttling",
     "ThrottlingException",
+    "XAmzContentSHA256Mismatch",
 ];
 
 /// Why a store cannot be used.

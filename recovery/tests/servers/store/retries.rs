@@ -36,11 +36,13 @@ async fn assert_all_succeed(client: impl Fn() -> Client) {
 
 #[tokio::test]
 async fn each_transient_failure_of_each_request_is_retried() {
-    let failures: [fn() -> Answer; 10] = [
+    let failures: [fn() -> Answer; 12] = [
         || error(500, "InternalError"),
         || error(503, "SlowDown"),
         || error(429, ""),
         || error(400, "RequestTimeout"),
+        || error(400, "BadDigest"),
+        || error(400, "XAmzContentSHA256Mismatch"),
         || error(400, "KMS.ThrottlingException"),
         || error(409, "OperationAborted"),
         || error(200, "InternalError"),
