@@ -10,7 +10,7 @@ use crate::proto::{
 };
 
 /// The etcd release whose behavior is implemented. Clients choose features by it, and some cannot parse a suffix.
-pub(super) const VERSION: &str = "3.5.16";
+pub(super) const VERSION: &str = "3.5.33";
 
 pub(super) async fn member_list(caller: Caller, _: MemberListRequest) -> Result<MemberListResponse, Status> {
     let replica = &caller.replica;

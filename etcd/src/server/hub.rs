@@ -27,6 +27,7 @@ use tonic::Status;
 use self::dispatcher::{Dispatcher, Order, Reminders};
 use self::index::StreamId;
 use self::responses::Responses;
+pub(super) use self::stream::{check, RANGE_BYTES_MAX};
 use super::budget::Budget;
 use super::config::ServerConfig;
 use super::errors;

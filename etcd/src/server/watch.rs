@@ -6,6 +6,7 @@ use futures::{stream, StreamExt, TryStreamExt};
 use tonic::Status;
 
 use super::caller::Caller;
+use super::hub;
 use super::replica::Replica;
 use super::wire::{Messages, Replies};
 use crate::proto::watch_request::RequestUnion;
@@ -38,6 +39,7 @@ async fn prepare(replica: Arc<Replica>, batch: Vec<WatchRequest>) -> Result<Vec<
 /// deliver a write that its client made before creating it. A watch that resumes gets the same events either way.
 fn needs_barrier(request: &WatchRequest, applied: i64) -> bool {
     match &request.request_union {
+        Some(RequestUnion::CreateRequest(create)) if hub::check(create).is_err() => false,
         Some(RequestUnion::CreateRequest(create)) => !(1..=applied + 1).contains(&create.start_revision),
         Some(RequestUnion::ProgressRequest(_)) => true,
         Some(RequestUnion::CancelRequest(_)) | None => false,

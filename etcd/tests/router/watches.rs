@@ -52,6 +52,57 @@ async fn progress_is_silent_while_a_watch_starts_in_the_future() {
 }
 
 #[tokio::test]
+async fn a_watch_in_the_future_gets_no_earlier_progress_or_event_even_after_a_restore() {
+    let node = Node::with(ServerConfig::default().progress_interval(Duration::ZERO));
+    let leader = Log::new();
+    let mut watcher = node.watcher().await;
+    watcher.create(WatchCreateRequest { progress_notify: true, ..key_from("a", 6) }).await;
+    (0..2).for_each(|_| leader.run(Command::Put(put("a", "early"))));
+    node.log.restore_from(&leader);
+    node.put("a", "early").await;
+    watcher.request_progress();
+    // Several intervals of periodic progress pass.
+    tokio::time::sleep(Duration::from_millis(350)).await;
+    node.put("a", "early").await;
+    node.put("a", "wanted").await;
+    assert_eq!(revisions(&watcher.next().await), [6]);
+}
+
+#[tokio::test]
+async fn a_negative_start_revision_is_refused_as_compacted() {
+    let node = Node::new();
+    let mut watcher = node.watcher().await;
+    for is_compacted in [false, true] {
+        let revision = node.put("a", "1").await;
+        if is_compacted {
+            node.log.run(compaction(revision));
+        }
+        for start in [-1, -2, i64::MIN] {
+            let refusal = watcher.create(WatchCreateRequest { watch_id: 7, ..key_from("a", start) }).await;
+            assert_eq!((refusal.watch_id, refusal.created, refusal.canceled), (-1, true, true), "{start}");
+            assert_eq!(refusal.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
+            assert_eq!((refusal.compact_revision, refusal.header.unwrap().revision), (0, revision));
+        }
+    }
+    assert_eq!(watcher.create(key_from("a", 0)).await.watch_id, 0, "the stream goes on");
+}
+
+#[tokio::test]
+async fn a_deletion_at_the_compacted_revision_is_delivered_even_after_a_restore() {
+    let (node, restored) = (Node::new(), Node::new());
+    node.put("a", "1").await;
+    node.log.run(Command::DeleteRange(DeleteRangeRequest { key: bytes("a"), ..Default::default() }));
+    node.log.run(compaction(3));
+    restored.log.restore_from(&node.log);
+    for node in [node, restored] {
+        let mut watcher = node.watcher().await;
+        watcher.create(key_from("a", 3)).await;
+        let response = watcher.next().await;
+        assert_eq!((revisions(&response), response.events[0].r#type()), (vec![3], event::EventType::Delete));
+    }
+}
+
+#[tokio::test]
 async fn periodic_progress_goes_to_watches_that_ask_for_it() {
     let node = Node::with(ServerConfig::default().progress_interval(Duration::ZERO));
     let revision = node.put("elsewhere", "1").await;

@@ -39,7 +39,7 @@ async fn etcdctl_works_on_both_nodes_and_through_a_failover() {
         etcdctl_on(&pair.nodes[node], "endpoint health", "is healthy").await;
         assert_eq!(send(http, "GET", "/health", &[], b"").await.json()["health"], "true");
         assert_eq!(send(http, "GET", "/leader", &[], b"").await.status, if node == leader { 200 } else { 503 });
-        assert_eq!(send(http, "GET", "/version", &[], b"").await.json()["etcdserver"], "3.5.16");
+        assert_eq!(send(http, "GET", "/version", &[], b"").await.json()["etcdserver"], "3.5.33");
         let refused = send(http, "PUT", "/kv/key", &[], b"other API").await;
         assert!(refused.status == 404 && refused.text().contains("etcd's API"), "{refused:?}");
     }

@@ -11,7 +11,7 @@ use tonic::Status;
 use super::inbox::{Batch, Phase, Sender};
 use super::index::{Index, StreamId, WatchKey};
 use super::responses::notice;
-use super::stream::{Stream, Watch, NO_WATCH};
+use super::stream::{check, Stream, Watch, NO_WATCH};
 use super::table::{move_to, Table};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -147,12 +147,13 @@ impl Dispatcher {
         let revision = self.reader.revision();
         let compacted = self.reader.compacted();
         let Some(stream) = self.table.streams.get_mut(&stream_id) else { return };
-        let prepared = if self.watches < self.watches_max {
-            stream.prepare(request, revision)
-        } else {
+        let prepared = check(request).and_then(|range| {
+            if self.watches < self.watches_max {
+                return stream.prepare(request, range, revision);
+            }
             self.counters.refusals.fetch_add(1, Relaxed);
             Err(format!("too many watches on this node: limit={}; cancel some, or use another node", self.watches_max))
-        };
+        });
         let (id, mut watch) = match prepared {
             Ok(prepared) => prepared,
             Err(cancel_reason) => {

@@ -16,7 +16,7 @@ pub(super) type WatchKey = (StreamId, i64);
 
 /// The keys from `start` up to but excluding `end`. It is never empty.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct KeyRange {
+pub(crate) struct KeyRange {
     start: Box<[u8]>,
     end: Option<Box<[u8]>>,
 }

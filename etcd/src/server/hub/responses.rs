@@ -109,7 +109,7 @@ impl Responses {
         }
         if bytes > self.bytes_max {
             return Err(Status::resource_exhausted(format!(
-                "watch response is too large: bytes={bytes}, limit={}; watch fewer keys, or set fragment",
+                "bequest: watch response is too large: bytes={bytes}, limit={}; watch fewer keys, or set fragment",
                 self.bytes_max
             )));
         }

@@ -7,15 +7,28 @@ use super::inbox::{Item, Phase, Selection, Sender};
 use super::index::KeyRange;
 use super::responses::notice;
 use crate::proto::WatchCreateRequest;
+use crate::store::StoreError;
 
 /// The watch ID of responses that concern no single watch.
 pub(super) const NO_WATCH: i64 = -1;
 
 /// Bounds the memory of a watch: its key and range end together.
-const RANGE_BYTES_MAX: usize = 8 << 10;
+pub(crate) const RANGE_BYTES_MAX: usize = 8 << 10;
 
 /// Bounds the answers that a stream can save up while its watches lag.
 const PROGRESS_REQUESTS_MAX: usize = 16;
+
+/// Returns the keys that a request selects, or why no node would ever accept it.
+pub(crate) fn check(request: &WatchCreateRequest) -> Result<KeyRange, String> {
+    if request.start_revision < 0 {
+        return Err(StoreError::Compacted.to_string());
+    }
+    let bytes = request.key.len() + request.range_end.len();
+    if bytes > RANGE_BYTES_MAX {
+        return Err(format!("watch range is too long: bytes={bytes}, limit={RANGE_BYTES_MAX}; watch a shorter prefix"));
+    }
+    KeyRange::new(&request.key, &request.range_end).ok_or_else(|| "mvcc: watcher range is empty".to_owned())
+}
 
 pub(super) struct Watch {
     pub(super) selection: Arc<Selection>,
@@ -38,13 +51,13 @@ impl Stream {
         Self { inbox, watches: BTreeMap::new(), next_id: 0, progress_requests: 0 }
     }
 
-    /// The ID and the watch for a request at the store's `revision`, or the reason to refuse it.
-    pub(super) fn prepare(&mut self, request: &WatchCreateRequest, revision: i64) -> Result<(i64, Watch), String> {
-        let bytes = request.key.len() + request.range_end.len();
-        if bytes > RANGE_BYTES_MAX {
-            return Err(format!("watch range is too long: bytes={bytes}, limit={RANGE_BYTES_MAX}; watch a prefix"));
-        }
-        let range = KeyRange::new(&request.key, &request.range_end).ok_or("mvcc: watcher range is empty")?;
+    /// The ID and the watch for a checked request at the store's `revision`, or the reason to refuse it.
+    pub(super) fn prepare(
+        &mut self,
+        request: &WatchCreateRequest,
+        range: KeyRange,
+        revision: i64,
+    ) -> Result<(i64, Watch), String> {
         let id = match request.watch_id {
             0 => self.unused_id(),
             id if self.watches.contains_key(&id) => {
