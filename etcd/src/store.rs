@@ -26,7 +26,7 @@
 
 pub(crate) mod admission;
 mod allowance;
-mod check;
+pub(crate) mod check;
 mod chunk;
 mod command;
 mod database;

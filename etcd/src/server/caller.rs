@@ -153,6 +153,8 @@ impl Caller {
     /// Like [`propose`](Self::propose), for a command whose answer may contain keys.
     pub(super) async fn write(&self, command: Command) -> Result<Reply<Answer>, Status> {
         self.check_write()?;
+        // An invalid command must not wait for memory, and then look like an overload.
+        command.check().map_err(errors::of_store)?;
         let memory = match answer::bytes_max(&command) {
             ..=SMALL_BYTES_MAX if self.effort != Effort::Ordinary => self.account.overdraw(Purpose::Small, 0),
             ..=SMALL_BYTES_MAX => self.reserve(Purpose::Small, SMALL_BYTES_MAX).await?,

@@ -21,7 +21,7 @@ use crate::proto::{
 };
 
 pub(super) async fn campaign(caller: Caller, request: CampaignRequest) -> Result<CampaignResponse, Status> {
-    let (owner, revision) = Queue::named(&request.name).acquire(&caller, request.lease, request.value).await?;
+    let (owner, revision) = Queue::named(&request.name)?.acquire(&caller, request.lease, request.value).await?;
     let leader = LeaderKey { name: request.name, key: owner.key, rev: owner.create_revision, lease: owner.lease };
     Ok(CampaignResponse { header: caller.replica.header(revision), leader: Some(leader) })
 }
@@ -46,7 +46,7 @@ pub(super) async fn resign(caller: Caller, request: ResignRequest) -> Result<Res
 }
 
 pub(super) async fn leader(caller: Caller, request: LeaderRequest) -> Result<Reply<LeaderResponse>, Status> {
-    let Reply { message: mut response, memory } = kv::range(caller, Queue::named(&request.name).owner()).await?;
+    let Reply { message: mut response, memory } = kv::range(caller, Queue::named(&request.name)?.owner()).await?;
     let leader = response.kvs.pop().ok_or_else(|| Status::unknown("election: no leader"))?;
     Ok(Reply { message: LeaderResponse { header: response.header, kv: Some(leader) }, memory })
 }
@@ -54,7 +54,10 @@ pub(super) async fn leader(caller: Caller, request: LeaderRequest) -> Result<Rep
 pub(super) fn observe(caller: Caller, request: LeaderRequest) -> Replies<LeaderResponse> {
     // Its reads pause with the stream, instead of failing.
     let caller = caller.with_effort(Effort::Essential);
-    let queue = Queue::named(&request.name);
+    let queue = match Queue::named(&request.name) {
+        Ok(queue) => queue,
+        Err(refusal) => return Box::pin(stream::iter([Err(refusal)])),
+    };
     let observer = Observer { caller, queue, leader: None, memory: None, changes: None, events: VecDeque::new() };
     Box::pin(stream::try_unfold(observer, |mut observer| async move {
         observer.next().await.map(|response| Some((response, observer)))

@@ -66,6 +66,11 @@ pub(super) fn is_refusal(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted || status.message() == TOO_LARGE
 }
 
+/// Whether the request asks for more than a limit that etcd does not have allows. Unlike load, that does not pass.
+pub(super) fn exceeds_own_limit(status: &Status) -> bool {
+    status.code() == Code::ResourceExhausted && status.message().starts_with("bequest: ")
+}
+
 pub(super) fn is_no_leader(status: &Status) -> bool {
     status.message() == NO_LEADER
 }

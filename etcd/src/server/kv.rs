@@ -12,10 +12,11 @@ use crate::proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use crate::store::{is_read_only, Answer, Command};
+use crate::store::{check, is_read_only, Answer, Command};
 
 pub(super) async fn range(caller: Caller, request: RangeRequest) -> Result<Reply<RangeResponse>, Status> {
     let replica = &caller.replica;
+    check::range(&request).map_err(errors::of_store)?;
     prepare_read(replica, request.serializable.then_some(request.revision)).await?;
     let is_one_key = request.range_end.is_empty();
     let reply = read(&caller, is_one_key, move |reader, allowance| reader.range_within(&request, allowance)).await?;
@@ -43,6 +44,7 @@ pub(super) async fn delete_range(
 pub(super) async fn txn(caller: Caller, request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
     let replica = &caller.replica;
     let reply = if is_read_only(&request) {
+        check::txn(&request).map_err(errors::of_store)?;
         prepare_read(replica, serializable_revision(&request)).await?;
         read(&caller, false, move |reader, allowance| reader.txn_within(&request, allowance)).await?
     } else {

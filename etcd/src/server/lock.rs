@@ -8,7 +8,7 @@ use super::queue::{self, Queue};
 use crate::proto::{LockRequest, LockResponse, TxnRequest, UnlockRequest, UnlockResponse};
 
 pub(super) async fn lock(caller: Caller, request: LockRequest) -> Result<LockResponse, Status> {
-    let (owner, revision) = Queue::named(&request.name).acquire(&caller, request.lease, Bytes::new()).await?;
+    let (owner, revision) = Queue::named(&request.name)?.acquire(&caller, request.lease, Bytes::new()).await?;
     Ok(LockResponse { header: caller.replica.header(revision), key: owner.key })
 }
 

@@ -10,9 +10,11 @@ use futures::{stream, StreamExt, TryStreamExt};
 use tonic::Status;
 
 use super::caller::{Caller, Effort};
+use super::hub::RANGE_BYTES_MAX;
 use super::replica::revision_of;
 use super::wire::Messages;
 use super::{errors, kv, lease};
+use crate::client::prefix_end;
 use crate::proto::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::range_request::{SortOrder, SortTarget};
 use crate::proto::request_op::Request;
@@ -28,6 +30,9 @@ use crate::store::{Answer, Command};
 /// The TTL of the lease that a contender gets if it brings none.
 const DEFAULT_TTL_SECONDS: i64 = 60;
 
+/// Bounds the memory of a waiter, which holds several copies of its name.
+const NAME_BYTES_MAX: usize = 8 << 10;
+
 #[derive(Clone)]
 pub(super) struct Queue {
     prefix: Bytes,
@@ -35,9 +40,15 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) fn named(name: &[u8]) -> Self {
+    pub(super) fn named(name: &[u8]) -> Result<Self, Status> {
+        if name.len() > NAME_BYTES_MAX {
+            return Err(Status::invalid_argument(format!(
+                "name of the lock or election is too long: bytes={}, limit={NAME_BYTES_MAX}; use a hash of it",
+                name.len()
+            )));
+        }
         // `0` is the byte after `/`.
-        Self { prefix: [name, b"/"].concat().into(), end: [name, b"0"].concat().into() }
+        Ok(Self { prefix: [name, b"/"].concat().into(), end: [name, b"0"].concat().into() })
     }
 
     /// The read of the owner's key.
@@ -45,7 +56,7 @@ impl Queue {
         self.first_by_creation(SortOrder::Ascend)
     }
 
-    /// The watch of all contenders.
+    /// The watch of all contenders. With a long name, it can [have other keys too](fit).
     pub(super) fn changes(&self, start_revision: i64) -> WatchCreateRequest {
         let key = self.prefix.clone();
         let range_end = self.end.clone();
@@ -206,7 +217,7 @@ async fn write_unless_outdated(caller: &Caller, key: Bytes, success: Vec<Request
     }
 }
 
-/// Returns when one of the keys has been deleted, or when compaction hides whether it was.
+/// Returns at the latest when one of the keys has been deleted, or when compaction hides whether it was.
 async fn await_deletion(caller: &Caller, keys: [Bytes; 2], start_revision: i64) -> Result<(), Status> {
     let filters = vec![FilterType::Noput.into()];
     let watches =
@@ -214,9 +225,20 @@ async fn await_deletion(caller: &Caller, keys: [Bytes; 2], start_revision: i64) 
     follow(caller, watches.into()).try_next().await.map(drop)
 }
 
+/// Widens the watch of a key or a prefix to a shorter prefix, if it exceeds the limit on a watch's range.
+///
+/// A limit on names would not suffice, because any client can put a long key into a queue.
+fn fit(watch: WatchCreateRequest) -> WatchCreateRequest {
+    if watch.key.len() + watch.range_end.len() <= RANGE_BYTES_MAX {
+        return watch;
+    }
+    let key = watch.key.slice(..RANGE_BYTES_MAX / 2);
+    WatchCreateRequest { range_end: prefix_end(&key), key, ..watch }
+}
+
 /// The responses of the given watches that have events or report a compaction.
 pub(super) fn follow(caller: &Caller, watches: Vec<WatchCreateRequest>) -> Messages<WatchResponse> {
-    let create = |watch| Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch)) });
+    let create = |watch| Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(fit(watch))) });
     let responses = caller.replica.watches.open(stream::iter(watches).map(create).boxed(), caller.account.clone());
     Box::pin(responses.map_ok(|reply| reply.message).try_filter_map(|response| async move {
         match response {

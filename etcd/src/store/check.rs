@@ -24,7 +24,7 @@ pub(super) fn key(key: &[u8]) -> Result<(), StoreError> {
     require(!key.is_empty(), StoreError::EmptyKey)
 }
 
-pub(super) fn range(range: &RangeRequest) -> Result<(), StoreError> {
+pub(crate) fn range(range: &RangeRequest) -> Result<(), StoreError> {
     key(&range.key)?;
     let known = SortOrder::try_from(range.sort_order).is_ok() && SortTarget::try_from(range.sort_target).is_ok();
     require(known, StoreError::InvalidSortOption)
@@ -55,7 +55,7 @@ pub(super) fn alarm(request: &AlarmRequest) -> Result<(), StoreError> {
     Ok(())
 }
 
-pub(super) fn txn(txn: &TxnRequest) -> Result<(), StoreError> {
+pub(crate) fn txn(txn: &TxnRequest) -> Result<(), StoreError> {
     let count = operations(txn, OPERATIONS_MAX, 1)?;
     if count > NESTED_OPERATIONS_MAX {
         return Err(invalid(format!(

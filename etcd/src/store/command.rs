@@ -125,7 +125,7 @@ impl Command {
         command.ok()
     }
 
-    pub(super) fn check(&self) -> Result<(), StoreError> {
+    pub(crate) fn check(&self) -> Result<(), StoreError> {
         match self {
             Self::Put(put) => check::put(put),
             Self::DeleteRange(delete) => check::key(&delete.key),

@@ -153,3 +153,14 @@ async fn mutated_requests_never_cause_a_server_error() {
     }
     assert!(accepted.iter().all(|count| (200..800).contains(count)), "{accepted:?}");
 }
+
+#[tokio::test]
+async fn only_a_refusal_that_can_pass_has_the_status_429() {
+    let node = Node::with(bequest_etcd::ServerConfig::default().response_bytes_max(1000));
+    node.put("a", vec![0; 2000]).await;
+    let (status, refusal) = post(&node, "kv/range", r#"{"key":"YQ=="}"#).await;
+    assert_eq!((status, &refusal["code"]), (400, &json!(8)), "{refusal}");
+    *node.log.failure.lock().unwrap() = Some(bequest_etcd::BackendError::Busy);
+    let (status, refusal) = post(&node, "kv/put", r#"{"key":"YQ=="}"#).await;
+    assert_eq!((status, &refusal["code"]), (429, &json!(8)), "{refusal}");
+}

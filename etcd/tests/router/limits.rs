@@ -35,6 +35,33 @@ async fn transactions_are_limited_in_depth_and_size() {
 }
 
 #[tokio::test]
+async fn input_beyond_a_limit_is_refused_without_waiting_for_a_leader() {
+    let node = Node::with(ServerConfig::default().watches_max(0));
+    node.put("a", "1").await;
+    let mut watcher = node.watcher().await;
+    node.log.has_leader.send_replace(false);
+    let name = bytes(&"n".repeat(8193));
+    for (code, text) in [
+        node.refusal(path::LOCK, LockRequest { name: name.clone(), lease: 0 }).await,
+        node.refusal(path::CAMPAIGN, CampaignRequest { name: name.clone(), ..Default::default() }).await,
+        node.refusal(path::LEADER, LeaderRequest { name: name.clone() }).await,
+        node.refusal(path::OBSERVE, LeaderRequest { name }).await,
+    ] {
+        assert!(code == Code::InvalidArgument && text.contains("bytes=8193, limit=8192"), "{code}: {text}");
+    }
+    let repeated = |request| TxnRequest { success: vec![operation(request); 129], ..Default::default() };
+    for request in [Request::RequestRange(prefix("a")), Request::RequestPut(put("a", "2"))] {
+        let refusal = node.refusal(path::TXN, repeated(request)).await;
+        assert_eq!(refusal, (Code::InvalidArgument, "etcdserver: too many operations in txn request".into()));
+    }
+    assert_eq!(node.refusal(path::RANGE, RangeRequest::default()).await.1, "etcdserver: key is not provided");
+    assert_eq!(node.refusal(path::LEASE_GRANT, LeaseGrantRequest { ttl: i64::MAX, id: 0 }).await.0, Code::OutOfRange);
+    let long = watcher.create(key_from(&"k".repeat(8193), 0)).await;
+    assert!(long.canceled && long.cancel_reason.contains("bytes=8193, limit=8192"), "{long:?}");
+    assert_eq!(node.server.stats().revision, 2);
+}
+
+#[tokio::test]
 async fn watches_and_streams_are_limited() {
     let node = Node::with(ServerConfig::default().watches_max(2).streams_max(2));
     let (mut first, mut second) = (node.watcher().await, node.watcher().await);

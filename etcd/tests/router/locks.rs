@@ -16,8 +16,13 @@ use super::fixture::*;
 
 /// Starts a call, and returns once it has written its key.
 async fn contend(node: &Node, lease: i64) -> JoinHandle<Result<LockResponse, Status>> {
+    contend_for(node, "l", lease).await
+}
+
+async fn contend_for(node: &Node, name: &str, lease: i64) -> JoinHandle<Result<LockResponse, Status>> {
     let (before, caller) = (node.server.stats().revision, node.clone());
-    let call = tokio::spawn(async move { caller.call(path::LOCK, LockRequest { name: bytes("l"), lease }).await });
+    let request = LockRequest { name: bytes(name), lease };
+    let call = tokio::spawn(async move { caller.call(path::LOCK, request).await });
     until(async || node.server.stats().revision > before).await;
     call
 }
@@ -240,4 +245,35 @@ async fn an_observer_sees_every_leader_and_proclamation() {
         assert_eq!(observed().await, value);
     }
     assert_eq!(node.call::<LeaderResponse>(path::LEADER, name).await.unwrap().kv.unwrap().value, "c");
+}
+
+#[tokio::test]
+async fn the_longest_name_has_waiters_and_observers_who_ignore_similar_names() {
+    let node = Node::new();
+    let [name, similar] = ["a", "b"].map(|last| "n".repeat(8191) + last);
+    let request = LeaderRequest { name: bytes(&name) };
+    let mut observer = node.stream::<_, LeaderResponse>(path::OBSERVE, stream::iter([request])).await.unwrap();
+    let mut leader = async || soon(observer.message()).await.unwrap().unwrap().kv.unwrap().lease;
+    soon(contend_for(&node, &similar, node.grant(3).await).await).await.unwrap().unwrap();
+    soon(contend_for(&node, &name, node.grant(1).await).await).await.unwrap().unwrap();
+    assert_eq!(leader().await, 1);
+    let waiter = contend_for(&node, &name, node.grant(2).await).await;
+    until(async || node.server.stats().watches >= 2).await;
+    unlock(&node, &format!("{similar}/3")).await;
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    assert!(!waiter.is_finished());
+    unlock(&node, &format!("{name}/1")).await;
+    assert_eq!(soon(waiter).await.unwrap().unwrap().key, format!("{name}/2"));
+    assert_eq!(leader().await, 2);
+}
+
+#[tokio::test]
+async fn a_contender_waits_behind_a_key_that_is_too_long_to_watch() {
+    let node = Node::new();
+    let key = format!("l/{}", "k".repeat(100_000));
+    node.put(&key, "").await;
+    let waiter = contend(&node, node.grant(1).await).await;
+    until(async || node.server.stats().watches == 2).await;
+    unlock(&node, &key).await;
+    assert_eq!(soon(waiter).await.unwrap().unwrap().key, "l/1");
 }

@@ -121,7 +121,7 @@ impl hyper::body::Body for SizedBody {
 pub(super) fn failure(status: &Status) -> Response {
     // Older clients read `error`, and newer ones `message`.
     let body = json!({ "error": status.message(), "code": status.code() as i32, "message": status.message() });
-    let mut response = respond(http_status(status.code()), body.to_string().into());
+    let mut response = respond(http_status(status), body.to_string().into());
     response.headers_mut().extend(status.metadata().clone().into_headers());
     response
 }
@@ -147,7 +147,7 @@ fn result_line(message: &impl Message) -> Vec<u8> {
 
 fn error_line(status: &Status) -> Vec<u8> {
     let code = status.code() as i32;
-    let http_code = http_status(status.code()).as_u16();
+    let http_code = http_status(status).as_u16();
     let error = json!({ "code": code, "grpc_code": code, "http_code": http_code, "message": status.message() });
     format!("{}\n", json!({ "error": error })).into_bytes()
 }
@@ -159,8 +159,8 @@ fn respond(status: StatusCode, body: Body) -> Response {
     response
 }
 
-fn http_status(code: Code) -> StatusCode {
-    match code {
+fn http_status(status: &Status) -> StatusCode {
+    match status.code() {
         Code::Ok => StatusCode::OK,
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -168,6 +168,8 @@ fn http_status(code: Code) -> StatusCode {
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
         Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        // HTTP clients repeat a request after a 429.
+        Code::ResourceExhausted if errors::exceeds_own_limit(status) => StatusCode::BAD_REQUEST,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
