@@ -23,6 +23,7 @@ pub use crate::ops::monitor::inspect::{inspect, inspect_all, Inspection};
 pub use crate::ops::monitor::metrics::{encode_text, METRICS_CONTENT_TYPE};
 pub use crate::ops::monitor::overview::{GroupOverview, MemberOverview, Overview, ZooKeeperOverview};
 pub use crate::ops::monitor::page::Page;
+pub use crate::ops::monitor::printable::Printable;
 #[doc(inline)]
 pub use bequest_recovery::admin::{SnapshotInfo, StoredObjects, WalUsage};
 

@@ -26,7 +26,7 @@ use store::Log;
 async fn main() -> ExitCode {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let Err(error) = serve().await else { return ExitCode::SUCCESS };
-    eprintln!("error: {error}");
+    eprintln!("error: {}", bequest::monitor::Printable(error));
     ExitCode::FAILURE
 }
 

@@ -8,6 +8,7 @@ use crate::client::group::Group;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::runtime;
+use crate::ops::monitor::printable::Printable;
 use crate::replica::status::{Need, Readiness};
 use crate::replica::MemberLink;
 
@@ -54,7 +55,7 @@ pub async fn transfer_before_stop(group: &Group) {
         }
     };
     if let Ok(Err(error)) = runtime::timeout(TRANSFER_TIMEOUT, transfer).await {
-        tracing::warn!(group = group.name(), %error, "cannot transfer the leadership before the client port closes");
+        tracing::warn!(group = group.name(), error = %Printable(&error), "cannot transfer the leadership before the client port closes");
     }
 }
 

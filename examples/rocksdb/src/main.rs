@@ -47,7 +47,7 @@ async fn main() -> ExitCode {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn,bequest=info".into());
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_writer(std::io::stderr).init();
     let Err(error) = serve(Options::parse()).await else { return ExitCode::SUCCESS };
-    eprintln!("error: {error:#}");
+    eprintln!("error: {}", bequest::monitor::Printable(format!("{error:#}")));
     ExitCode::FAILURE
 }
 

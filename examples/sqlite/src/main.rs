@@ -108,7 +108,7 @@ async fn main() -> ExitCode {
         Command::Serve(options) => serve(options).await,
     };
     let Err(error) = result else { return ExitCode::SUCCESS };
-    eprintln!("error: {error:#}");
+    eprintln!("error: {}", bequest::monitor::Printable(format!("{error:#}")));
     ExitCode::FAILURE
 }
 

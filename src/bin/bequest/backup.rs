@@ -5,7 +5,6 @@ mod entries;
 mod import;
 
 use std::future::Future;
-use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -19,7 +18,7 @@ use bequest::backup::{
 use serde_json::Value;
 
 use crate::limits::Snapshots;
-use crate::logging::print;
+use crate::logging::{print, print_to_stderr};
 use crate::options::{format_size, Api, Backup, LimitOptions, Restore};
 use crate::output::Row;
 use crate::{all_groups, limits, signals};
@@ -83,11 +82,6 @@ async fn backup_all(Backup { cluster, output, verify, format, .. }: &Backup) -> 
 fn is_stdout(path: &Path) -> bool {
     let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
     identity(path) == identity(Path::new("/dev/stdout")) && (identity(path).is_some() || path.starts_with("/dev"))
-}
-
-fn print_to_stderr(text: &str) {
-    // Use a single write, so that no log line lands inside the text.
-    let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
 async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions) -> Result<BackupInfo> {

@@ -35,7 +35,8 @@ pub(crate) async fn dev(options: Dev) -> Result<()> {
     if is_temporary {
         std::fs::remove_dir_all(&dir).with_context(|| format!("cannot delete {}", dir.display()))?;
     }
-    print(&format!("\nStopped. {} {}", if is_temporary { "Deleted" } else { "Kept" }, dir.display()));
+    print("");
+    print(&format!("Stopped. {} {}", if is_temporary { "Deleted" } else { "Kept" }, dir.display()));
     if let Some(url) = &options.snapshot_store {
         print(&format!("Kept the group's objects in {url}"));
     }
@@ -81,7 +82,7 @@ async fn run(installation: Installation, addresses: Option<[SocketAddr; 2]>, dir
     cluster.init(&arguments).await?;
     cluster.start()?;
     let leader = cluster.wait_until_settled(START_TIMEOUT).await?;
-    print(&instructions(&cluster.nodes[leader], &cluster.nodes[1 - leader], api));
+    instructions(&cluster.nodes[leader], &cluster.nodes[1 - leader], api).lines().for_each(print);
 
     let [first, second] = &mut cluster.nodes;
     tokio::try_join!(supervise_node(first), supervise_node(second), supervise_zookeeper(&mut zookeeper)).map(drop)

@@ -41,10 +41,11 @@ pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
         print(&to_json(&diagnosis).to_string());
     } else {
         for finding in &diagnosis.findings {
-            print(&text(finding));
+            print_finding(finding);
         }
         let counts = SEVERITIES.map(|severity| format!("{}={}", severity.as_str(), diagnosis.count(severity)));
-        print(&format!("\nsummary: {}", counts.join(" ")));
+        print("");
+        print(&format!("summary: {}", counts.join(" ")));
     }
     Ok(match (diagnosis.count(Severity::Error), diagnosis.count(Severity::Warning)) {
         (1.., _) => ExitCode::FAILURE,
@@ -160,7 +161,7 @@ async fn destination(nodes: &Nodes<'_>, address: &str) -> Destination {
 
 /// Returns the UUID of the group that a node runs, or `None` if its status has none, as in older releases.
 fn group_uuid(status: &Value) -> Option<String> {
-    status["group_uuid"].as_str().map(|uuid| uuid.replace(char::is_control, " "))
+    status["group_uuid"].as_str().map(str::to_owned)
 }
 
 fn unlinked_peers(status: &Value) -> impl Iterator<Item = u64> + '_ {
@@ -170,7 +171,7 @@ fn unlinked_peers(status: &Value) -> impl Iterator<Item = u64> + '_ {
 
 fn store_problem(status: Value) -> Result<Option<String>, String> {
     let store = status["store"].as_object().ok_or("its status does not show the store")?;
-    Ok(store.get("problem").and_then(Value::as_str).map(|problem| problem.replace(char::is_control, " ")))
+    Ok(store.get("problem").and_then(Value::as_str).map(str::to_owned))
 }
 
 fn zookeeper_latency(status: Value) -> Result<Duration, String> {
@@ -178,11 +179,13 @@ fn zookeeper_latency(status: Value) -> Result<Duration, String> {
     Ok(Duration::from_micros(micros.ok_or("it has not measured it yet, or runs an older release")?))
 }
 
-fn text(Finding { severity, check, server, group, message, remedy, .. }: &Finding) -> String {
+fn print_finding(Finding { severity, check, server, group, message, remedy, .. }: &Finding) {
     let group = group.as_ref().map(|name| format!(" group={name}")).unwrap_or_default();
     let server = server.as_ref().map(|name| format!(" server={name}")).unwrap_or_default();
-    let remedy = remedy.as_ref().map(|remedy| format!("\n{:9} remedy: {remedy}", "")).unwrap_or_default();
-    format!("{:9} {check}{group}{server}: {message}{remedy}", severity.as_str())
+    print(&format!("{:9} {check}{group}{server}: {message}", severity.as_str()));
+    if let Some(remedy) = remedy {
+        print(&format!("{:9} remedy: {remedy}", ""));
+    }
 }
 
 fn to_json(diagnosis: &Diagnosis) -> Value {

@@ -1,6 +1,6 @@
 //! `bequest leader`: prints a group's leader, once or at every change.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::process::ExitCode;
 
 use anyhow::{ensure, Context, Result};
@@ -8,6 +8,7 @@ use bequest::election::{DetectedLeader, LeaderDetector};
 use bequest::security::Credentials;
 use serde_json::json;
 
+use crate::logging::write_line;
 use crate::options::Leader;
 use crate::output::Row;
 
@@ -28,7 +29,7 @@ pub(crate) async fn leader(options: Leader) -> Result<ExitCode> {
         } else {
             leader.as_ref().map_or_else(|| "no leader".to_owned(), Row::text)
         };
-        match writeln!(io::stdout(), "{line}") {
+        match write_line(io::stdout(), &line) {
             Err(error) if error.kind() != ErrorKind::BrokenPipe => return Err(error).context("cannot write to stdout"),
             Ok(()) if watch => {}
             _ => return Ok(if watch || leader.is_some() { ExitCode::SUCCESS } else { NO_LEADER.into() }),

@@ -2,6 +2,9 @@
 //!
 //! A write to stderr blocks for as long as its reader hangs. Only one dedicated thread writes there, so that neither a
 //! failover nor an exit depends on the reader.
+//!
+//! Results go to stdout through [`print()`]. Every line on either stream passes [`line()`], so no caller has to clean
+//! the text that it quotes.
 
 mod queue;
 
@@ -12,6 +15,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bequest::monitor::Printable;
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::EnvFilter;
 
 use crate::options::LogFormat;
@@ -41,10 +47,11 @@ impl Log {
     pub(crate) fn subscribe(&self, filter: EnvFilter, format: LogFormat) {
         // Turn the subscriber's own errors off, because it would print them directly to stderr.
         let subscriber = tracing_subscriber::fmt().log_internal_errors(false);
-        let subscriber = subscriber.with_env_filter(filter).with_writer(Arc::clone(&self.0));
+        let subscriber = subscriber.with_env_filter(filter).with_ansi(false);
+        let events = |has_colors| Events { queue: Arc::clone(&self.0), has_colors };
         match format {
-            LogFormat::Human => subscriber.with_ansi(io::stderr().is_terminal()).init(),
-            LogFormat::Json => subscriber.json().init(),
+            LogFormat::Human => subscriber.with_writer(events(io::stderr().is_terminal())).init(),
+            LogFormat::Json => subscriber.with_writer(events(false)).json().init(),
         }
     }
 
@@ -54,8 +61,8 @@ impl Log {
     }
 
     /// Writes the reason why the process is about to exit, regardless of the filter.
-    pub(crate) fn fail(self, message: &str) {
-        self.0.push_last(format!("{}\n", message.trim_end()).as_bytes());
+    pub(crate) fn fail<'a>(self, lines: impl IntoIterator<Item = &'a str>) {
+        self.0.push_last(String::from_iter(lines.into_iter().map(line)).as_bytes());
         self.0.drain(FAILURE_TIMEOUT);
     }
 }
@@ -66,18 +73,77 @@ impl Drop for Log {
     }
 }
 
-/// Prints a result to stdout. Unlike `println!`, it does not panic if the reader has left, as `head` does.
+/// The subscriber's output.
+struct Events {
+    queue: Arc<Queue>,
+    has_colors: bool,
+}
+
+impl<'a> MakeWriter<'a> for Events {
+    type Writer = Event<'a>;
+
+    fn make_writer(&'a self) -> Event<'a> {
+        Event { queue: &self.queue, colored: None }
+    }
+
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> Event<'a> {
+        Event { queue: &self.queue, colored: self.has_colors.then_some(*metadata.level()) }
+    }
+}
+
+/// Takes one event in one call, so that it is kept or dropped whole.
+struct Event<'a> {
+    queue: &'a Queue,
+    /// The level is colored here, because the subscriber's own escape sequences would look like those of a user.
+    colored: Option<Level>,
+}
+
+impl Write for Event<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut text = line(&String::from_utf8_lossy(bytes.strip_suffix(b"\n").unwrap_or(bytes)));
+        if let Some(level) = self.colored {
+            let color = match level {
+                Level::ERROR => 31,
+                Level::WARN => 33,
+                Level::INFO => 32,
+                _ => 34,
+            };
+            text = text.replacen(level.as_str(), &format!("\x1b[{color}m{level}\x1b[0m"), 1);
+        }
+        self.queue.push(text.as_bytes());
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns `text` as exactly one line.
+fn line(text: &str) -> String {
+    format!("{}\n", Printable(text))
+}
+
+/// Writes `text` as one line. It takes a single write, so that no log line lands inside it.
+pub(crate) fn write_line(mut output: impl Write, text: &str) -> io::Result<()> {
+    output.write_all(line(text).as_bytes())
+}
+
+/// Prints one line of a result to stdout. Unlike `println!`, it does not panic if the reader has left, as `head` does.
 pub(crate) fn print(text: &str) {
-    let _ = writeln!(io::stdout(), "{text}");
+    let _ = write_line(io::stdout(), text);
 }
 
 /// Like [`print()`], to stderr.
-pub(crate) fn print_progress(text: &str) {
-    let _ = writeln!(io::stderr(), "{text}");
+pub(crate) fn print_to_stderr(text: &str) {
+    let _ = write_line(io::stderr(), text);
 }
 
 fn log_panic(queue: &Queue, panic: &PanicHookInfo<'_>) {
-    let mut message = format!("thread '{}' {panic}\n", std::thread::current().name().unwrap_or("<unnamed>"));
+    let thread = std::thread::current();
+    // The standard text has a line break between the location and the message.
+    let panic = panic.to_string().replacen('\n', " ", 1);
+    let mut message = line(&format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>")));
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
         message += &backtrace.to_string();
@@ -99,11 +165,32 @@ mod tests {
     /// The test runs itself as a child process, which panics with a message of this many bytes.
     const PANIC_BYTES: &str = "LOG_TEST_PANIC_BYTES";
 
+    #[test]
+    fn an_event_is_one_line_whose_only_escape_sequences_color_its_level() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let queue = Queue::start(file.reopen().expect("a file"), QUEUE_BYTES).expect("a thread");
+        let subscriber = |has_colors| {
+            tracing_subscriber::fmt().with_ansi(false).with_writer(Events { queue: Arc::clone(&queue), has_colors })
+        };
+        let text = "a\x1b[2J\nWARN b\u{9b}\u{202e}";
+        let log = || tracing::info_span!("span", name = %text).in_scope(|| tracing::warn!(error = %text, "failed"));
+        tracing::subscriber::with_default(subscriber(true).finish(), log);
+        tracing::subscriber::with_default(subscriber(false).json().finish(), log);
+        queue.drain(Duration::from_secs(60));
+
+        let written = std::fs::read_to_string(file.path()).expect("the log");
+        let [human, json] = Vec::from_iter(written.lines())[..] else { panic!("not two lines: {written:?}") };
+        let (_, rest) = human.split_once("\x1b[33mWARN\x1b[0m").expect("a colored level");
+        assert_eq!(rest.matches(r"a\u001b[2J\nWARN b\u009b\u202e").count(), 2, "{human:?}");
+        assert!(json.is_ascii(), "{json:?}");
+        assert_eq!(serde_json::from_str::<serde_json::Value>(json).expect("JSON")["fields"]["error"], text);
+    }
+
     #[tokio::test]
     async fn a_panic_is_logged_and_does_not_wait_for_a_blocked_stderr() {
         if let Ok(bytes) = std::env::var(PANIC_BYTES) {
             let _log = Log::start().expect("a thread");
-            panic!("{}", "x".repeat(bytes.parse().expect("a number")));
+            panic!("a\nb\x1b{}", "x".repeat(bytes.parse().expect("a number")));
         }
         // Nobody reads the pipe before the exit, and the second message does not fit in it.
         for bytes in [10, QUEUE_BYTES / 2] {
@@ -115,7 +202,7 @@ mod tests {
             assert_eq!(status.expect("an exit status").code(), Some(101));
             let stderr = child.wait_with_output().await.expect("the output").stderr;
             let stderr = String::from_utf8_lossy(&stderr);
-            assert!(stderr.contains("panicked at") && stderr.contains("xxxxxxxxxx"), "{stderr:.200}");
+            assert!(stderr.contains("panicked at") && stderr.contains(r": a\nb\u001bxxxxxxxxxx"), "{stderr:.200}");
         }
     }
 }

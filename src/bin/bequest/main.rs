@@ -32,7 +32,6 @@ mod status;
 mod store;
 mod transfer;
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
@@ -51,7 +50,7 @@ fn main() -> ExitCode {
     let log = match Log::start() {
         Ok(log) => log,
         Err(error) => {
-            let _ = writeln!(std::io::stderr(), "bequest: {}: {error}", host::too_few_threads());
+            logging::print_to_stderr(&format!("bequest: {}: {error}", host::too_few_threads()));
             return ExitCode::FAILURE;
         }
     };
@@ -71,11 +70,17 @@ fn finish(ended: Result<Result<ExitCode>, clap::Error>, log: Log) -> ExitCode {
     match ended {
         Ok(Ok(code)) => code,
         Ok(Err(error)) => {
-            log.fail(&format!("bequest: {error:#}"));
+            let message = format!("bequest: {error:#}");
+            // The failure of a child process ends with the last lines of its log.
+            if error.is::<bequest_harness::Error>() {
+                log.fail(message.lines());
+            } else {
+                log.fail([message.trim_end()]);
+            }
             ExitCode::FAILURE
         }
         Err(usage) if usage.use_stderr() => {
-            log.fail(&usage.to_string());
+            log.fail(usage.to_string().trim_end().lines());
             ExitCode::from(USAGE_ERROR)
         }
         Err(help) => {

@@ -10,7 +10,7 @@ use hyper::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::logging::{print, print_progress};
+use crate::logging::{print, print_to_stderr};
 use crate::nodes::{parse, Nodes};
 use crate::options::{MemberChange, Rebuild};
 
@@ -53,7 +53,7 @@ async fn activity(nodes: &Nodes<'_>, member: &MemberInfo) -> Result<String> {
     let Status { role, reason } = parse(&nodes.send(member, Method::GET, &path, Bytes::new(), POLL_INTERVAL).await?)?;
     // A node that takes over in the middle of its restore continues it as a candidate.
     ensure!(["birth", "successor"].contains(&role.as_str()), "it is not rebuilding: role={role:?}");
-    Ok(reason.replace(char::is_control, " "))
+    Ok(reason)
 }
 
 /// Waits for `response` for as long as `activity` shows a rebuild, and prints each new activity.
@@ -71,7 +71,7 @@ async fn while_rebuilding<T, A: Future<Output = Result<String>>>(
                 Ok(current) => {
                     misses = 0;
                     if current != shown {
-                        print_progress(&current);
+                        print_to_stderr(&current);
                     }
                     shown = current;
                 }

@@ -27,8 +27,11 @@ pub(crate) async fn status(Inspect { cluster, group, format }: Inspect) -> Resul
     if format.json {
         print(&json!({ "groups": reports.map(|report| report.json()).collect::<Value>() }).to_string());
     } else {
-        let texts: Vec<_> = reports.map(|report| report.text()).collect();
-        print(&if texts.is_empty() { "no groups".to_owned() } else { texts.join("\n\n") });
+        let lines = Vec::from_iter(reports.map(|report| report.lines())).join(&String::new());
+        if lines.is_empty() {
+            print("no groups");
+        }
+        lines.iter().for_each(|line| print(line));
     }
     Ok(if is_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -134,8 +137,8 @@ impl Report {
         group
     }
 
-    fn text(&self) -> String {
-        let Some(wal) = &self.wal else { return format!("group {}", self.group.text()) };
+    fn lines(&self) -> Vec<String> {
+        let Some(wal) = &self.wal else { return vec![format!("group {}", self.group.text())] };
         let note = if self.group.json()["leader"].is_null() { " (no leader)" } else { "" };
         let mut lines = vec![format!("group {}{note}", self.group.text())];
         lines.extend(self.members.iter().map(|member| format!("  member   {}", member.text())));
@@ -145,7 +148,7 @@ impl Report {
             lines.push("  snapshot none".to_owned());
         }
         lines.extend(self.problems.iter().map(|problem| format!("  problem  {problem}")));
-        lines.join("\n")
+        lines
     }
 }
 

@@ -1,8 +1,10 @@
-//! Keeps a blocking `tracing` subscriber from blocking the node's threads.
+//! Keeps a blocking `tracing` subscriber from blocking the node's threads, and users' text from acting on its output.
 //!
 //! A subscriber runs on the thread that logs, so a full stderr pipe would stop Raft. The node's threads therefore get a
 //! thread-local subscriber that copies events, including those of dependencies, to a bounded queue. One thread per
 //! process passes them to the global subscriber. Events that do not fit are dropped and counted. Spans are not relayed.
+//!
+//! Every text in a copy is [`Printable`], because the subscriber may write it as it is.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,6 +16,8 @@ use tracing::field::{display, Field, Value, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::{Interest, NoSubscriber};
 use tracing::{dispatcher, span, Dispatch, Event, Metadata, Subscriber};
+
+use crate::ops::monitor::printable::Printable;
 
 const QUEUE_EVENTS_MAX: usize = 4096;
 const FIELDS_MAX: usize = 32;
@@ -147,10 +151,10 @@ impl OwnedEvent {
 
 impl Visit for OwnedEvent {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        self.push(field, display(format!("{value:?}")));
+        self.push(field, display(Printable(format_args!("{value:?}")).to_string()));
     }
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.push(field, value.to_owned());
+        self.push(field, Printable(value).to_string());
     }
     fn record_bool(&mut self, field: &Field, value: bool) {
         self.push(field, value);
@@ -183,6 +187,20 @@ mod tests {
         fn flush(&mut self) -> std::io::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn no_field_can_forge_a_line_or_command_a_terminal() {
+        let (sender, lines) = crossbeam_channel::unbounded();
+        let target = tracing_subscriber::fmt().with_ansi(false).with_writer(move || Lines(sender.clone())).finish();
+        let relay = Relay::start(Dispatch::new(target)).expect("a thread");
+        let text = "a\x1b[2J\nINFO b\u{9b}\u{202e}";
+        let error = std::io::Error::other(text);
+        let source: &dyn std::error::Error = &error;
+        tracing::subscriber::with_default(relay, || tracing::info!(text, %error, source, "{text}"));
+        let line = lines.recv().expect("a line");
+        assert_eq!(line.matches(r"a\u001b[2J\nINFO b\u009b\u202e").count(), 3, "{line}");
+        assert_eq!(Printable(line.trim_end()).to_string(), line.trim_end());
     }
 
     #[test]

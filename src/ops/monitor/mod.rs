@@ -8,6 +8,7 @@ pub(crate) mod inspect;
 pub(crate) mod metrics;
 pub(crate) mod overview;
 pub(crate) mod page;
+pub(crate) mod printable;
 mod replica_report;
 pub(crate) mod reports;
 pub(crate) mod status_fields;

@@ -147,7 +147,7 @@ fn unexpected(code: u16, body: &[u8]) -> String {
     if serde_json::from_slice::<Value>(body).is_ok_and(|body| body["error"] == "tls_required") {
         return "the node requires TLS; restart the gateway with --cacert".to_owned();
     }
-    let text = String::from_utf8_lossy(body).replace(char::is_control, " ");
+    let text = String::from_utf8_lossy(body);
     let text: String = text.trim().chars().take(QUOTED_CHARS_MAX).collect();
     format!("unexpected response: status={code} body={text}; check --endpoints, --group and --cacert")
 }

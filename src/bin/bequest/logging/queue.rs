@@ -100,18 +100,6 @@ impl Queue {
     }
 }
 
-/// The subscriber passes each event in one call, so a line is kept or dropped whole.
-impl Write for &Queue {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.push(line);
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::{sync_channel, SyncSender};

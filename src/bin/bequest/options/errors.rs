@@ -5,6 +5,7 @@ use std::error::Error as _;
 use std::ffi::OsString;
 
 use bequest::config::StoreLocationError;
+use bequest::monitor::Printable;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Error};
@@ -35,7 +36,8 @@ pub(super) fn explain(mut error: Error, arguments: &[OsString], command: &Comman
             tips.push("the input is hidden, as it may contain a password; pass the address as --zk 'URL'".to_owned());
             "***".to_owned()
         } else {
-            input.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
+            // A usage error has several lines, so its printer could not tell a line break of the input from its own.
+            Printable(input).to_string()
         };
         error.insert(quoted, ContextValue::String(shown));
     }

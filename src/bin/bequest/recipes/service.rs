@@ -1,11 +1,12 @@
 //! `bequest service`: registers, lists and watches instances.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 
 use anyhow::{Context, Result};
 use bequest::etcd::recipes::{Instance, MembershipEvent, Registry};
 
 use super::connect::{connect, own_name};
+use crate::logging::write_line;
 use crate::options::recipes::{InService, Presence, Service};
 use crate::output::{print_list, Row};
 use crate::signals;
@@ -50,7 +51,7 @@ async fn watch(registry: Registry, as_json: bool) -> Result<()> {
         };
         let mut row = row(instance);
         row.prepend("event", event.into());
-        match writeln!(io::stdout(), "{}", if as_json { row.json().to_string() } else { row.text() }) {
+        match write_line(io::stdout(), &if as_json { row.json().to_string() } else { row.text() }) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
             written => written.context("cannot write to stdout")?,
         }

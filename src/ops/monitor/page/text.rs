@@ -3,6 +3,8 @@
 use std::fmt::{self, Display, Write};
 use std::time::Duration;
 
+use crate::ops::monitor::printable::is_unprintable;
+
 /// Displays any text as text, in an element or in a quoted attribute.
 pub(super) struct Escaped<'a>(pub(super) &'a str);
 
@@ -10,7 +12,7 @@ impl Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.chars().try_for_each(|character| match character {
             '&' | '<' | '>' | '"' | '\'' => write!(f, "&#{};", u32::from(character)),
-            other if other.is_control() => f.write_char(char::REPLACEMENT_CHARACTER),
+            other if is_unprintable(other) => f.write_char(char::REPLACEMENT_CHARACTER),
             other => f.write_char(other),
         })
     }
