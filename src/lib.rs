@@ -205,7 +205,10 @@ pub mod unstable {
     #[cfg(feature = "node-lite")]
     pub use crate::ops::monitor::doctor::gateway::{add_foreign_node, add_gateway, Destination};
     #[cfg(feature = "node-lite")]
-    pub use crate::ops::monitor::{doctor::quorum::Ensemble, drill::transfer_obstacle};
+    pub use crate::ops::monitor::{
+        doctor::quorum::{ClientEndpoint, Ensemble},
+        drill::transfer_obstacle,
+    };
     #[cfg(feature = "http")]
     pub use crate::port::{announce_shutdown, follow_leadership, label::Label};
     pub use crate::replica::group::{

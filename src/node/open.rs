@@ -35,6 +35,7 @@ use crate::driver::sandbox::Sink;
 use crate::driver::store::Stores;
 use crate::error::NodeError;
 use crate::ops::bootstrap::{check_legacy_path, warn_if_unprotected};
+use crate::ops::monitor::data_disk::DataDisk;
 use crate::ops::monitor::handle::Monitor;
 use crate::replica::event::{Config, Event, NodeId};
 use crate::replica::{Options as CoreOptions, RateCap};
@@ -115,7 +116,9 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     let pool = Machines::start(machine_threads()).map_err(no_thread)?;
     let (state_sender, state) = watch::channel(NodeState::Starting);
     let store_statistics = Arc::<StoreStatistics>::default();
-    let monitor = Monitor::new(settings.id, &address, statistics.clone(), counters.clone(), store_statistics.clone());
+    let data_disk = DataDisk::new(settings.data_dir.clone());
+    let monitor =
+        Monitor::new(settings.id, &address, statistics.clone(), counters.clone(), store_statistics.clone(), data_disk);
     let driver = Driver {
         config: core_config(settings, peer_address.clone(), nonce, cluster),
         options: core_options(settings, &address, disk.sync),

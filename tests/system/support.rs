@@ -7,6 +7,7 @@ pub(crate) mod leader;
 pub(crate) mod noise;
 pub(crate) mod processes;
 pub(crate) mod program;
+pub(crate) mod small_disk;
 pub(crate) mod stalls;
 pub(crate) mod sum;
 pub(crate) mod wait;

@@ -1,9 +1,8 @@
 //! `bequest can-stop`: checks that the cluster keeps serving without one host. Whatever it cannot see is an obstacle.
 
 mod group;
-mod servers;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -11,13 +10,15 @@ use anyhow::{bail, ensure, Context, Result};
 use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::{inspect_all, Inspection};
 use bequest::security::ClientCredentials;
-use bequest::unstable::Ensemble;
+use bequest::unstable::{ClientEndpoint, Ensemble};
+use futures::future::join_all;
 use futures::{stream, StreamExt};
 
 use crate::logging::print;
 use crate::nodes::Nodes;
 use crate::options::{CanStop, Part};
 use crate::placement::{hosts_of, Placement, Side};
+use crate::survivor::servers;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const GROUPS_AT_ONCE: usize = 16;
@@ -46,7 +47,8 @@ pub(crate) async fn can_stop(options: CanStop) -> Result<ExitCode> {
         }
         let time_left = options.wait.unwrap_or_default().saturating_sub(began.elapsed());
         if time_left.is_zero() {
-            print(&format!("{host} cannot be stopped:\n  {}", obstacles.join("\n  ")));
+            print(&format!("{host} cannot be stopped:"));
+            obstacles.iter().for_each(|obstacle| print(&format!("  {obstacle}")));
             return Ok(ExitCode::FAILURE);
         }
         for obstacle in obstacles.iter().filter(|obstacle| !logged.contains(*obstacle)) {
@@ -80,11 +82,12 @@ async fn judge(CanStop { host, cluster, only, .. }: &CanStop, credentials: &Clie
     }
     let mut verdict = Verdict { parts: Vec::new(), obstacles: Vec::new() };
     if stops_zookeeper {
-        verdict.obstacles = ensemble.obstacles(|part| placement.side(part) != Side::Elsewhere);
+        let stops = |part: &[String]| placement.side(part) != Side::Elsewhere;
+        verdict.obstacles = ensemble.obstacles(stops);
         if has_server(&placement) {
             verdict.parts.push("ZooKeeper".to_owned());
             let stays = |member: &MemberInfo| !stops_nodes || placement.side(&hosts_of(member)) == Side::Elsewhere;
-            verdict.obstacles.extend(servers::obstacles(host, &groups, credentials, stays).await?);
+            verdict.obstacles.extend(cut_off(host, &groups, &ensemble.remaining(stops), credentials, stays).await);
         }
     }
     if stops_nodes {
@@ -103,6 +106,30 @@ async fn read_groups(zk: &str, only: Option<Part>) -> Result<Vec<Inspection>> {
     let groups = found?;
     ensure!(!groups.is_empty(), "the cluster has no groups; check the ZooKeeper path, or pass --only zookeeper");
     groups.into_iter().map(|(name, group)| group.with_context(|| format!("cannot read group {name}"))).collect()
+}
+
+/// Returns an obstacle for each node that `stays` and would be left without a ZooKeeper server.
+///
+/// A node that does not show its list is not judged, because the ensemble must be maintainable while the nodes are down.
+async fn cut_off(
+    host: &str,
+    groups: &[Inspection],
+    remaining: &[ClientEndpoint],
+    credentials: &ClientCredentials,
+    stays: impl Fn(&MemberInfo) -> bool,
+) -> Vec<String> {
+    let mut members = BTreeMap::new();
+    for found in groups {
+        // A node has a status only for the groups that it runs.
+        for member in found.members.iter().filter(|member| member.is_running() && stays(member)) {
+            members.entry(member.node).or_insert((found.group.name.as_str(), member));
+        }
+    }
+    let checks = members.into_values().map(|(group, member)| async move {
+        let status = Nodes { group, credentials: credentials.clone() }.status(member).await.unwrap_or_default();
+        servers::check(host, member, &status, remaining).await.err()
+    });
+    join_all(checks).await.into_iter().flatten().map(|error| format!("{error:#}")).collect()
 }
 
 async fn judge_groups(

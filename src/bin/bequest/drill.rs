@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure, Context, Result};
 use bequest::admin::{Admin, MemberInfo};
+use bequest::monitor::{inspect, Inspection};
 use hyper::Method;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{json, Value};
 
 use crate::logging::print;
 use crate::nodes::{can_take_over, parse, Nodes};
 use crate::options::Drill;
+use crate::survivor::{check_group, check_node};
 
 /// Longer than the timeouts of a transfer's steps together, so that the node's own error arrives.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,8 +27,8 @@ pub(crate) struct Transfer {
 
 pub(crate) async fn drill(Drill { place, to, format, security }: Drill) -> Result<()> {
     let nodes = Nodes { group: &place.group, credentials: security.load()? };
-    let members = Admin::connect(&place.cluster.zk).await?.members(&place.group).await?;
-    let (leader, follower) = nodes.choose(&members, to).await.context("drill refused, nothing was changed")?;
+    let found = inspect(&Admin::connect(&place.cluster.zk).await?, &place.group).await?;
+    let (leader, follower) = nodes.choose(&found, to).await.context("drill refused, nothing was changed")?;
     let mut transfers = Vec::new();
     for (from, to) in [(leader, follower), (follower, leader)] {
         let transfer = nodes.transfer(from, to).await.with_context(|| match transfers.len() {
@@ -59,57 +61,56 @@ pub(crate) fn leader_of(members: &[MemberInfo]) -> Option<&MemberInfo> {
 
 impl Nodes<'_> {
     /// Returns the leader and a follower, both of which are healthy and reachable from here.
-    async fn choose<'m>(&self, members: &'m [MemberInfo], to: Option<u64>) -> Result<(&'m MemberInfo, &'m MemberInfo)> {
-        Ok((self.ready_leader(members).await?, self.ready_follower(members, to).await?))
+    async fn choose<'m>(&self, found: &'m Inspection, to: Option<u64>) -> Result<(&'m MemberInfo, &'m MemberInfo)> {
+        let leader = self.ready_leader(&found.members).await?;
+        let follower = self.ready_follower(found, &found.members, to, async |_, _| Ok(())).await?;
+        Ok((leader, follower))
     }
 
     pub(crate) async fn ready_leader<'m>(&self, members: &'m [MemberInfo]) -> Result<&'m MemberInfo> {
         let leader = leader_of(members).context("the group has no leader; start its nodes, or see `bequest status`")?;
-        self.check(leader).await.with_context(|| format!("the leader, node {}, is not ready", leader.node))?;
+        let ready = async {
+            check_release(leader)?;
+            self.probe(leader, "/health").await
+        };
+        ready.await.with_context(|| format!("the leader, node {}, is not ready", leader.node))?;
         Ok(leader)
     }
 
-    /// Returns a healthy follower: the node `to`, if that is given.
+    /// Returns a follower among `targets` that the group may rely on, and whose status passes `check`: the node `to`,
+    /// if that is given.
     ///
     /// Prefers a follower that could take over at once. Any other is still worth trying, because the leader waits a
     /// while for it, or says why it cannot transfer its leadership.
     pub(crate) async fn ready_follower<'m>(
         &self,
-        members: &'m [MemberInfo],
+        found: &Inspection,
+        targets: &'m [MemberInfo],
         to: Option<u64>,
+        check: impl AsyncFn(&MemberInfo, &Value) -> Result<()>,
     ) -> Result<&'m MemberInfo> {
-        let mut healthy = Vec::new();
-        let mut found = Vec::new();
-        for follower in members.iter().filter(|member| !member.is_leader && to.is_none_or(|to| to == member.node)) {
-            match self.check(follower).await {
-                Ok(()) => healthy.push(follower),
-                Err(error) => found.push(format!("node {}: {error:#}", follower.node)),
+        check_group(found).with_context(|| format!("group {}", self.group))?;
+        let mut slow = None;
+        let mut causes = Vec::new();
+        for follower in targets.iter().filter(|member| !member.is_leader && to.is_none_or(|to| to == member.node)) {
+            let checked = async {
+                check_release(follower)?;
+                let status = check_node(self, found, follower).await?;
+                check(follower, &status).await.map(|()| status)
+            };
+            match checked.await {
+                Ok(status) if can_take_over(&status, follower.node).is_ok() => return Ok(follower),
+                Ok(_) => slow = slow.or(Some(follower)),
+                Err(error) => causes.push(format!("node {}: {error:#}", follower.node)),
             }
         }
-        if let [only] = healthy[..] {
-            return Ok(only);
+        if let Some(follower) = slow {
+            return Ok(follower);
         }
-        for &follower in &healthy {
-            if self.status(follower).await.is_ok_and(|status| can_take_over(&status, follower.node).is_ok()) {
-                return Ok(follower);
-            }
+        if causes.is_empty() {
+            causes.push(to.map_or("the group has one member".to_owned(), |to| format!("node {to} is no follower")));
         }
-        if let Some(first) = healthy.first() {
-            return Ok(first);
-        }
-        if found.is_empty() {
-            found.push(to.map_or("the group has one member".to_owned(), |to| format!("node {to} is no follower")));
-        }
-        bail!("no healthy follower: {}; see `bequest status`", found.join(", "))
-    }
-
-    async fn check(&self, member: &MemberInfo) -> Result<()> {
-        ensure!(member.is_live, "it is not running");
-        if let Some(cause) = member.stopped() {
-            bail!("it has stopped: {cause}");
-        }
-        ensure!(member.level > Some(1), "it runs the first release, which cannot take part");
-        self.probe(member, "/health").await
+        bail!("no healthy follower: {}; see `bequest status`", causes.join(", "))
     }
 
     pub(crate) async fn transfer(&self, from: &MemberInfo, to: &MemberInfo) -> Result<Transfer> {
@@ -117,4 +118,9 @@ impl Nodes<'_> {
         let response = self.send(from, Method::POST, "/leader/transfer", body, TRANSFER_TIMEOUT).await?;
         parse(&response)
     }
+}
+
+fn check_release(member: &MemberInfo) -> Result<()> {
+    ensure!(!member.is_live || member.level > Some(1), "it runs the first release, which cannot take part");
+    Ok(())
 }

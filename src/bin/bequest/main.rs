@@ -30,6 +30,7 @@ mod serve;
 mod signals;
 mod status;
 mod store;
+mod survivor;
 mod transfer;
 
 use std::process::ExitCode;

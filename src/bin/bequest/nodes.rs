@@ -45,13 +45,13 @@ pub(crate) fn can_take_over(status: &Value, node: u64) -> Result<(), String> {
     let mut members = status["members"].as_array().into_iter().flatten();
     let member = members.find(|member| member["node"] == node).ok_or("has not reported its condition")?;
     if let Some(cause) = member["stopped"].as_str() {
-        return Err(format!("has stopped: {}", cause.replace(char::is_control, " ")));
+        return Err(format!("has stopped: {cause}"));
     }
     if member["connected"] != true {
         return Err("has no link to the leader".to_owned());
     }
     if let Some(cause) = member["unready"].as_str() {
-        return Err(cause.replace(char::is_control, " "));
+        return Err(cause.to_owned());
     }
     let takeover_time = Duration::from_micros(member["takeover_us"].as_u64().unwrap_or(0));
     match transfer_obstacle(takeover_time) {
@@ -69,8 +69,13 @@ pub(crate) struct Nodes<'a> {
 impl Nodes<'_> {
     /// Returns a member's `/status` for the group.
     pub(crate) async fn status(&self, member: &MemberInfo) -> Result<Value> {
+        self.status_with(member, "").await
+    }
+
+    /// Like [`Self::status`], with further parameters, such as `&disk`.
+    pub(crate) async fn status_with(&self, member: &MemberInfo, parameters: &str) -> Result<Value> {
         ensure!(member.is_live, "it is not running");
-        let path = format!("/status?group={}", self.group);
+        let path = format!("/status?group={}{parameters}", self.group);
         let status: Value = parse(&self.send(member, Method::GET, &path, Bytes::new(), STATUS_TIMEOUT).await?)?;
         ensure!(
             status["node"].is_u64() && status["group"].is_string(),
@@ -125,7 +130,7 @@ impl Nodes<'_> {
         if !status.is_success() {
             let refusal: Value = serde_json::from_slice(&body).unwrap_or_default();
             let reason = refusal["reason"].as_str().or(refusal["error"].as_str()).unwrap_or_default();
-            bail!(Refused { status, reason: reason.replace(char::is_control, " ") });
+            bail!(Refused { status, reason: reason.to_owned() });
         }
         Ok(body)
     }
@@ -153,7 +158,7 @@ mod tests {
             ("takeover_us", json!(999_000), None),
             ("takeover_us", json!(2_000_000), Some("needs 2 s or more")),
             ("connected", json!(false), Some("has no link")),
-            ("stopped", json!("disk\nfull"), Some("has stopped: disk full")),
+            ("stopped", json!("disk full"), Some("has stopped: disk full")),
             ("unready", json!("is still recovering"), Some("is still recovering")),
             ("node", json!(3), Some("has not reported")),
         ] {

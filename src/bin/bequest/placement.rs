@@ -85,6 +85,12 @@ impl Placement {
         }
     }
 
+    /// Returns whether two of those parts are known to be on the same host.
+    pub(crate) fn are_together(&self, one: &[String], other: &[String]) -> bool {
+        one.iter().any(|name| other.contains(name))
+            || self.locations(one).any(|found| self.locations(other).any(|own| own.is_same_host(found)))
+    }
+
     fn locations<'a>(&'a self, part: &'a [String]) -> impl Iterator<Item = Location> + 'a {
         part.iter().filter_map(|name| self.names.get(name)).flatten().copied()
     }

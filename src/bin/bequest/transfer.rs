@@ -4,7 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, Context, Result};
 use bequest::admin::{Admin, MemberInfo};
+use bequest::monitor::inspect;
 use bequest::security::ClientCredentials;
+use bequest::unstable::{ClientEndpoint, Ensemble};
+use serde_json::Value;
 
 use crate::all_groups;
 use crate::drill::{self, leader_of};
@@ -13,6 +16,7 @@ use crate::nodes::Nodes;
 use crate::options::Transfer;
 use crate::output::Row;
 use crate::placement::{hosts_of, Placement, Side};
+use crate::survivor::servers;
 
 /// A node that has just died holds the ballot until another takes over, so the command waits this long for a failover.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -29,12 +33,19 @@ enum Outcome {
 struct Goal {
     to: Option<u64>,
     from: Option<String>,
+    /// The ZooKeeper servers that serve on other hosts, if that host has one too.
+    remaining: Vec<ClientEndpoint>,
     credentials: ClientCredentials,
 }
 
 pub(crate) async fn transfer(Transfer { place, all_groups, to, from, format, security }: Transfer) -> Result<()> {
-    let goal = Goal { to, from, credentials: security.load()? };
+    let credentials = security.load()?;
     let admin = Admin::connect(&place.cluster.zk).await?;
+    let remaining = match &from {
+        Some(host) => Box::pin(servers_beside(host, &place.cluster.zk)).await?,
+        None => Vec::new(),
+    };
+    let goal = Goal { to, from, remaining, credentials };
     if all_groups {
         let report = async |group: &str| Ok(row(group, &goal.reach(&admin, group).await?));
         return all_groups::run(&all_groups::names(&admin).await?, "finished", format.json, report).await;
@@ -42,6 +53,17 @@ pub(crate) async fn transfer(Transfer { place, all_groups, to, from, format, sec
     let outcome = goal.reach(&admin, &place.group).await?;
     print(&if format.json { row(&place.group, &outcome).json().to_string() } else { goal.describe(&outcome) });
     Ok(())
+}
+
+/// Returns the ZooKeeper servers that serve on other hosts, or none if `host` has no server.
+async fn servers_beside(host: &str, zk: &str) -> Result<Vec<ClientEndpoint>> {
+    let ensemble = Ensemble::ask(zk).await?;
+    let servers = ensemble.hosts();
+    let placement = Placement::resolve(host, &servers).await?;
+    if servers.iter().all(|part| placement.side(part) != Side::OnHost) {
+        return Ok(Vec::new());
+    }
+    Ok(ensemble.remaining(|part| placement.side(part) != Side::Elsewhere))
 }
 
 impl Goal {
@@ -72,7 +94,13 @@ impl Goal {
                 bail!("{REFUSED}: every node of the group is on {host}; add a member on another host");
             }
         }
-        let target = nodes.ready_follower(&targets, self.to).await.context(REFUSED)?;
+        let found = inspect(admin, group).await.context(REFUSED)?;
+        let keeps_a_server = async |member: &MemberInfo, status: &Value| match &self.from {
+            // Without a server on another host, no choice of a leader could do better.
+            Some(host) if !self.remaining.is_empty() => servers::check(host, member, status, &self.remaining).await,
+            _ => Ok(()),
+        };
+        let target = nodes.ready_follower(&found, &targets, self.to, keeps_a_server).await.context(REFUSED)?;
         let moved = nodes.transfer(leader, target).await;
         let failure = || format!("cannot transfer leadership from node {} to node {}", leader.node, target.node);
         Ok(Outcome::Moved(moved.with_context(failure)?))

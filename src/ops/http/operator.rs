@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use axum::extract::Query;
 use axum::http::{StatusCode, Uri};
+use bequest_recovery::address::Server;
 use prometheus_client::collector::Collector;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -56,7 +57,7 @@ pub struct Operator {
     pub(super) port: OnceLock<PortServer>,
     pub(super) balancer: BalancerCheck,
     zookeeper_address: String,
-    pub(super) zookeeper_hosts: Vec<String>,
+    pub(super) zookeeper_servers: Vec<Server>,
     pub(super) is_stopping: AtomicBool,
     registry: RwLock<Registry>,
     joined: Gauge,
@@ -114,7 +115,7 @@ impl Operator {
             port: OnceLock::new(),
             balancer: BalancerCheck::default(),
             zookeeper_address,
-            zookeeper_hosts: servers.into_iter().map(|server| server.host).collect(),
+            zookeeper_servers: servers,
             is_stopping: false.into(),
             registry: registry.into(),
             joined,

@@ -51,7 +51,13 @@ pub(super) async fn status(
     }
     let latency = operator.monitor.get().and_then(|monitor| monitor.zookeeper().write_latency);
     body["node"] = operator.node.into();
-    body["zookeeper"] = json!({ "transaction_us": latency.map(micros), "hosts": operator.zookeeper_hosts });
+    let hosts = Vec::from_iter(operator.zookeeper_servers.iter().map(|server| &server.host));
+    let ports = Vec::from_iter(operator.zookeeper_servers.iter().map(|server| server.port));
+    body["zookeeper"] = json!({ "transaction_us": latency.map(micros), "hosts": hosts, "ports": ports });
+    // Only on request, because a file system can hang.
+    if let (Some(monitor), false) = (operator.monitor.get(), parameter(&uri, "disk").is_empty()) {
+        body["disk"] = json!({ "free_bytes": monitor.disk.free_bytes().await });
+    }
     body["accepts_labels"] = operator.port.get().is_some().into();
     body["stopping"] = operator.is_stopping.load(Ordering::Relaxed).into();
     Ok(Json(body))

@@ -10,6 +10,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
+use super::data_disk::DataDisk;
 use super::metrics::{encode_text, Encoder, GroupCounts};
 use super::overview::{GroupOverview, Overview, ZooKeeperOverview};
 use super::replica_report;
@@ -100,6 +101,8 @@ pub struct Monitor {
     zookeeper: Arc<ZooKeeperStatistics>,
     peers: Arc<Counters>,
     stores: Arc<StoreStatistics>,
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the status route measures it"))]
+    pub(crate) disk: DataDisk,
     groups: Arc<Mutex<Groups>>,
 }
 
@@ -110,8 +113,9 @@ impl Monitor {
         zookeeper: Arc<ZooKeeperStatistics>,
         peers: Arc<Counters>,
         stores: Arc<StoreStatistics>,
+        disk: DataDisk,
     ) -> Self {
-        Self { node, address: address.clone(), zookeeper, peers, stores, groups: Arc::default() }
+        Self { node, address: address.clone(), zookeeper, peers, stores, disk, groups: Arc::default() }
     }
 
     /// Replaces an earlier replica of the group.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bequest_recovery::admin::{self, SnapshotInfo, WalUsage};
 use bequest_recovery::notes::Notes;
+use bequest_recovery::unstable::Trust;
 
 use super::advice::holding_back;
 use crate::ops::admin::{Admin, AdminError, GroupInfo, MemberInfo};
@@ -26,6 +27,8 @@ pub struct Inspection {
     pub diverged_index: Option<u64>,
     /// The members that have failed and not recovered since, with the causes, unless they report a stop themselves.
     pub failures: Vec<(u64, String)>,
+    /// The members whose state was reported as corrupt, or descends from such a state, until it is rebuilt or accepted.
+    pub in_doubt: Vec<u64>,
     /// The version above which an operator has [forbidden a rise](Admin::hold_version).
     pub version_hold: Option<u32>,
 }
@@ -93,8 +96,10 @@ pub async fn inspect(admin: &Admin, name: &str) -> Result<Inspection, AdminError
     let term = view.ballot.term;
     let diverged_index = divergences(&notes, &members).first().map(|(index, _)| *index);
     let failures = failures(&notes, &members);
+    let is_in_doubt = |node: &u64| notes.report(*node).is_some() || notes.state_doubt(*node).recovered_from > 0;
+    let in_doubt = members.iter().map(|member| member.node).filter(is_in_doubt).collect();
     let version_hold = notes.version_hold;
-    Ok(Inspection { group, term, members, wal, snapshots, diverged_index, failures, version_hold })
+    Ok(Inspection { group, term, members, wal, snapshots, diverged_index, failures, in_doubt, version_hold })
 }
 
 /// Describes every group that has not been deleted, sorted by name. A corrupt group does not hide the others.

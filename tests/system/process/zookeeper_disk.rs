@@ -11,7 +11,8 @@ use crate::support::noise::noise;
 use crate::support::processes::{ProcessCluster, REDIRECTING};
 use crate::support::program::probe_failure;
 use crate::support::skipped;
-use crate::support::wait::{eventually, TIMEOUT};
+use crate::support::small_disk::SmallDisk;
+use crate::support::wait::eventually;
 use crate::support::zookeeper::ZooKeeper;
 
 /// Every sync of a server takes a second longer, until this is dropped.
@@ -98,60 +99,10 @@ async fn a_zookeeper_with_a_slow_disk_makes_writers_wait_or_come_again_and_loses
     }
 }
 
-/// A folder that is a small disk of its own, for those who are let in by [`SmallDisk::prefix`]. It lasts as long as this.
-struct SmallDisk {
-    holder: Process,
-    dir: PathBuf,
-}
-
-impl SmallDisk {
-    const MEGABYTES: u32 = 8;
-
-    async fn at(dir: &Path) -> Self {
-        fs::create_dir_all(dir).expect("it can be made");
-        let script =
-            format!("mount -t tmpfs -o size={}m tmpfs \"$0\" && echo mounted && exec sleep inf", Self::MEGABYTES);
-        let holder = Process::builder("unshare")
-            .args(["--mount", "--propagation", "private", "sh", "-c", &script])
-            .arg(dir)
-            .log(dir.with_extension("mount"))
-            .spawn()
-            .expect("it can be started");
-        holder.wait_for_log("mounted", TIMEOUT).await.expect("a disk can be mounted");
-        Self { holder, dir: dir.to_owned() }
-    }
-
-    fn prefix(&self) -> Vec<String> {
-        vec!["nsenter".to_owned(), format!("--mount=/proc/{}/ns/mnt", self.holder.pid()), "--".to_owned()]
-    }
-
-    async fn run(&self, script: &str) -> (bool, String) {
-        let command = Process::builder("sh").prefix(self.prefix()).args(["-c", script]).arg(&self.dir);
-        let (status, written) = command.run(TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));
-        (status.success(), written)
-    }
-
-    /// Leaves no byte free.
-    async fn fill(&self) {
-        let (done, written) = self.run("cat /dev/zero > \"$0/filler\"").await;
-        assert!(!done && written.contains("No space left"), "{written}");
-    }
-
-    async fn drain(&self) {
-        let (done, written) = self.run("rm \"$0/filler\"").await;
-        assert!(done, "{written}");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zookeeper_with_a_full_disk_ends_acknowledges_nothing_and_loses_nothing() {
-    let probe = ["--mount", "--propagation", "private", "mount", "-t", "tmpfs", "tmpfs", "/mnt"];
-    if let Some(refusal) = probe_failure("unshare", &probe).await {
-        skipped(&format!("no disk can be mounted: {refusal}"));
-        return;
-    }
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let disk = SmallDisk::at(&dir.path().join("transactions")).await;
+    let Some(disk) = SmallDisk::at(&dir.path().join("transactions"), 8).await else { return };
     let server = ZooKeeperServer::builder().dir(dir.path()).prefix(disk.prefix());
     let mut cluster = ProcessCluster::prepare_on(ZooKeeper::configured(server).await, &[]).await;
     cluster.start_nodes().await;

@@ -1,23 +1,19 @@
 //! Checks that a group keeps serving without some of its nodes.
-//!
-//! ZooKeeper lists a dead node as live until its session expires, so every node that the group would rely on is asked.
 
 use anyhow::{bail, ensure, Context, Result};
-use bequest::admin::MemberInfo;
-use bequest::monitor::{Inspection, DIVERGED_REMEDY};
+use bequest::monitor::Inspection;
+use bequest::ReasonCode;
 use futures::future::join_all;
 use serde_json::Value;
 
 use crate::drill::leader_of;
 use crate::nodes::{can_take_over, Nodes};
+use crate::survivor::{check_group, check_node, AtRisk};
 
 /// Returns why the nodes in `stopping` must not be stopped now.
 pub(super) async fn obstacles(nodes: &Nodes<'_>, found: &Inspection, stopping: &[u64]) -> Vec<String> {
-    if found.group.is_restoring {
-        return vec!["its restore is unfinished; repeat `bequest restore`".to_owned()];
-    }
-    if let Some(index) = found.diverged_index {
-        return vec![format!("its replicas have diverged: first index={index}; {DIVERGED_REMEDY}")];
+    if let Err(error) = check_group(found) {
+        return vec![error.to_string()];
     }
     let others = Vec::from_iter(found.members.iter().filter(|member| !stopping.contains(&member.node)));
     if others.is_empty() {
@@ -25,10 +21,14 @@ pub(super) async fn obstacles(nodes: &Nodes<'_>, found: &Inspection, stopping: &
     }
     let mut obstacles = Vec::new();
     let mut statuses = Vec::new();
-    for (member, status) in others.iter().zip(join_all(others.iter().map(|node| serves(nodes, found, node))).await) {
+    for (member, status) in others.iter().zip(join_all(others.iter().map(|node| check_node(nodes, found, node))).await)
+    {
         match status {
             Ok(status) => statuses.push((member.node, status)),
-            Err(error) => obstacles.push(format!("node {} does not serve: {error:#}", member.node)),
+            Err(error) => {
+                let verdict = if error.is::<AtRisk>() { "could not keep serving" } else { "does not serve" };
+                obstacles.push(format!("node {} {verdict}: {error:#}", member.node));
+            }
         }
     }
     if obstacles.is_empty() {
@@ -37,25 +37,6 @@ pub(super) async fn obstacles(nodes: &Nodes<'_>, found: &Inspection, stopping: &
         }
     }
     obstacles
-}
-
-/// Returns the status of a node that serves its clients.
-async fn serves(nodes: &Nodes<'_>, found: &Inspection, member: &MemberInfo) -> Result<Value> {
-    if let Some((_, cause)) = found.failures.iter().find(|(node, _)| *node == member.node) {
-        bail!("it has failed: {cause}");
-    }
-    if let Some(cause) = member.stopped() {
-        bail!("it has stopped: {cause}");
-    }
-    let status = nodes.status(member).await?;
-    let uuid = found.group.uuid.to_string();
-    ensure!(status["group_uuid"].as_str().is_none_or(|own| own == uuid), "its address serves another group");
-    ensure!(status["stopping"] != true, "it is shutting down");
-    let reason = status["reason"].as_str().unwrap_or_default().replace(char::is_control, " ");
-    ensure!(status["healthy"] == true, "it reports: {reason}");
-    // Unlike the status, this probe fails while the node's port does not admit clients yet.
-    nodes.probe(member, "/readyz/serializable_read").await.context("it is not ready for clients")?;
-    Ok(status)
 }
 
 /// Succeeds if a leader serves, and is one of `others` or could be replaced by one of them at once.
@@ -67,6 +48,13 @@ async fn keeps_a_leader(nodes: &Nodes<'_>, found: &Inspection, others: &[(u64, V
         return Ok(());
     }
     let seen_by_leader = nodes.status(leader).await.with_context(|| format!("cannot ask the leader, node {node}"))?;
+    // Only a leader takes snapshots, so no follower can show that it would do better.
+    let code = &seen_by_leader["reason_code"];
+    ensure!(
+        [ReasonCode::SnapshotFailing, ReasonCode::SnapshotCorrupt].iter().all(|fault| code != fault.as_str()),
+        "its next leader may get the same problem as node {node}: {}; wait for the repair or for a takeover",
+        seen_by_leader["reason"].as_str().unwrap_or_default()
+    );
     let mut causes = Vec::new();
     for (other, status) in others {
         // The leader chooses its successor by its own view, which can be older than the follower's.

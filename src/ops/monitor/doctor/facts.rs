@@ -63,6 +63,12 @@ impl Facts {
         servers.map(|(id, spec)| (id, spec.split_once(';').map_or(spec.as_str(), |(quorum, _)| quorum))).collect()
     }
 
+    /// From `conf` or `/zookeeper/config`: the only host on which a server takes clients, if its entry names one.
+    pub(crate) fn client_host(&self, id: u64) -> Option<&str> {
+        let (_, client) = self.text(&format!("server.{id}"))?.split_once(';')?;
+        Listing::parse(client).hosts().next().filter(|host| *host != client)
+    }
+
     /// From `conf` or `/zookeeper/config`: whether the servers are divided into groups.
     pub(crate) fn has_groups(&self) -> bool {
         self.0.keys().any(|name| name.starts_with("group."))

@@ -18,6 +18,17 @@ pub struct Ensemble {
     servers: Vec<(Server, Result<Answers, String>)>,
 }
 
+/// Where a server that serves takes clients.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ClientEndpoint {
+    /// The address at which it has answered.
+    pub address: String,
+    /// The names and addresses on which it listens, in lower case.
+    pub hosts: Vec<String>,
+    /// Its ports for clients.
+    pub ports: Vec<u64>,
+}
+
 /// A server that the ensemble lists.
 #[derive(Default)]
 struct Member<'a> {
@@ -82,6 +93,35 @@ impl Ensemble {
             format!("ZooKeeper{server}: {}; {}", risk.message, risk.remedy.as_deref().unwrap_or_default())
         }));
         obstacles
+    }
+
+    /// Returns the members that serve, except those that `stops` selects by their [hosts](Self::hosts).
+    pub fn remaining(&self, stops: impl Fn(&[String]) -> bool) -> Vec<ClientEndpoint> {
+        let members = self.members();
+        let left = Vec::from_iter(members.iter().filter(|(_, member)| !stops(&member.hosts)));
+        let witnesses = Vec::from_iter(left.iter().filter_map(|(_, member)| Some(member.serving.as_ref()?.1)));
+        let endpoint = |(server, answers): (&Server, &Answers)| {
+            let id = identify(server, answers, &members)?;
+            let (_, member) = left.iter().find(|(other, _)| **other == id)?;
+            // A server of another ensemble can have the same ID.
+            if member.serving.as_ref()?.1.members() != answers.members() {
+                return None;
+            }
+            let mut hosts = vec![server.host.to_lowercase()];
+            match answers.conf.client_host(id).or_else(|| answers.config.as_ref()?.client_host(id)) {
+                Some(bound) => hosts.push(bound.to_lowercase()),
+                None => {
+                    let listings = witnesses.iter().filter_map(|witness| witness.members().remove(&id));
+                    for listing in listings.map(Listing::parse) {
+                        hosts.extend(listing.hosts().map(str::to_lowercase));
+                    }
+                }
+            }
+            let configured = ["clientPort", "secureClientPort"].map(|name| answers.conf.number(name));
+            let ports = configured.into_iter().flatten().chain([server.port.into()]).collect();
+            Some(ClientEndpoint { address: server.to_string(), hosts, ports })
+        };
+        self.serving().filter_map(endpoint).collect()
     }
 
     fn serving(&self) -> impl Iterator<Item = (&Server, &Answers)> {

@@ -2,9 +2,9 @@
 
 use bequest_harness::{Ensemble, ZooKeeperServer};
 
-use super::{can_stop, move_to_own_hosts, PATIENT};
+use super::{address_on, can_stop, move_to_own_hosts, PATIENT};
 use crate::support::processes::{settled, Member};
-use crate::support::program::{check, init};
+use crate::support::program::{check, command, init};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zookeeper_server_can_stop_only_while_the_others_serve() {
@@ -29,18 +29,40 @@ async fn a_zookeeper_server_can_stop_only_while_the_others_serve() {
     check(can_stop(zk, "127.0.0.1 --wait 50s"), 0, "can be stopped: ZooKeeper").await;
     check(can_stop(zk, "127.0.0.2 --wait 50s"), 0, "can be stopped: ZooKeeper, node 1 of group kv").await;
 
-    nodes[1].shut_down().await.expect("a graceful stop");
-    nodes[1].zk = format!("zk://{}/test", ensemble.servers()[0].address());
-    nodes[1].start();
-    settled(&nodes).await;
-    for line in ["127.0.0.1", "127.0.0.1 --only zookeeper"] {
-        check(can_stop(zk, line), 1, "node 2 uses no ZooKeeper server on another host").await;
+    // Beside the first server, node 2 lists: nothing, an alias of it, a retired one, a wrong port, and another server.
+    let [first, _, third] = [0, 1, 2].map(|at| ensemble.servers()[at].address());
+    let alias = first.to_string().replace("127.0.0.1", "localhost");
+    let [retired, wrong_port] = ["127.0.0.9", "127.0.0.3"].map(address_on);
+    for (others, is_safe) in [
+        (String::new(), false),
+        (format!(",{alias},{retired},{wrong_port}"), false),
+        (format!(",{retired},{third}"), true),
+    ] {
+        nodes[1].shut_down().await.expect("a graceful stop");
+        nodes[1].zk = format!("zk://{first}{others}/test");
+        nodes[1].start();
+        settled(&nodes).await;
+        for line in ["127.0.0.1", "127.0.0.1 --only zookeeper"] {
+            if is_safe {
+                check(can_stop(zk, line).args(["--wait", "50s"]), 0, "can be stopped").await;
+            } else {
+                check(can_stop(zk, line), 1, "node 2 uses no ZooKeeper server on another host").await;
+            }
+        }
     }
+    // A transfer away from a host must not choose a node that depends on that host's server.
+    let second = ensemble.servers()[1].address();
+    nodes[1].shut_down().await.expect("a graceful stop");
+    nodes[1].zk = format!("zk://{second},{retired}/test");
+    nodes[1].start();
+    assert_eq!(settled(&nodes).await, (0, 1));
+    check(command(zk, "transfer --from 127.0.0.2"), 1, "node 2 uses no ZooKeeper server on another host").await;
     nodes[1].shut_down().await.expect("a graceful stop");
     nodes[1].zk = zk.clone();
     nodes[1].start();
     settled(&nodes).await;
     check(can_stop(zk, "127.0.0.1 --wait 50s"), 0, "can be stopped: ZooKeeper").await;
+    check(command(zk, "transfer --from 127.0.0.2"), 0, "node 2 leads in place of node 1").await;
 
     ensemble.servers_mut()[0].kill().await.expect("a signal");
     check(can_stop(zk, "127.0.0.1 --wait 50s"), 0, "can be stopped").await;

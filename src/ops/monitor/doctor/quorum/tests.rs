@@ -96,3 +96,25 @@ fn the_remaining_servers_must_be_in_sync_and_able_to_follow_each_other() {
     assert!(without(&found, "a").contains("different members"));
     assert_eq!(without(&found, "b"), "", "the restart that corrects its list");
 }
+
+#[test]
+fn only_a_member_that_serves_elsewhere_remains_and_only_where_it_listens() {
+    let remaining = |found: &Ensemble| {
+        let endpoints = found.remaining(|hosts| hosts.iter().any(|name| name == "a"));
+        let hosts = endpoints.iter().flat_map(|endpoint| endpoint.hosts.iter().cloned());
+        String::from_iter(std::collections::BTreeSet::from_iter(hosts))
+    };
+    let two_networks = THREE.replace("=b:", "=x:");
+    for (members, down, expected) in [
+        (THREE, "", "bc"),
+        (THREE, "c", "b"),
+        (&two_networks, "", "bcx"),
+        (&two_networks.replace("\nserver.3", ";0.0.0.0:2181\nserver.3"), "", "bcx"),
+        (&two_networks.replace("\nserver.3", ";y:2181\nserver.3"), "", "bcy"),
+    ] {
+        assert_eq!(remaining(&ensemble(members, "abc", down)), expected, "{members} {down}");
+    }
+    let mut found = ensemble(THREE, "zabc", "");
+    *answers(&mut found, 0) = Answers::of("server.2=z:1:2:participant\nserverId=2\nMode: follower");
+    assert_eq!(remaining(&found), "bc", "a server of another ensemble");
+}
