@@ -17,6 +17,8 @@ use crate::explain::{explain, SUPPORTED_KEYS};
 use crate::files::Files;
 use crate::{pem, SecurityError};
 
+/// `rustls` refuses 64 KiB of handshake messages, so every connection with a much longer chain would fail.
+const CHAIN_BYTES_MAX: usize = 48 << 10;
 /// Returns the cryptography provider. Every configuration names it, because an application may have enabled another one
 /// as well.
 #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds far faster than aws-lc")]
@@ -107,6 +109,14 @@ impl Material {
     pub(crate) fn identity(&mut self, files: &Files, paths: &IdentityPaths) -> Result<Identity, SecurityError> {
         let chain = self.certificates(&paths.certificate, files.bytes(&paths.certificate))?;
         ParsedCertificate::try_from(&chain[0].der).map_err(|error| unusable(&paths.certificate, &chain[0], &error))?;
+        let bytes: usize = chain.iter().map(|certificate| certificate.der.len()).sum();
+        if bytes > CHAIN_BYTES_MAX {
+            let problem = format!(
+                "the chain is too long for a handshake: bytes={bytes} limit={CHAIN_BYTES_MAX}; keep only the certificate \
+                 and its issuers"
+            );
+            return Err(SecurityError::invalid(&paths.certificate, problem));
+        }
         self.check_validity(&paths.certificate, &chain)?;
         let invalid = |problem| SecurityError::invalid(&paths.key, problem);
         let key = self.private_key(&paths.key, files.bytes(&paths.key)).map_err(invalid)?;

@@ -22,6 +22,8 @@ pub use text::clean;
 const SCHEME: &str = "zk://";
 const EXACT_SCHEME: &str = "zk+exact://";
 const DEFAULT_PORT: u16 = 2181;
+/// Every request repeats the path, and ZooKeeper answers an oversized request only by closing the connection.
+const PATH_AND_CREDENTIALS_BYTES_MAX: usize = 8 << 10;
 
 /// A ZooKeeper ensemble, the chroot that holds the cluster's data, and optional credentials.
 #[derive(Clone, PartialEq, Eq)]
@@ -107,6 +109,16 @@ pub enum AddressError {
         /// The cause and its remedy.
         why: &'static str,
     },
+    /// The path and the credentials together exceed 8 KiB.
+    #[error(
+        "the path and credentials of the ZooKeeper address are too long: bytes={bytes} \
+         limit={PATH_AND_CREDENTIALS_BYTES_MAX}; shorten them"
+    )]
+    #[non_exhaustive]
+    TooLong {
+        /// Their length.
+        bytes: usize,
+    },
 }
 
 impl Address {
@@ -132,7 +144,13 @@ impl FromStr for Address {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        parse::address(text)
+        let address = parse::address(text)?;
+        let credentials = address.credentials.as_ref().map_or(0, |it| it.user.len() + it.password.len());
+        let bytes = address.chroot.len() + credentials;
+        if bytes > PATH_AND_CREDENTIALS_BYTES_MAX {
+            return Err(AddressError::TooLong { bytes });
+        }
+        Ok(address)
     }
 }
 

@@ -3,9 +3,12 @@
 use bequest::limits::PROPOSAL_BYTES_MAX;
 use futures::future::join_all;
 use serde_json::{json, Value};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
-use crate::support::http::ask;
-use crate::support::processes::{ProcessCluster, REDIRECTING};
+use crate::support::embedded::within;
+use crate::support::http::{ask, get_until};
+use crate::support::processes::{Member, ProcessCluster, REDIRECTING};
 use crate::support::wait::{eventually, require, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,6 +125,29 @@ async fn requests_that_make_no_sense_are_refused_by_name() {
     pair.write(3, 10).await;
     assert_eq!(pair.nodes[leader].status().await["term"], term, "a refusal ended the leadership");
     pair.nothing_is_lost().await;
+}
+
+#[tokio::test]
+async fn a_request_beyond_a_limit_is_refused_without_a_leader_and_before_its_body() -> std::io::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let mut node = Member::new(1, &format!("zk://{}/unused", silent.local_addr()?), dir.path());
+    node.start();
+    get_until(node.http, "/kv/x", |response| response.json()["error"] == "starting").await;
+    let key = "k".repeat(4097);
+    for (line, length, expected) in [
+        (format!("PUT /kv/{key}"), 1, b"HTTP/1.1 400"),
+        (format!("GET /kv/{key}"), 0, b"HTTP/1.1 400"),
+        (format!("GET /kv?prefix={key}"), 0, b"HTTP/1.1 400"),
+        ("PUT /kv/x".to_owned(), PROPOSAL_BYTES_MAX + 1, b"HTTP/1.1 413"),
+    ] {
+        let mut stream = TcpStream::connect(node.http).await?;
+        stream.write_all(format!("{line} HTTP/1.1\r\nContent-Length: {length}\r\n\r\n").as_bytes()).await?;
+        let mut status = [0; 12];
+        within(stream.read_exact(&mut status)).await?;
+        assert_eq!(&status, expected, "{line:.20}");
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

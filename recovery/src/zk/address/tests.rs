@@ -228,3 +228,12 @@ fn every_znode_path_survives_display_and_is_never_silently_changed() {
         }
     }
 }
+
+#[test]
+fn an_address_is_refused_beyond_its_limit() {
+    let path = "a".repeat(PATH_AND_CREDENTIALS_BYTES_MAX - 1);
+    assert_eq!(parsed(&format!("zk://h/{path}")).chroot.len(), PATH_AND_CREDENTIALS_BYTES_MAX);
+    for text in [format!("zk://h/{path}a"), format!("zk://u:{path}@h/")] {
+        assert_eq!(text.parse::<Address>(), Err(AddressError::TooLong { bytes: PATH_AND_CREDENTIALS_BYTES_MAX + 1 }));
+    }
+}

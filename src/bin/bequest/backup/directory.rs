@@ -2,8 +2,8 @@
 //!
 //! The list is written first. A restore therefore notices a missing file, and ignores that of a deleted group.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::Write;
+use std::fs::{DirBuilder, File};
+use std::io::{Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,8 @@ use tempfile::NamedTempFile;
 
 const LIST: &str = "groups.json";
 const FORMAT: u32 = 1;
+/// Room for 250,000 of the longest names, which is more than ZooKeeper can list.
+const LIST_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Serialize, Deserialize)]
 struct List {
@@ -41,7 +43,10 @@ pub(super) fn write_list(dir: &Path, groups: &[String]) -> Result<()> {
 pub(super) fn read_list(dir: &Path) -> Result<Vec<String>> {
     let path = dir.join(LIST);
     let read = || {
-        let List { format, groups } = serde_json::from_slice(&fs::read(&path)?)?;
+        let mut text = Vec::new();
+        File::open(&path)?.take(LIST_BYTES_MAX as u64 + 1).read_to_end(&mut text)?;
+        ensure!(text.len() <= LIST_BYTES_MAX, "the list is too large: limit={LIST_BYTES_MAX} bytes");
+        let List { format, groups } = serde_json::from_slice(&text)?;
         ensure!(format == FORMAT, "unknown format={format}, expected {FORMAT}; use a newer release");
         ensure!(!groups.is_empty(), "it lists no group");
         for name in &groups {
@@ -67,4 +72,23 @@ pub(super) async fn verify(dir: &Path, group: &str) -> Result<BackupInfo> {
         info.name
     );
     Ok(info)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blanks_count_towards_the_limit_on_the_list() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let list = r#"{"format":1,"groups":["a"]}"#;
+        let read = |bytes: usize| {
+            std::fs::write(dir.path().join(LIST), " ".repeat(bytes - list.len()) + list)?;
+            read_list(dir.path())
+        };
+        assert_eq!(read(LIST_BYTES_MAX)?, ["a"]);
+        let error = read(LIST_BYTES_MAX + 1).expect_err("too large");
+        assert!(format!("{error:#}").contains("limit=16777216"), "{error:#}");
+        Ok(())
+    }
 }

@@ -1,6 +1,6 @@
 //! `bequest backup --from-etcd`: logs in to etcd, and says what an import lacks.
 
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 
 use anyhow::{ensure, Context, Result};
@@ -11,7 +11,7 @@ use bequest::etcd::proto::AuthenticateRequest;
 use crate::options::Backup;
 use crate::recipes::secured;
 
-const PASSWORD_BYTES_MAX: u64 = 4096;
+const PASSWORD_BYTES_MAX: usize = 4096;
 
 pub(super) async fn connect(Backup { import, .. }: &Backup) -> Result<Client> {
     let credentials = import.security.load()?;
@@ -31,13 +31,20 @@ async fn read_password(path: PathBuf) -> Result<String> {
     let read = move || {
         let source: Box<dyn Read> =
             if path.as_os_str() == "-" { Box::new(std::io::stdin()) } else { Box::new(std::fs::File::open(path)?) };
-        std::io::read_to_string(source.take(PASSWORD_BYTES_MAX))
+        let mut line = Vec::new();
+        BufReader::new(source.take(PASSWORD_BYTES_MAX as u64 + 1)).read_until(b'\n', &mut line)?;
+        std::io::Result::Ok(line)
     };
     // Read on a plain thread. The runtime waits for its blocking tasks when it shuts down, so with one of those a
     // signal could not end the wait for a pipe.
-    let (sender, text) = tokio::sync::oneshot::channel();
+    let (sender, line) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().spawn(move || sender.send(read()).is_ok())?;
-    let text = text.await?.context("cannot read the --password-file")?;
+    let line = line.await?.context("cannot read the --password-file")?;
+    ensure!(
+        line.len() <= PASSWORD_BYTES_MAX,
+        "the first line of the --password-file is too long: limit={PASSWORD_BYTES_MAX} bytes; check the path"
+    );
+    let text = String::from_utf8(line).ok().context("the --password-file is not UTF-8")?;
     let password = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
     ensure!(!password.is_empty(), "the --password-file has no password in its first line");
     Ok(password.to_owned())

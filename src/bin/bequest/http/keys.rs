@@ -4,14 +4,14 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Bytes;
+use axum::body::{Bytes, HttpBody};
 use axum::extract::rejection::{BytesRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{header, HeaderMap, HeaderName, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::Json;
-use bequest_storage::{KvCommand, KvPair, SCAN_PAIRS_MAX};
+use bequest_storage::{KvCommand, KvPair, KEY_BYTES_MAX, SCAN_PAIRS_MAX};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde::Deserialize;
@@ -40,6 +40,10 @@ impl<S: Send + Sync> FromRequest<S> for Content {
     type Rejection = Refusal;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Refusal> {
+        let announced = usize::try_from(request.body().size_hint().lower()).unwrap_or(usize::MAX);
+        if announced > BODY_BYTES_MAX {
+            return Err(Refusal::TooLarge { size: Some(announced), limit: BODY_BYTES_MAX });
+        }
         in_time(BODY_TIME_MAX, Bytes::from_request(request, state)).await?.map(Self).map_err(too_large)
     }
 }
@@ -56,9 +60,20 @@ impl<S: Send + Sync> FromRequestParts<S> for Key {
     type Rejection = Refusal;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Refusal> {
-        let path = Path::from_request_parts(parts, state).await;
-        path.map(|Path(key)| Self(key)).map_err(|rejection| Refusal::BadRequest { reason: rejection.body_text() })
+        let path = Path::<String>::from_request_parts(parts, state).await;
+        let Path(key) = path.map_err(|rejection| Refusal::BadRequest { reason: rejection.body_text() })?;
+        check_length("key", &key)?;
+        Ok(Self(key))
     }
+}
+
+/// Refuses a key or prefix at once. The store would refuse it only once there is a leader.
+fn check_length(what: &str, text: &str) -> Result<(), Refusal> {
+    if text.len() <= KEY_BYTES_MAX {
+        return Ok(());
+    }
+    let reason = format!("{what} is longer than 4 KiB: bytes={} limit={KEY_BYTES_MAX}; shorten it", text.len());
+    Err(Refusal::BadRequest { reason })
 }
 
 /// The query parameters of a write.
@@ -148,6 +163,7 @@ pub(super) async fn read(
 /// `GET /kv`
 pub(super) async fn list(State(service): Shared, uri: Uri, headers: HeaderMap) -> Result<Response, Refusal> {
     let Listing { prefix, after, limit, stale } = query(&uri)?;
+    check_length("prefix", &prefix)?;
     let wanted = if limit.is_empty() { Some(LIST_DEFAULT) } else { limit.parse().ok() };
     let Some(limit) = wanted.filter(|wanted| (1..=SCAN_PAIRS_MAX).contains(wanted)) else {
         return Err(Refusal::BadRequest { reason: format!("limit={limit} must be 1 to {SCAN_PAIRS_MAX}") });

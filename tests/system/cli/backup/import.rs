@@ -145,6 +145,7 @@ async fn an_import_logs_in_with_a_password_or_a_certificate() {
         (other(import("--user root --password-file wrong")), 1, "invalid user ID or password"),
         (other(import("--user root:secret --password-file right")), 1, "only a name"),
         (other(import("--user root --password-file secret")), 1, "cannot read the --password-file"),
+        (other(import("--user root --password-file /dev/zero")), 1, "too long: limit=4096"),
         (other(import("--user root --password-file right")), 0, "users and roles are not copied"),
         (root(import("")), 0, "keys=1"),
     ] {

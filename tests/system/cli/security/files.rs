@@ -23,6 +23,14 @@ async fn unusable_files_stop_a_node_at_startup_with_the_cause_and_no_secret() {
     for (name, content) in [("short", "read-write s3cr3t\n"), ("empty", "\n"), ("bare", "ann:s3cr3t\n")] {
         std::fs::write(dir.path().join(name), content).expect("a writable directory");
     }
+    let certificate = std::fs::read_to_string(dir.path().join("ca/node-1.pem")).expect("a certificate");
+    for (name, content) in [
+        ("long", format!("digest ann:{}\n", "s3cr3t".repeat(400))),
+        ("many", "digest ann:s3cr3t\n".repeat(101)),
+        ("chain.pem", certificate.repeat(200)),
+    ] {
+        std::fs::write(dir.path().join(name), content).expect("a writable directory");
+    }
     let unused = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let zk = format!("zk://{}/unused", unused.local_addr().expect("it is bound"));
     let node = Member::new(1, &zk, dir.path());
@@ -44,6 +52,10 @@ async fn unusable_files_stop_a_node_at_startup_with_the_cause_and_no_secret() {
         ("--http-tokens s3cr3t-0123456789", "may be a secret"),
         ("--zk-credentials ann:s3cr3t.x", "may be a secret"),
         ("--zk-credentials bare", "line 1: expected `digest USER:PASSWORD`"),
+        ("--zk-credentials long", "line 1: the user and password are too long: bytes=2403 limit=2048"),
+        ("--zk-credentials many", "line 101: too many entries"),
+        ("--http-tokens /dev/zero", "limit of 4 MiB"),
+        ("--http-cert chain.pem --http-key ca/node-1.key", "the chain is too long"),
         ("--zk-cert ca/node-1.pem --zk-key ca/node-1.key", "--zk-cert needs --zk-ca"),
     ] {
         let output = check(node.command().dir(dir.path()).args(flags.split(' ')), 1, cause).await;

@@ -1,7 +1,10 @@
 //! Checks the settings and passes them to `object_store`, which panics on values that do not fit in a header or URL.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
+use bequest_security::unstable::read_file;
+use bequest_security::SecurityError;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use reqwest::Url;
 
@@ -74,6 +77,7 @@ pub(super) fn builder(bucket: &str, settings: &Settings, ignored: &mut Vec<Strin
     let credentials = choose_credentials(settings, &mut options);
     choose_encryption(settings, &mut options)?;
     check_endpoint(settings, &options)?;
+    check_token_files(&options)?;
     ignored.extend(ignored::in_bucket(settings, |name| match name {
         "AWS_ALLOW_HTTP" | "AWS_CA_BUNDLE" | "AWS_EC2_METADATA_DISABLED" | "AWS_USE_FIPS_ENDPOINT" => true,
         _ => given.iter().any(|(variable, option, value)| *variable == name && options.get(option) == Some(value)),
@@ -97,6 +101,18 @@ pub(super) fn builder(bucket: &str, settings: &Settings, ignored: &mut Vec<Strin
         }
     }
     Ok(builder)
+}
+
+/// Refuses an oversized token file, which `object_store` would read whole at each attempt. One that is unreadable may
+/// still appear, so the requests report that.
+fn check_token_files(options: &Options) -> Result<(), String> {
+    for (name, option, _) in VARIABLES.iter().filter(|(name, ..)| name.ends_with("_TOKEN_FILE")) {
+        let read = options.get(option).map(|path| read_file(Path::new(path)));
+        if let Some(Err(SecurityError::Invalid { problem, .. })) = read {
+            return Err(format!("cannot use {name}: {problem}"));
+        }
+    }
+    Ok(())
 }
 
 /// Puts the bucket's name before the endpoint's host.
@@ -218,6 +234,14 @@ mod tests {
         let endpoint = |url| option(url, ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "Yes"), Key::Endpoint);
         assert_eq!(endpoint("https://s3.example:9000/"), Ok(Some("https://bucket.s3.example:9000".to_owned())));
         assert!(endpoint("http://127.0.0.1:9000").is_err_and(|error| error.contains("unset it")));
+    }
+
+    #[test]
+    fn an_endless_token_file_is_refused() {
+        let role = Settings::new().with_endpoint("https://127.0.0.1:9").with_variable("AWS_ROLE_ARN", "role");
+        let settings = role.with_variable("AWS_WEB_IDENTITY_TOKEN_FILE", "/dev/zero");
+        let error = builder("bucket", &settings, &mut Vec::new()).expect_err("too large");
+        assert!(error.contains("AWS_WEB_IDENTITY_TOKEN_FILE") && error.contains("4 MiB"), "{error}");
     }
 
     #[test]
