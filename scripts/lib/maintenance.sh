@@ -57,7 +57,7 @@ upgrade_nodes() {
     sed -i '/^Version:/s/$/+newer/' /run/newer/DEBIAN/control
     mkdir /run/shared/newer
     dpkg-deb --root-owner-group -Znone --build /run/newer /run/shared/newer >/dev/null
-    directory=/mnt/newer restarts 2,3 bequest maintain 1,2,3 "Upgrade the nodes and gateways"
+    directory=/mnt/newer restarts 2,3 bequest maintain 1,2,3 "Upgrade the nodes and gateways" 2
     on 1 '[[ $(systemctl is-active bequest) == inactive ]]; dpkg-query --show bequest | grep +newer'
 }
 
@@ -219,7 +219,7 @@ check_maintenance() {
     task "move the leadership" move_leadership
     task "upgrade the nodes" upgrade_nodes
     directory=/mnt/newer task "upgrade the gateway" \
-        restarts 4 bequest-gateway maintain 4 "Upgrade the nodes and gateways" 2
+        restarts 4 bequest-gateway maintain 4 "Upgrade the nodes and gateways"
     task "restart ZooKeeper" restarts 1,2,3 zookeeper maintain 1,2,3 "Restart ZooKeeper"
     task "move ZooKeeper's leader" move_zookeeper_leader
     task "reboot each host" reboot_hosts

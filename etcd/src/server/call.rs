@@ -178,7 +178,7 @@ impl Call {
     {
         Box::pin(async move {
             let Self { caller, body } = self;
-            let calls = if is_essential { &caller.replica.essential_calls } else { &caller.replica.calls };
+            let calls = if is_essential { &caller.budgets().essential_calls } else { &caller.budgets().calls };
             let quiet = caller.account.calls.charge(1);
             let mut open = calls.charge(quiet.is_none().into()).ok_or_else(|| caller.replica.overloaded())?;
             let (request, request_memory) = receive::<Q>(&caller, body).await?;
@@ -225,7 +225,7 @@ impl Call {
         Box::pin(async move {
             let Self { caller, body } = self;
             let slot = caller.admit_stream()?;
-            let requests = Inbound::new(caller.wire, body, caller.replica.request_memory.clone()).into_stream();
+            let requests = Inbound::new(caller.wire, body, caller.budgets().request_memory.clone()).into_stream();
             let responses = handler(caller.clone(), requests);
             let end = caller.replica.watches.after_reminders(caller.interruption().boxed());
             caller.wire.stream(supervise(&caller, slot, end, responses), Framing::Coalesced).await
@@ -266,7 +266,7 @@ async fn admit(caller: &Caller, is_essential: bool) -> Result<Reservation, Statu
 }
 
 async fn receive<Q: Message>(caller: &Caller, body: Body) -> Result<(Q, Option<Charge>), Status> {
-    let inbound = Inbound::new(caller.wire, body, caller.replica.request_memory.clone());
+    let inbound = Inbound::new(caller.wire, body, caller.budgets().request_memory.clone());
     let late = |_| Status::deadline_exceeded(format!("the request did not arrive within {RECEIVE_TIMEOUT:?}"));
     let received = tokio::time::timeout(RECEIVE_TIMEOUT, inbound.single()).await.map_err(late)?;
     let received = received.map_err(|status| match status.code() {

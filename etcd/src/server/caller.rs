@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::budget::Charge;
 use super::memory::{Account, Purpose, Reply, Reservation, SMALL_BYTES_MAX};
-use super::replica::Replica;
+use super::replica::{Budgets, Replica};
 use super::wire::Wire;
 use super::{answer, errors};
 use crate::store::{Answer, Command};
@@ -50,7 +50,7 @@ pub(super) struct Caller {
     pub(super) replica: Arc<Replica>,
     pub(super) account: Arc<Account>,
     pub(super) wire: Wire,
-    access: Access,
+    pub(super) access: Access,
     needs_leader: bool,
     pub(super) deadline: Option<Instant>,
     effort: Effort,
@@ -91,6 +91,10 @@ impl Caller {
     /// Whether the client still waits for the [detached](Self::detach) work that has this caller.
     pub(super) fn is_waiting(&self) -> bool {
         self.client.strong_count() > 0
+    }
+
+    pub(super) fn budgets(&self) -> &Budgets {
+        self.replica.budgets(self.access)
     }
 
     pub(super) fn check_write(&self) -> Result<(), Status> {
@@ -180,12 +184,12 @@ impl Caller {
 
     /// Counts essential work until the charge is dropped.
     pub(super) fn admit_essential(&self) -> Result<Charge, Status> {
-        self.replica.essential_calls.charge(1).ok_or_else(|| self.replica.overloaded())
+        self.budgets().essential_calls.charge(1).ok_or_else(|| self.replica.overloaded())
     }
 
     /// Counts the call as a stream until the charge is dropped.
     pub(super) fn admit_stream(&self) -> Result<Charge, Status> {
-        self.replica.streams.charge(1).ok_or_else(|| {
+        self.budgets().streams.charge(1).ok_or_else(|| {
             Status::resource_exhausted(format!(
                 "too many streams and lock waiters on this node: limit={}; share streams, or use another node",
                 self.replica.config.streams_max

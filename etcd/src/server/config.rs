@@ -38,13 +38,15 @@ impl Default for ServerConfig {
 }
 
 impl ServerConfig {
-    /// Limits the watches of all clients together. The default is 50,000.
+    /// Limits the watches of all read-only clients, and those of all others. The default is 50,000.
     #[must_use]
     pub fn watches_max(self, watches_max: usize) -> Self {
         Self { watches_max, ..self }
     }
 
     /// Limits the open streams and waiting Lock and Campaign calls together. The default is 50,000.
+    ///
+    /// Read-only clients have a limit of this size to themselves.
     #[must_use]
     pub fn streams_max(self, streams_max: usize) -> Self {
         Self { streams_max, ..self }
@@ -59,6 +61,8 @@ impl ServerConfig {
     }
 
     /// Limits the total size of the large requests in progress. The default is 128 MiB.
+    ///
+    /// Read-only clients have a limit of this size to themselves.
     #[must_use]
     pub fn request_memory_bytes_max(self, request_memory_bytes_max: usize) -> Self {
         Self { request_memory_bytes_max, ..self }

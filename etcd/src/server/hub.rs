@@ -29,6 +29,7 @@ use self::index::StreamId;
 use self::responses::Responses;
 pub(super) use self::stream::{check, RANGE_BYTES_MAX};
 use super::budget::Budget;
+use super::caller::Caller;
 use super::config::ServerConfig;
 use super::errors;
 use super::memory::{Account, Purpose, Reply, Reservation};
@@ -89,10 +90,11 @@ impl Watches {
     }
 
     /// Opens a stream, which outlives its requests. The headers of its responses have only the revision.
-    pub(super) fn open(&self, requests: Messages<WatchRequest>, account: Arc<Account>) -> Replies<WatchResponse> {
+    pub(super) fn open(&self, requests: Messages<WatchRequest>, caller: &Caller) -> Replies<WatchResponse> {
+        let account = caller.account.clone();
         let link = Link { stream: StreamId(self.next_stream.fetch_add(1, Relaxed)), orders: self.orders.clone() };
         let (sender, inbox) = inbox::channel(account.clone());
-        link.send(Order::Open(sender));
+        link.send(Order::Open(sender, caller.access));
         let mut ticks = interval_at(Instant::now() + self.progress_interval, self.progress_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut stream = WatchStream {

@@ -72,7 +72,7 @@ pub(super) fn snapshot(caller: Caller, _: SnapshotRequest) -> Messages<SnapshotR
     let (sender, mut pages) = mpsc::channel(1);
     let task = tokio::spawn(async move {
         tokio::select! {
-            sent = send_snapshot(&caller.replica, &sender) => sent,
+            sent = send_snapshot(&caller, &sender) => sent,
             status = caller.interruption() => Err(status),
             () = sender.closed() => Ok(()),
         }
@@ -81,8 +81,9 @@ pub(super) fn snapshot(caller: Caller, _: SnapshotRequest) -> Messages<SnapshotR
     stream::poll_fn(move |context| pages.poll_recv(context)).map(Ok).chain(failure.map(Err)).boxed()
 }
 
-async fn send_snapshot(replica: &Replica, pages: &mpsc::Sender<SnapshotResponse>) -> Result<(), Status> {
-    let _slot = replica.snapshots.charge(1).ok_or_else(errors::busy)?;
+async fn send_snapshot(caller: &Caller, pages: &mpsc::Sender<SnapshotResponse>) -> Result<(), Status> {
+    let replica = &caller.replica;
+    let _slot = caller.budgets().snapshots.charge(1).ok_or_else(errors::busy)?;
     replica.barrier().await?;
     let group = replica.await_backend(replica.backend.describe_group()).await?;
     let writer = replica.run(Lane::LargeRead, |reader| StreamWriter::new(reader, group)).await?;

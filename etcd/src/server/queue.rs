@@ -239,7 +239,7 @@ fn fit(watch: WatchCreateRequest) -> WatchCreateRequest {
 /// The responses of the given watches that have events or report a compaction.
 pub(super) fn follow(caller: &Caller, watches: Vec<WatchCreateRequest>) -> Messages<WatchResponse> {
     let create = |watch| Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(fit(watch))) });
-    let responses = caller.replica.watches.open(stream::iter(watches).map(create).boxed(), caller.account.clone());
+    let responses = caller.replica.watches.open(stream::iter(watches).map(create).boxed(), caller);
     Box::pin(responses.map_ok(|reply| reply.message).try_filter_map(|response| async move {
         match response {
             WatchResponse { created: true, canceled: true, .. } => {

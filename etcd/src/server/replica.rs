@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::barrier::Barriers;
 use super::budget::Budget;
+use super::caller::Access;
 use super::config::ServerConfig;
 use super::errors;
 use super::health::Health;
@@ -40,16 +41,35 @@ pub(super) struct Replica {
     pub(super) counters: Arc<Counters>,
     pub(super) health: Health,
     pub(super) watches: Watches,
+    writers: Budgets,
+    /// Read-only callers have their own, so that they cannot get a writer's call refused.
+    readers: Budgets,
+    pub(super) response_memory: ResponseMemory,
+    pub(super) threads: LargeThreads,
+    barriers: Arc<Barriers>,
+    lanes: [Gate; LANE_WIDTHS.len()],
+}
+
+/// The limits that all callers with the same access share.
+pub(super) struct Budgets {
     pub(super) calls: Arc<Budget>,
     /// The calls that the server must finish have their own limit, which a flood of other calls cannot reach.
     pub(super) essential_calls: Arc<Budget>,
     pub(super) streams: Arc<Budget>,
     pub(super) snapshots: Arc<Budget>,
     pub(super) request_memory: Arc<Budget>,
-    pub(super) response_memory: ResponseMemory,
-    pub(super) threads: LargeThreads,
-    barriers: Arc<Barriers>,
-    lanes: [Gate; LANE_WIDTHS.len()],
+}
+
+impl Budgets {
+    fn new(config: &ServerConfig) -> Self {
+        Self {
+            calls: Budget::new(CALLS_MAX),
+            essential_calls: Budget::new(CALLS_MAX),
+            streams: Budget::new(config.streams_max),
+            snapshots: Budget::new(SNAPSHOTS_MAX),
+            request_memory: Budget::new(config.request_memory_bytes_max),
+        }
+    }
 }
 
 impl Replica {
@@ -58,11 +78,8 @@ impl Replica {
         Self {
             health: Health::start(backend.clone(), reader.clone()),
             watches: Watches::start(reader.clone(), &config, counters.clone()),
-            calls: Budget::new(CALLS_MAX),
-            essential_calls: Budget::new(CALLS_MAX),
-            streams: Budget::new(config.streams_max),
-            snapshots: Budget::new(SNAPSHOTS_MAX),
-            request_memory: Budget::new(config.request_memory_bytes_max),
+            writers: Budgets::new(&config),
+            readers: Budgets::new(&config),
             barriers: Barriers::new(backend.clone()),
             threads: LargeThreads::new(),
             lanes: LANE_WIDTHS.map(Gate::new),
@@ -71,6 +88,13 @@ impl Replica {
             reader,
             config,
             counters,
+        }
+    }
+
+    pub(super) fn budgets(&self, access: Access) -> &Budgets {
+        match access {
+            Access::ReadWrite => &self.writers,
+            Access::ReadOnly => &self.readers,
         }
     }
 

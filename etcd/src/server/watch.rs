@@ -20,7 +20,7 @@ pub(super) fn watch(caller: Caller, requests: Messages<WatchRequest>) -> Replies
     let batches = requests.try_ready_chunks(REQUEST_BATCH_MAX).map_err(|error| error.1);
     let prepared = batches.and_then(move |batch| prepare(replica.clone(), batch));
     let requests = prepared.map_ok(|batch| stream::iter(batch).map(Ok)).try_flatten().boxed();
-    let responses = caller.replica.watches.open(requests, caller.account.clone());
+    let responses = caller.replica.watches.open(requests, &caller);
     let complete =
         move |response: WatchResponse| WatchResponse { header: caller.replica.complete(response.header), ..response };
     responses.map_ok(move |reply| reply.map(&complete)).boxed()

@@ -165,7 +165,7 @@ impl Node {
 
     pub(crate) async fn post(&self, path: &str, content_type: &str, body: impl Into<Body>) -> http::Response<Body> {
         let request = http::Request::post(path).header("content-type", content_type).extension(self.connection.clone());
-        soon(self.router.clone().oneshot(request.body(body.into()).unwrap())).await.unwrap()
+        soon(self.router.clone().oneshot(request.extension(self.access).body(body.into()).unwrap())).await.unwrap()
     }
 
     /// Calls with tonic's client, which checks the server's framing.

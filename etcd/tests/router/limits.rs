@@ -4,7 +4,7 @@ use bequest_etcd::proto::request_op::Request;
 use bequest_etcd::proto::watch_request::RequestUnion;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::NESTING_MAX;
-use bequest_etcd::ServerConfig;
+use bequest_etcd::{Access, ServerConfig};
 use futures::{stream, FutureExt, StreamExt};
 use prost::Message;
 use tonic::Code;
@@ -76,6 +76,40 @@ async fn watches_and_streams_are_limited() {
     drop(first);
     until(async || node.server.stats().watches == 0).await;
     assert!(!node.watcher().await.create(key_from("c", 0)).await.canceled);
+}
+
+#[tokio::test]
+async fn read_only_callers_use_up_no_limit_of_writers() {
+    let writer = Node::with(ServerConfig::default().watches_max(1).streams_max(1).request_memory_bytes_max(150_000));
+    let reader = Node { access: Access::ReadOnly, ..writer.clone() };
+    let mut watcher = reader.watcher().await;
+    assert!(!watcher.create(key_from("a", 0)).await.canceled);
+    assert!(watcher.create(key_from("b", 0)).await.canceled);
+    assert_eq!(reader.refusal(path::WATCH, WatchRequest::default()).await.0, Code::ResourceExhausted);
+    let large = put("a", vec![0; 100_000]);
+    let unfinished = pieces(stream::iter([framed(&large)[..90_000].to_vec()]).chain(stream::pending()));
+    let mut stalled = Box::pin(reader.post(path::PUT, "application/grpc", unfinished));
+    assert!((&mut stalled).now_or_never().is_none());
+    assert_eq!(reader.refusal(path::PUT, large.clone()).await, busy());
+
+    writer.call::<PutResponse>(path::PUT, large).await.unwrap();
+    assert!(!writer.watcher().await.create(key_from("c", 0)).await.canceled);
+}
+
+#[tokio::test]
+async fn blanks_before_a_json_request_count_towards_its_limit() {
+    const TEXT_BYTES_MAX: usize = 3 << 20;
+    let node = Node::new();
+    let request = br#"{"key":"YQ=="}"#;
+    for (bytes, status) in [(TEXT_BYTES_MAX, 200), (TEXT_BYTES_MAX + 1, 400)] {
+        let text = [&vec![b' '; bytes - request.len()][..], request].concat();
+        let body = pieces(stream::iter(Vec::from_iter(text.chunks(10_000).map(<[u8]>::to_vec))));
+        assert_eq!(node.post("/v3/kv/range", "application/json", body).await.status(), status);
+    }
+    for path in ["/v3/kv/range", "/v3/watch", "/v3/lease/keepalive"] {
+        let endless = pieces(stream::repeat(b" \n".repeat(5000)));
+        assert_eq!(soon(node.post(path, "application/json", endless)).await.status(), 400, "{path}");
+    }
 }
 
 #[tokio::test]

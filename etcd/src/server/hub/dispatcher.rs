@@ -16,6 +16,7 @@ use super::table::{move_to, Table};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::server::budget::Budget;
+use crate::server::caller::Access;
 use crate::server::memory::Reservation;
 use crate::server::stats::Counters;
 use crate::store::{Feed, Reader, StoreError};
@@ -27,7 +28,7 @@ const STEP_BYTES: usize = 64 << 10;
 const STEP_ORDERS: usize = 256;
 
 pub(super) enum Order {
-    Open(Sender),
+    Open(Sender, Access),
     /// The permit is released once the request is handled.
     Request(WatchRequest, OwnedSemaphorePermit),
     /// The inbox was full and has been emptied, and this is the memory for its next batch.
@@ -53,11 +54,31 @@ pub(super) struct Dispatcher {
     /// The streams with unanswered progress requests, and those whose periodic progress is due.
     asking: BTreeSet<StreamId>,
     ticked: Vec<StreamId>,
-    watches: usize,
+    watches: Counts,
+    /// It applies to the watches of read-only callers and to the others separately.
     watches_max: usize,
     /// Counts the shared batches that streams still hold.
     memory: Arc<Budget>,
     counters: Arc<Counters>,
+}
+
+#[derive(Default)]
+struct Counts {
+    read_only: usize,
+    read_write: usize,
+}
+
+impl Counts {
+    fn total(&self) -> usize {
+        self.read_only + self.read_write
+    }
+
+    fn of(&mut self, access: Access) -> &mut usize {
+        match access {
+            Access::ReadOnly => &mut self.read_only,
+            Access::ReadWrite => &mut self.read_write,
+        }
+    }
 }
 
 impl Dispatcher {
@@ -69,7 +90,7 @@ impl Dispatcher {
             table: Default::default(),
             asking: Default::default(),
             ticked: Default::default(),
-            watches: 0,
+            watches: Counts::default(),
             watches_max,
             memory,
             counters,
@@ -107,17 +128,17 @@ impl Dispatcher {
             if let Err(error) = self.step(reminds, reminders.is_for_all.load(Relaxed)) {
                 self.fail_all(&error);
             }
-            if self.watches == 0 {
+            if self.watches.total() == 0 {
                 self.feed = None;
             }
-            self.counters.watches.store(self.watches as u64, Relaxed);
+            self.counters.watches.store(self.watches.total() as u64, Relaxed);
             self.counters.watch_streams.store(self.table.streams.len() as u64, Relaxed);
         }
     }
 
     fn handle(&mut self, id: StreamId, order: Order) {
-        if let Order::Open(inbox) = order {
-            self.table.streams.insert(id, Stream::new(inbox));
+        if let Order::Open(inbox, access) = order {
+            self.table.streams.insert(id, Stream::new(inbox, access));
             return;
         }
         let Some(stream) = self.table.streams.get_mut(&id) else { return };
@@ -137,7 +158,7 @@ impl Dispatcher {
             }
             Order::Tick => self.ticked.push(id),
             Order::Close => self.close(id),
-            Order::Open(_) | Order::Request(..) => {}
+            Order::Open(..) | Order::Request(..) => {}
         }
     }
 
@@ -148,7 +169,7 @@ impl Dispatcher {
         let compacted = self.reader.compacted();
         let Some(stream) = self.table.streams.get_mut(&stream_id) else { return };
         let prepared = check(request).and_then(|range| {
-            if self.watches < self.watches_max {
+            if *self.watches.of(stream.access) < self.watches_max {
                 return stream.prepare(request, range, revision);
             }
             self.counters.refusals.fetch_add(1, Relaxed);
@@ -172,7 +193,7 @@ impl Dispatcher {
         }
         self.index.insert(&watch.selection.range, (stream_id, id), watch.selection.previous);
         stream.watches.insert(id, watch);
-        self.watches += 1;
+        *self.watches.of(stream.access) += 1;
     }
 
     /// Removes a watch, if it exists, and tells its client.
@@ -181,18 +202,19 @@ impl Dispatcher {
         let Some(watch) = stream.watches.remove(&id) else { return };
         stream.inbox.notify(WatchResponse { canceled: true, compact_revision, ..notice(id, self.reader.revision()) });
         stream.release_credit();
-        self.forget((stream_id, id), &watch);
+        let access = stream.access;
+        self.forget((stream_id, id), &watch, access);
     }
 
     fn close(&mut self, stream_id: StreamId) {
         let Some(stream) = self.table.streams.remove(&stream_id) else { return };
-        stream.watches.iter().for_each(|(id, watch)| self.forget((stream_id, *id), watch));
+        stream.watches.iter().for_each(|(id, watch)| self.forget((stream_id, *id), watch, stream.access));
     }
 
-    fn forget(&mut self, key: WatchKey, watch: &Watch) {
+    fn forget(&mut self, key: WatchKey, watch: &Watch, access: Access) {
         self.table.lagging.remove(&(watch.next, key));
         self.index.remove(&watch.selection.range, key, watch.selection.previous);
-        self.watches -= 1;
+        *self.watches.of(access) -= 1;
     }
 
     /// Ends all streams with Unavailable, on which clients resume at another node.

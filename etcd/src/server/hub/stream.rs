@@ -7,6 +7,7 @@ use super::inbox::{Item, Phase, Selection, Sender};
 use super::index::KeyRange;
 use super::responses::notice;
 use crate::proto::WatchCreateRequest;
+use crate::server::caller::Access;
 use crate::store::StoreError;
 
 /// The watch ID of responses that concern no single watch.
@@ -41,14 +42,15 @@ pub(super) struct Watch {
 
 pub(super) struct Stream {
     pub(super) inbox: Sender,
+    pub(super) access: Access,
     pub(super) watches: BTreeMap<i64, Watch>,
     next_id: i64,
     progress_requests: usize,
 }
 
 impl Stream {
-    pub(super) fn new(inbox: Sender) -> Self {
-        Self { inbox, watches: BTreeMap::new(), next_id: 0, progress_requests: 0 }
+    pub(super) fn new(inbox: Sender, access: Access) -> Self {
+        Self { inbox, access, watches: BTreeMap::new(), next_id: 0, progress_requests: 0 }
     }
 
     /// The ID and the watch for a checked request at the store's `revision`, or the reason to refuse it.

@@ -32,6 +32,8 @@ const VALUES_MAX: usize = 65_536;
 /// Finds the end of a JSON object that arrives in pieces, and refuses one that is costly to parse.
 #[derive(Default)]
 pub(super) struct Scanner {
+    /// The blanks before the object, which are dropped, but count towards its text.
+    blanks: usize,
     scanned: usize,
     depth: usize,
     values: usize,
@@ -43,7 +45,12 @@ impl Scanner {
     /// Removes the first object from `buffer`, if it is complete. Between calls, `buffer` may only grow.
     pub(super) fn split(&mut self, buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
         if self.scanned == 0 {
-            buffer.advance(buffer.len() - buffer.trim_ascii_start().len());
+            let blanks = buffer.len() - buffer.trim_ascii_start().len();
+            buffer.advance(blanks);
+            self.blanks += blanks;
+            if self.blanks > TEXT_BYTES_MAX {
+                return Err(errors::too_large());
+            }
             if buffer.first().is_some_and(|first| *first != b'{') {
                 return Err(Status::invalid_argument("request must be a JSON object"));
             }
@@ -71,7 +78,7 @@ impl Scanner {
             b',' => self.values += 1,
             _ => {}
         }
-        if self.scanned > TEXT_BYTES_MAX || self.values > VALUES_MAX {
+        if self.blanks + self.scanned > TEXT_BYTES_MAX || self.values > VALUES_MAX {
             return Err(errors::too_large());
         }
         if self.depth > DEPTH_MAX {
