@@ -199,6 +199,12 @@ impl Store {
         self.published.begin_sweep().map_or(Ok(()), |(state, horizon)| state.sweep_some(horizon, 1 + 2 * changes))
     }
 
+    /// Returns a job that makes all commits so far durable. It can run on another thread, and keeps the database open.
+    pub fn flush_job(&self) -> impl FnOnce() -> Result<(), Fault> + Send + use<> {
+        let state = self.machine.keys.state.clone();
+        move || state.database.flush()
+    }
+
     /// Takes a view of the last commit. The time that it takes depends only on the number of leases.
     ///
     /// # Errors

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bequest_etcd::store::{self, Fault, Reader, Store};
 use bytes::Bytes;
 
+use crate::state_machine::traits::FlushJob;
 use crate::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 
 pub(crate) struct EtcdMachine(Store);
@@ -66,6 +67,11 @@ impl StateMachine for EtcdMachine {
 
     fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
         self.0.commit(applied, rows).map_err(failed)
+    }
+
+    fn begin_flush(&mut self) -> Option<FlushJob> {
+        let flush = self.0.flush_job();
+        Some(Box::new(move || Ok(flush()?)))
     }
 
     /// A query is only a barrier. The server then reads the store on its own threads, so no read delays a write.

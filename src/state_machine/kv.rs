@@ -5,7 +5,7 @@ use bequest_storage::{KvError, KvMachine, KvOptions, KvRestore, KvSnapshot, Stor
 use bytes::Bytes;
 
 use crate::error::GroupError;
-use crate::state_machine::traits::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
+use crate::state_machine::traits::{FlushJob, MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 
 /// A replicated key-value store on the node's own RocksDB: put, get, delete, compare-and-set, prefix scan.
 ///
@@ -62,6 +62,12 @@ impl StateMachine for KeyValue {
 
     fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
         self.machine.commit(applied, rows).map_err(|error| Self::machine_error(&self.store, &error))
+    }
+
+    /// All groups share one RocksDB, so no thread waits for each group's flush. The only job is to report a failure.
+    fn begin_flush(&mut self) -> Option<FlushJob> {
+        let error = Self::machine_error(&self.store, &self.machine.begin_flush().err()?);
+        Some(Box::new(move || Err(error.into())))
     }
 
     fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {

@@ -225,8 +225,8 @@ pub trait StateMachine: Send + 'static {
     /// in memory for long, as an engine without its own write-ahead log does.
     ///
     /// The node then keeps the entries in its local log until a job has covered them, so a restart needs no snapshot.
-    /// `None` means that no job is needed. The call comes between batches, about four times per WAL limit of writes, and
-    /// must be fast. The job runs on another thread, beside commands and snapshots, but not beside a restore or another
+    /// `None` means that no job is needed. The call comes between batches, after each restore and about four times per
+    /// WAL limit of writes, and must be fast. The job runs on another thread, beside commands and snapshots, but not beside a restore or another
     /// such job. If it fails, the node stops this group.
     fn begin_flush(&mut self) -> Option<FlushJob> {
         None

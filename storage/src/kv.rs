@@ -23,8 +23,8 @@
 //!   record, and the next open deletes any keys that remain.
 //! - A graceful close flushes everything.
 //!
-//! The Raft log must keep its entries until their effects have been flushed, so each log compaction starts a flush
-//! (`Store::write`). If a crash still leaves a state behind the base of its log, the state is restored from a snapshot.
+//! The Raft log must keep its entries until their effects have been flushed, so each log compaction and each restore
+//! starts a flush ([`KvMachine::begin_flush`]). If a crash still leaves a state behind the base of its log, the state is restored from a snapshot.
 //! The replay after a crash is bounded: [`Options::recent_bytes`](crate::Options::recent_bytes) of commands in the
 //! cache, plus those in the family's write buffers, of which there are at most three.
 //!

@@ -177,17 +177,8 @@ impl Store {
     pub fn write(&self, batches: &[LogBatch], sync: bool) -> Result<(), StorageError> {
         let mut log = self.shared.log()?;
         check(&log, batches)?;
-        let before: Vec<u64> = batches.iter().map(|batch| log.base(&batch.group)).collect();
         log.write(batches).map_err(|error| self.shared.latch.stop(error))?;
-        let compacted = batches.iter().zip(before).any(|(batch, base)| log.base(&batch.group) > base);
         drop(log);
-        if compacted {
-            // States become durable later than the log, and the next compaction may drop the entries that have been
-            // applied by now. The flush may not finish in time, but that is safe: a state that is behind its log's base
-            // is restored from a snapshot.
-            #[cfg(feature = "rocksdb")]
-            self.shared.database.begin_flush_of_states()?;
-        }
         if sync {
             self.sync()?;
         }
@@ -196,7 +187,7 @@ impl Store {
 
     /// Makes every [`Store::write`] so far durable, for all groups.
     ///
-    /// It does not cover `KvMachine::commit`. A commit is durable once RocksDB has flushed it: each log compaction
+    /// It does not cover `KvMachine::commit`. A commit is durable once RocksDB has flushed it: `KvMachine::begin_flush`
     /// starts a flush, and a graceful close waits for one. Commits that a crash loses are replayed from the log.
     ///
     /// # Errors
@@ -279,11 +270,15 @@ impl Store {
     /// Checks that the store is still usable. The error that stopped it may have gone to another caller, such as the
     /// reader of a corrupt block. A background failure of RocksDB may not have been reported at all yet.
     ///
+    /// Call this regularly, because it also starts a flush that had to be postponed.
+    ///
     /// # Errors
     /// [`StorageError::Poisoned`] with the original cause, or the failure that this call finds.
     pub fn check(&self) -> Result<(), StorageError> {
         #[cfg(feature = "rocksdb")]
         self.shared.database.check_background_jobs()?;
+        #[cfg(feature = "rocksdb")]
+        self.shared.database.begin_due_flush()?;
         self.shared.latch.check()
     }
 

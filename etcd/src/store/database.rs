@@ -184,6 +184,8 @@ impl Database {
     /// Makes all writes durable.
     pub(super) fn flush(&self) -> Result<(), Fault> {
         self.check()?;
+        // A flush has no option to fail instead of stalling on a full disk.
+        self.wait_out_stall()?;
         self.rocks.flush().map_err(|error| self.fail(classify(&error)))
     }
 

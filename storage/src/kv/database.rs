@@ -6,7 +6,7 @@ pub(crate) mod tuning;
 pub(crate) mod version;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -48,6 +48,8 @@ pub(crate) struct Database {
     recovered_failures: AtomicU64,
     /// Bytes of removed states in files, since [`Self::reclaim`] last flushed.
     garbage_bytes: AtomicU64,
+    /// A flush was requested, and has not begun.
+    is_flush_due: AtomicBool,
     pub(crate) store_latch: Arc<Latch>,
     /// The number of write stalls.
     #[cfg(test)]
@@ -73,6 +75,7 @@ impl Database {
             staged: AtomicU64::new(0),
             recovered_failures: AtomicU64::new(0),
             garbage_bytes: AtomicU64::new(0),
+            is_flush_due: AtomicBool::new(false),
             store_latch,
             #[cfg(test)]
             write_stalls: std::sync::atomic::AtomicUsize::new(0),
@@ -218,7 +221,7 @@ impl Database {
     #[expect(clippy::disallowed_methods, reason = "RocksDB has no bounded wait for the end of a write stall")]
     fn wait_while_stalled(&self, began: Instant) -> Result<(), StorageError> {
         #[cfg(test)]
-        self.write_stalls.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+        self.write_stalls.fetch_add(1, SeqCst);
         loop {
             std::thread::sleep(STALL_RETRY_DELAY);
             self.check()?;
@@ -318,22 +321,36 @@ impl Database {
         Ok(count.map_err(|error| self.latch(error))?.unwrap_or(0))
     }
 
-    /// Starts to flush all commits so far, without waiting for the flush. Does nothing if another flush is running, if
-    /// the call would stall, after a failed flush, or while compaction is behind.
+    /// Starts to flush all commits so far, without waiting for the flush. If it cannot start now, it is left to
+    /// [`Self::begin_due_flush`].
     pub(crate) fn begin_flush_of_states(&self) -> Result<(), StorageError> {
+        self.is_flush_due.store(true, SeqCst);
+        self.begin_due_flush()
+    }
+
+    /// Starts a requested flush. It stays due if another flush is running, if the call would stall, after a failed
+    /// flush, and while compaction is behind.
+    pub(crate) fn begin_due_flush(&self) -> Result<(), StorageError> {
+        if self.is_flush_due.swap(false, SeqCst) && !self.try_to_begin_flush()? {
+            self.is_flush_due.store(true, SeqCst);
+        }
+        Ok(())
+    }
+
+    fn try_to_begin_flush(&self) -> Result<bool, StorageError> {
         let flushing = self.count_of_states(properties::NUM_IMMUTABLE_MEM_TABLE)? > 0;
         // A small file would slow writers down as much as a full one.
         let crowded = self.level_0_files()? >= LEVEL_0_FILES_PACED;
         if flushing || crowded || self.flush_would_wait()? || self.has_failed()? {
-            return Ok(());
+            return Ok(false);
         }
         self.write_back()?;
         let mut options = FlushOptions::default();
         options.set_wait(false);
         match self.rocks()?.flush_cf_opt(&self.family(STATE)?, &options) {
             // A write stall has begun since the checks above.
-            Err(error) if error.kind() == ErrorKind::TryAgain => Ok(()),
-            begun => begun.map_err(|error| self.latch(error)),
+            Err(error) if error.kind() == ErrorKind::TryAgain => Ok(false),
+            begun => begun.map(|()| true).map_err(|error| self.latch(error)),
         }
     }
 

@@ -157,6 +157,15 @@ impl KvMachine {
         written
     }
 
+    /// Starts to make the commits so far durable, without waiting for that. If RocksDB is busy, a later
+    /// [`Store::check`](crate::Store::check) starts the flush.
+    ///
+    /// # Errors
+    /// If the disk has failed.
+    pub fn begin_flush(&self) -> Result<(), StorageError> {
+        self.live.database.begin_flush_of_states()
+    }
+
     /// Answers the encoded [`KvQuery`] from the committed state with an encoded [`KvAnswer`].
     ///
     /// # Errors

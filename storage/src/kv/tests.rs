@@ -8,6 +8,7 @@ use rand::{Rng, RngCore, SeedableRng};
 use rocksdb::properties;
 use tempfile::TempDir;
 
+use super::database::pace::LEVEL_0_FILES_PACED;
 use super::database::STATE;
 use super::generation::{read_generation, read_mark, remove_space};
 use super::kv_response::{Conflict, Response, StateFull};
@@ -228,33 +229,34 @@ fn what_was_committed_survives_with_its_rows_and_what_was_not_is_gone() {
 }
 
 #[test]
-fn a_compaction_of_a_log_begins_a_flush_of_what_was_committed_past_rocksdb_s_log() {
+fn a_flush_that_cannot_begin_stays_due_until_a_check_begins_it() {
     let (_dir, store, mut machine) = scratch();
+    let database = &store.shared.database;
+    let rocks = database.rocks().expect("is open");
+    let family = database.family(STATE).expect("is there");
     let buffered = || {
-        let database = &store.shared.database;
-        let rocks = database.rocks().expect("is open");
-        let family = database.family(STATE).expect("is there");
         let entries = rocks.property_int_value_cf(&family, properties::NUM_ENTRIES_ACTIVE_MEM_TABLE);
         entries.expect("answers").expect("is known")
     };
-    let entry = |index| LogEntry { index, term: 1, kind: 0, data: "a".into(), context: Bytes::new(), hash: [1; 16] };
-    let mut batch = LogBatch::new(GROUP);
-    batch.meta = Some(GroupMeta { uuid: GROUP, name: "g".into(), genesis_czxid: 1 });
-    batch.entries = vec![entry(1), entry(2)];
-    store.write(&[batch], false).expect("writes");
-    put(&mut machine, "a", b"1");
-    machine.commit(2, &[]).expect("commits");
-    let written =
-        |machine: &KvMachine| read_mark(&store.shared.database, machine.live.space).expect("is there").applied;
-    assert_eq!(written(&machine), 0, "not with RocksDB yet");
-    let compacted = LogBatch { compact_to: Some(Base { index: 1, term: 1, hash: [1; 16] }), ..LogBatch::new(GROUP) };
-    store.write(std::slice::from_ref(&compacted), false).expect("compacts");
-    assert_eq!((written(&machine), buffered()), (2, 0), "on its way to a file");
-    put(&mut machine, "a", b"2");
-    machine.commit(3, &[]).expect("commits");
-    store.shared.database.write_back().expect("writes");
-    store.write(&[compacted], false).expect("is compacted already");
-    assert!(buffered() > 0, "nothing was deleted");
+    let written = |machine: &KvMachine| read_mark(database, machine.live.space).expect("is there").applied;
+    rocks.set_options_cf(&family, &[("disable_auto_compactions", "true")]).expect("a known option");
+    for index in 1..=LEVEL_0_FILES_PACED {
+        put(&mut machine, "a", b"1");
+        machine.commit(index, &[]).expect("commits");
+        assert_eq!(written(&machine), index - 1, "not with RocksDB yet");
+        machine.begin_flush().expect("begins");
+        assert_eq!((written(&machine), buffered()), (index, 0), "on its way to a file");
+        database.flush_states().expect("flushes");
+    }
+    machine.commit(100, &[]).expect("commits");
+    machine.begin_flush().and_then(|()| store.check()).expect("is postponed");
+    assert_eq!(written(&machine), LEVEL_0_FILES_PACED, "compaction is behind");
+    rocks.compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);
+    store.check().expect("begins");
+    assert_eq!((written(&machine), buffered()), (100, 0));
+    machine.commit(101, &[]).expect("commits");
+    store.check().expect("is well");
+    assert_eq!(written(&machine), 100, "no flush is due");
 }
 
 #[test]

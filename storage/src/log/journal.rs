@@ -70,11 +70,6 @@ impl Journal {
         Reader::new(&self.files)
     }
 
-    /// The index of the group's base, or 0 if the group has no log.
-    pub(crate) fn base(&self, group: &GroupUuid) -> u64 {
-        self.group(group).map_or(0, |log| log.base.index)
-    }
-
     /// Term and hash of the entry at `index`, which is in the group's log.
     pub(super) fn position(&self, group: &GroupUuid, index: u64) -> Result<(u64, [u8; 16]), StorageError> {
         let block = self.group(group).and_then(|log| log.blocks_from(index).next());

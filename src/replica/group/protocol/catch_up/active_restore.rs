@@ -40,6 +40,8 @@ impl ActiveRestore {
 
     /// Returns the tail to replay, if it has been kept.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Option<Box<Tail>> {
+        // The local log may not lead to this state, so neither a restart nor a rescue could repeat the restore from it.
+        shared.log.request_flush(cx);
         match self {
             Self::ZooKeeper(restore) => Some(restore.complete(shared, cx)),
             Self::Store(restore) => restore.complete(shared, cx),

@@ -423,7 +423,8 @@ impl LocalLog {
         self.compact_disk(cx, base);
     }
 
-    fn request_flush(&self, cx: &mut Context<'_>) {
+    /// Has the state machine make its state durable, behind the entries that it has been given so far.
+    pub(crate) fn request_flush(&self, cx: &mut Context<'_>) {
         if self.disk_compaction.awaits_flushes() {
             cx.flush(self.group);
         }
