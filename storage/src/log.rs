@@ -88,6 +88,8 @@ pub struct LogBatch {
     pub compact_to: Option<Base>,
     /// Replaces the highest position known to have been in ZooKeeper.
     pub known: Option<Known>,
+    /// Replaces the group's settings, a small record that the store does not interpret.
+    pub settings: Option<Bytes>,
 }
 
 impl LogBatch {
@@ -108,6 +110,8 @@ pub struct LocalLog {
     pub hard_state: HardState,
     /// The highest position known to have been in ZooKeeper.
     pub known: Option<Known>,
+    /// The last [`LogBatch::settings`].
+    pub settings: Option<Bytes>,
     /// A summary of every entry after the base, in order and without gaps.
     pub slots: Vec<LogSlot>,
     /// The entries from the requested index on, with their payloads.

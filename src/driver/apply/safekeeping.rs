@@ -10,8 +10,9 @@ use bequest_recovery::record::Uuid;
 use bequest_storage::SyncingWriter;
 use prost::Message;
 
-use crate::driver::disk::DiskJob;
+use crate::driver::disk::{DiskJob, GroupLimits};
 use crate::driver::report_file::diverged_path;
+use crate::replica::event::GroupNumber;
 use crate::replica::output::GroupDetails;
 use crate::replica::safeguard::Safeguard;
 use crate::state_machine::applier::{Applier, SnapshotStream};
@@ -36,6 +37,7 @@ pub(crate) struct Safekeeping {
     metadata: Metadata,
     diverged_at: Option<u64>,
     marks: Option<Marks>,
+    has_stored_limits: bool,
     safeguard: Option<Safeguard>,
     saves_at_stop: Option<u64>,
 }
@@ -48,6 +50,7 @@ impl Safekeeping {
             metadata,
             diverged_at: None,
             marks: None,
+            has_stored_limits: false,
             safeguard: None,
             saves_at_stop: None,
         }
@@ -61,9 +64,6 @@ impl Safekeeping {
     pub(crate) fn observe(&mut self, details: &GroupDetails) -> bool {
         if let Some(members) = details.members.as_ref().filter(|members| !members.is_empty()) {
             self.metadata.members = members.iter().map(|member| member.node.0).collect();
-        }
-        if let Some((_, limits)) = &details.level_and_limits {
-            self.metadata.limits = limits.clone();
         }
         self.safeguard = details.safeguard;
         self.saves_at_stop = details.saves_at_stop;
@@ -81,6 +81,18 @@ impl Safekeeping {
         }
         self.marks = Some(marks);
         Some(DiskJob::Marks(Uuid::from_slice(&self.metadata.uuid)?, marks.encode_to_vec()))
+    }
+
+    /// Returns the job that stores the group's limits for a rescue, once they are known and whenever they change.
+    pub(crate) fn store_limits(&mut self, group: GroupNumber, details: &GroupDetails) -> Option<DiskJob> {
+        let (_, current) = details.level_and_limits.as_ref()?;
+        if self.has_stored_limits && self.metadata.limits == *current {
+            return None;
+        }
+        self.has_stored_limits = true;
+        self.metadata.limits = current.clone();
+        let initial = self.metadata.initial_limits.clone();
+        Some(DiskJob::Limits(group, GroupLimits { initial, current: current.clone() }))
     }
 
     pub(crate) fn saw_term(&mut self, term: u64) {

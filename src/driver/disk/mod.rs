@@ -3,6 +3,8 @@
 //! A failed write or sync is never retried: the disk's contents are then unknown, and a second sync may wrongly
 //! succeed. The node stops instead. ZooKeeper has every committed entry that the disk may have lost.
 
+mod limits;
+
 use std::collections::{BTreeMap, HashMap};
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use bequest_recovery::record::Uuid;
 use bequest_storage::{
     Base, GroupMeta, HardState, Identity, Known, LocalLog, LogBatch, LogEntry, LogSlot, StorageError, Store,
 };
+use prost::Message;
 use tokio::sync::oneshot;
 
 use crate::driver::inbox::{Inbox, Input};
@@ -21,6 +24,7 @@ use crate::driver::monitor::log_relay;
 use crate::driver::queue::{queue, Receiver, Sender};
 use crate::error::NodeError;
 use crate::replica::event::{self, Entries, Event, GroupNumber, LocalGroup, Persist, Slot};
+pub(crate) use limits::GroupLimits;
 
 // The limits of one batch, which bound the latency of its first write.
 const BATCH_EFFECTS_MAX: usize = 1024;
@@ -53,6 +57,8 @@ pub(crate) enum DiskJob {
     Identity(Uuid),
     /// Stores the part of a group's notes that a rescue needs.
     Marks(Uuid, Vec<u8>),
+    /// Stores a group's limits for a rescue, as part of the next write to its log.
+    Limits(GroupNumber, GroupLimits),
     EndReport(Arc<super::report_file::ReportFile>, u64),
     Persist(GroupNumber, Box<Persist>),
     Fetch {
@@ -79,7 +85,8 @@ impl Disk {
         let syncer = Syncer { store: store.clone(), sync_requests, inbox: inbox.clone() };
         let writer_inbox = inbox.clone();
         let syncer_inbox = inbox.clone();
-        let writer = Writer { store, node, sync, dirty, inbox: Arc::new(inbox), groups: HashMap::new() };
+        let writer =
+            Writer { store, node, sync, dirty, inbox: Arc::new(inbox), groups: HashMap::new(), limits: HashMap::new() };
         let threads = vec![
             std::thread::Builder::new()
                 .name("bequest-disk".into())
@@ -119,6 +126,8 @@ struct Writer {
     dirty: crossbeam_channel::Sender<()>,
     inbox: Arc<Inbox>,
     groups: HashMap<GroupNumber, [u8; 16]>,
+    /// The limits that wait for their group's next write.
+    limits: HashMap<GroupNumber, GroupLimits>,
 }
 
 impl Writer {
@@ -145,10 +154,14 @@ impl Writer {
                 }
                 DiskJob::Detach(group, answer) => {
                     self.groups.remove(&group);
+                    self.limits.remove(&group);
                     let _ = answer.send(());
                 }
                 DiskJob::Identity(cluster) => {
                     self.store.set_identity(Identity { cluster: cluster.0, node: self.node })?;
+                }
+                DiskJob::Limits(group, limits) => {
+                    self.limits.insert(group, limits);
                 }
                 DiskJob::EndReport(file, ended) => file.remove(ended),
                 DiskJob::Marks(group, bytes) => self.store.set_marks(group.0, &bytes)?,
@@ -218,6 +231,7 @@ impl Writer {
                 entry_term: known.position.term,
                 hash: known.position.hash.0,
             }),
+            settings: self.limits.remove(&group).map(|limits| limits.encode_to_vec().into()),
         }
     }
 
@@ -245,7 +259,7 @@ fn core_entry(entry: LogEntry) -> Entry {
 
 /// Converts a stored log to the core's type.
 pub(crate) fn local_group(log: LocalLog) -> LocalGroup {
-    let LocalLog { meta, base, hard_state, known, slots, entries } = log;
+    let LocalLog { meta, base, hard_state, known, settings: _, slots, entries } = log;
     let base = Position { index: base.index, term: base.term, hash: EntryHash(base.hash) };
     let slots = slots.into_iter().map(|LogSlot { index, term, hash, size }| Slot {
         position: Position { index, term, hash: EntryHash(hash) },

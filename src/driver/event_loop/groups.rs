@@ -151,6 +151,7 @@ impl Groups {
         for (number, details) in details {
             let Some(group) = self.groups.get_mut(number) else { continue };
             writes.extend(group.safekeeping.store_marks(details));
+            writes.extend(group.safekeeping.store_limits(*number, details));
             if let Some(ended) = group.reports.release(details) {
                 writes.push(DiskJob::EndReport(group.report_file.clone(), ended));
             }

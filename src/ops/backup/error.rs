@@ -140,6 +140,19 @@ pub enum RescueError {
         /// The limit.
         limit: u64,
     },
+    /// The directory is of release 0.1.8 or earlier, which did not record the limit that decided its last commands.
+    #[error(
+        "the data directory does not record the group's state limit, and another limit could apply refused writes or drop \
+         acknowledged ones; pass the limit that the group was created with, as --state-bytes or with \
+         `RescueJob::limits`. If `init` had only the present options, that is --state-bytes {likely}. With a snapshot \
+         store, the default was --state-bytes {}GiB",
+        crate::limits::default_limits_with_store().state_bytes >> 30
+    )]
+    #[non_exhaustive]
+    UnknownStateLimit {
+        /// The default limit, or the one that follows from ZooKeeper's heap.
+        likely: u64,
+    },
 }
 
 impl From<bequest_storage::StorageError> for RescueError {

@@ -9,12 +9,14 @@ use bequest_recovery::admin::check_limits_with_store;
 use bequest_recovery::backup::{Metadata, Survivor};
 use bequest_recovery::entry::Entry;
 use bequest_recovery::record::{Limits, Uuid};
+use bytes::Bytes;
 
 use super::background::{self, Observer, Progress, Reporter, Stage};
 use super::error::{BackupError, RescueError};
 use super::info::BackupInfo;
 use super::output::{Output, Writer};
-use crate::command::{Control, Payload};
+use crate::command::{Command, Control, Payload};
+use crate::driver::disk::GroupLimits;
 use crate::ops::bootstrap::bad_limit;
 use crate::replica::event::default_limits;
 use crate::state_machine::applier::{Applier, SnapshotStream};
@@ -38,7 +40,10 @@ const PAGE_BYTES: u64 = 4 << 20;
 pub struct RescueJob {
     copy: LocalCopy,
     output: Output,
+    /// The limits to use if the directory does not record any.
     limits: Limits,
+    /// Whether the caller knows the state limit among them.
+    is_state_limit_given: bool,
     observer: Observer,
 }
 
@@ -61,7 +66,8 @@ impl RescueJob {
             let output = Output::create(&path, &reporter.caller())?;
             let scratch = survivor::scratch_in(output.directory()).map_err(|cause| output.error(cause))?;
             let copy = LocalCopy::open(&data_dir, &group, scratch)?;
-            Ok(Self { copy, output, limits: default_limits(), observer: Observer::default() })
+            let limits = default_limits();
+            Ok(Self { copy, output, limits, is_state_limit_given: false, observer: Observer::default() })
         })
         .await
     }
@@ -71,13 +77,19 @@ impl RescueJob {
         self.copy.api.as_deref()
     }
 
-    /// Sets the limits that the group was created with, which only ZooKeeper stored. The default is
-    /// [`default_limits`], so pass [`default_limits_with_store`](crate::limits::default_limits_with_store) for a group that was
-    /// created with a snapshot store.
+    /// Gives the limits that the group was created with, for a directory that release 0.1.8 or earlier last ran on. Any
+    /// other directory records the limits, and these are then ignored.
     ///
-    /// With another state limit, the last entries may be accepted or rejected differently than they were.
+    /// With another state limit, the last entries may be accepted or rejected differently than they were. Without this
+    /// call, the rescue of such a directory therefore fails if it has commands to replay.
     pub fn limits(self, limits: Limits) -> Self {
-        Self { limits, ..self }
+        Self { limits, is_state_limit_given: true, ..self }
+    }
+
+    /// Like [`limits`](Self::limits), if the state limit is only a guess that no replay may depend on.
+    #[doc(hidden)]
+    pub fn likely_limits(self, limits: Limits) -> Self {
+        Self { limits, is_state_limit_given: false, ..self }
     }
 
     /// Calls `observe` frequently, on the job's thread.
@@ -113,7 +125,9 @@ impl RescueJob {
         self,
         open: impl FnOnce(&JoinContext) -> Result<M, MachineError> + Send + 'static,
     ) -> Result<BackupInfo, BackupError> {
-        let Self { copy, output, limits, observer } = self;
+        let Self { copy, output, limits, is_state_limit_given, observer } = self;
+        let needs_no_guess = is_state_limit_given || copy.limits.is_some();
+        let GroupLimits { initial: limits, current } = copy.limits.clone().unwrap_or(GroupLimits::unchanged(limits));
         // The directory does not say whether the group had a snapshot store.
         check_limits_with_store(&limits).map_err(bad_limit)?;
         background::run(observer, move |reporter| {
@@ -124,13 +138,23 @@ impl RescueJob {
             let applied = check_state(&applier, &copy, &limits)?;
             let writer = output.start(applied).map_err(|cause| output.error(cause))?;
             let state_limit = applier.state_limit();
-            let mut file = RescueFile { writer, reporter, output: &output, state_limit, total_bytes: None };
+            let mut file = RescueFile {
+                writer,
+                reporter,
+                output: &output,
+                state_limit,
+                uses_initial_limit: false,
+                total_bytes: None,
+            };
             file.add_log(&copy, applied)?;
+            if file.uses_initial_limit && !needs_no_guess {
+                return Err(RescueError::UnknownStateLimit { likely: limits.state_bytes }.into());
+            }
             file.total_bytes = applier.state_bytes().map(|bytes| bytes.saturating_add(file.writer.bytes()));
             if applied > 0 {
                 file.add_state(applier.snapshot().map_err(unreadable)?)?;
             }
-            let metadata = describe(&copy, applied, limits, file.state_limit);
+            let metadata = describe(&copy, applied, GroupLimits { initial: limits, current }, file.state_limit);
             let mut marks = copy.marks;
             if copy.is_reported && applied > 0 {
                 marks.is_in_doubt = true;
@@ -154,7 +178,7 @@ fn refuse_inside(data_dir: &Path, directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Checks that the state reaches the start of the log and fits its limit. Returns the index of the state.
+/// Checks that the state reaches the start of the log and fits a given limit. Returns the index of the state.
 fn check_state(applier: &Applier, copy: &LocalCopy, limits: &Limits) -> Result<u64, RescueError> {
     let applied = applier.applied();
     let limit = limits.state_bytes;
@@ -162,22 +186,23 @@ fn check_state(applier: &Applier, copy: &LocalCopy, limits: &Limits) -> Result<u
         return Err(RescueError::StateBehindLog { applied, log_start: copy.log.base.index + 1 });
     }
     match applier.state_bytes() {
-        Some(bytes) if bytes > limit && applier.state_limit().is_none() => {
+        Some(bytes) if bytes > limit && applier.state_limit().is_none() && copy.limits.is_none() => {
             Err(RescueError::StateExceedsLimit { bytes, limit })
         }
         _ => Ok(applied),
     }
 }
 
-fn describe(copy: &LocalCopy, applied: u64, initial_limits: Limits, state_limit: Option<u64>) -> Metadata {
+fn describe(copy: &LocalCopy, applied: u64, limits: GroupLimits, state_limit: Option<u64>) -> Metadata {
+    let GroupLimits { initial, current } = limits;
     let (_, last_term) = copy.end(applied);
     Metadata {
         name: copy.log.meta.name.clone(),
         uuid: Uuid(copy.log.meta.uuid).to_bytes(),
         api: copy.api.clone(),
         members: vec![copy.node],
-        limits: Limits { state_bytes: state_limit.unwrap_or(initial_limits.state_bytes), ..initial_limits },
-        initial_limits,
+        limits: Limits { state_bytes: state_limit.unwrap_or(initial.state_bytes), ..current },
+        initial_limits: initial,
         logs_state_limit: state_limit.is_some(),
         last_term,
         survivor: Some(Survivor { node: copy.node, committed: copy.committed().max(applied) }),
@@ -191,6 +216,8 @@ struct RescueFile<'a> {
     output: &'a Output,
     /// The last limit that an entry has set.
     state_limit: Option<u64>,
+    /// A command precedes every such entry, so its result depends on the limit that the group was created with.
+    uses_initial_limit: bool,
     total_bytes: Option<u64>,
 }
 
@@ -203,8 +230,8 @@ impl RescueFile<'_> {
         while next < end {
             for entry in copy.store.entries(copy.log.meta.uuid, next, end, PAGE_BYTES).map_err(RescueError::from)? {
                 let bequest_storage::LogEntry { index, term, kind, data, context, .. } = entry;
-                if let (0, Ok(Payload::Control(Control::SetStateLimit(bytes)))) = (kind, Payload::decode(&data)) {
-                    self.state_limit = Some(bytes);
+                if kind == 0 && !data.is_empty() {
+                    self.follow_state_limit(&data);
                 }
                 let written = self.writer.entry(Entry { index, term, kind: kind.into(), data, context });
                 self.report(written)?;
@@ -212,6 +239,14 @@ impl RescueFile<'_> {
             }
         }
         Ok(())
+    }
+
+    fn follow_state_limit(&mut self, data: &Bytes) {
+        match Payload::decode(data) {
+            Ok(Payload::Control(Control::SetStateLimit(bytes))) => self.state_limit = Some(bytes),
+            Ok(Payload::Control(_) | Payload::Command(Command::Internal | Command::OpenSession)) => {}
+            _ => self.uses_initial_limit |= self.state_limit.is_none(),
+        }
     }
 
     fn add_state(&mut self, snapshot: SnapshotStream) -> Result<(), BackupError> {

@@ -49,6 +49,8 @@ pub(super) struct Change {
     /// Whether the group is removed.
     #[prost(bool, tag = "9")]
     pub(super) forgotten: bool,
+    #[prost(bytes = "bytes", optional, tag = "10")]
+    pub(super) settings: Option<Bytes>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -91,7 +93,7 @@ pub(super) struct Seen {
 impl Change {
     /// The change for `batch`, whose entries were encoded into `blocks`.
     pub(super) fn of(batch: &LogBatch, blocks: Vec<Block>) -> Self {
-        let LogBatch { group, meta, reset, truncate_from, entries: _, hard_state, compact_to, known } = batch;
+        let LogBatch { group, meta, reset, truncate_from, entries: _, hard_state, compact_to, known, settings } = batch;
         Self {
             group: Bytes::copy_from_slice(group),
             meta: meta.as_ref().map(Meta::of),
@@ -102,6 +104,7 @@ impl Change {
             compact_to: compact_to.map(Position::from),
             known: known.map(Seen::from),
             forgotten: false,
+            settings: settings.clone(),
         }
     }
 

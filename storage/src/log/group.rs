@@ -3,6 +3,8 @@
 use std::collections::hash_map::{Entry, HashMap};
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use crate::ids::{GroupMeta, GroupUuid};
 use crate::log::block::Block;
 use crate::log::change::{Change, Meta};
@@ -18,13 +20,21 @@ pub(crate) struct GroupLog {
     pub(super) base: Base,
     pub(super) hard_state: HardState,
     pub(super) known: Option<Known>,
+    pub(super) settings: Option<Bytes>,
     /// In order and without gaps. The first block may begin at or below the base, but always ends above it.
     pub(super) blocks: VecDeque<Block>,
 }
 
 impl GroupLog {
     fn new(meta: GroupMeta) -> Self {
-        Self { meta, base: Default::default(), hard_state: Default::default(), known: None, blocks: VecDeque::new() }
+        Self {
+            meta,
+            base: Default::default(),
+            hard_state: Default::default(),
+            known: None,
+            settings: None,
+            blocks: VecDeque::new(),
+        }
     }
 
     /// The index of the last entry, or of the base if the log is empty.
@@ -39,7 +49,7 @@ impl GroupLog {
 
     /// The change that recreates this log in a checkpoint.
     pub(super) fn checkpoint(&self) -> Change {
-        let Self { meta, base, hard_state, known, blocks } = self;
+        let Self { meta, base, hard_state, known, settings, blocks } = self;
         Change {
             group: meta.uuid.to_vec().into(),
             meta: Some(Meta::of(meta)),
@@ -47,6 +57,7 @@ impl GroupLog {
             blocks: blocks.iter().copied().collect(),
             hard_state: Some((*hard_state).into()),
             known: known.map(Into::into),
+            settings: settings.clone(),
             ..Change::default()
         }
     }
@@ -89,7 +100,8 @@ impl GroupLog {
 /// If the change is inconsistent. The store never writes such a change, so the journal is corrupt.
 pub(super) fn apply(groups: &mut Groups, change: Change) -> Result<(), &'static str> {
     let uuid = change.group().ok_or("a group whose uuid has not 16 bytes")?;
-    let Change { group: _, meta, reset, truncate_from, blocks, hard_state, compact_to, known, forgotten } = change;
+    let Change { group: _, meta, reset, truncate_from, blocks, hard_state, compact_to, known, forgotten, settings } =
+        change;
     if forgotten {
         groups.remove(&uuid);
         return Ok(());
@@ -124,6 +136,9 @@ pub(super) fn apply(groups: &mut Groups, change: Change) -> Result<(), &'static 
     }
     if let Some(known) = known {
         log.known = Some(known.into());
+    }
+    if settings.is_some() {
+        log.settings = settings;
     }
     Ok(())
 }

@@ -35,7 +35,8 @@ pub(crate) fn load<'a>(
             let Loading { mut slots, mut entries, .. } = loading;
             slots.reverse();
             entries.reverse();
-            return Ok(Some(LocalLog { meta: log.meta.clone(), base, hard_state, known, slots, entries }));
+            let settings = log.settings.clone();
+            return Ok(Some(LocalLog { meta: log.meta.clone(), base, hard_state, known, settings, slots, entries }));
         }
         let base = log.base.index;
         drop(journal);

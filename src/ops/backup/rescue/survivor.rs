@@ -10,6 +10,7 @@ use bequest_storage::{copy_store, LocalLog, Opened, Options, Store};
 use prost::Message;
 use tempfile::TempDir;
 
+use crate::driver::disk::GroupLimits;
 use crate::driver::report_file::ReportFile;
 use crate::ops::backup::error::RescueError;
 use crate::ops::backup::output::temporary;
@@ -22,6 +23,8 @@ pub(super) struct LocalCopy {
     pub(super) log: LocalLog,
     pub(super) node: u64,
     pub(super) marks: Marks,
+    /// `None` if release 0.1.8 or earlier has written the log.
+    pub(super) limits: Option<GroupLimits>,
     /// The directory has a corruption report, which the marks may not show yet.
     pub(super) is_reported: bool,
     pub(super) api: Option<String>,
@@ -59,8 +62,10 @@ impl LocalCopy {
         let marks = Marks::decode(&store.marks(log.meta.uuid)?[..]).map_err(|error| RescueError::Unreadable {
             cause: format!("rocksdb/machines/marks-* is corrupt: {error}; delete it to go on without the version hold"),
         })?;
+        let limits = log.settings.as_deref().map(GroupLimits::decode).transpose();
+        let limits = limits.map_err(|error| RescueError::Unreadable { cause: format!("bad limits: {error}") })?;
         let is_reported = ReportFile::new(data_dir, name, &log.meta.uuid).read().is_some();
-        Ok(Self { store, log, marks, is_reported, node: identity.node, api, machine_dir, _scratch: scratch })
+        Ok(Self { store, log, marks, limits, is_reported, node: identity.node, api, machine_dir, _scratch: scratch })
     }
 
     /// The last index of a backup whose state is at `applied`, and the log's term there.

@@ -89,6 +89,22 @@ fn a_file_that_cannot_be_freed_stops_nothing() {
     assert_eq!(whole(&small(&dir), GROUP), large(GROUP, 196..=400).entries);
 }
 
+#[test]
+fn the_settings_of_a_group_outlive_the_file_that_they_were_written_to() {
+    let dir = tempfile::tempdir().expect("scratch directory");
+    let store = small(&dir);
+    let settings = |store: &Store| store.load(GROUP, u64::MAX).expect("loads").expect("is there").settings;
+    fill(&store, 1..=10, 10, true);
+    assert_eq!(settings(&store), None);
+    for text in ["old", "new"] {
+        store.write(&[LogBatch { settings: Some(text.into()), ..LogBatch::new(GROUP) }], true).expect("writes");
+    }
+    fill(&store, 11..=200, 10, true);
+    store.write(&[compacted(GROUP, 195)], true).expect("compacts");
+    drop(store);
+    assert_eq!(settings(&small(&dir)), Some("new".into()));
+}
+
 /// Loads the group's entries from a recovered journal.
 fn entries_in(journal: Journal) -> Result<Vec<LogEntry>, StorageError> {
     let journal = std::sync::Mutex::new(journal);
