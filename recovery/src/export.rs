@@ -101,6 +101,8 @@ pub struct Summary {
     pub catalog: Option<Catalog>,
     /// Why an older snapshot or the previous manifest was read instead of the newest.
     pub fallback: Option<Defect>,
+    /// What the WAL has lost after `end`. Only a [`salvage`] accepts that.
+    pub lost_end: Option<Defect>,
 }
 
 /// Why an export failed.
@@ -162,12 +164,23 @@ pub async fn export(
     pin: Option<u64>,
     sink: &mut impl FnMut(Part<'_>) -> io::Result<()>,
 ) -> Result<Summary, ExportError> {
-    let mut export = Export::new(zk, store, sink, read_group(zk, name).await?, pin);
-    let summary = export.run().await;
-    if !matches!(summary, Err(ExportError::Admin(AdminError::NoAnswer { .. }))) {
-        export.pin.release(zk).await;
-    }
-    summary
+    Export::new(zk, store, sink, read_group(zk, name).await?, pin).run_and_unpin().await
+}
+
+/// Exports what remains of a group whose WAL may have lost its last segments. Acknowledged writes may be missing, and
+/// [`Summary::lost_end`] then says so.
+///
+/// # Errors
+/// As for [`export`]. Any other missing or corrupt data is still an error.
+pub async fn salvage(
+    zk: &impl Session,
+    store: Option<&impl ObjectStore>,
+    name: &str,
+    pin: Option<u64>,
+    sink: &mut impl FnMut(Part<'_>) -> io::Result<()>,
+) -> Result<Summary, ExportError> {
+    let export = Export::new(zk, store, sink, read_group(zk, name).await?, pin);
+    Export { accepts_lost_end: true, ..export }.run_and_unpin().await
 }
 
 /// Reads what an [`export`] falls back to: the previous snapshot or manifest, and the log after it.
@@ -246,6 +259,9 @@ struct Export<'a, Z, O, S> {
     skips_newest: bool,
     /// Why the previous manifest is read.
     previous: Option<Defect>,
+    accepts_lost_end: bool,
+    /// The defect that the remaining passes ignore, if it proves to be a lost end.
+    lost_end: Option<Defect>,
     unreadable: BTreeMap<ObjectName, Defect>,
     horizon: Horizon,
 }
@@ -262,9 +278,19 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
             read: None,
             skips_newest: false,
             previous: None,
+            accepts_lost_end: false,
+            lost_end: None,
             unreadable: BTreeMap::new(),
             horizon: Horizon::Unknown,
         }
+    }
+
+    async fn run_and_unpin(mut self) -> Result<Summary, ExportError> {
+        let summary = self.run().await;
+        if !matches!(summary, Err(ExportError::Admin(AdminError::NoAnswer { .. }))) {
+            self.pin.release(self.zk).await;
+        }
+        summary
     }
 
     async fn run(&mut self) -> Result<Summary, ExportError> {
@@ -288,7 +314,12 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
             match attempt {
                 Attempt::Complete => return Ok(self.summary()),
                 _ if races > RACES_MAX => return Err(ExportError::Overtaken),
-                Attempt::Wal(defect) if repeats >= SAME_DEFECT_MAX => return Err(defect.into()),
+                Attempt::Wal(defect) if repeats >= SAME_DEFECT_MAX => {
+                    if !self.accepts_lost_end || self.lost_end.is_some() {
+                        return Err(defect.into());
+                    }
+                    self.lost_end = Some(defect);
+                }
                 Attempt::Interrupted | Attempt::Wal(_) => {}
                 Attempt::Snapshot(_) if repeats < SAME_DEFECT_MAX => self.read = None,
                 Attempt::Object(name, defect) => {
@@ -324,11 +355,13 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
             paths: self.view.paths(),
             uuid: self.view.uuid,
             version: self.view.version,
+            term: self.view.ballot.term,
             sealed: None,
             committed: self.read.as_ref().map_or(Position::START, |read| read.end),
             restore: false,
             previous: self.skips_newest || self.previous.is_some(),
             certain: true,
+            accepts_lost_end: self.lost_end.is_some(),
         };
         let zk = self.zk;
         let mut running = RunningPass::start(|ask| pass::request(zk, ask), pass);
@@ -389,10 +422,7 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
         let in_wal = |index, what| Defect::znode(self.view.paths().wals(), index, what);
         let rolled_back = |index| Err(in_wal(index, "the WAL went backwards while it was read").into());
         match end {
-            End::Done(tail) => Ok(match tail.lost_wal(self.view.ballot.term) {
-                Some(what) => Attempt::Wal(Defect::znode(self.view.paths().wals(), tail.end.index + 1, what)),
-                None => Attempt::Complete,
-            }),
+            End::Done(_) => Ok(Attempt::Complete),
             End::Lost | End::Again(_) => Ok(Attempt::Interrupted),
             End::Damaged { path, index, what, snapshot: true } => {
                 Ok(Attempt::Snapshot(Defect::znode(path, index, what)))
@@ -401,6 +431,8 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
             End::Behind { found } if self.read.as_ref().is_some_and(|read| read.end != read.wal_base) => {
                 rolled_back(found.index + 1)
             }
+            // The snapshot is all that remains.
+            End::Behind { .. } if self.lost_end.is_some() => Ok(Attempt::Complete),
             End::Behind { found } => Ok(Attempt::Wal(in_wal(found.index + 1, "the WAL ends before the snapshot"))),
             End::Diverged { index } => rolled_back(index),
             End::Denied { path } => Err(AdminError::Refused { path, reason: Reason::NoAuth }.into()),
@@ -490,7 +522,7 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
         };
         let view = self.view.clone();
         let fallback = self.previous.take().or(detour);
-        Summary { view, base, end, snapshot_bytes, wal_bytes, catalog, fallback }
+        Summary { view, base, end, snapshot_bytes, wal_bytes, catalog, fallback, lost_end: self.lost_end.take() }
     }
 }
 

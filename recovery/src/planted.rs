@@ -106,6 +106,8 @@ mod chosen {
         TermsRestart: "a group that reuses a name also reuses its terms, and so the names of its WALs",
         RegistrationDeleted: "an administrator creates and deletes a registration to check that it is absent",
         LostWalIgnored: "a read pass does not check that the last terms have their WALs",
+        LostEndIgnored: "a read pass does not compare the last segment with ZooKeeper's count of created children",
+        RollbackIsBridged: "a leader appends behind a missing segment without checking that ZooKeeper once had it",
         LevelInFormatOne: "a level-2 ballot is written in format 1, which an older release accepts",
         TickSampledEarly: "a tick is measured before the proposals behind it arrived",
         ClockRunsBeforeTheTerm: "a new leader counts time from before its term",

@@ -157,13 +157,23 @@ impl Chain {
         Ok(())
     }
 
+    /// The place after the last item.
+    pub(crate) fn next_place(&self) -> Place {
+        self.last
+    }
+
+    /// If the last item is an end marker, the term of the WAL that must follow.
+    pub(crate) fn next_term(&self) -> Option<u64> {
+        self.next_term
+    }
+
+    /// Whether the items reach the base.
+    pub(crate) fn is_anchored(&self) -> bool {
+        self.anchored
+    }
+
     /// Returns the verified log. The whole plan must have been added.
     pub(crate) fn finish(self) -> Result<Verified, Break> {
-        if let (Some(by), Some(wal)) = (self.next_term, self.wal) {
-            // One transaction creates the end marker and the first segment of the next WAL, so that segment must exist.
-            let what = format!("closed by term {by}, whose WAL is missing");
-            return Err(Break::At { wal, bucket: 0, first: self.last.index, index: self.last.index, what });
-        }
         let end = self.end.unwrap_or(Position::START);
         if !self.anchored {
             // The WALs end before the base, so the reader has seen more than ZooKeeper now has. That also holds if the

@@ -17,6 +17,7 @@
 //! The reader does no I/O: it returns requests, and its caller passes in their outcomes. ZooKeeper serves a session's
 //! requests in order, so the likely reads can be sent directly behind the opening transaction.
 
+mod counts;
 mod ending;
 mod listing;
 mod pass;
@@ -37,7 +38,8 @@ use crate::planted;
 use crate::wal::chain::{Break, Chain, Item};
 pub use crate::wal::place::Place;
 pub use crate::zk::ask::Ask;
-use crate::zk::keeper::{Op, Outcome, Reason, Reply, Request, SessionNumber};
+use crate::zk::keeper::{Op, Outcome, Reason, Reply, Request, SessionNumber, Stat};
+use counts::Counts;
 use listing::Listing;
 pub use listing::{Unlisted, WalInventory};
 pub use pass::{End, Pass, Tail};
@@ -62,6 +64,8 @@ pub struct Reader {
     window: Window,
     pointer: Option<(Pointer, i32)>,
     listing: Option<Listing>,
+    counts: Counts,
+    has_asked_for_creations: bool,
     /// The outcomes of requests that were sent ahead, until the pass needs them.
     ahead: Vec<(Request, SessionNumber, Outcome)>,
     base: Position,
@@ -69,7 +73,7 @@ pub struct Reader {
     catalog: Option<Catalog>,
     /// The segments and end markers to read, in the order of the log.
     plan: Vec<Item>,
-    /// The number of the plan's items that have not been read yet.
+    /// The number of reads that remain before the pass can decide its result.
     unread: usize,
     /// The chain of the plan's first `chained` items. `broken` says why it cannot be extended.
     chain: Chain,
@@ -105,10 +109,10 @@ impl Reader {
     pub fn ahead(pass: Pass, newest: WalName, places: &[Place]) -> (Self, Vec<Ask>) {
         let mut reader = Self::begin(pass, None, vec![Query::Pointer, Query::Wals]);
         let mut asks = reader.send_queued(&mut VecDeque::new());
-        let mut requests = vec![reader.request(&Query::Buckets(newest))];
-        if let Some(place) = places.first() {
-            requests.push(reader.request(&Query::Names(newest, place.ordinal / path::BUCKET_SEGMENTS)));
-        }
+        let mut listings = vec![Query::Buckets(newest)];
+        listings.extend(places.first().map(|place| Query::Names(newest, place.ordinal / path::BUCKET_SEGMENTS)));
+        let queries = Counts::default().precede(listings);
+        let mut requests: Vec<_> = queries.iter().map(|query| reader.request(query)).collect();
         for place in places {
             let path = reader.pass.paths.segment(place.wal, place.ordinal, place.index);
             requests.push(Request::Get { path, watch: false });
@@ -133,6 +137,8 @@ impl Reader {
             window: Window::default(),
             pointer: None,
             listing: None,
+            counts: Counts::default(),
+            has_asked_for_creations: false,
             ahead: Vec::new(),
             snapshot: None,
             catalog: None,
@@ -201,8 +207,8 @@ impl Reader {
         self.snapshot.as_ref().map(|manifest| (self.base, manifest))
     }
 
-    /// The first index of the last listed segment or end marker. `None` until the reads have been planned, and once all
-    /// of them have been verified.
+    /// The first index of the last listed segment or end marker. `None` until the reads have been planned, and once the
+    /// log has been verified.
     pub(crate) fn last_listed(&self) -> Option<u64> {
         self.plan.last().map(|item| item.first)
     }
@@ -274,6 +280,11 @@ impl Reader {
             Query::Wals => children(paths.wals()),
             Query::Buckets(wal) => children(paths.wal(*wal)),
             Query::Names(wal, bucket) => children(paths.bucket(*wal, bucket * path::BUCKET_SEGMENTS)),
+            Query::CountBuckets(wal) => get(paths.wal(*wal)),
+            Query::CountSegments(wal, bucket) => get(paths.bucket(*wal, bucket * path::BUCKET_SEGMENTS)),
+            Query::Creation(place) => {
+                Request::Exists { path: paths.segment(place.wal, place.ordinal, place.index), watch: false }
+            }
             Query::Manifest => get(self.snapshot_name().map_or_else(String::new, |s| paths.manifest(s.index, s.term))),
             Query::Segment(at) => get(self.item_path(&self.plan[*at])),
             Query::Ahead(request) => request.clone(),
@@ -321,8 +332,17 @@ impl Reader {
             (Query::Wals, Reply::Children(names)) => self.on_wals_read(names),
             (Query::Buckets(wal), Reply::Children(names)) => self.on_buckets_read(wal, names),
             (Query::Names(wal, bucket), Reply::Children(names)) => self.on_names_read(wal, bucket, names),
+            (Query::CountBuckets(wal), Reply::Data(data)) => {
+                self.counts.record_wal(wal, data.map(|(_, stat)| stat));
+                self.choose_base();
+            }
+            (Query::CountSegments(wal, _), Reply::Data(data)) => {
+                self.counts.record_bucket(wal, data.map(|(_, stat)| stat));
+                self.choose_base();
+            }
+            (Query::Creation(place), Reply::Stat(stat)) => self.on_creation_read(place, stat),
             (Query::Manifest, Reply::Data(data)) => self.on_manifest_read(data.map(|(bytes, _)| bytes)),
-            (Query::Segment(at), Reply::Data(data)) => self.on_segment_read(at, data.map(|(bytes, _)| bytes)),
+            (Query::Segment(at), Reply::Data(data)) => self.on_segment_read(at, data),
             (query, reply) => return Some(End::Again(format!("answer of the wrong kind: {query:?} {reply:?}"))),
         }
         self.found.take().map(End::Done)
@@ -382,8 +402,7 @@ impl Reader {
         let covered = if lists_all { None } else { Some(self.pass.committed.index) };
         let (listing, next) = Listing::new(wals, covered);
         self.listing = Some(listing);
-        self.queue.extend(next);
-        self.choose_base();
+        self.continue_listing(next);
     }
 
     fn on_buckets_read(&mut self, wal: WalName, names: Option<Vec<String>>) {
@@ -401,8 +420,7 @@ impl Reader {
             buckets.insert(bucket);
         }
         let next = listing.buckets(wal, buckets);
-        self.queue.extend(next);
-        self.choose_base();
+        self.continue_listing(next);
     }
 
     fn on_names_read(&mut self, wal: WalName, bucket: u64, names: Option<Vec<String>>) {
@@ -420,14 +438,18 @@ impl Reader {
             firsts.push(first);
         }
         let next = listing.names(wal, bucket, firsts);
-        self.queue.extend(next);
+        self.continue_listing(next);
+    }
+
+    fn continue_listing(&mut self, next: Vec<Query>) {
+        self.queue.extend(self.counts.precede(next));
         self.choose_base();
     }
 
     /// Chooses the base, once the pointer has been read and the listing is complete.
     fn choose_base(&mut self) {
         let Some(listing) = self.listing.as_ref().filter(|listing| listing.is_complete()) else { return };
-        if self.pointer.is_none() || !self.plan.is_empty() {
+        if self.pointer.is_none() || !self.counts.is_complete() || !self.plan.is_empty() {
             return;
         }
         let first = listing.first().unwrap_or(1);
@@ -502,11 +524,22 @@ impl Reader {
         self.pass.sealed.is_none() || self.pass.certain || self.snapshot.is_some()
     }
 
-    fn on_segment_read(&mut self, at: usize, data: Option<Bytes>) {
+    fn on_creation_read(&mut self, place: Place, stat: Option<Stat>) {
+        if let Some(stat) = stat {
+            self.counts.record_creation(place.index, stat);
+        }
+        self.unread -= 1;
+        if self.unread == 0 {
+            self.finish();
+        }
+    }
+
+    fn on_segment_read(&mut self, at: usize, data: Option<(Bytes, Stat)>) {
+        let is_last = at + 1 == self.plan.len();
         let path = |this: &Self| this.item_path(&this.plan[at]);
         let item = &mut self.plan[at];
         let index = item.first;
-        let Some(bytes) = data else {
+        let Some((bytes, stat)) = data else {
             if planted!(MissingSegmentIsTheEnd) {
                 let wal = item.wal;
                 let first = item.first;
@@ -523,6 +556,9 @@ impl Reader {
                 self.bytes += plain_bytes as u64;
                 self.window.record_segment(plain_bytes, decoded.end().index - decoded.prev.index);
                 item.decoded = Some(decoded);
+                if is_last {
+                    self.counts.record_creation(index, stat);
+                }
                 self.unread -= 1;
                 self.extend_chain();
                 if self.unread == 0 {

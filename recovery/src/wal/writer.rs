@@ -6,6 +6,10 @@
 //!
 //! An append with an unknown outcome is resent, with the same name and bytes, once no other append is in flight. The
 //! writer acknowledges a segment only when ZooKeeper has it and all earlier ones (W1).
+//!
+//! If the preceding segment has been deleted, the append *bridges* the gap, and the leader replaces the lost segments
+//! with snapshots. The bucket's count of created children tells a deletion from a rollback, which stops the leader. A
+//! bridge raises the version of that bucket instead of checking the segment, so that it can be applied only once.
 
 use std::collections::VecDeque;
 
@@ -20,13 +24,14 @@ use crate::format::segment;
 use crate::planted;
 use crate::wal::place::Place;
 use crate::zk::ask::Ask;
-use crate::zk::keeper::{Op, Outcome, Reason, Reply, Request};
+use crate::zk::keeper::{Op, Outcome, Reason, Reply, Request, Stat};
 
 /// The purpose of an operation in an append's transaction. It determines what a refusal of that operation means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Ballot,
     Predecessor,
+    Bridge,
     Bucket,
     Segment,
     EndMarker,
@@ -40,6 +45,8 @@ enum State {
     Resend,
     /// The append was refused because the segment exists. A read is in flight, to compare its bytes with ours.
     Reading,
+    /// The append was refused because its predecessor is missing. A read of that segment's bucket is in flight.
+    Counting,
     /// ZooKeeper has the segment.
     Done,
 }
@@ -58,6 +65,8 @@ struct Flight {
     /// The number of the fenced transaction that made the latest attempt.
     fence: u64,
     state: State,
+    /// The version of the predecessor's bucket, if the predecessor has been deleted.
+    bridge: Option<i32>,
 }
 
 /// An event that the leader must handle.
@@ -126,6 +135,8 @@ pub struct Writer {
     flights: VecDeque<Flight>,
     /// Acknowledged segments that [`Writer::take_done`] has not returned yet.
     done: Vec<Acknowledged>,
+    /// The path of a deleted segment that [`Writer::take_lost`] has not returned yet.
+    lost: Option<String>,
     tags: u64,
     fences: u64,
     is_compressed: bool,
@@ -163,6 +174,7 @@ impl Writer {
             predecessor: None,
             flights: VecDeque::new(),
             done: Vec::new(),
+            lost: None,
             tags: 0,
             fences: 0,
             is_compressed: false,
@@ -213,9 +225,23 @@ impl Writer {
         first_indexes.zip(first_ordinal..).map(|(index, ordinal)| Place { wal: self.wal, ordinal, index })
     }
 
+    /// The path of the WAL's last segment, unless an append is in flight.
+    pub fn idle_segment(&self) -> Option<String> {
+        if !self.flights.is_empty() {
+            return None;
+        }
+        Some(self.paths.segment(self.wal, self.ordinal.checked_sub(1)?, self.predecessor?))
+    }
+
     /// Returns the segments that were acknowledged since the last call, in order.
     pub fn take_done(&mut self) -> Vec<Acknowledged> {
         std::mem::take(&mut self.done)
+    }
+
+    /// Returns the path of the last acknowledged segment, if it was found deleted since the last call. Earlier segments
+    /// may be gone too, so snapshots must replace the whole WAL.
+    pub fn take_lost(&mut self) -> Option<String> {
+        self.lost.take()
     }
 
     /// The number of fenced transactions sent so far. They are numbered from 1.
@@ -247,6 +273,7 @@ impl Writer {
             tag: 0,
             fence: 0,
             state: State::Resend,
+            bridge: None,
         };
         self.ordinal += 1;
         self.end = end;
@@ -261,7 +288,8 @@ impl Writer {
 
     /// Whether an append must be resent, and no request is in flight that it would have to wait for.
     pub fn must_reissue(&self) -> bool {
-        self.is_interrupted() && !self.flights.iter().any(|flight| matches!(flight.state, State::Sent | State::Reading))
+        let is_in_flight = |flight: &Flight| matches!(flight.state, State::Sent | State::Reading | State::Counting);
+        self.is_interrupted() && !self.flights.iter().any(is_in_flight)
     }
 
     /// Resends, in order, the appends that were interrupted.
@@ -289,6 +317,7 @@ impl Writer {
                 (Vec::new(), events)
             }
             (State::Reading, Outcome::Ok(Reply::Data(data))) => self.on_segment_read(at, data.map(|(bytes, _)| bytes)),
+            (State::Counting, Outcome::Ok(Reply::Data(data))) => self.on_bucket_read(at, data.map(|(_, stat)| stat)),
             (State::Sent, Outcome::Refused(refusal)) => {
                 let (purposes, ops) = self.ops(at);
                 match (purposes.get(refusal.op), ops.get(refusal.op)) {
@@ -296,7 +325,7 @@ impl Writer {
                     _ => (Vec::new(), vec![WriterEvent::Refused { path: self.path(at), reason: refusal.reason }]),
                 }
             }
-            (State::Reading, Outcome::Refused(refusal)) => {
+            (State::Reading | State::Counting, Outcome::Refused(refusal)) => {
                 (Vec::new(), vec![WriterEvent::Refused { path: self.path(at), reason: refusal.reason }])
             }
             (_, Outcome::Unknown(_)) if planted!(UnknownAppendIsDone) => {
@@ -321,22 +350,46 @@ impl Writer {
                 self.flights[at].state = State::Resend;
                 return (Vec::new(), Vec::new());
             }
+            (Purpose::Predecessor, Reason::NoNode) if self.flights[at].ordinal > 0 => {
+                return self.read(at, State::Counting, self.predecessors_bucket(at));
+            }
             (Purpose::Predecessor, Reason::NoNode | Reason::BadVersion)
-            | (Purpose::Segment | Purpose::Bucket, Reason::NoNode) => {
+            | (Purpose::Bridge | Purpose::Segment | Purpose::Bucket, Reason::NoNode) => {
                 WriterEvent::Vanished { path, index: self.flights[at].first - 1 }
             }
             // One transaction creates a bucket and its first segment, so if the bucket exists, the segment does too.
-            (Purpose::Segment | Purpose::Bucket, Reason::NodeExists) => {
-                self.tags += 1;
-                self.flights[at].tag = self.tags;
-                self.flights[at].state = State::Reading;
-                let request = Request::Get { path: self.path(at), watch: false };
-                return (vec![Ask { tag: self.tags, request }], Vec::new());
+            (Purpose::Segment | Purpose::Bucket, Reason::NodeExists) | (Purpose::Bridge, Reason::BadVersion) => {
+                return self.read(at, State::Reading, self.path(at));
             }
             (Purpose::EndMarker, Reason::NodeExists | Reason::NoNode) => WriterEvent::ReadShort { path },
             (_, reason) => WriterEvent::Refused { path, reason },
         };
         (Vec::new(), vec![event])
+    }
+
+    /// Reads a znode on behalf of the flight at position `at`, which waits in `state`.
+    fn read(&mut self, at: usize, state: State, path: String) -> (Vec<Ask>, Vec<WriterEvent>) {
+        self.tags += 1;
+        self.flights[at].tag = self.tags;
+        self.flights[at].state = state;
+        (vec![Ask { tag: self.tags, request: Request::Get { path, watch: false } }], Vec::new())
+    }
+
+    /// Handles the read of the bucket that lacks the flight's predecessor. If the predecessor is the last segment that
+    /// was created there, it has been deleted, and the log has no other history that the flight could contradict.
+    fn on_bucket_read(&mut self, at: usize, stat: Option<Stat>) -> (Vec<Ask>, Vec<WriterEvent>) {
+        let path = self.predecessor_path(at);
+        let flight = &mut self.flights[at];
+        let created = (flight.ordinal - 1) % BUCKET_SEGMENTS + 1;
+        match stat {
+            Some(stat) if stat.created_children() == created || planted!(RollbackIsBridged) => {
+                flight.bridge = Some(stat.version);
+                flight.state = State::Resend;
+                self.lost = Some(path);
+                (Vec::new(), Vec::new())
+            }
+            _ => (Vec::new(), vec![WriterEvent::Vanished { path, index: flight.first - 1 }]),
+        }
     }
 
     /// Handles the read of a segment whose append was refused because the segment exists.
@@ -352,6 +405,7 @@ impl Writer {
             // The read ran on a session that lags, or the segment was deleted. The next attempt shows which.
             None => {
                 self.flights[at].state = State::Resend;
+                self.flights[at].bridge = None;
                 (Vec::new(), Vec::new())
             }
         }
@@ -379,6 +433,21 @@ impl Writer {
         self.paths.segment(self.wal, flight.ordinal, flight.first)
     }
 
+    /// The path of the segment before the flight, or that of the WAL's header if there is none.
+    fn predecessor_path(&self, at: usize) -> String {
+        let Some(ordinal) = self.flights[at].ordinal.checked_sub(1) else { return self.paths.wal(self.wal) };
+        let first = match at.checked_sub(1) {
+            Some(before) => Some(self.flights[before].first),
+            None => self.predecessor,
+        };
+        self.paths.segment(self.wal, ordinal, first.unwrap_or_default())
+    }
+
+    /// The flight must not be the WAL's first.
+    fn predecessors_bucket(&self, at: usize) -> String {
+        self.paths.bucket(self.wal, self.flights[at].ordinal - 1)
+    }
+
     /// Returns the request for the next attempt of the flight at position `at`, and marks that flight as sent.
     fn issue(&mut self, at: usize) -> Ask {
         self.tags += 1;
@@ -391,24 +460,18 @@ impl Writer {
         Ask { tag: self.tags, request: Request::Multi(ops) }
     }
 
-    /// Builds the transaction of an append. It is identical for every attempt.
+    /// Builds the transaction of an append. Every attempt creates the same znodes.
     fn ops(&self, at: usize) -> (Vec<Purpose>, Vec<Op>) {
         let flight = &self.flights[at];
         let create = |path, data: &Bytes| Op::Create { path, data: data.clone(), ephemeral: false };
-        let predecessor = match flight.ordinal {
-            0 => self.paths.wal(self.wal),
-            ordinal => {
-                let first = match at.checked_sub(1) {
-                    Some(before) => Some(self.flights[before].first),
-                    None => self.predecessor,
-                };
-                self.paths.segment(self.wal, ordinal - 1, first.unwrap_or_default())
+        let predecessor = match flight.bridge {
+            None => (Purpose::Predecessor, Op::Check { path: self.predecessor_path(at), version: 0 }),
+            Some(version) => {
+                (Purpose::Bridge, Op::Set { path: self.predecessors_bucket(at), data: Bytes::new(), version })
             }
         };
-        let mut ops = vec![
-            (Purpose::Ballot, Op::Check { path: self.paths.ballot(), version: self.version }),
-            (Purpose::Predecessor, Op::Check { path: predecessor, version: 0 }),
-        ];
+        let mut ops =
+            vec![(Purpose::Ballot, Op::Check { path: self.paths.ballot(), version: self.version }), predecessor];
         if planted!(AppendWithoutFence | CreateIsTheFence) {
             ops.retain(|(purpose, _)| *purpose != Purpose::Ballot);
         }

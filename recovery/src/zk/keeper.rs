@@ -118,6 +118,17 @@ pub struct Stat {
     pub data_length: i32,
     /// Number of children.
     pub num_children: i32,
+    /// The child version, which counts the creations and deletions of children, and wraps around.
+    pub cversion: i32,
+    /// The ID of the transaction that last created or deleted a child. It is `czxid` until then.
+    pub pzxid: i64,
+}
+
+impl Stat {
+    /// The number of children that were ever created, modulo 2^31.
+    pub fn created_children(&self) -> u64 {
+        u64::from(self.cversion.wrapping_add(self.num_children).cast_unsigned() / 2)
+    }
 }
 
 /// The response to a successful request.

@@ -386,7 +386,7 @@ impl ZooModel {
         }
         let lost = self.cut(id, 0);
         self.session(id).closed = true;
-        let closed = self.head.close(id);
+        let closed = self.head.close(id, self.zxid + 1);
         if let Some(paths) = &mut self.paths {
             for ephemeral in &closed {
                 paths.record_deletion(&ephemeral.path);
@@ -490,7 +490,7 @@ impl ZooModel {
 fn apply(tree: &mut Tree, transaction: &Transaction) -> Vec<Touched> {
     match &transaction.change {
         Change::Opened | Change::Refused(_) => Vec::new(),
-        Change::Closed => tree.close(transaction.session),
+        Change::Closed => tree.close(transaction.session, transaction.zxid),
         Change::Multi(ops) => tree.replay(transaction.session, ops, transaction.zxid),
     }
 }

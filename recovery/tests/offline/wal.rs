@@ -5,6 +5,7 @@ mod backup;
 mod buckets;
 mod export;
 mod log;
+mod lost_end;
 mod objects;
 mod stored;
 mod world;

@@ -1,6 +1,7 @@
 //! The ZooKeeper client and the store client against real and mock servers.
 
 mod bundles;
+mod child_counts;
 mod compatibility;
 mod experiments;
 mod model_conformance;

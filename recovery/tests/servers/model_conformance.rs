@@ -129,7 +129,10 @@ impl Twin {
 
 /// Normalizes an outcome for comparison: ignores the zxids and the order of children.
 fn comparable(outcome: Outcome) -> Outcome {
-    let plain = |stat: Stat| Stat { czxid: 0, mzxid: i64::from(stat.czxid != stat.mzxid), ..stat };
+    let plain = |stat: Stat| {
+        let is_later = |zxid| i64::from(zxid != stat.czxid);
+        Stat { czxid: 0, mzxid: is_later(stat.mzxid), pzxid: is_later(stat.pzxid), ..stat }
+    };
     match outcome {
         Outcome::Ok(Reply::Data(Some((data, stat)))) => Outcome::Ok(Reply::Data(Some((data, plain(stat))))),
         Outcome::Ok(Reply::Stat(Some(stat))) => Outcome::Ok(Reply::Stat(Some(plain(stat)))),
@@ -194,6 +197,7 @@ async fn run_script(zk: Endpoint, owner: &Client, seed: u64, reached: &mut BTree
 fn kind(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Ok(Reply::Done) => "done".to_owned(),
+        Outcome::Ok(Reply::Data(Some((_, stat)))) if stat.cversion > stat.num_children => "deleted children".to_owned(),
         Outcome::Ok(_) => "read".to_owned(),
         Outcome::Refused(refusal) => format!("{:?}", refusal.reason),
         Outcome::Unknown(cause) => panic!("unknown without a fault: {cause}"),
@@ -217,6 +221,7 @@ async fn conform(installation: &Installation) {
     let wanted = [
         "done",
         "read",
+        "deleted children",
         "NoNode",
         "NodeExists",
         "BadVersion",

@@ -47,6 +47,8 @@ pub struct BackupInfo {
     /// `false` does not prove that the state is sound. A member that has restored the faulty node's snapshot before the
     /// report counts as sound, and so do the states that are rebuilt from it.
     pub is_in_doubt: bool,
+    /// Set by a backup that has [accepted the loss](super::BackupJob::accept_lost_end) of the writes after `index`.
+    pub has_lost_end: bool,
 }
 
 /// The entries of a backup that a restore has left out.
@@ -116,6 +118,7 @@ impl BackupInfo {
             rescued,
             imported: None,
             dropped: None,
+            has_lost_end: false,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bequest_recovery::admin::{self, AdminError, Transport};
 use bequest_recovery::backup::{Marks, Metadata};
-use bequest_recovery::export::{export, ExportError, Part};
+use bequest_recovery::export::{export, salvage, ExportError, Part};
 use bequest_recovery::notes::Notes;
 use bequest_recovery::record::SnapshotName;
 use bequest_recovery::unstable::{Doubt, Trust};
@@ -35,13 +35,20 @@ use crate::state_machine::version::FIRST_VERSION;
 pub struct BackupJob {
     group: String,
     output: PathBuf,
+    accepts_lost_end: bool,
     observer: Observer,
 }
 
 impl BackupJob {
     /// Prepares a backup of `group` to the file `output`.
     pub fn new(group: impl Into<String>, output: impl Into<PathBuf>) -> Self {
-        Self { group: group.into(), output: output.into(), observer: Observer::default() }
+        Self { group: group.into(), output: output.into(), accepts_lost_end: false, observer: Observer::default() }
+    }
+
+    /// Backs up what remains if ZooKeeper has lost the last segments of the WAL, instead of failing. **Their writes are
+    /// then missing, even if they were acknowledged**, and [`BackupInfo::has_lost_end`] says so.
+    pub fn accept_lost_end(self, accepts_lost_end: bool) -> Self {
+        Self { accepts_lost_end, ..self }
     }
 
     /// Calls `observe` frequently, on the job's thread.
@@ -54,7 +61,7 @@ impl BackupJob {
     /// # Errors
     /// [`BackupError::Export`] or [`BackupError::Write`].
     pub async fn run(self, admin: &Admin) -> Result<BackupInfo, BackupError> {
-        let Self { group, output: path, observer } = self;
+        let Self { group, output: path, accepts_lost_end, observer } = self;
         let admin = admin.clone();
         background::run(observer, move |reporter| {
             let caller = reporter.caller();
@@ -64,7 +71,13 @@ impl BackupJob {
             let store = StoreAccess::new(admin.connection.credentials());
             let mut take = |part: Part<'_>| sink.take(part);
             let before = caller.block_on(read_notes(&zk, &group))??;
-            let summary = match caller.block_on(export(&zk, Some(&store), &group, Some(rand::random()), &mut take))? {
+            let pin = Some(rand::random());
+            let exported = if accepts_lost_end {
+                caller.block_on(salvage(&zk, Some(&store), &group, pin, &mut take))?
+            } else {
+                caller.block_on(export(&zk, Some(&store), &group, pin, &mut take))?
+            };
+            let summary = match exported {
                 Ok(summary) => summary,
                 Err(ExportError::Sink(cause)) => return Err(output.error(cause)),
                 Err(error) => return Err(BackupError::Export(error)),
@@ -81,7 +94,8 @@ impl BackupJob {
             let metadata = Metadata::of(&summary.view, summary.end.term);
             let draft = sink.draft.expect("an export begins with a start");
             draft.writer.marked(marks).finish(&metadata).map(drop).map_err(|cause| output.error(cause))?;
-            Ok(BackupInfo::new(metadata, marks, summary.end.index, output.commit(&caller)?))
+            let info = BackupInfo::new(metadata, marks, summary.end.index, output.commit(&caller)?);
+            Ok(BackupInfo { has_lost_end: summary.lost_end.is_some(), ..info })
         })
         .await
     }

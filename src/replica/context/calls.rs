@@ -149,6 +149,8 @@ pub(crate) enum RoleCall {
     WatchSegment,
     Seal,
     Append(u64, Lane),
+    /// Asks whether an idle leader's last segment still exists.
+    LastSegment,
     ReadFence(u64),
     Archive(u64),
     /// Confirms the pointer before objects are deleted from the snapshot store.

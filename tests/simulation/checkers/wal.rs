@@ -527,6 +527,11 @@ impl Mirror {
         }
     }
 
+    /// Records that a test has deleted the segment that begins at `index`, which no transaction shows.
+    pub fn segment_deleted(&mut self, index: u64) {
+        self.segments.remove(&index);
+    }
+
     fn trimmed(&mut self, wal: WalName, index: u64, ops: &[Op], counts: &mut Counts) {
         let Some(place) = self.segments.remove(&index) else { return };
         let previous = self.pointer.previous.as_ref().map_or(0, |name| name.index);

@@ -93,6 +93,8 @@ fn by(bug: Bug) -> By {
         BallotDeleted => By::Schedule("a_delayed_vacate_does_not_change_a_group_that_reuses_the_name"),
         ParentsDeleted | TermsRestart => By::RunsOf("deletion"),
         RegistrationDeleted => By::Schedule("all_members_are_replaced_without_failing_a_call"),
+        LostEndIgnored => By::Schedule("no_node_serves_without_the_last_segments_until_they_are_put_back"),
+        RollbackIsBridged => By::Schedule("a_leader_does_not_take_a_rollback_for_deleted_segments"),
         LostWalIgnored => By::Schedule("a_rebirth_refuses_a_server_that_has_lost_the_last_wal"),
         CompressesUnasked => By::RunsOf("deletion"),
         LevelInFormatOne => By::Schedule("an_older_release_cannot_erase_the_configuration"),

@@ -18,6 +18,7 @@ mod incarnations;
 mod large;
 mod lifecycle;
 mod load;
+mod lost_end;
 mod membership;
 mod passes;
 mod paths;
@@ -75,6 +76,9 @@ schedules! {
     backup::only_one_of_two_restores_to_different_indexes_succeeds,
     paths::no_path_is_reused_however_groups_come_and_go,
     paths::a_rebirth_refuses_a_server_that_has_lost_the_last_wal,
+    lost_end::no_node_serves_without_the_last_segments_until_they_are_put_back,
+    lost_end::the_leader_replaces_its_lost_last_segments,
+    lost_end::a_leader_does_not_take_a_rollback_for_deleted_segments,
     paths::a_group_serves_again_once_its_anchor_is_replaced,
     anchors::a_delayed_vacate_does_not_change_a_recreated_group,
     anchors::a_delayed_seal_does_not_change_a_recreated_group,

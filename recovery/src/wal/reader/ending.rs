@@ -2,7 +2,10 @@
 
 use super::{End, Listing, Query, Reader, Tail};
 use crate::format::path;
+use crate::planted;
 use crate::wal::chain::{Break, Chain, Verified};
+
+const LOST_END_REMEDY: &str = "acknowledged writes may be lost, see \"The WAL has lost its end\" in the runbook";
 
 impl Reader {
     /// Adds the plan's items to the chain, up to the first one that has not been read yet.
@@ -19,15 +22,20 @@ impl Reader {
 
     /// Decides the result of the pass, once every item of the plan has been read.
     pub(super) fn finish(&mut self) {
+        if self.broken.is_none() && !self.pass.accepts_lost_end {
+            if self.ask_for_creations() {
+                return;
+            }
+            if let Some((path, what)) = self.lost_end() {
+                self.report_corrupt(path, self.chain.next_place().index, format!("{what}; {LOST_END_REMEDY}"));
+                return;
+            }
+        }
         // This must be decided first: it depends on the snapshot, which moves into the tail below.
         let needs_closing_check = self.needs_closing_check();
         let verdict = match self.verify_chain() {
             Ok(chain) => {
                 let tail = Box::new(self.tail(chain));
-                if let Some(what) = self.pass.sealed.and_then(|term| tail.lost_wal(term.saturating_sub(1))) {
-                    self.report_corrupt(self.pass.paths.wals(), tail.end.index + 1, what);
-                    return;
-                }
                 if !needs_closing_check {
                     self.found = Some(tail);
                     return;
@@ -50,6 +58,54 @@ impl Reader {
             },
         };
         self.close(verdict);
+    }
+
+    /// If the last bucket seems to have lost segments, asks once when its segments were created, because an operator
+    /// may have put some back. Returns whether the pass must wait for the answers.
+    fn ask_for_creations(&mut self) -> bool {
+        let next = self.chain.next_place();
+        if self.has_asked_for_creations || self.counts.lost_segments(next) == 0 {
+            return false;
+        }
+        self.has_asked_for_creations = true;
+        let places = self.listing.as_ref().map(|listing| listing.last_bucket(next)).unwrap_or_default();
+        self.unread = places.len();
+        self.queue.extend(places.into_iter().map(Query::Creation));
+        self.unread > 0
+    }
+
+    /// I6: looks for evidence that the log once went on after the chain. Returns the missing znode and a description.
+    fn lost_end(&self) -> Option<(String, String)> {
+        let next = self.chain.next_place();
+        let path = self.pass.paths.segment(next.wal, next.ordinal, next.index);
+        // One transaction creates the end marker and the first segment of the next WAL, so that segment must exist.
+        if let Some(by) = self.chain.next_term() {
+            return Some((path, format!("closed by term {by}, whose WAL is missing")));
+        }
+        if let Some(term) = self.lost_term() {
+            return Some((self.pass.paths.wals(), format!("the WAL of term {term} is missing")));
+        }
+        if planted!(LostEndIgnored | MissingSegmentIsTheEnd) {
+            return None;
+        }
+        match self.counts.lost_segments(next) {
+            0 if self.counts.has_lost_bucket(next) => Some((path, "the last segments are missing".to_owned())),
+            0 => None,
+            count => Some((path, format!("the last segments are missing: at_least={count}"))),
+        }
+    }
+
+    /// The term of a WAL that is missing between the last segment and the ballot.
+    ///
+    /// Every seal creates the WAL of the next term, and a trim deletes only WALs that precede a segment. A missing WAL
+    /// may have held acknowledged entries, and no end marker needs to show that.
+    fn lost_term(&self) -> Option<u64> {
+        // A reader that has seen more than the chain holds may have skipped terms with its seal.
+        if !self.chain.is_anchored() || planted!(LostWalIgnored) {
+            return None;
+        }
+        let last = self.pass.sealed.map_or(self.pass.term, |term| term.saturating_sub(1));
+        self.listing.as_ref()?.missing_term(self.chain.next_place().wal.term, last)
     }
 
     /// Adds the rest of the plan to the chain, and verifies the whole. Leaves both the plan and the chain empty.

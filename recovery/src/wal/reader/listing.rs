@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::query::Query;
 use crate::format::path::{WalName, BUCKET_SEGMENTS};
+use crate::wal::place::Place;
 
 /// The listed segments and end marker of one WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,6 +154,21 @@ impl Listing {
     /// The listed segments and end marker of each WAL, oldest first.
     pub(super) fn items(&self) -> impl Iterator<Item = (WalName, &BTreeSet<(u64, u64)>)> {
         self.wals.iter().map(|(name, wal)| (*name, &wal.inventory.items))
+    }
+
+    /// The first indexes of the listed items in the bucket that precedes `next`, as places in that bucket.
+    pub(super) fn last_bucket(&self, next: Place) -> Vec<Place> {
+        let ordinal = next.ordinal.saturating_sub(1);
+        let items = self.wals.get(&next.wal).into_iter().flat_map(|wal| &wal.inventory.items);
+        let in_bucket = items.filter(|(_, bucket)| *bucket == ordinal / BUCKET_SEGMENTS);
+        in_bucket.map(|(index, _)| Place { wal: next.wal, ordinal, index: *index }).collect()
+    }
+
+    /// The highest term above `after`, and up to `last`, that has no WAL.
+    pub(super) fn missing_term(&self, after: u64, last: u64) -> Option<u64> {
+        let terms = self.older.iter().chain(self.wals.keys()).map(|wal| wal.term);
+        let terms: BTreeSet<u64> = terms.filter(|term| *term > after).collect();
+        (after..last).rev().map(|before| before + 1).find(|term| !terms.contains(term))
     }
 
     /// Returns the WALs that may hold something, and those that are known to be empty, each oldest first.

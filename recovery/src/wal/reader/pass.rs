@@ -1,12 +1,9 @@
 //! The input and the result of a read pass.
 
-use std::collections::BTreeSet;
-
 use super::listing::WalInventory;
 use crate::format::entry::{Entry, EntryHash, Position};
 use crate::format::path::{GroupPaths, WalName};
 use crate::format::record::{Manifest, Pointer, Uuid};
-use crate::planted;
 use crate::wal::place::Place;
 
 /// The parameters of a read pass.
@@ -18,6 +15,8 @@ pub struct Pass {
     pub uuid: Uuid,
     /// The version that the ballot must keep during the pass.
     pub version: i32,
+    /// The ballot's term at that version.
+    pub term: u64,
     /// The term of the candidate's seal. Only the WALs of lower terms are read. `None` for an observer.
     pub sealed: Option<u64>,
     /// The position up to which the local log is known to be correct. Segments that end at or before it are skipped,
@@ -29,6 +28,8 @@ pub struct Pass {
     pub previous: bool,
     /// Whether a candidate's pass must end with a closing check even if nothing is missing.
     pub certain: bool,
+    /// Whether to return the log that remains if ZooKeeper has lost its end, instead of reporting damage.
+    pub accepts_lost_end: bool,
 }
 
 /// The log that a successful pass has read.
@@ -54,22 +55,6 @@ pub struct Tail {
     pub newest_is_damaged: bool,
     /// The total size of the segments that were read.
     pub bytes: u64,
-}
-
-impl Tail {
-    /// Describes a WAL that is missing between the last segment and the ballot of `term`. Returns `None` if all exist.
-    ///
-    /// Every seal creates the WAL of the next term, and a trim deletes only WALs that precede a segment. A missing WAL
-    /// may have held acknowledged entries, and no end marker needs to show that.
-    pub(crate) fn lost_wal(&self, term: u64) -> Option<String> {
-        let listed = self.wals.iter().map(|wal| wal.name).chain(self.empty.iter().copied());
-        let terms: BTreeSet<u64> = listed.map(|wal| wal.term).filter(|term| *term > self.last.wal.term).collect();
-        let lost = (self.last.wal.term..term).rev().map(|before| before + 1).find(|term| !terms.contains(term))?;
-        if planted!(LostWalIgnored) {
-            return None;
-        }
-        Some(format!("the WAL of term {lost} is missing"))
-    }
 }
 
 /// How a pass ended.

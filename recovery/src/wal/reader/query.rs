@@ -1,6 +1,7 @@
 //! The purpose of each request in a read pass.
 
 use crate::format::path::WalName;
+use crate::wal::place::Place;
 use crate::zk::keeper::Request;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +16,12 @@ pub(super) enum Query {
     Buckets(WalName),
     /// Lists the segments in one bucket of a WAL.
     Names(WalName, u64),
+    /// Reads how many buckets were created in a WAL.
+    CountBuckets(WalName),
+    /// Reads how many segments were created in one bucket of a WAL.
+    CountSegments(WalName, u64),
+    /// Reads which transaction has created a segment.
+    Creation(Place),
     Manifest,
     /// Reads the item at this position in the plan.
     Segment(usize),

@@ -362,5 +362,7 @@ fn stat_of(stat: &zookeeper_client::Stat) -> Stat {
         version: stat.version,
         data_length: stat.data_length,
         num_children: stat.num_children,
+        cversion: stat.cversion,
+        pzxid: stat.pzxid,
     }
 }

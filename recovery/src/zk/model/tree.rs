@@ -20,6 +20,10 @@ pub struct Znode {
     pub mzxid: i64,
     /// Names of its children.
     pub children: BTreeSet<String>,
+    /// Number of times that a child was created or deleted.
+    pub cversion: i32,
+    /// Transaction that last created or deleted a child.
+    pub pzxid: i64,
     /// The session that owns it, if it is ephemeral.
     pub owner: Option<SessionId>,
 }
@@ -33,7 +37,14 @@ impl Znode {
             version: self.version,
             data_length: i32::try_from(self.data.len()).unwrap_or(i32::MAX),
             num_children: i32::try_from(self.children.len()).unwrap_or(i32::MAX),
+            cversion: self.cversion,
+            pzxid: self.pzxid,
         }
+    }
+
+    fn count_change_of_children(&mut self, zxid: i64) {
+        self.cversion = self.cversion.wrapping_add(1);
+        self.pzxid = zxid;
     }
 }
 
@@ -50,6 +61,14 @@ pub(super) enum Kind {
 pub(super) struct Touched {
     pub(super) path: String,
     pub(super) kind: Kind,
+}
+
+/// What an operation at `path` may change, for undoing it.
+struct Before<'a> {
+    path: &'a str,
+    znode: Option<Znode>,
+    /// The parent's `cversion` and `pzxid`.
+    parent: Option<(i32, i64)>,
 }
 
 /// All znodes, by path. `/` is the chroot, which does not exist until it is created.
@@ -132,10 +151,8 @@ impl Tree {
             (None, Some(data)) => self.insert(path, data, None, zxid),
             (_, None) => {
                 let below = format!("{}/", path.trim_end_matches('/'));
-                self.nodes.retain(|other, _| other != path && !other.starts_with(&below));
-                if let Some(parent) = parent(path).and_then(|parent| self.nodes.get_mut(parent)) {
-                    parent.children.remove(name(path));
-                }
+                self.nodes.retain(|other, _| !other.starts_with(&below));
+                self.remove(path, zxid);
             }
         }
     }
@@ -149,12 +166,12 @@ impl Tree {
         let mut touched = Vec::new();
         for (index, op) in ops.iter().enumerate() {
             if let Err(reason) = self.validate(op) {
-                for (path, before) in undo.into_iter().rev() {
-                    self.revert(path, before);
+                for before in undo.into_iter().rev() {
+                    self.revert(before);
                 }
                 return Err(Refusal { op: index, reason });
             }
-            undo.push((op.path(), self.nodes.get(op.path()).cloned()));
+            undo.push(self.before(op.path()));
             touched.extend(self.apply_op(session, op, zxid));
         }
         Ok(touched)
@@ -166,10 +183,10 @@ impl Tree {
     }
 
     /// Deletes a session's ephemeral znodes.
-    pub(super) fn close(&mut self, session: SessionId) -> Vec<Touched> {
+    pub(super) fn close(&mut self, session: SessionId, zxid: i64) -> Vec<Touched> {
         let paths: Vec<String> =
             self.nodes.iter().filter(|(_, znode)| znode.owner == Some(session)).map(|(path, _)| path.clone()).collect();
-        paths.into_iter().map(|path| self.remove(&path)).collect()
+        paths.into_iter().map(|path| self.remove(&path, zxid)).collect()
     }
 
     fn validate(&self, op: &Op) -> Result<(), Reason> {
@@ -247,33 +264,52 @@ impl Tree {
                 znode.mzxid = zxid;
                 Some(Touched { path: path.clone(), kind: Kind::Changed })
             }
-            Op::Delete { path, .. } => Some(self.remove(path)),
+            Op::Delete { path, .. } => Some(self.remove(path, zxid)),
         }
     }
 
-    fn revert(&mut self, path: &str, before: Option<Znode>) {
-        let Some(znode) = before else {
-            self.remove(path);
-            return;
-        };
-        self.nodes.insert(path.to_owned(), znode);
-        if let Some(parent) = parent(path).and_then(|parent| self.nodes.get_mut(parent)) {
-            parent.children.insert(name(path).to_owned());
+    fn before<'a>(&self, path: &'a str) -> Before<'a> {
+        let parent = parent(path).and_then(|parent| self.nodes.get(parent));
+        let parent = parent.map(|parent| (parent.cversion, parent.pzxid));
+        Before { path, znode: self.nodes.get(path).cloned(), parent }
+    }
+
+    fn revert(&mut self, Before { path, znode, parent }: Before<'_>) {
+        if let (Some(changed), Some((cversion, pzxid))) = (self.parent_mut(path), parent) {
+            changed.cversion = cversion;
+            changed.pzxid = pzxid;
+            if znode.is_some() {
+                changed.children.insert(name(path).to_owned());
+            } else {
+                changed.children.remove(name(path));
+            }
         }
+        match znode {
+            Some(znode) => self.nodes.insert(path.to_owned(), znode),
+            None => self.nodes.remove(path),
+        };
+    }
+
+    fn parent_mut(&mut self, path: &str) -> Option<&mut Znode> {
+        self.nodes.get_mut(parent(path)?)
     }
 
     fn insert(&mut self, path: &str, data: Bytes, owner: Option<SessionId>, zxid: i64) {
-        let znode = Znode { data, version: 0, czxid: zxid, mzxid: zxid, children: BTreeSet::new(), owner };
+        let children = BTreeSet::new();
+        let znode = Znode { data, version: 0, czxid: zxid, mzxid: zxid, children, cversion: 0, pzxid: zxid, owner };
         self.nodes.insert(path.to_owned(), znode);
-        if let Some(parent) = parent(path).and_then(|parent| self.nodes.get_mut(parent)) {
+        if let Some(parent) = self.parent_mut(path) {
             parent.children.insert(name(path).to_owned());
+            parent.count_change_of_children(zxid);
         }
     }
 
-    fn remove(&mut self, path: &str) -> Touched {
+    fn remove(&mut self, path: &str, zxid: i64) -> Touched {
         self.nodes.remove(path);
-        if let Some(parent) = parent(path).and_then(|parent| self.nodes.get_mut(parent)) {
-            parent.children.remove(name(path));
+        if let Some(parent) = self.parent_mut(path) {
+            if parent.children.remove(name(path)) {
+                parent.count_change_of_children(zxid);
+            }
         }
         Touched { path: path.to_owned(), kind: Kind::Deleted }
     }

@@ -113,7 +113,7 @@ pub(crate) fn collect_from(
     Ok((found, summary, starts))
 }
 
-fn export_quietly(world: &mut World) -> Result<(Exported, Summary, usize), ExportError> {
+pub(crate) fn export_quietly(world: &mut World) -> Result<(Exported, Summary, usize), ExportError> {
     let world = RefCell::new(world);
     collect(&via(|request| Ok(world.borrow_mut().execute(&request))), None)
 }
@@ -207,5 +207,8 @@ fn a_group_whose_wals_are_lost_is_not_exported_as_empty() {
     world.zoo.tamper(&world.paths.wals(), None);
     world.zoo.tamper(&world.paths.wals(), Some(Bytes::new()));
     let error = export_quietly(&mut world).expect_err("lost");
-    assert!(matches!(&error, ExportError::Corrupt(defect) if defect.what == "the WAL of term 1 is missing"), "{error}");
+    assert!(
+        matches!(&error, ExportError::Corrupt(defect) if defect.what.starts_with("the WAL of term 1 is missing")),
+        "{error}"
+    );
 }

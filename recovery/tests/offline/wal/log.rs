@@ -226,7 +226,7 @@ fn a_lost_wal_without_an_end_marker_before_it_is_damage_for_every_later_leader()
         world.seal(node);
         let end = world.read(true, Position::START);
         assert!(
-            matches!(&end, End::Damaged { index: 1, what, .. } if what == "the WAL of term 1 is missing"),
+            matches!(&end, End::Damaged { index: 1, what, .. } if what.starts_with("the WAL of term 1 is missing")),
             "{end:?}"
         );
     }

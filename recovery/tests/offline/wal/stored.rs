@@ -259,7 +259,9 @@ fn an_export_finishes_although_every_segment_is_trimmed_before_it_is_read() {
     let leader = RefCell::new(Leader::new());
     let zk = via(|request| {
         let mut leader = leader.borrow_mut();
-        let is_segment = matches!(&request, Request::Get { path, .. } if path.starts_with(&leader.world.paths.wals()));
+        let wals = leader.world.paths.wals();
+        let depth = |path: &str| path.strip_prefix(&wals).map(|below| below.matches('/').count());
+        let is_segment = matches!(&request, Request::Get { path, .. } if depth(path) == Some(3));
         if is_segment && matches!(leader.world.execute(&request), Outcome::Ok(Reply::Data(Some(_)))) {
             (0..2).for_each(|_| leader.offload(false));
             leader.append(3);

@@ -63,18 +63,25 @@ impl World {
         ballot
     }
 
-    /// Reads everything as the holder of the newest ballot, or as an observer.
-    pub(crate) fn read(&mut self, sealed: bool, committed: Position) -> End {
-        let pass = Pass {
+    /// A pass from the start, as the holder of the newest ballot or as an observer.
+    pub(crate) fn pass(&self, sealed: bool) -> Pass {
+        Pass {
             paths: self.paths.clone(),
             uuid: UUID,
             version: self.version,
+            term: self.term,
             sealed: sealed.then_some(self.term),
-            committed,
+            committed: Position::START,
             restore: false,
             previous: false,
             certain: false,
-        };
+            accepts_lost_end: false,
+        }
+    }
+
+    /// Reads everything after `committed`.
+    pub(crate) fn read(&mut self, sealed: bool, committed: Position) -> End {
+        let pass = Pass { committed, ..self.pass(sealed) };
         let (mut reader, asks) = Reader::new(pass, sealed.then_some(SESSION));
         let mut queue = VecDeque::from(asks);
         while let Some(ask) = queue.pop_front() {

@@ -74,13 +74,20 @@ impl ZnodeRepair {
             let cause =
                 format!("another node cannot read a znode: path={}; replacing it with new snapshots", znode.path);
             let suspect = if is_taking { shared.log.last_index() } else { shared.snapshots.newest().index };
-            self.running = Some(Replacement { cause, floor: suspect + 1 });
+            let floor = self.floor().unwrap_or(0).max(suspect + 1);
+            self.running = Some(Replacement { cause, floor });
         }
         // Each peer has one report at a time.
         if self.handled.len() == shared.info.voters().len() {
             self.handled.remove(0);
         }
         self.handled.push(znode);
+    }
+
+    /// Starts to replace the whole WAL, because the leader's append has found the segment at `path` deleted.
+    pub(crate) fn segment_lost(&mut self, shared: &Shared, path: &str) {
+        let cause = format!("a segment was deleted from ZooKeeper: path={path}; replacing it with new snapshots");
+        self.running = Some(Replacement { cause, floor: shared.log.last_index() });
     }
 
     /// The index that both stored snapshots must reach, while a znode is being replaced.

@@ -187,11 +187,13 @@ impl Name {
             paths: GroupPaths::new(NAME),
             uuid: view.uuid,
             version: view.version + 1,
+            term,
             sealed: Some(term),
             committed: Position::START,
             restore: false,
             previous: false,
             certain: false,
+            accepts_lost_end: false,
         };
         let (mut reader, has_pending) = Reader::new(pass, None);
         let mut has_pending = VecDeque::from(has_pending);
@@ -237,7 +239,7 @@ pub fn a_rebirth_refuses_a_server_that_has_lost_the_last_wal() {
         stage.start_and_write();
         stage.play("kill n1 n2; wipe n1 n2");
         let (paths, znodes) = (GroupPaths::new(&bootstrap::name(0)), stage.znodes());
-        let lost = [paths.bucket(WalName::ROOT, 0), paths.wal(WalName { term: 1, node: 1 })];
+        let lost = [paths.wal(WalName::ROOT), paths.wal(WalName { term: 1, node: 1 })];
         lost.iter().for_each(|path| stage.0.zoo.tamper(path, None));
         stage.0.expects_stops = true;
         for node in [1, 2] {

@@ -76,7 +76,9 @@ pub fn several_leaders_do_not_overload_one_new_node() {
         stage.play("start n2 n3; pass 15s");
         assert_eq!(stage.0.led(), [8, 8, 8, 0]);
         let before = stage.moves();
-        stage.must_be_spread_after("start n4; pass 8s");
+        // The node asks all leaders at once, whatever the phases of their heartbeats.
+        stage.play("start n4; pass 980ms; hold n4 messages; pass 110ms");
+        stage.must_be_spread_after("release n4 messages; pass 7s");
         assert_eq!(stage.moves() - before, 6);
     });
 }

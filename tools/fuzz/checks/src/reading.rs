@@ -68,11 +68,13 @@ pub fn passes(data: &[u8]) -> bool {
         paths: paths.clone(),
         uuid: UUID,
         version: 4,
+        term: 0,
         sealed: (source.pick(2) == 0).then_some(9),
         committed,
         restore: source.pick(4) == 0,
         previous: source.pick(4) == 0,
         certain: source.pick(2) == 0,
+        accepts_lost_end: false,
     };
     let (mut reader, asks) = match source.pick(3) {
         // Begun behind a seal, with somebody's idea of where the newest WAL ends.

@@ -302,11 +302,13 @@ fn plan(shared: &Shared, cx: &Context<'_>, authority: Authority) -> Pass {
         paths: shared.info.paths().clone(),
         uuid: shared.info.uuid(),
         version,
+        term: sealed.unwrap_or(shared.ballot.current().term),
         sealed,
         committed: shared.log.verified(),
         restore: must_restore(shared, cx),
         previous: false,
         certain: false,
+        accepts_lost_end: false,
     }
 }
 

@@ -156,6 +156,13 @@ impl Appender {
         shared.info.call(cx, Urgency::Shared, RoleCall::ReadFence(self.writer.fence()), Request::Multi(vec![check]));
     }
 
+    /// Every append checks the segment before it. Without appends, this read finds out that the WAL has lost its end.
+    pub(super) fn check_last_segment(&self, shared: &Shared, cx: &mut Context<'_>) {
+        if let Some(path) = self.writer.idle_segment() {
+            shared.info.call(cx, Urgency::Normal, RoleCall::LastSegment, Request::Exists { path, watch: false });
+        }
+    }
+
     /// The number that the next fenced transaction will have.
     pub(super) fn next_fence(&self) -> u64 {
         self.writer.fences() + 1

@@ -19,7 +19,7 @@ mod version;
 use std::ops::ControlFlow::Break;
 use std::time::Duration;
 
-use bequest_recovery::keeper::{Outcome, SessionNumber};
+use bequest_recovery::keeper::{Outcome, Reply, SessionNumber};
 use bequest_recovery::reader::Tail;
 use bequest_recovery::{planted, store};
 use bytes::Bytes;
@@ -539,6 +539,11 @@ impl RoleState for Leader {
             RoleCall::Append(tag, _) => self.appender.outcome(shared, cx, tag, outcome),
             RoleCall::ReadFence(fence) => self.reads.fence_outcome(shared, cx, &mut self.appender, fence, outcome),
             RoleCall::Archive(tag) => self.snapshotter.outcome(shared, cx, tag, session, outcome),
+            // The read may be stale. An append shows whether the segment is really gone, and then starts the repair.
+            RoleCall::LastSegment if outcome == Outcome::Ok(Reply::Stat(None)) => {
+                proposals::propose_no_op(shared);
+                Ok(())
+            }
             RoleCall::Collect => {
                 self.snapshotter.collection_outcome(shared, cx, &outcome);
                 Ok(())
@@ -579,6 +584,7 @@ impl RoleState for Leader {
     fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if self.serving {
             self.reports.poll(shared, cx, self.appender.writer().acknowledged().index);
+            self.appender.check_last_segment(shared, cx);
         }
     }
 

@@ -243,6 +243,9 @@ impl Snapshotter {
 
     /// Accounts for the segments that ZooKeeper has acknowledged since the last call.
     pub(super) fn count_segments(&mut self, shared: &Shared, appender: &mut Appender) {
+        if let Some(path) = appender.writer_mut().take_lost() {
+            self.znode_repair.segment_lost(shared, &path);
+        }
         let segments = appender.writer_mut().take_done();
         let log = shared.log.engine().log();
         if segments.first().is_some_and(|segment| segment.ordinal == 0) {
