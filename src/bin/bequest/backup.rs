@@ -27,7 +27,8 @@ pub(crate) use entries::entries;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn backup(options: Backup) -> Result<()> {
-    let Backup { cluster, group, output, verify, format, data_dir, limits, import, all_groups } = &options;
+    let Backup { cluster, group, output, verify, format, data_dir, limits, import, all_groups, accept_lost_end } =
+        &options;
     if *all_groups {
         return until_signal(backup_all(&options), "some groups were not reached, so repeat the command").await;
     }
@@ -42,7 +43,8 @@ pub(crate) async fn backup(options: Backup) -> Result<()> {
             }
             (_, _, Some(cluster), Some(output)) => {
                 let admin = Admin::connect(&cluster.zk).await?;
-                Ok(("backed up", BackupJob::new(group, output).on_progress(log_progress()).run(&admin).await?))
+                let job = BackupJob::new(group, output).accept_lost_end(*accept_lost_end);
+                Ok(("backed up", job.on_progress(log_progress()).run(&admin).await?))
             }
             _ => bail!("pass --output with --zk, --data-dir or --from-etcd, or pass --verify"),
         }
@@ -85,9 +87,11 @@ fn is_stdout(path: &Path) -> bool {
 }
 
 async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions) -> Result<BackupInfo> {
-    let limits = limits::choose(limits, bequest::limits::default_limits(), Snapshots::InZooKeeper)?;
+    let given = limits::choose(limits, bequest::limits::default_limits(), Snapshots::InZooKeeper)?;
     tracing::info!(dir = %dir.display(), "copying the data directory");
-    let job = RescueJob::open(dir, group, output).await?.limits(limits).on_progress(log_progress());
+    let job = RescueJob::open(dir, group, output).await?.on_progress(log_progress());
+    // The group may have had a lower state limit than its heap allowed.
+    let job = if limits.state_bytes.is_some() { job.limits(given) } else { job.likely_limits(given) };
     Ok(match job.api() {
         None => job.run_key_value().await?,
         Some(bequest::etcd::API) => bequest::etcd::rescue(job).await?,
@@ -285,6 +289,13 @@ fn caveats(info: &BackupInfo) -> Vec<String> {
                 .to_owned(),
         );
     }
+    if info.has_lost_end {
+        lines.push(format!(
+            "ACKNOWLEDGED WRITES MAY BE MISSING: ZooKeeper has lost every write after index {}. If a node has kept its \
+             disk, `bequest backup --data-dir` may rescue them.",
+            info.index
+        ));
+    }
     lines.extend(rescue_caveats(info));
     if let Some(imported) = info.imported {
         lines.extend(import::caveats(imported));
@@ -327,7 +338,7 @@ fn rescue_caveats(BackupInfo { index, rescued, limits, .. }: &BackupInfo) -> Vec
         ));
     }
     lines.push(format!(
-        "A data directory stores neither members nor limits. The backup has the member {node}, which `bequest restore \
+        "A data directory does not store the members. The backup has the member {node}, which `bequest restore \
          --voters` overrides, and the limits {}.",
         limits::as_flags(limits)
     ));

@@ -3,6 +3,7 @@
 mod entries;
 mod import;
 mod pipes;
+mod rescue;
 mod store;
 
 use std::collections::BTreeMap;

@@ -29,10 +29,14 @@ pub(crate) struct Backup {
     /// Only check this backup file, or - for standard input, and describe it.
     #[arg(long, value_name = "FILE", value_parser = file("/dev/stdin"), conflicts_with_all = ["output", "data_dir"])]
     pub(crate) verify: Option<PathBuf>,
+    /// If ZooKeeper has lost the last segments of the WAL, back up what remains. Their writes are then missing, even if
+    /// they were acknowledged.
+    #[arg(long, conflicts_with_all = ["verify", "data_dir", "from_etcd", "all_groups"])]
+    pub(crate) accept_lost_end: bool,
     #[command(flatten)]
     pub(crate) format: Format,
     /// Rescue the group from this stopped node's directory instead of ZooKeeper. Acknowledged writes may be missing.
-    /// Also pass the limits that were given to `init`, which the directory does not store.
+    /// If release 0.1.8 or earlier last ran on it, also pass the limits that were given to `init`.
     // No environment variable: the one that a node uses must not turn a backup into a rescue.
     #[arg(long, value_name = "DIR", value_parser = super::directory(), help_heading = RESCUE)]
     pub(crate) data_dir: Option<PathBuf>,
