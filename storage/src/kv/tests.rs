@@ -14,7 +14,7 @@ use super::generation::{read_generation, read_mark, remove_space};
 use super::kv_response::{Conflict, Response, StateFull};
 use super::space::{successor, MARK, PAIR};
 use super::*;
-use crate::{Base, GroupMeta, GroupUuid, LogBatch, LogEntry, Options, StorageError, Store};
+use crate::{GroupMeta, GroupUuid, LogBatch, LogEntry, Options, StorageError, Store};
 
 mod ageing;
 mod large;

@@ -149,7 +149,15 @@ impl Real {
         let (dirty, _) = crossbeam_channel::bounded(1);
         let (inbox, _) = inbox();
         let groups = (0..GROUPS).map(|group| (GroupNumber(group as u32), uuid(group))).collect();
-        let writer = Writer { store, node: 1, sync: DiskSync::Background, dirty, inbox: Arc::new(inbox), groups };
+        let writer = Writer {
+            store,
+            node: 1,
+            sync: DiskSync::Background,
+            dirty,
+            inbox: Arc::new(inbox),
+            groups,
+            limits: HashMap::new(),
+        };
         let mut real =
             Self { dir: dir.to_owned(), writer, machines, synced: Default::default(), synced_files: LogFiles::new() };
         // Everything that was recovered is durable.
