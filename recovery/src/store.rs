@@ -26,6 +26,8 @@ pub enum Request {
     Put(ObjectName, Pack),
     /// Reads and verifies an object.
     Get(ObjectName),
+    /// Begins to read an object, to test that it exists and may be read.
+    Peek(ObjectName),
     /// Lists the objects of a group.
     List(Uuid),
     /// Deletes these objects, if they exist.
@@ -36,7 +38,7 @@ pub enum Request {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reply {
-    /// A `Put` or `Delete` has succeeded.
+    /// A `Put`, `Peek` or `Delete` has succeeded.
     Done,
     /// The object that a `Get` asked for.
     Pack(Pack),

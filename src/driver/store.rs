@@ -54,6 +54,7 @@ impl Stores {
             let (operation, object) = match &request {
                 Request::Put(..) => ("put", None),
                 Request::Get(name) => ("get", Some(*name)),
+                Request::Peek(_) => ("get", None),
                 Request::List(_) => ("list", None),
                 _ => ("delete", None),
             };

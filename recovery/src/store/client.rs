@@ -310,6 +310,7 @@ impl Shared {
         match (request, &self.backend) {
             (Request::Put(name, pack), _) => self.put(name, pack).await.map(|()| Reply::Done),
             (Request::Get(name), backend) => backend.get(name).await,
+            (Request::Peek(name), backend) => backend.peek(name).await,
             (Request::List(group), backend) => backend.list(group, Listed::All).await,
             (Request::Delete(names), Backend::Bucket(bucket)) => bucket.delete(names).await.map(|()| Reply::Done),
             (Request::Delete(names), Backend::Directory(directory)) => {
@@ -370,6 +371,14 @@ impl Backend {
         names.sort_unstable();
         names.dedup();
         Ok(Reply::Names(names))
+    }
+
+    async fn peek(&self, name: ObjectName) -> Result<Reply, Fault> {
+        let exists = match self {
+            Self::Bucket(bucket) => bucket.peek(name).await?,
+            Self::Directory(directory) => directory.peek(name).await?,
+        };
+        Ok(if exists { Reply::Done } else { Reply::Missing })
     }
 
     async fn get(&self, name: ObjectName) -> Result<Reply, Fault> {

@@ -29,10 +29,11 @@ async fn put(client: &Client, name: ObjectName, pack: &Pack) -> Reply {
 }
 
 /// One request of each kind.
-fn all_kinds() -> [Request; 4] {
+fn all_kinds() -> [Request; 5] {
     [
         Request::Put(name(1, 0), chunks(10)),
         Request::Get(name(1, 0)),
+        Request::Peek(name(1, 0)),
         Request::List(GROUP),
         Request::Delete(vec![name(1, 0)]),
     ]
@@ -59,6 +60,10 @@ async fn keeps_the_contract(client: &Client) {
     let after = client.traffic();
     assert_eq!((after.sent_bytes - before.sent_bytes) / PACK_BYTES, 1);
     assert_eq!((after.received_bytes - before.received_bytes) / PACK_BYTES, 2, "a write is read back");
+    for (pack, expected) in [(0, Reply::Done), (1, Reply::Done), (2, Reply::Missing)] {
+        assert_eq!(client.execute(Request::Peek(name(1, pack))).await, expected);
+    }
+    assert!(client.traffic().received_bytes - after.received_bytes < 1_000, "a large object is downloaded");
 
     // More than the client has in flight at once, and an object of another group.
     let (many, small): (Vec<_>, _) = ((0..40).map(|pack| name(2, pack)).collect(), chunks(10));

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use futures::{stream, StreamExt};
 use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::{Attribute, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{Attribute, GetOptions, GetResult, ObjectStore, ObjectStoreExt, RetryConfig};
 
 use super::activity::Activity;
 use super::backoff::Backoff;
 use super::error::{causes, Fault, LISTED_NAMES_MAX};
 use super::secrets::Secrets;
 use super::settings::Settings;
-use super::transport::Connector;
+use super::transport::{Connector, SkipsLongBody};
 use super::Listed;
 use crate::format::pack::ObjectName;
 use crate::format::record::Uuid;
@@ -52,8 +52,21 @@ impl Bucket {
     }
 
     pub(super) async fn read(&self, name: ObjectName) -> Result<Option<Bytes>, Fault> {
+        let Some(object) = self.get(name, GetOptions::default()).await? else { return Ok(None) };
+        object.bytes().await.map(Some).map_err(|error| self.fault(&error))
+    }
+
+    /// Returns whether the object exists. This is a GET, because the answer to a HEAD has no error code, and does not
+    /// show that the object can be decrypted.
+    pub(super) async fn peek(&self, name: ObjectName) -> Result<bool, Fault> {
+        let mut options = GetOptions::default();
+        options.extensions.insert(SkipsLongBody);
+        Ok(self.get(name, options).await?.is_some())
+    }
+
+    async fn get(&self, name: ObjectName, options: GetOptions) -> Result<Option<GetResult>, Fault> {
         let path = self.path(name)?;
-        let object = match self.store.get(&path).await.map_err(|error| self.fault(&error)) {
+        let object = match self.store.get_opts(&path, options).await.map_err(|error| self.fault(&error)) {
             Err(fault) if fault.is_no_such_key() => return Ok(None),
             result => result?,
         };
@@ -61,7 +74,7 @@ impl Bucket {
         if object.attributes.get(&Attribute::ContentType).is_some_and(|kind| kind.starts_with("text/html")) {
             return Err(Fault::Other("the server answered with a web page; check AWS_ENDPOINT_URL".to_owned()));
         }
-        object.bytes().await.map(Some).map_err(|error| self.fault(&error))
+        Ok(Some(object))
     }
 
     pub(super) async fn list(&self, group: Uuid, which: Listed) -> Result<Vec<ObjectName>, Fault> {

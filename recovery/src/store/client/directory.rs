@@ -71,6 +71,18 @@ impl Directory {
         self.blocking(move |root| root.read(&root.path.join(name.to_string()))).await
     }
 
+    /// Returns whether the object exists, and fails if its first byte cannot be read.
+    pub(super) async fn peek(&self, name: ObjectName) -> Result<bool, Fault> {
+        self.blocking(move |root| {
+            let path = root.path.join(name.to_string());
+            match File::open(&path).and_then(|mut file| file.read_exact(&mut [0])) {
+                Err(error) if error.kind() == ErrorKind::NotFound => root.require_marker().map(|()| false),
+                read => read.map(|()| true).map_err(failed("read", &path)),
+            }
+        })
+        .await
+    }
+
     /// Lists a group's objects. Includes those of which only a staging file exists, so that what a crashed writer left
     /// is deleted too.
     pub(super) async fn list(&self, group: Uuid, which: Listed) -> Result<Vec<ObjectName>, Fault> {

@@ -39,6 +39,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const PIECE_BYTES: usize = 128 << 10;
 const ERROR_BYTES_MAX: u64 = 64 << 10;
 
+/// Marks a request whose successful response is not needed. A short body is still read, because it can be an error.
+#[derive(Clone, Copy)]
+pub(super) struct SkipsLongBody;
+
 /// Makes one transport for the bucket and one for the source of credentials.
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
@@ -136,7 +140,12 @@ impl Transport {
             };
             return Err(document::refusal(status.as_u16(), &String::from_utf8_lossy(&body), &secrets));
         }
-        let body = self.download(&mut response, OBJECT_BYTES_MAX, progress).await?;
+        let is_long = response.content_length().is_some_and(|bytes| bytes > ERROR_BYTES_MAX);
+        let body = if is_long && head.extensions.get::<SkipsLongBody>().is_some() {
+            Bytes::new()
+        } else {
+            self.download(&mut response, OBJECT_BYTES_MAX, progress).await?
+        };
         let mut answer =
             HttpResponse::new(document::check(head.uri.query().unwrap_or_default(), body, &secrets)?.into());
         *answer.status_mut() = status;
