@@ -203,6 +203,14 @@ mod chosen {
         LateCopyIsCommittedBack: "a late copy is committed with an index below its own",
         FlushIsNotAwaited: "the local log is compacted before the state machine has flushed those entries",
         RestoreOutlivesItsLog: "a leader deletes the log that a restoring follower needs next",
+        StalledRestoreKeepsItsPin: "a restore that does not advance renews its pin",
+        HeldLogOutranksWrites: "a leader keeps the log for a restoring follower although the store is full",
+        HeldLogIsDeletedButNamed: "a leader deletes the held log, and leaves it in the manifests",
+        BacklogMustFitTheStore: "a leader uploads the whole WAL although the store only has room for a snapshot",
+        FallbackOutranksWrites: "a leader keeps the older snapshot although the store and the WAL are full",
+        OutageIsAFullStore: "a leader gives up stored data because the store is unreachable",
+        StandbyOnlyWrites: "a follower does not test that it can read what the leader has published",
+        OldManifestIsBelieved: "a follower reports an object as missing that only an obsolete manifest names",
         InstalledStateIsReplaced: "a follower that has just installed a snapshot restores the next one, to save bytes",
     }
 

@@ -7,8 +7,31 @@ use std::time::Duration;
 pub(crate) enum Notice {
     /// A snapshot of the state has been published.
     Snapshot { cause: SnapshotCause, index: u64, bytes: u64, took: Duration },
+    /// The snapshot store is full, and the leader has given this up to make room.
+    StoreFull(Relief),
     /// A leader that served has lost or given up its leadership.
     StepDown { cause: StepDownCause, term: u64 },
+}
+
+/// What a leader gives up to make room in a full snapshot store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Relief {
+    /// What it keeps for restores and backups.
+    Readers,
+    /// The upload of the WAL. A snapshot replaces it.
+    Log,
+    /// The older snapshot.
+    Fallback,
+}
+
+impl Relief {
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Readers => "held_log_dropped",
+            Self::Log => "log_skipped",
+            Self::Fallback => "fallback_dropped",
+        }
+    }
 }
 
 /// Declares causes with their metric labels, which are stable. `docs/reference/metrics.md` defines each one.

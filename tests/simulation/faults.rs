@@ -7,6 +7,7 @@ pub mod hold;
 pub mod infrastructure;
 pub mod inject;
 pub mod lifecycle;
+pub mod misconfiguration;
 pub mod mix;
 pub mod replay_script;
 pub mod rollback;

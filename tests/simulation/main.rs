@@ -43,6 +43,8 @@
 //! | I18 | Writes after a report | `suites/operator/latent.rs` | `write_through_sound_member` |
 //! | I19 | Failover during a restore | `checkers/copies.rs` | `check_copies` |
 //! | I20 | Resuming a restore | `checkers/copies.rs` | `check_download` |
+//! | I21 | Rebirth of a group that is `ok` | `suites/misconfigured.rs` | `check`, `rebirth` |
+//! | I22 | A full store | `suites/misconfigured.rs` | `write` |
 //! | W1 | Witnesses' acknowledgements | `checkers/history.rs` | `acknowledged` |
 //! | | | `environment/clients.rs` | `check_applied` |
 //! | W2 | Witnesses' votes | `checkers/history.rs` | `leads` |
@@ -51,8 +53,8 @@
 //! The witnesses are internal to the core, so W1 and W2 are checked by their consequences: nothing is applied or
 //! acknowledged beyond the log in ZooKeeper, a term has one leader, and its first segment continues that log.
 //!
-//! I11 and I15 to I18 need an operator or a corrupt state, I13 needs a lasting fault, and I19 and I20 need slow copies, so
-//! the ordinary random runs do not check them. Their own suites and mixes do.
+//! I11 and I15 to I18 need an operator or a corrupt state, I13 needs a lasting fault, I19 and I20 need slow copies, and
+//! I21 and I22 need a misconfigured store, so the ordinary random runs do not check them. Their own suites and mixes do.
 //!
 //! # Selecting and replaying runs
 //!

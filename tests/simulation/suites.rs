@@ -2,6 +2,7 @@
 
 pub mod compat;
 pub mod golden;
+mod misconfigured;
 mod model_replay;
 mod nightly;
 mod operator;

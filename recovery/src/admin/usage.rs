@@ -134,8 +134,11 @@ pub async fn last_listed_index(zk: &impl Transport, view: &GroupView) -> Result<
 /// If the snapshot pointer is missing or corrupt, or ZooKeeper refuses or does not answer.
 pub async fn snapshots(zk: &impl Transport, view: &GroupView) -> Result<Vec<SnapshotInfo>, AdminError> {
     let Pointer { newest, previous, .. } = pointer(zk, view).await?;
+    let mut names = Vec::from_iter([newest, previous].into_iter().flatten());
+    // The two are the same once a full store has cost the group its fallback.
+    names.dedup();
     let mut found = Vec::new();
-    for name @ SnapshotName { index, term } in [newest, previous].into_iter().flatten() {
+    for name @ SnapshotName { index, term } in names {
         let (manifest, catalog) = manifest(zk, view, name).await?.unzip();
         let store = catalog.flatten().as_ref().map(StoredObjects::of);
         let bytes = manifest.as_ref().map(|manifest| manifest.bytes);

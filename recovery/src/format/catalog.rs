@@ -94,6 +94,17 @@ impl Catalog {
         total_bytes(self.route(self.snapshot()))
     }
 
+    /// The log extents before the oldest snapshot, which only followers in a restore need.
+    pub fn held_log(&self) -> &[Extent] {
+        &self.logs[..self.logs.len() - self.route(&self.snapshots[0]).len()]
+    }
+
+    /// Drops the [held](Self::held_log) extents that end at `index` or earlier.
+    pub fn drop_held_log(&mut self, index: u64) {
+        let count = self.held_log().partition_point(|log| log.end.index <= index);
+        self.logs.drain(..count);
+    }
+
     /// The size of what a rebirth reads.
     pub fn bytes(&self) -> u64 {
         self.snapshot().bytes.saturating_add(self.log_bytes())

@@ -48,7 +48,7 @@ pub struct ReplicaReport {
     /// Why it could not serve now, although it has not stopped. This continues a sentence that begins with the node.
     #[prost(string, optional, tag = "8")]
     pub unready: Option<String>,
-    /// Why its snapshots fail.
+    /// Why its snapshots fail, or why it cannot use the snapshot store.
     #[prost(string, optional, tag = "9")]
     pub snapshot_problem: Option<String>,
     /// The approximate size of its state, if that exceeds the limit.

@@ -1,6 +1,6 @@
 //! The leader's management of snapshots in ZooKeeper: it publishes new ones and deletes obsolete data.
 //!
-//! One activity runs at a time: a listing, an upload or a sweep. Every write is fenced. An upload writes the chunks,
+//! One activity runs at a time: a listing, an upload, a rewrite or a sweep. Every write is fenced. An upload writes the chunks,
 //! then the manifest, then the pointer. Only the pointer makes a snapshot available for a restore, and it moves only
 //! after this leader has read back every chunk. A crash before that leaves unreferenced chunks and perhaps a manifest,
 //! which the next sweep deletes.
@@ -12,6 +12,7 @@
 
 mod deletion;
 mod listing;
+mod rewrite;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,6 +20,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::rewrite::Reduction;
+use self::rewrite::Rewrite;
 use self::upload::Upload;
 pub use self::upload::CHUNKS_MAX;
 use crate::format::catalog::Catalog;
@@ -46,6 +49,8 @@ pub enum ArchiveEvent {
     Credit(u32),
     /// The pointer has moved, and now names the new snapshot and its fallback.
     Published(Pointer),
+    /// The catalogs have been reduced, and the pointer has this value. It names the same newest snapshot as before.
+    Rewritten(Pointer),
     /// An upload, listing or deletion has failed for this reason. The leader may start another upload later.
     Failed(String),
     /// The ballot has changed. The leader must step down at once.
@@ -73,6 +78,7 @@ enum Kind {
     ReplaceManifest,
     Pointer,
     ReadPointer,
+    Rewrite,
     /// Reads the pointer, to see whether an abandoned upload has moved it.
     FindPointer,
     /// Reads the version of the znode `chunks`.
@@ -129,6 +135,9 @@ pub struct Archive {
     catalogs: BTreeMap<(u64, u64), Catalog>,
     newest_bytes: u64,
     upload: Option<Upload>,
+    rewrite: Option<Rewrite>,
+    /// The next sweep keeps nothing for pins.
+    overrules_pins: bool,
     /// The values that this leader has tried to write to the pointer since it last moved. The write of an abandoned
     /// upload may still be applied.
     pointer_attempts: Vec<Pointer>,
@@ -175,6 +184,8 @@ impl Archive {
             catalogs: BTreeMap::new(),
             newest_bytes: 0,
             upload: None,
+            rewrite: None,
+            overrules_pins: false,
             pointer_attempts: Vec::new(),
             sweep: None,
             sweep_due: true,
@@ -229,9 +240,10 @@ impl Archive {
         self.pointer.previous.is_some_and(|name| !self.catalogs.contains_key(&(name.index, name.term)))
     }
 
-    /// The uploads of all named and pinned manifests, or `None` if one of them has not been read.
+    /// The uploads of all named and pinned manifests, each with the number of its packs that they name. Returns `None`
+    /// if one of those manifests has not been read.
     #[doc(hidden)]
-    pub fn needed_uploads(&self) -> Option<BTreeSet<UploadId>> {
+    pub fn needed_uploads(&self) -> Option<BTreeMap<UploadId, u32>> {
         // Pins are read only before a sweep. Whatever that sweep kept therefore stays until the next one, even if its
         // pin seems to have expired.
         let mut kept = self.kept();
@@ -242,8 +254,32 @@ impl Archive {
         if !kept.iter().all(|name| self.contents.contains_key(name)) {
             return None;
         }
-        let extents = kept.iter().filter_map(|name| self.catalogs.get(name)).flat_map(Catalog::extents);
-        Some(extents.map(|extent| extent.upload).collect())
+        let mut needed = BTreeMap::new();
+        for extent in kept.iter().filter_map(|name| self.catalogs.get(name)).flat_map(Catalog::extents) {
+            let packs = needed.entry(extent.upload).or_default();
+            *packs = extent.packs.max(*packs);
+        }
+        Some(needed)
+    }
+
+    /// Whether the last sweep has kept objects that only a pin needs.
+    pub fn pins_keep_objects(&self) -> bool {
+        if self.catalogs.keys().all(|name| self.named().any(|named| named == *name)) {
+            return false;
+        }
+        let named = self.named().filter_map(|name| self.catalogs.get(&name)).flat_map(Catalog::extents);
+        let named: BTreeSet<_> = named.map(|extent| extent.upload).collect();
+        self.catalogs.values().flat_map(Catalog::extents).any(|extent| !named.contains(&extent.upload))
+    }
+
+    /// The manifests that the pointer names, by index and term.
+    fn named(&self) -> impl Iterator<Item = (u64, u64)> {
+        [self.pointer.newest, self.pointer.previous].into_iter().flatten().map(|name| (name.index, name.term))
+    }
+
+    /// Makes the next sweep delete the pinned manifests that the pointer does not name. Their readers must start again.
+    pub fn overrule_pins(&mut self) {
+        self.overrules_pins = true;
     }
 
     /// The index of the manifest that the last sweep has kept for a pin of `node`.
@@ -298,14 +334,18 @@ impl Archive {
         self.inventory.record_acknowledged(segments);
     }
 
-    /// Whether no listing, upload or sweep is in progress or due.
+    /// Whether no activity is in progress or due.
     pub fn idle(&self) -> bool {
-        self.upload.is_none() && self.sweep.is_none() && self.listing_remaining == 0 && !self.sweep_due
+        !self.is_active() && !self.sweep_due
+    }
+
+    fn is_active(&self) -> bool {
+        self.upload.is_some() || self.rewrite.is_some() || self.sweep.is_some() || self.listing_remaining > 0
     }
 
     /// Whether [`advance`](Self::advance) would start a listing, which takes many requests.
     pub fn begins_to_list(&self) -> bool {
-        self.sweep_due && self.upload.is_none() && self.sweep.is_none() && self.listing_remaining == 0
+        self.sweep_due && !self.is_active()
     }
 
     /// Advances the monotonic time to `now`, retries the requests that are due, and starts a listing if one is due.
@@ -388,7 +428,7 @@ impl Archive {
                 let path = self.paths.pointer();
                 self.get(Kind::ReadPointer, path);
             }
-            (Kind::CreateManifest | Kind::ReplaceManifest, Reason::BadVersion) if op == 1 => {
+            (Kind::CreateManifest | Kind::ReplaceManifest | Kind::Rewrite, Reason::BadVersion) if op == 1 => {
                 let path = self.paths.pointer();
                 self.get(Kind::FindPointer, path);
             }
@@ -440,6 +480,7 @@ impl Archive {
     /// requests in flight.
     fn abort(&mut self, why: String) {
         let abandoned = self.upload.take();
+        self.rewrite = None;
         if self.sweep.is_some() {
             // A sweep must run to its end, where it raises the version of `chunks`.
             self.events.push(ArchiveEvent::Failed(why));
@@ -481,6 +522,7 @@ impl Archive {
             (Kind::ReadChunk(hash), Reply::Data(data)) => self.on_chunk_read(hash, data.map(|(bytes, _)| bytes)),
             (Kind::CreateManifest | Kind::ReplaceManifest, Reply::Done) => self.move_pointer(),
             (Kind::Pointer, Reply::Done) => self.on_pointer_moved(),
+            (Kind::Rewrite, Reply::Done) => self.on_rewritten(),
             (Kind::ReadPointer, Reply::Data(data)) => {
                 let found = self.decode_pointer(data);
                 self.on_pointer_read(found);

@@ -1,4 +1,4 @@
-//! Logs a node's snapshots and step-downs, at a rate that does not grow with the number of its groups.
+//! Logs a node's snapshots, full stores and step-downs, at a rate that does not grow with the number of its groups.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use crate::replica::notice::Notice;
 
 const WINDOW: Duration = Duration::from_secs(60);
 const LINES_PER_WINDOW: u64 = 10;
+const ROOM: &str = "give the store more space";
 
 /// Each message and cause has its own limit, so that a frequent one cannot hide a rare one.
 #[derive(Debug, Default)]
@@ -34,6 +35,7 @@ impl NoticeLog {
             Notice::Snapshot { cause, index, bytes, took } => {
                 log!("snapshot published", cause.label(), index, bytes, took = format_args!("{took:.1?}"));
             }
+            Notice::StoreFull(relief) => log!("making room in a full snapshot store", relief.label(), remedy = ROOM),
             Notice::StepDown { cause, term } => log!("leader stepped down", cause.label(), term),
         }
     }

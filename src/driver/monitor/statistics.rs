@@ -54,6 +54,7 @@ impl GroupStatistics {
     pub(super) fn count(&mut self, notice: Notice) {
         match notice {
             Notice::StepDown { cause, .. } => self.step_downs.count(cause.label()),
+            Notice::StoreFull(_) => {}
             Notice::Snapshot { cause, bytes, took, .. } => {
                 self.snapshots.count(cause.label());
                 self.snapshot_bytes += bytes;

@@ -87,7 +87,7 @@ const CAUSE_COUNTERS: [(&str, &str); 4] = [
     ("busy", "Writes and reads that this node refused as busy."),
 ];
 
-const GROUP_GAUGES: [Gauge; 26] = [
+const GROUP_GAUGES: [Gauge; 27] = [
     ("healthy", "Whether the replica is a working leader or follower.", |g| Some(g.status.is_healthy().into())),
     ("leader", "Whether the replica is a working leader.", |g| Some(g.status.is_serving_leader().into())),
     ("overloaded", "Whether the node is refusing calls because of load.", |g| Some(g.status.overload.is_some().into())),
@@ -127,6 +127,9 @@ const GROUP_GAUGES: [Gauge; 26] = [
     }),
     ("store_log_bytes", "The size of the log in the store after that snapshot. Only the leader knows it.", |g| {
         Some(g.status.store.as_ref()?.contents?.log_bytes)
+    }),
+    ("store_held_log_bytes", "The size of the older log that the store keeps for restoring followers.", |g| {
+        Some(g.status.store.as_ref()?.contents?.held_log_bytes)
     }),
     ("restore_done_bytes", "The bytes that the current restore from the store has read.", |g| {
         Some(g.status.store.as_ref()?.restore?.done_bytes)

@@ -38,7 +38,10 @@ pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
     let oversize = status.state_bytes.filter(|bytes| *bytes > status.state_bytes_limit);
     report.oversize_bytes =
         oversize.and_then(|bytes| bytes.checked_next_multiple_of(1 << bytes.ilog2().saturating_sub(6)));
-    report.snapshot_problem = (status.reason_code == ReasonCode::SnapshotFailing).then_some(status.reason);
+    report.snapshot_problem = match status.store.and_then(|store| store.problem) {
+        Some(problem) => Some(format!("the snapshot store is unavailable: {problem}")),
+        None => (status.reason_code == ReasonCode::SnapshotFailing).then_some(status.reason),
+    };
     report
 }
 

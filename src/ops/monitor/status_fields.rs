@@ -103,6 +103,7 @@ impl Serialize for StoreStatus {
                 snapshot_index: contents.snapshot_index.to_string(),
                 snapshot_bytes: contents.snapshot_bytes,
                 log_bytes: contents.log_bytes,
+                held_log_bytes: contents.held_log_bytes,
             }),
         };
         fields.serialize(serializer)

@@ -145,6 +145,8 @@ pub(crate) enum RoleCall {
     PeerLive(NodeId),
     Chunk(usize),
     Pointer,
+    /// Reads the newest manifest or confirms the pointer, for a follower's test of the snapshot store.
+    Published,
     NextSegment,
     WatchSegment,
     Seal,

@@ -44,6 +44,10 @@ pub(crate) enum StorePurpose {
     Get(usize),
     List,
     Delete,
+    /// Tests whether a store that refuses uploads still accepts a deletion.
+    TestDelete,
+    /// Tests whether a follower can read a published object.
+    Peek,
     /// Reads an object of the newest manifest in the background.
     Verify,
     /// Writes the scratch object. The reply matters in every role.

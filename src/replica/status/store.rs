@@ -6,7 +6,8 @@
 pub struct StoreStatus {
     /// The store's URL.
     pub url: String,
-    /// Why this node's requests to the store are failing. Every replica tests a write from time to time.
+    /// Why this node's requests to the store are failing. Every replica tests a write from time to time, and a
+    /// follower also tests that it can read what the leader has published.
     pub problem: Option<String>,
     /// The progress of this replica's restore, while there is one.
     pub restore: Option<RestoreProgress>,
@@ -67,4 +68,6 @@ pub struct StoreContents {
     pub snapshot_bytes: u64,
     /// The size of the log after it that is in the store.
     pub log_bytes: u64,
+    /// The size of the older log that the store keeps only for followers in a restore.
+    pub held_log_bytes: u64,
 }

@@ -109,6 +109,7 @@ pub const IMPORTANT: &[&str] = &[
     "store: garbage after healing",
     "store: pack refused",
     "store: probe",
+    "store: object tested",
     "store: seconds until repaired",
     "stopped: damaged object",
     "session abandoned",

@@ -32,7 +32,7 @@ impl World {
     /// Checks a request as it is sent, and returns its group.
     pub fn check_store_request(&mut self, request: &Request) -> usize {
         let uuid = match request {
-            Request::Put(name, _) | Request::Get(name) => name.group,
+            Request::Put(name, _) | Request::Get(name) | Request::Peek(name) => name.group,
             Request::Delete(names) => names.first().expect("a deletion names an object").group,
             Request::List(uuid) => *uuid,
             other => panic!("unknown request: {other:?}"),
@@ -69,11 +69,13 @@ impl World {
             {
                 let is_new = |extent: &&Extent| before.iter().flat_map(Catalog::extents).all(|old| old != *extent);
                 if let Some(skipped) = before.as_ref().filter(|_| skips_before) {
-                    let was_intact = |name| self.store.bucket.damaged().all(|damaged| damaged != name);
+                    let is_misconfigured = !self.store.setup.mistakes.is_empty();
+                    let was_intact = |name| self.store.bucket.damaged().all(|it| it != name) && !is_misconfigured;
                     let uuid = self.groups[group].mirror.uuid;
                     assert!(!has_route(skipped, uuid, was_intact), "the pointer drops a manifest that can be read");
                     self.counts.one("store: previous manifest kept");
                 }
+                self.counts.add("store: log skipped", u64::from(before.is_some() && catalog.logs.is_empty()));
                 catalog.extents().for_each(|extent| self.check_stored(group, extent));
                 for snapshot in catalog.snapshots.iter().filter(is_new) {
                     self.groups[group].history.check_state("the snapshot in the store", &self.restore(group, snapshot));

@@ -314,6 +314,7 @@ impl Mirror {
             match op {
                 Op::Set { data, .. } if path == ballot => self.ballot_set(data, counts),
                 Op::Set { data, .. } if path == self.paths.pointer() => self.pointer_set(data, counts),
+                Op::Set { data, .. } if path.starts_with(&self.paths.manifests()) => self.rewritten(data, counts),
                 Op::Create { data, .. } => self.created(path, data, first, counts),
                 Op::Delete { .. } => self.deleted(path, ops, counts),
                 Op::Set { .. } | Op::Check { .. } => {}
@@ -466,14 +467,30 @@ impl Mirror {
         name.map(|name| (name.index, name.term))
     }
 
+    /// I10: a rewrite only removes extents, and keeps what a rebirth reads.
+    fn rewritten(&mut self, data: &Bytes, counts: &mut Counts) {
+        let (manifest, catalog) = catalog::open_manifest(data, Some(self.uuid)).expect("manifests are well-formed");
+        let catalog = catalog.expect("only a catalog is rewritten");
+        let before = self.catalogs.insert((manifest.index, manifest.term), catalog.clone()).expect("it exists");
+        let is_part = before.snapshots.ends_with(&catalog.snapshots) && before.logs.ends_with(&catalog.logs);
+        assert!(is_part && catalog.bytes() == before.bytes(), "I10: {before:?} is rewritten as {catalog:?}");
+        let keeps_fallback = catalog.snapshots == before.snapshots;
+        counts.one(if keeps_fallback { "store: held log dropped" } else { "store: fallback dropped" });
+    }
+
     fn pointer_set(&mut self, data: &Bytes, counts: &mut Counts) {
         let pointer: Pointer = record::open(data, Some(self.uuid)).expect("pointers are well-formed");
         let (newest, previous) = (Self::named(pointer.newest.as_ref()), Self::named(pointer.previous.as_ref()));
         let before = Self::named(self.pointer.newest.as_ref());
-        assert!(newest > before, "the pointer moves forward only: {before:?} -> {newest:?}");
         let kept = Self::named(self.pointer.previous.as_ref());
+        if newest == before && self.published().next().is_some() {
+            assert!(previous == kept || previous == newest, "a rewrite names another manifest: {pointer:?}");
+            self.pointer = pointer;
+            return;
+        }
+        assert!(newest > before, "the pointer moves forward only: {before:?} -> {newest:?}");
         let older = self.pointer.newest.and_then(|name| self.catalog(name)).cloned();
-        let skips_before = older.is_some() && previous == kept;
+        let skips_before = older.is_some() && previous == kept && kept != before;
         let expected = if std::mem::take(&mut self.is_damaged) || skips_before { kept } else { before };
         assert_eq!(previous, expected, "the pointer's previous snapshot is the newest one that can be read");
         let (index, term) = newest.expect("just compared");

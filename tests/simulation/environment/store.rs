@@ -14,6 +14,7 @@ use rand::Rng;
 
 use crate::environment::rng::{Component, SimRng};
 use crate::environment::world::{Pid, SimEvent, World};
+use crate::faults::misconfiguration::Misconfiguration;
 use crate::faults::mix::{Micros, MILLI, SECOND};
 use crate::faults::store::Outage;
 use bucket::Bucket;
@@ -40,6 +41,9 @@ pub struct Store {
     pub condemned: BTreeSet<ObjectName>,
     /// How the store fails for each node.
     pub outages: BTreeMap<u64, Outage>,
+    /// How often an outage has refused each pack.
+    pub refusals: BTreeMap<ObjectName, u64>,
+    pub setup: Misconfiguration,
     /// When damage last left the group without a complete set of objects.
     pub unrecoverable_at: Option<Micros>,
 }
@@ -114,7 +118,7 @@ impl World {
             format!("{pid:?} -> store call {id}: {}", crate::environment::trace_format::store_request(&request))
         });
         let process = self.processes.get_mut(&pid).expect("it has just drawn");
-        if !is_probe(&request) {
+        if !is_probe(&request) && !matches!(request, Request::Peek(_)) {
             process.asked.calls_store(id, group, &request);
         }
         if self.store.outages.get(&process.place.node) == Some(&Outage::Hang) {
@@ -178,8 +182,13 @@ impl World {
         let place = self.processes.get(pid).map_or_else(|| self.last_places[pid], |process| process.place);
         let lost = self.mix.store.map_or(0, |mix| mix.lost);
         if let Some(cause) = self.store.outages.get(&place.node).and_then(|outage| outage.refusal(request)) {
-            self.counts
-                .add("store: pack refused", u64::from(matches!(request, Request::Put(..)) && !is_probe(request)));
+            if let (Request::Put(name, _), false) = (&*request, is_probe(request)) {
+                self.counts.one("store: pack refused");
+                *self.store.refusals.entry(*name).or_default() += 1;
+            }
+            return Reply::Failed(cause.to_owned());
+        }
+        if let Some(cause) = self.store.setup_refusal(place.node, request) {
             return Reply::Failed(cause.to_owned());
         }
         if self.draw_fault(rng, "request-lost", lost) {
@@ -195,7 +204,7 @@ impl World {
             names.truncate(rng.random_range(1..=names.len()));
         }
         let is_stale = *term < self.groups[*group].mirror.ballot.0.term;
-        let reply = self.store.bucket.execute(request);
+        let reply = self.store.execute_for(place.node, request);
         self.counts.one(match (&*request, &reply) {
             (Request::Put(..), _) if is_stale => "store: put after a failover",
             (Request::Delete(_), _) if is_stale => "store: delete after a failover",
@@ -203,6 +212,8 @@ impl World {
             (Request::Put(..), _) => "store: put",
             (Request::Delete(_), _) => "store: delete",
             (Request::List(_), _) => "store: list",
+            (Request::Peek(_), Reply::Missing) => "store: missing object tested",
+            (Request::Peek(_), _) => "store: object tested",
             (_, Reply::Missing) => "store: missing object read",
             (_, Reply::Corrupt(_)) => "store: corrupt object read",
             _ => "store: get",

@@ -8,7 +8,7 @@ use bequest::replica::Options;
 
 pub use fault::Fault;
 use kinds::{CAPS, EXTENSIONS, SITES, STORES, SURGES};
-pub use kinds::{COPIES, ENGINES, FAST_TIMEOUT, MIXES, OPERATED, QUIET, SPREADS};
+pub use kinds::{COPIES, ENGINES, FAST_TIMEOUT, MISCONFIGURED, MIXES, OPERATED, QUIET, SPREADS};
 
 /// Microseconds of simulated time.
 pub type Micros = u64;

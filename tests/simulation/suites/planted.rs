@@ -11,7 +11,7 @@ use bequest_recovery::planted::{choose, Bug};
 
 use crate::faults::mix::{self, Mix};
 use crate::faults::shrink::Trial;
-use crate::suites::{golden, operator, random, schedules};
+use crate::suites::{golden, misconfigured, operator, random, schedules};
 use crate::{of_seed, panic_message, quietly, setting, THREADS};
 
 mod saved_scripts;
@@ -28,6 +28,8 @@ enum By {
     RunsOf(&'static str),
     /// By one of the first runs in which faults spread before their report.
     LatentFaults,
+    /// By one of the first runs with a misconfigured store.
+    Misconfigurations,
     /// By one of the first runs in which copies are slow.
     SlowCopies,
     /// By one of the first runs with late copies.
@@ -180,6 +182,12 @@ fn by(bug: Bug) -> By {
         RestoreOutlivesItsLog | InstalledStateIsReplaced => {
             By::Schedule("a_follower_catches_up_however_long_its_installation_takes")
         }
+        StalledRestoreKeepsItsPin => By::Schedule("a_restore_that_does_not_advance_holds_no_log"),
+        HeldLogOutranksWrites | HeldLogIsDeletedButNamed => By::Schedule("writes_outrank_the_held_log"),
+        OutageIsAFullStore => By::Schedule("neither_a_brief_refusal_nor_an_outage_costs_stored_data"),
+        FallbackOutranksWrites => By::Schedule("the_fallback_goes_only_when_writes_would_stop"),
+        OldManifestIsBelieved => By::Schedule("a_follower_does_not_report_an_object_that_has_become_obsolete"),
+        BacklogMustFitTheStore | StandbyOnlyWrites => By::Misconfigurations,
         BacklogOutOfOrder => By::RunsOf("caps"),
         RefusalSpansAGap => By::Schedule("at_a_cap_each_write_waits_for_its_own_timeout"),
         _ => By::Runs,
@@ -235,6 +243,7 @@ fn searched(bug: Bug) -> (Option<&'static str>, u64) {
         By::Runs => (None, RUNS_MAX),
         By::RunsOf(kind) => (Some(kind), RUNS_MAX),
         By::LatentFaults
+        | By::Misconfigurations
         | By::SlowCopies
         | By::Engines
         | By::Script(_)
@@ -257,6 +266,14 @@ fn failing_trial(bug: Bug, trial_of: fn(u64) -> Trial) -> Option<String> {
     (0..RUNS_MAX).map(trial_of).find_map(|trial| {
         let failure = with(&[bug], || trial.run(false)).ok()?.failure?;
         trial.run(false).failure.is_none().then(|| format!("seed {} ({}): {failure}", trial.seed, trial.mix.name))
+    })
+}
+
+/// The first seed whose play fails because of the bug, and how.
+fn failing_seed(bug: Bug, play: fn(u64)) -> Option<String> {
+    (0..RUNS_MAX).find_map(|seed| {
+        let failure = with(&[bug], || play(seed)).err()?;
+        with(&[], || play(seed)).is_ok().then(|| format!("seed {seed}: {failure}"))
     })
 }
 
@@ -283,11 +300,8 @@ fn every_planted_bug_is_found() {
     check_each_bug(|bug| {
         let found = match by(bug) {
             By::Runs | By::RunsOf(..) => failing_run(bug),
-            By::LatentFaults => (0..RUNS_MAX).find_map(|seed| {
-                let play = || operator::play_latent_faults(seed);
-                let failure = with(&[bug], play).err().filter(|_| with(&[], play).is_ok())?;
-                Some(format!("seed {seed}: {failure}"))
-            }),
+            By::LatentFaults => failing_seed(bug, operator::play_latent_faults),
+            By::Misconfigurations => failing_seed(bug, misconfigured::play),
             By::SlowCopies => failing_trial(bug, random::with_slow_copies),
             By::Engines => failing_trial(bug, random::with_an_engine),
             By::Schedule(name) => failing_schedule(&[bug], Some(name)),

@@ -14,6 +14,7 @@ mod copies;
 mod elections;
 mod engines;
 mod forwarding;
+mod full_store;
 mod incarnations;
 mod large;
 mod lifecycle;
@@ -249,6 +250,16 @@ schedules! {
     engines::a_leader_whose_copy_has_hung_yields_every_time,
     engines::a_restart_needs_no_store_although_the_state_machine_has_no_log,
     engines::a_follower_catches_up_however_long_its_installation_takes,
+    full_store::a_restore_that_does_not_advance_holds_no_log,
+    full_store::a_quiet_group_deletes_the_log_of_a_restore_that_has_ended,
+    full_store::writes_outrank_the_held_log,
+    full_store::neither_a_brief_refusal_nor_an_outage_costs_stored_data,
+    full_store::a_snapshot_replaces_a_backlog_that_does_not_fit,
+    full_store::the_fallback_goes_only_when_writes_would_stop,
+    full_store::room_is_made_whenever_the_leader_dies_or_loses_its_connection,
+    full_store::a_replay_limit_holds_without_a_further_write,
+    full_store::a_follower_reports_that_it_cannot_read_what_is_published,
+    full_store::a_follower_does_not_report_an_object_that_has_become_obsolete,
     store_failover::a_leader_that_alone_cannot_write_is_replaced,
     store_failover::a_general_outage_moves_no_leadership,
     store_failover::the_end_of_an_outage_moves_no_leadership,

@@ -12,6 +12,7 @@ impl Archive {
     /// Plans the deletions after a complete listing, and sends the first transaction.
     pub(super) fn begin_sweep(&mut self) {
         self.sweep_due = false;
+        self.overrules_pins = false;
         let mut batches = match self.pointer.previous {
             Some(previous) if !self.deletion_disabled => self.inventory.trim(&self.paths, previous),
             _ => Vec::new(),

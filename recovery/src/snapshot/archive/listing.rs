@@ -175,6 +175,9 @@ impl Archive {
         if self.listing_remaining > 0 {
             return;
         }
+        if self.overrules_pins {
+            self.pins.clear();
+        }
         // The chunks of every snapshot that is kept must be known before anything is deleted.
         let missing: Vec<_> = self.kept().into_iter().filter(|name| !self.contents.contains_key(name)).collect();
         if missing.is_empty() {

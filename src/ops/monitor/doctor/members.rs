@@ -23,7 +23,7 @@ pub(super) fn check(group: &str, members: &[MemberInfo]) -> Vec<Finding> {
             );
         }
         if let Some(problem) = &report.snapshot_problem {
-            let remedy = "fix that cause before the WAL is full and writes stop";
+            let remedy = "fix that cause before the WAL is full and writes stop, or this node must recover";
             findings.push(check("snapshots").error(format!("node {} reports: {problem}", member.node), remedy));
         }
     }

@@ -15,6 +15,7 @@
 //! | `watchdog.rs` | detects a leader's disk or state machine that hangs |
 //! | `append_failures.rs` | counts failed appends, and delays retries and campaigns |
 //! | `store_probe.rs` | tests whether this node can write to the snapshot store |
+//! | `published_probe.rs` | tests whether a follower can read what the leader has published there |
 //! | `store_failover.rs` | finds a follower that can write to the store while the leader cannot |
 //! | `yields.rs` | slows down repeated transfers to a follower that only seems healthier |
 //! | `placement.rs` | keeps transfers for placement from repeating, or from undoing other transfers |
@@ -24,6 +25,7 @@ pub(super) mod condition;
 pub(super) mod lag;
 pub(super) mod peer_reports;
 pub(super) mod placement;
+pub(super) mod published_probe;
 pub(super) mod service;
 pub(super) mod service_watch;
 pub(super) mod status_publisher;

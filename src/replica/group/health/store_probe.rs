@@ -63,7 +63,7 @@ impl StoreProbe {
         self.ended_at = cx.now;
         if let Reply::Failed(cause) = reply {
             let delay = self.failure.take().map_or(RETRY.min, |(_, delay)| RETRY.after(delay));
-            self.due_at = cx.now + delay * (1 + cx.facts.groups / GROUPS_PER_RETRY);
+            self.due_at = cx.now + retry_delay(cx, delay);
             self.failure = Some((format!("this node cannot write to it: {cause}"), delay));
             self.answer(cx, info, false);
             return;
@@ -110,6 +110,16 @@ impl StoreProbe {
         self.failure.is_none() && self.proved_at >= Some(moment)
     }
 
+    /// Like [`Self::has_succeeded_since`], but a probe that was sent at `moment` does not count.
+    pub(crate) fn has_succeeded_after(&self, moment: Now) -> bool {
+        self.failure.is_none() && self.proved_at > Some(moment)
+    }
+
+    /// When the last probe ended, if it failed.
+    pub(crate) fn failed_at(&self) -> Option<Now> {
+        self.failure.is_some().then_some(self.ended_at)
+    }
+
     /// How long the probe in flight has been waiting.
     pub(crate) fn pending_for(&self, now: Now) -> Duration {
         self.sent_at.map_or(Duration::ZERO, |at| now.since(at))
@@ -147,6 +157,16 @@ impl ObjectFailures {
 /// left.
 fn scratch_name(cx: &Context<'_>, info: &GroupInfo) -> ObjectName {
     ObjectName { group: info.uuid(), upload: UploadId { term: u64::MAX, nonce: cx.config.node.0, number: 0 }, pack: 0 }
+}
+
+/// A name under which nothing is ever written.
+pub(crate) fn unused_name(cx: &Context<'_>, info: &GroupInfo) -> ObjectName {
+    ObjectName { pack: 1, ..scratch_name(cx, info) }
+}
+
+/// Lengthens the delay before a failed test is repeated, on a node with many groups.
+pub(super) fn retry_delay(cx: &Context<'_>, delay: Duration) -> Duration {
+    delay * (1 + cx.facts.groups / GROUPS_PER_RETRY)
 }
 
 /// A pack of `bytes`, or of one byte if that is zero.

@@ -53,6 +53,11 @@ impl Policy {
         self.is_due_after(catalog, catalog.route(catalog.snapshot()), unpacked_bytes)
     }
 
+    /// Whether the replay limit alone makes a snapshot due. That holds without a further write.
+    pub(crate) fn nears_replay_limit(self, catalog: &Catalog, unpacked_bytes: u64) -> bool {
+        log_bytes(catalog, catalog.route(catalog.snapshot()), unpacked_bytes) >= self.interval(f64::INFINITY)
+    }
+
     /// How far the log may grow during a snapshot that begins now.
     pub(crate) fn snapshot_room(self, catalog: &Catalog, unpacked_bytes: u64) -> u64 {
         let planned = self.interval(self.state_bytes(catalog) as f64) * UPLOAD_SHARE;

@@ -26,6 +26,14 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 /// A snapshot without progress for this long is reported in the status.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How much of its limits the WAL uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WalUse {
+    Low,
+    Half,
+    Full,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
     // Growth of the WAL since the newest snapshot.
@@ -85,10 +93,18 @@ impl Schedule {
 
     /// Whether a snapshot is urgent.
     pub(crate) fn wal_is_full(&self, shared: &Shared, archive: &Archive) -> bool {
-        let limits = shared.info.limits();
-        self.overflowed
-            || shared.log.engine().log().bytes() * 10 >= limits.wal_bytes.saturating_mul(9)
-            || archive.segments() * 10 >= limits.wal_segments.saturating_mul(9)
+        self.overflowed || reaches_tenths(9, shared.log.engine().log().bytes(), shared, archive)
+    }
+
+    /// How close writes are to being refused. Entries that the log keeps only for a follower do not count.
+    pub(crate) fn wal_use(&self, shared: &Shared, archive: &Archive) -> WalUse {
+        if self.overflowed || reaches_tenths(9, shared.wal_bytes(), shared, archive) {
+            WalUse::Full
+        } else if reaches_tenths(5, shared.wal_bytes(), shared, archive) {
+            WalUse::Half
+        } else {
+            WalUse::Low
+        }
     }
 
     /// Whether a routine snapshot is due.
@@ -211,6 +227,13 @@ impl Schedule {
         self.not_before = self.not_before.max(now + delay);
         self.last_error = Some(format!("snapshot failed: {cause}"));
     }
+}
+
+/// Whether the WAL has reached this share of one of its limits.
+fn reaches_tenths(count: u64, wal_bytes: u64, shared: &Shared, archive: &Archive) -> bool {
+    let limits = shared.info.limits();
+    wal_bytes * 10 >= limits.wal_bytes.saturating_mul(count)
+        || archive.segments() * 10 >= limits.wal_segments.saturating_mul(count)
 }
 
 /// A share of the WAL's limits.

@@ -43,7 +43,11 @@ impl Bucket {
 
     pub fn execute(&mut self, request: &Request) -> Reply {
         match request {
-            Request::Get(name) if self.inaccessible.contains(name) => Reply::Failed("input/output error".to_owned()),
+            Request::Get(name) | Request::Peek(name) if self.inaccessible.contains(name) => {
+                Reply::Failed("input/output error".to_owned())
+            }
+            Request::Peek(name) if self.contains(*name) => Reply::Done,
+            Request::Peek(_) => Reply::Missing,
             Request::Put(name, pack) => {
                 let bytes = pack::encode(*name, pack);
                 assert_eq!(pack::decode(*name, bytes.clone()).as_ref(), Ok(pack), "{name} cannot be read back");
@@ -68,6 +72,11 @@ impl Bucket {
 
     pub fn names(&self) -> impl Iterator<Item = ObjectName> + '_ {
         self.objects.keys().copied()
+    }
+
+    /// The size of the stored objects.
+    pub fn bytes(&self) -> u64 {
+        self.names().map(|name| self.originals[&name].bytes()).sum()
     }
 
     /// The size of all objects that were ever sent.

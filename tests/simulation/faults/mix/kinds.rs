@@ -739,3 +739,12 @@ pub const OPERATED: &[Mix] = &[
         ..OPERATOR
     },
 ];
+
+/// The runs of `suites/misconfigured.rs`, which injects its own faults. The WAL is many times as large as the state.
+pub const MISCONFIGURED: Mix = Mix {
+    name: "misconfigured",
+    store: Some(StoreMix { lost: 0, late: 0, snapshot_slowdown: 2, ..UNRELIABLE }),
+    wal_bytes: 32 * 1024,
+    wal_segments: 1_000,
+    ..QUIET
+};

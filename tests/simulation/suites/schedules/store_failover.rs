@@ -104,15 +104,20 @@ pub fn a_node_reports_that_it_cannot_write() {
 }
 
 pub fn a_refused_pack_is_rarely_repeated() {
-    for (outage, repetitions) in [(Outage::ReadOnly, 2), (Outage::Full, 12)] {
+    // In a full store, the leader also tries the first packs of a snapshot in place of the log.
+    for (outage, repetitions, further_packs) in [(Outage::ReadOnly, 2, 0), (Outage::Full, 12, 3)] {
         stage(&STORED, |stage| {
             stage.start_with_store();
             stage.0.store.fail(outage, &[1, 2]);
             stage.fill_wal();
-            let first = stage.count("store: pack refused");
+            let first = std::mem::take(&mut stage.0.store.refusals).len();
             stage.play("pass 60s");
-            let repeated = stage.count("store: pack refused") - first;
-            assert!(first > 0 && repeated <= first * repetitions, "{outage:?}: {first} packs, {repeated} repetitions");
+            let refusals = &stage.0.store.refusals;
+            assert!(
+                first > 0 && refusals.len() <= first + further_packs,
+                "{outage:?}: {first} packs, then {refusals:?}"
+            );
+            assert!(refusals.values().all(|count| *count <= repetitions), "{outage:?}: {refusals:?}");
         });
     }
 }

@@ -18,33 +18,47 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 pub(super) struct Pin {
     snapshot: SnapshotName,
     written_at: Now,
+    is_withdrawn: bool,
 }
 
 impl Pin {
     pub(super) fn create(shared: &Shared, cx: &mut Context<'_>, snapshot: Position) -> Self {
-        let pin = Self { snapshot: SnapshotName { index: snapshot.index, term: snapshot.term }, written_at: cx.now };
+        let snapshot = SnapshotName { index: snapshot.index, term: snapshot.term };
+        let pin = Self { snapshot, written_at: cx.now, is_withdrawn: false };
         pin.write(shared, cx, true);
         pin
     }
 
     pub(super) fn renew_if_due(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        if cx.now.since(self.written_at) >= RENEWAL_INTERVAL {
+        if self.is_withdrawn || cx.now.since(self.written_at) >= RENEWAL_INTERVAL {
             self.written_at = cx.now;
+            self.is_withdrawn = false;
             self.write(shared, cx, true);
+        }
+    }
+
+    pub(super) fn written_at(&self) -> Now {
+        self.written_at
+    }
+
+    /// Releases the pin until its next renewal. If the request is lost, the pin expires or the next restore replaces it.
+    pub(super) fn withdraw(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        if !self.is_withdrawn {
+            self.is_withdrawn = true;
+            let request = shared.findings.write_request(&shared.info, cx, ReaderState::Done, true);
+            shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace: false }, request);
         }
     }
 
     pub(super) fn outcome(&self, shared: &Shared, cx: &mut Context<'_>, replace: bool, outcome: &Outcome) {
         // There was no pin to replace.
-        if replace && matches!(outcome, Outcome::Refused(refusal) if refusal.op == 0) {
+        if replace && !self.is_withdrawn && matches!(outcome, Outcome::Refused(refusal) if refusal.op == 0) {
             self.write(shared, cx, false);
         }
     }
 
-    /// Releases the pin. If the request is lost, the pin expires or the next restore replaces it.
-    pub(super) fn release(self, shared: &Shared, cx: &mut Context<'_>) {
-        let request = shared.findings.write_request(&shared.info, cx, ReaderState::Done, true);
-        shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace: false }, request);
+    pub(super) fn release(mut self, shared: &Shared, cx: &mut Context<'_>) {
+        self.withdraw(shared, cx);
     }
 
     /// The pin also carries this node's report of unreadable data.

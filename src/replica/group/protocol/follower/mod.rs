@@ -9,35 +9,47 @@ use bequest_recovery::entry::EntryHash;
 use bequest_recovery::keeper::{Outcome, Reply, Request, SessionNumber, Urgency};
 use bequest_recovery::reader::Place;
 use bequest_recovery::record::{self, Pointer};
+use bequest_recovery::store;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::invariants::{self, CHECKS_ALL};
 use super::log::local_log::BACKLOG_BYTES_MAX;
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::{leader_watch, peers};
-use crate::replica::context::{Context, RoleCall};
+use crate::replica::context::{Context, RoleCall, StorePurpose};
 use crate::replica::event::{NodeId, Now, ENTRY_MEMORY};
+use crate::replica::group::health::published_probe::PublishedProbe;
+use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::RaftBytes;
 use crate::replica::raft::validate::is_of_another_history;
-use crate::replica::status::Role;
+use crate::replica::status::{Role, StoreStatus};
 use tail::WalTail;
 
 #[derive(Debug)]
 pub(crate) struct Follower {
     tail: WalTail,
+    published: PublishedProbe,
 }
 
 impl Follower {
     /// `next` is the place of the next segment in the WAL, if it is known.
     pub(crate) fn new(next: Option<Place>) -> Self {
-        Self { tail: WalTail::new(next) }
+        Self { tail: WalTail::new(next), published: PublishedProbe::default() }
     }
 }
 
 impl RoleState for Follower {
     fn kind(&self) -> Role {
         Role::Follower
+    }
+
+    fn status(&self, _: &Context<'_>) -> RoleStatus<'_> {
+        RoleStatus { store_problem: self.published.problem(), ..RoleStatus::new(self.kind()) }
+    }
+
+    fn store_status(&self) -> StoreStatus {
+        StoreStatus { problem: self.published.problem().map(str::to_owned), ..StoreStatus::default() }
     }
 
     fn is_steady(&self) -> bool {
@@ -79,7 +91,16 @@ impl RoleState for Follower {
             }
             return STAY;
         }
+        if call == RoleCall::Published {
+            self.published.outcome(shared, cx, outcome);
+            return STAY;
+        }
         self.tail.outcome(shared, cx, call, outcome)
+    }
+
+    fn store_reply(&mut self, shared: &mut Shared, cx: &mut Context<'_>, _: StorePurpose, reply: store::Reply) -> Step {
+        self.published.store_reply(shared, cx, reply);
+        STAY
     }
 
     fn znode_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>, path: &str) {
@@ -158,6 +179,7 @@ impl RoleState for Follower {
         shared.serve_forwarded_reads(cx);
         shared.compact_if_caught_up(cx);
         shared.log.send_messages(cx, &shared.info, None);
+        self.published.advance(shared, cx);
         if shared.append_failures.failed_at().is_some_and(|at| other_leader_served_since(shared, cx, at)) {
             shared.append_failures.clear();
         }

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
-use bequest_recovery::catalog::Extent;
+use bequest_recovery::catalog::{total_bytes, Extent};
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::reader::{Ask, Tail};
 use bequest_recovery::record::SnapshotName;
@@ -216,6 +216,7 @@ impl Snapshotter {
             snapshot_index: catalog.snapshot().end.index,
             snapshot_bytes: catalog.snapshot().bytes,
             log_bytes: catalog.log_bytes(),
+            held_log_bytes: total_bytes(catalog.held_log()),
         });
         StoreStatus { problem: self.store_problem().map(str::to_owned), contents, ..StoreStatus::default() }
     }
@@ -330,6 +331,7 @@ impl Snapshotter {
             self.schedule.return_early_turn(cx.now);
         }
         self.offload(shared, cx, is_full)?;
+        self.release_space(shared, cx)?;
         // After a failover of many groups, their listings are staggered to leave room for seals and appends.
         let delay = LISTING_TIME * (group.0 % cx.facts.groups.max(1));
         if self.archive.begins_to_list() && !is_full && cx.now.since(self.elected_at) < delay {
@@ -480,6 +482,18 @@ impl Snapshotter {
             None if offloader.is_publishing(shared, &self.archive) => return Ok(()),
             None => (Vec::new(), vec![ArchiveEvent::Failed("the upload was interrupted".to_owned())]),
         };
+        self.handle(shared, cx, output)
+    }
+
+    /// Removes from the manifests what the store has no room for, or what no reader needs any more.
+    fn release_space(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
+        let Some(offloader) = &mut self.offloader else { return Ok(()) };
+        if !self.archive.idle() {
+            return Ok(());
+        }
+        let wal = self.schedule.wal_use(shared, &self.archive);
+        let Some(reduction) = offloader.release_space(shared, cx, &mut self.archive, wal) else { return Ok(()) };
+        let output = self.archive.reduce(reduction, &voters(shared));
         self.handle(shared, cx, output)
     }
 
@@ -645,6 +659,12 @@ impl Snapshotter {
                         shared.yields.clear();
                     }
                     shared.compact(cx);
+                }
+                ArchiveEvent::Rewritten(pointer) => {
+                    shared.snapshots.published(pointer);
+                    if let Some(offloader) = &mut self.offloader {
+                        offloader.pointer_written();
+                    }
                 }
                 ArchiveEvent::Failed(cause) => {
                     cx.calls.uploads.ended(group);

@@ -34,6 +34,10 @@ impl SnapshotState {
         self.pointer.newest.unwrap_or_default()
     }
 
+    pub(crate) fn pointer_version(&self) -> i32 {
+        self.version
+    }
+
     pub(crate) fn previous_index(&self) -> u64 {
         self.pointer.previous.map_or(0, |previous| previous.index)
     }

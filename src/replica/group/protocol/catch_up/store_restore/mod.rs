@@ -142,7 +142,7 @@ impl StoreRestore {
     pub(super) fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         self.polled_at = cx.now;
         self.download.request(shared, cx, self.queued.len());
-        self.pin.renew_if_due(shared, cx);
+        self.update_pin(shared, cx);
         let percent = self.progress.percent();
         let total_mib = self.progress.total_bytes.div_ceil(1 << 20);
         shared.status.set_condition(match self.problem() {
@@ -153,6 +153,18 @@ impl StoreRestore {
         let makes_progress = self.problem().is_none() && cx.now.since(self.progressed_at) < PACK_TIMEOUT;
         if makes_progress || planted!(WaitingIsProgress) {
             self.progressing_polls += 1;
+        }
+    }
+
+    /// The leader keeps all later log for a pin, so only a restore that advances renews it. An installation shows no
+    /// progress until it ends. A restore that has read nothing, on a node without the store, has nothing to lose.
+    fn update_pin(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let has_advanced = self.progressed_at > self.pin.written_at() || self.is_finishing();
+        let lacks_store = self.problem().is_some() && shared.store_probe.problem().is_some();
+        if has_advanced || planted!(StalledRestoreKeepsItsPin) {
+            self.pin.renew_if_due(shared, cx);
+        } else if lacks_store && self.progress.done_bytes == 0 {
+            self.pin.withdraw(shared, cx);
         }
     }
 

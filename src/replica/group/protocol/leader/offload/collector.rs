@@ -4,7 +4,7 @@
 //! because names are never reused, and a manifest names only its leader's own uploads and those of its predecessor in
 //! the pointer. An upload that is closed and in no such manifest is therefore garbage for good.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bequest_recovery::archive::Archive;
@@ -22,6 +22,8 @@ use crate::replica::group::shared::Shared;
 
 /// The longest time between two listings. They also find late PUTs, and an outage while the group is idle.
 const INTERVAL: Duration = Duration::from_secs(600);
+/// The time between two listings while the store is full, when a late PUT may take the last room.
+const FULL_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delay grows while deletions fail, because each retry lists all objects.
 const DELETE_RETRY: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(60));
@@ -31,8 +33,9 @@ const DELETE_RETRY: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(60))
 pub(super) struct Keep {
     /// The name that this leader's next upload will have.
     pub(super) next: UploadId,
-    /// Open uploads, and those of manifests that are published, pinned or may still be published.
-    pub(super) needed: BTreeSet<UploadId>,
+    /// Open uploads, and those of manifests that are published, pinned or may still be published. Each has the
+    /// number of its packs that are needed.
+    pub(super) needed: BTreeMap<UploadId, u32>,
     /// The extents of the newest manifest.
     pub(super) published: Vec<Extent>,
 }
@@ -47,16 +50,16 @@ impl Keep {
                 shared.snapshots.mark_bad(BadObject { name, what: "object missing".to_owned() });
             }
         }
-        names.iter().filter(|name| name.group == group && self.is_garbage(name.upload)).copied().collect()
+        names.iter().filter(|name| name.group == group && self.is_garbage(name)).copied().collect()
     }
 
-    /// Whether an upload is closed and not needed. An upload of a higher term never counts as garbage: it belongs to a
+    /// Whether an object is not needed, and its upload is closed. An upload of a higher term never counts as garbage: it belongs to a
     /// later leader, of which a paused leader knows nothing.
-    fn is_garbage(&self, upload: UploadId) -> bool {
+    fn is_garbage(&self, &ObjectName { upload, pack, .. }: &ObjectName) -> bool {
         let is_own = (upload.term, upload.nonce) == (self.next.term, self.next.nonce);
         let is_older = upload.term < self.next.term || (planted!(CollectsHigherTerms) && !is_own);
         let is_closed = is_older || (is_own && (upload.number < self.next.number || planted!(CollectsLaterUploads)));
-        is_closed && !self.needed.contains(&upload)
+        is_closed && self.needed.get(&upload).is_none_or(|packs| pack >= *packs)
     }
 }
 
@@ -99,6 +102,23 @@ impl Collector {
             self.has_garbage = true;
         }
         self.needed = needed;
+    }
+
+    /// Records that packs have become garbage, although their upload may still be needed.
+    pub(super) fn packs_abandoned(&mut self) {
+        self.has_garbage = true;
+    }
+
+    /// Whether all known garbage has been deleted.
+    pub(super) fn is_done(&self) -> bool {
+        matches!(self.state, State::Waiting(_)) && !self.has_garbage && self.failure.is_none()
+    }
+
+    /// Brings the next listing forward, because the store is full.
+    pub(super) fn expedite(&mut self, now: Now) {
+        if let State::Waiting(at) = &mut self.state {
+            *at = (*at).min(now + FULL_INTERVAL);
+        }
     }
 
     pub(super) fn is_due(&self, now: Now) -> bool {

@@ -1,7 +1,8 @@
 //! Keeps the log in the store for followers that are restoring.
 //!
 //! A restore can outlast any number of snapshots. If the log after it were gone by then, the follower would have to
-//! restore the next snapshot, and might never catch up. The catalog therefore reaches back to every follower's pin.
+//! restore the next snapshot, and might never catch up. The catalog therefore reaches back to every follower's pin,
+//! unless the store is full.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +18,9 @@ use crate::replica::group::shared::Shared;
 /// A follower has no pin between two restores, while it reads the WAL. This covers a read that is slow or is repeated.
 const PIN_GAP_MAX: Duration = Duration::from_secs(60);
 
+/// How often a leader that publishes nothing checks whether its readers still need what it keeps for them.
+const CHECK_INTERVAL: Duration = Duration::from_secs(20);
+
 #[derive(Clone, Copy, Debug)]
 struct Hold {
     /// The index of the pinned manifest, at which the follower's restore ends.
@@ -25,23 +29,31 @@ struct Hold {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct HeldLog(BTreeMap<NodeId, Hold>);
+pub(super) struct HeldLog {
+    holds: BTreeMap<NodeId, Hold>,
+    checked_at: Now,
+}
 
 impl HeldLog {
+    pub(super) fn is_check_due(&self, now: Now) -> bool {
+        now.since(self.checked_at) >= CHECK_INTERVAL
+    }
+
     /// Returns the index after which a follower still needs the log. The archive must be idle.
     pub(super) fn needed_after(&mut self, shared: &Shared, cx: &Context<'_>, archive: &Archive) -> Option<u64> {
+        self.checked_at = cx.now;
         let engine = shared.log.engine();
         let has_caught_up = |peer, hold: &Hold| engine.matched(peer) >= hold.index.max(engine.log().base().index);
-        self.0.retain(|peer, hold| cx.now.since(hold.seen_at) < PIN_GAP_MAX && !has_caught_up(*peer, hold));
+        self.holds.retain(|peer, hold| cx.now.since(hold.seen_at) < PIN_GAP_MAX && !has_caught_up(*peer, hold));
         for peer in shared.info.peers(cx.config.node) {
             if let Some(index) = archive.pinned_index(peer.0) {
-                self.0.insert(peer, Hold { index, seen_at: cx.now });
+                self.holds.insert(peer, Hold { index, seen_at: cx.now });
             }
         }
         if planted!(RestoreOutlivesItsLog) {
             return None;
         }
-        self.0.values().map(|hold| hold.index).min()
+        self.holds.values().map(|hold| hold.index).min()
     }
 }
 

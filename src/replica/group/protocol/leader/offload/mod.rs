@@ -38,22 +38,26 @@
 //! | `is_overdue` | Snapshots keep being cut short. | A snapshot is due, and runs at full speed. The status reports it. |
 //! | `is_backlog_overdue` | Even the log's uploads keep being cut short. | The status reports it. |
 //! | `withholds_snapshots` | The state has been reported as corrupt (I15). | A snapshot under way is dropped, and only the log is offloaded. |
+//! | `skips_log` | The store has had no room for the log. | The next manifest extends no catalog. The status reports it. |
 
 mod collector;
+mod full_store;
 mod held_log;
 mod log_upload;
 mod packs;
 mod snapshot_upload;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bequest_recovery::archive::Archive;
+use bequest_recovery::archive::{Archive, Reduction};
 use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::keeper::Outcome;
 use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::planted;
+use bequest_recovery::record::SnapshotName;
 use bequest_recovery::store::Reply;
+use bequest_recovery::unstable::{Doubt, Trust};
 
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, Now};
@@ -61,12 +65,14 @@ use crate::replica::group::integrity::verifier::Verifier;
 use crate::replica::group::pacing::background_rate::{BackgroundRate, Demand, WalSize};
 use crate::replica::group::pacing::offload_policy::{self, Policy};
 use crate::replica::group::pacing::offload_trigger::{self, Trigger};
+use crate::replica::group::pacing::snapshot_schedule::WalUse;
 use crate::replica::group::pacing::state_size::StateSize;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
-use crate::replica::notice::{first_cause, Notice, SnapshotCause};
+use crate::replica::notice::{first_cause, Notice, Relief, SnapshotCause};
 use collector::{Collector, Keep};
+use full_store::{FullStore, Shortage};
 use held_log::{held_extents, HeldLog};
 use log_upload::LogUpload;
 use packs::Packs;
@@ -103,6 +109,9 @@ pub(super) struct Offloader {
     /// not change then.
     is_backlog_overdue: bool,
     withholds_snapshots: bool,
+    /// How the store has refused the log, while a snapshot is uploaded in its place.
+    skips_log: Option<String>,
+    full_store: FullStore,
     /// The uploads of manifests that may have been published, or may still be, since the pointer last moved.
     maybe_published: BTreeSet<UploadId>,
     /// The highest index of such a manifest. A late request could replace another manifest of the same index.
@@ -142,6 +151,8 @@ impl Offloader {
             is_overdue: false,
             is_backlog_overdue: false,
             withholds_snapshots: false,
+            skips_log: None,
+            full_store: FullStore::default(),
             maybe_published: BTreeSet::new(),
             attempted: 0,
             held_log: HeldLog::default(),
@@ -161,7 +172,7 @@ impl Offloader {
     /// Sets when the next manifest is due, given the size of the WAL after the newest one. Without a catalog to extend,
     /// none is due, because only a snapshot can shorten the WAL.
     pub(super) fn measure(&mut self, shared: &Shared, cx: &Context<'_>, archive: &Archive, grown_bytes: u64) {
-        let has_base = base_catalog(shared, archive).is_some();
+        let has_base = self.base_catalog(shared, archive).is_some();
         self.due_at = if has_base { self.trigger.due_at(shared, cx, grown_bytes) } else { None };
     }
 
@@ -185,6 +196,9 @@ impl Offloader {
     /// Sets whether only the log is offloaded. Returns whether that has dropped a snapshot.
     pub(super) fn withhold_snapshots(&mut self, shared: &Shared, cx: &mut Context<'_>, withholds: bool) -> bool {
         self.withholds_snapshots = withholds;
+        if withholds {
+            self.resume_log();
+        }
         let drops = withholds && self.snapshot.is_some();
         if drops {
             self.drop_snapshot(shared, cx);
@@ -204,7 +218,7 @@ impl Offloader {
         index: u64,
         demand: Demand,
     ) -> bool {
-        let catalog = base_catalog(shared, archive);
+        let catalog = self.base_catalog(shared, archive);
         let expected_bytes = shared.apply.reported_bytes().and_then(|bytes| self.state_size.expected_bytes(bytes));
         let has_shrunk = |old: &Catalog| expected_bytes.is_some_and(|bytes| offload_policy::has_shrunk(old, bytes));
         let is_due = catalog
@@ -272,6 +286,9 @@ impl Offloader {
         if self.upload_problem().is_some() {
             shared.store_probe.expedite();
         }
+        if self.snapshot_is_stalled(cx.now) {
+            self.resume_log();
+        }
         // The log goes first, because writes wait for it.
         if let Some(log) = &mut self.log {
             log.advance(shared, cx);
@@ -291,6 +308,91 @@ impl Offloader {
         }
     }
 
+    /// Gives up stored data if the store is full, or if no reader needs it any more. Returns what the archive must remove
+    /// from its catalogs, and then sweep for. The archive must be idle.
+    pub(super) fn release_space(
+        &mut self,
+        shared: &Shared,
+        cx: &mut Context<'_>,
+        archive: &mut Archive,
+        wal: WalUse,
+    ) -> Option<Reduction> {
+        let Some(relief) = self.relief(shared, cx, archive, wal) else {
+            return self.check_readers(shared, cx, archive);
+        };
+        cx.notify(shared.info.number(), Notice::StoreFull(relief));
+        self.full_store.reconsider();
+        self.is_stale = true;
+        match relief {
+            Relief::Readers => {
+                archive.overrule_pins();
+                Some(Reduction::HeldLog(u64::MAX))
+            }
+            Relief::Log => {
+                self.skip_log(shared, cx);
+                None
+            }
+            Relief::Fallback => Some(Reduction::Fallback),
+        }
+    }
+
+    /// What to give up now, if the store is full although all garbage has been deleted.
+    fn relief(&mut self, shared: &Shared, cx: &mut Context<'_>, archive: &Archive, wal: WalUse) -> Option<Relief> {
+        let pack_failed_at = self.uploads().filter_map(Packs::failed_at).max();
+        // A refused pack waits for a successful probe.
+        let refused_at = pack_failed_at.map(|at| at.max(shared.store_probe.failed_at().unwrap_or(at)));
+        if !self.full_store.judge(shared, cx, refused_at) || self.is_stale || !self.collector.is_done() {
+            return None;
+        }
+        self.collector.expedite(cx.now);
+        let catalog = archive.catalog()?;
+        let can_skip_log = self.log.is_some() && self.prefers_snapshot(shared, cx, catalog);
+        Shortage { wal, can_skip_log, is_newest_sound: is_newest_sound(shared, catalog) }.relief(archive)
+    }
+
+    /// Whether a snapshot may be taken, and would be smaller than the log since the last one. Writes wait for a snapshot
+    /// that replaces the log, so it must also be smaller than the WAL.
+    fn prefers_snapshot(&self, shared: &Shared, cx: &Context<'_>, catalog: &Catalog) -> bool {
+        let is_possible = self.may_retry_snapshot(cx.now) && !self.snapshot_is_stalled(cx.now);
+        let log_bytes = catalog.log_bytes() + unpacked_bytes(shared, catalog);
+        is_possible && policy(shared, cx).state_bytes(catalog) < log_bytes.min(shared.info.limits().wal_bytes)
+    }
+
+    fn snapshot_is_stalled(&self, now: Now) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_stalled(now))
+    }
+
+    /// Abandons the upload of the log. A snapshot under way stays if it can be the next manifest by itself.
+    fn skip_log(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        self.skips_log = self.upload_problem().map(|cause| format!("it is full: {cause}"));
+        self.log = None;
+        self.open_log = None;
+        self.collector.packs_abandoned();
+        let taken = self.attempted.max(shared.snapshots.newest().index);
+        if self.snapshot.as_ref().and_then(SnapshotUpload::index).is_none_or(|index| index <= taken) {
+            self.drop_snapshot(shared, cx);
+        }
+    }
+
+    fn resume_log(&mut self) {
+        if self.skips_log.take().is_some() {
+            self.is_stale = true;
+        }
+    }
+
+    /// Each publication reads the pins, and drops the log that they no longer hold. This does the same in a quiet group.
+    fn check_readers(&mut self, shared: &Shared, cx: &Context<'_>, archive: &Archive) -> Option<Reduction> {
+        if !self.held_log.is_check_due(cx.now) {
+            return None;
+        }
+        let held_after = self.held_log.needed_after(shared, cx, archive);
+        if !full_store::is_held(archive) {
+            return None;
+        }
+        self.is_stale = true;
+        Some(Reduction::HeldLog(held_after.unwrap_or(u64::MAX)))
+    }
+
     /// Returns the next catalog, once all its objects are stored. The archive must be idle, and must then publish it.
     pub(super) fn take_catalog(
         &mut self,
@@ -300,13 +402,15 @@ impl Offloader {
         is_urgent: bool,
     ) -> Option<Catalog> {
         let snapshot = self.finished_snapshot();
-        let catalog = match (base_catalog(shared, archive), &self.log) {
+        let catalog = match (self.base_catalog(shared, archive), &self.log) {
             (Some(catalog), Some(log)) => {
                 let is_small = |running: &SnapshotUpload| {
                     running.packs.count() <= SMALL_SNAPSHOT_PACKS && cx.now.since(running.started_at) < SNAPSHOT_WAIT
                 };
                 let waits = snapshot.is_none() && self.snapshot.as_ref().is_some_and(is_small) && !is_urgent;
-                if waits {
+                // Published log stays until a snapshot replaces it, so it must not take the room that the snapshot lacks.
+                let is_refused = self.snapshot.as_ref().is_some_and(|running| running.packs.problem().is_some());
+                if waits || (is_refused && self.prefers_snapshot(shared, cx, catalog)) {
                     return None;
                 }
                 let log = log.extent()?;
@@ -322,7 +426,7 @@ impl Offloader {
         Some(catalog)
     }
 
-    /// The pointer has moved, so no earlier attempt to move it can succeed any more.
+    /// The pointer has moved to a new manifest.
     pub(super) fn published(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         let included = self.finished_snapshot().filter(|extent| self.maybe_published.contains(&extent.upload));
         if let (Some(upload), Some(Extent { end, bytes, .. })) = (&self.snapshot, included) {
@@ -334,10 +438,16 @@ impl Offloader {
         }
         self.trigger = Trigger::new(shared, cx.now);
         self.due_at = None;
-        self.maybe_published.clear();
         self.log = None;
-        self.is_stale = true;
+        self.skips_log = None;
         self.needs = Needs::default();
+        self.pointer_written();
+    }
+
+    /// The pointer has a new version, so no earlier attempt to move it can succeed any more.
+    pub(super) fn pointer_written(&mut self) {
+        self.maybe_published.clear();
+        self.is_stale = true;
     }
 
     /// A publication has failed. A snapshot is kept for the next one.
@@ -348,7 +458,7 @@ impl Offloader {
 
     /// Whether the uploads under way will lead to a manifest. The archive must be idle.
     pub(super) fn is_publishing(&self, shared: &Shared, archive: &Archive) -> bool {
-        match base_catalog(shared, archive) {
+        match self.base_catalog(shared, archive) {
             Some(_) => self.log.is_some(),
             None => self.snapshot.is_some() && self.log.is_none(),
         }
@@ -405,6 +515,14 @@ impl Offloader {
             }
             return false;
         }
+        if purpose == StorePurpose::TestDelete {
+            self.full_store.reply(cx.now, &reply);
+            return false;
+        }
+        if purpose == StorePurpose::Delete && reply == Reply::Done {
+            self.full_store.reconsider();
+            self.expedite(cx.now);
+        }
         let StorePurpose::Put { upload, pack } = purpose else {
             self.collector.reply(shared, cx, archive, reply);
             if purpose == StorePurpose::List {
@@ -421,7 +539,7 @@ impl Offloader {
         self.verifier.report(now, names);
     }
 
-    /// Repeats the failed uploads without further back-off, because another node can write to the store.
+    /// Repeats the failed uploads without further back-off, because the store may take them now.
     pub(super) fn expedite(&mut self, now: Now) {
         for packs in self.uploads_mut() {
             packs.expedite(now);
@@ -444,7 +562,7 @@ impl Offloader {
 
     /// Why requests to the store fail.
     pub(super) fn store_problem(&self) -> Option<&str> {
-        self.upload_problem().or(self.collector.problem())
+        self.upload_problem().or(self.collector.problem()).or(self.skips_log.as_deref())
     }
 
     fn upload_problem(&self) -> Option<&str> {
@@ -464,7 +582,7 @@ impl Offloader {
 
     /// Why no snapshot succeeds. The log is still offloaded meanwhile.
     pub(super) fn snapshot_problem(&self, now: Now) -> Option<&str> {
-        if self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_stalled(now)) {
+        if self.snapshot_is_stalled(now) {
             return Some("the snapshot is making no progress");
         }
         self.snapshot_failure.as_ref().map(|(_, cause)| cause.as_str())
@@ -485,7 +603,7 @@ impl Offloader {
             return;
         }
         self.is_stale = false;
-        let catalog = base_catalog(shared, archive);
+        let catalog = self.base_catalog(shared, archive);
         let is_obsolete = |index: u64| match catalog {
             Some(catalog) => index <= catalog.snapshot().end.index || catalog.logs_after(index).is_none(),
             None => index <= shared.snapshots.newest().index,
@@ -503,7 +621,8 @@ impl Offloader {
         self.is_overdue =
             catalog.is_some_and(|catalog| policy(shared, cx).snapshot_is_overdue(catalog, term, logs_max));
         self.is_backlog_overdue = offload_trigger::backlog_is_overdue(shared, cx);
-        let is_needed = catalog.is_none() || self.is_overdue;
+        let nears_limit = |catalog| policy(shared, cx).nears_replay_limit(catalog, unpacked_bytes(shared, catalog));
+        let is_needed = catalog.is_none_or(nears_limit) || self.is_overdue;
         let causes = [(newest.is_some(), SnapshotCause::Repair), (is_needed, SnapshotCause::Offload)];
         self.needs = Needs { snapshot: first_cause(causes), publication: archive.keeps_chunks() || previous.is_some() };
         self.corruption = newest.or(previous).map(|BadObject { name, what }| {
@@ -511,20 +630,31 @@ impl Offloader {
             format!("unreadable in the snapshot store: object={url}/{name} {what}; replacing it with a new snapshot")
         });
         if let Some(needed) = self.needed(archive) {
-            self.collector.review(needed);
+            self.collector.review(needed.into_keys().collect());
         }
     }
 
-    /// The uploads that must not be deleted, or `None` while the contents of a manifest are unknown.
-    fn needed(&self, archive: &Archive) -> Option<BTreeSet<UploadId>> {
+    /// The catalog that the next one extends, if the local log continues it and the store has room for that.
+    fn base_catalog<'a>(&self, shared: &Shared, archive: &'a Archive) -> Option<&'a Catalog> {
+        if self.skips_log.is_some() {
+            return None;
+        }
+        let log = shared.log.engine().log();
+        archive.catalog().filter(|catalog| log.position(catalog.end().index) == Some(catalog.end()))
+    }
+
+    /// How many packs of each upload must not be deleted, or `None` while the contents of a manifest are unknown.
+    fn needed(&self, archive: &Archive) -> Option<BTreeMap<UploadId, u32>> {
+        let whole = |upload| (upload, u32::MAX);
         let mut needed = archive.needed_uploads()?;
         if !planted!(CollectsUploadsInDoubt) {
-            needed.extend(&self.maybe_published);
+            needed.extend(self.maybe_published.iter().copied().map(whole));
+            needed.extend(self.open_log.map(|log| whole(log.upload)));
         }
         if planted!(CollectsOpenUploads) {
             return Some(needed);
         }
-        needed.extend(self.uploads().map(Packs::id));
+        needed.extend(self.uploads().map(Packs::id).map(whole));
         Some(needed)
     }
 
@@ -560,6 +690,7 @@ impl Offloader {
         self.drop_snapshot(shared, cx);
         self.snapshot_failure = Some((cx.now, format!("snapshot failed: {cause}")));
         self.snapshot_failures += 1;
+        self.resume_log();
         self.is_stale = true;
     }
 
@@ -570,9 +701,12 @@ impl Offloader {
     }
 }
 
-/// The catalog that the next one extends, if the local log continues it.
-fn base_catalog<'a>(shared: &Shared, archive: &'a Archive) -> Option<&'a Catalog> {
-    archive.catalog().filter(|catalog| shared.log.engine().log().position(catalog.end().index) == Some(catalog.end()))
+/// Whether nothing is known that could make a restore prefer the older snapshot.
+fn is_newest_sound(shared: &Shared, catalog: &Catalog) -> bool {
+    let snapshot = catalog.snapshot();
+    let name = SnapshotName { index: snapshot.end.index, term: snapshot.end.term };
+    let is_trusted = shared.notes.get().snapshot_doubt(name) == Doubt::NONE && shared.notes.divergence().is_none();
+    is_trusted && catalog.route(snapshot).iter().chain([snapshot]).all(|extent| is_readable(shared, extent))
 }
 
 fn is_readable(shared: &Shared, extent: &Extent) -> bool {

@@ -128,6 +128,11 @@ impl Packs {
         Some(cause)
     }
 
+    /// When a pending pack has last been refused, if one has.
+    pub(super) fn failed_at(&self) -> Option<Now> {
+        self.pending.values().filter_map(|pending| Some(pending.failure.as_ref()?.0)).max()
+    }
+
     /// The size of the largest pack that is not yet known to be stored.
     pub(super) fn largest_pending_bytes(&self) -> u64 {
         self.pending.values().map(|pending| pending.pack.bytes()).max().unwrap_or(0)
