@@ -1,5 +1,6 @@
 //! Groups whose snapshots and older log are in an object store: SeaweedFS's S3 server, or else a directory.
 
+mod misconfigured;
 mod repair;
 mod replay_limit;
 

@@ -39,6 +39,11 @@ impl SmallDisk {
         vec!["nsenter".to_owned(), format!("--mount=/proc/{}/ns/mnt", self.holder.pid()), "--".to_owned()]
     }
 
+    /// The path under which any program of this user sees the disk.
+    pub(crate) fn path(&self) -> PathBuf {
+        format!("/proc/{}/root{}", self.holder.pid(), self.dir.display()).into()
+    }
+
     async fn run(&self, script: &str) -> (bool, String) {
         let command = Process::builder("sh").prefix(self.prefix()).args(["-c", script]).arg(&self.dir);
         let (status, written) = command.run(TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));

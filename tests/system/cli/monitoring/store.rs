@@ -50,6 +50,7 @@ async fn a_node_reports_its_store_from_the_move_to_it_through_an_outage() {
     let scrape = scrape_until(http, "store_received_bytes_total", |bytes| bytes > 8192.0).await;
     assert_valid(&scrape).await;
     assert_eq!(value(&scrape, r#"store_available{group="kv"}"#), Some(1.0), "{scrape}");
+    assert_eq!(value(&scrape, r#"store_held_log_bytes{group="kv"}"#), Some(0.0), "{scrape}");
     let puts = r#"store_requests_total{operation="put",outcome="ok"}"#;
     for series in [puts, "store_sent_bytes_total", r#"store_snapshot_bytes{group="kv"}"#] {
         assert!(value(&scrape, series) > Some(0.0), "{series} in {scrape}");

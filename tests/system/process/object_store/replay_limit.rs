@@ -31,6 +31,22 @@ async fn a_limit_causes_snapshots_from_which_both_nodes_are_reborn() {
     stage.cluster.nothing_is_lost().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_limit_shortens_the_log_of_a_group_without_writes() {
+    const LIMIT: u64 = 1 << 20;
+    let mut stage = Stage::start_with(&[]).await;
+    stage.cluster.write(12 * VALUES_PER_MIB, VALUE_BYTES).await;
+    while stage.newest().await.catalog.log_bytes() <= 2 * LIMIT {
+        stage.cluster.written.overwrite(&stage.cluster.nodes, VALUES_PER_MIB / 2, VALUE_BYTES).await;
+    }
+    stage.cluster.kill_nodes().await;
+    stage.cluster.add_options(&["--replay-limit", "1 MiB"]);
+    stage.cluster.start_nodes().await;
+    let log_bytes = async || stage.newest().await.catalog.log_bytes();
+    eventually("a short log", async || require(log_bytes().await, |bytes| *bytes <= LIMIT)).await;
+    stage.cluster.nothing_is_lost().await;
+}
+
 #[tokio::test]
 async fn a_limit_out_of_range_is_refused_with_that_range() {
     let dir = tempfile::tempdir().expect("a directory");
