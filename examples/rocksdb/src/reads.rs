@@ -3,9 +3,10 @@
 use axum::http::StatusCode;
 use bequest::durable::{self, DurableClient};
 use bequest::http::HttpError;
-use rocksdb::{Direction, ErrorKind, IteratorMode, PrefixRange, ReadOptions, DB};
+use rocksdb::{Direction, IteratorMode, PrefixRange, ReadOptions, DB};
 
 use crate::adapter::{family, Database, Store, DATA};
+use crate::verify::is_corruption;
 
 /// A scan ends once it has this much. That bounds its memory, and how long a restore waits for it.
 const PAGE_BYTES: usize = 1 << 20;
@@ -46,7 +47,7 @@ impl Replica {
         let reader = tokio::task::spawn_blocking(move || {
             read(&database).inspect_err(|error| {
                 // A report has this node rebuilt, so a mere I/O error must not cause one. It blocks, like the read.
-                if is_corruption(error) {
+                if error.downcast_ref().is_some_and(is_corruption) {
                     client.report_corruption(error);
                 }
             })
@@ -54,10 +55,6 @@ impl Replica {
         let result = reader.await.unwrap_or_else(|panic| Err(panic.into()));
         result.map_err(|error| HttpError::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}; try the other node")))
     }
-}
-
-fn is_corruption(error: &durable::Error) -> bool {
-    error.downcast_ref::<rocksdb::Error>().is_some_and(|error| error.kind() == ErrorKind::Corruption)
 }
 
 fn scan(db: &DB, prefix: &str, after: &str, limit: usize) -> durable::Result<Page> {

@@ -45,10 +45,18 @@ fn read_all(db: &DB, name: &str) -> Result<(), rocksdb::Error> {
     db.iterator_cf_opt(family(db, name), options, IteratorMode::Start).try_for_each(|entry| entry.map(drop))
 }
 
+/// RocksDB also calls it corruption if it cannot access a file that its MANIFEST names, and then quotes the I/O error.
+pub(crate) fn is_corruption(error: &rocksdb::Error) -> bool {
+    error.kind() == ErrorKind::Corruption && (lacks_a_file(error) || !error.as_ref().contains("IO error"))
+}
+
+/// RocksDB reports some missing files as I/O errors, and the crate passes on only the text.
+fn lacks_a_file(error: &rocksdb::Error) -> bool {
+    error.as_ref().contains("No such file or directory")
+}
+
 fn classify(error: rocksdb::Error) -> Error {
-    // RocksDB reports some missing files as I/O errors, and the crate passes on only the text.
-    let lacks_a_file = error.as_ref().starts_with("IO error: No such file or directory");
-    if error.kind() == ErrorKind::Corruption || lacks_a_file {
+    if is_corruption(&error) || lacks_a_file(&error) {
         return error.into();
     }
     CouldNotCheck::new(error).into()

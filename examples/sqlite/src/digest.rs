@@ -4,6 +4,8 @@ use rusqlite::types::ValueRef;
 use rusqlite::Connection;
 use twox_hash::XxHash3_128;
 
+use crate::sql;
+
 const ENTRIES_PER_DIGEST: u64 = 256;
 const SAMPLE_BYTES: usize = 16 << 10;
 
@@ -20,9 +22,12 @@ fn hash_table(connection: &Connection, turn: u64) -> rusqlite::Result<u64> {
         |row| row.try_into(),
     )?;
     let all = format!(r#"SELECT * FROM "{0}""#, name.replace('"', r#""""#));
-    // A table without rowids is read from its start.
-    let mut select =
-        connection.prepare(&format!("{all} ORDER BY _rowid_ DESC")).or_else(|_| connection.prepare(&all))?;
+    let mut select = match sql::answer(connection.prepare(&format!("{all} ORDER BY _rowid_ DESC")).map_err(Into::into))?
+    {
+        Ok(select) => select,
+        // A table without rowids is read from its start.
+        Err(_) => connection.prepare(&all)?,
+    };
     let mut rows = select.query([])?;
     let mut sample = definition.into_bytes();
     while let Some(row) = rows.next()?.filter(|_| sample.len() < SAMPLE_BYTES) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bequest::durable::DurableStateMachine;
+use bequest::durable::{CouldNotCheck, DurableStateMachine};
 use bequest_sqlite::{import, Database};
 use rusqlite::Connection;
 use serde_json::json;
@@ -45,7 +45,9 @@ fn verification_finds_every_bad_page_and_accepts_what_valid_sql_produces() {
             let zeroed = [&good[..start], &[0; 4096], &good[start + 4096..]].concat();
             for bad in [&zeroed, &good[..start], &good[..start + 4000]] {
                 fs::write(&path, bad).unwrap();
-                assert!(Database::verify_copy(&path).is_err(), "{oddity:?}: start={start} bytes={}", bad.len());
+                let place = format!("{oddity:?}: start={start} bytes={}", bad.len());
+                let error = Database::verify_copy(&path).expect_err(&place);
+                assert!(!error.is::<CouldNotCheck>(), "{place}: {error:?}");
             }
         }
         assert_eq!(contents(dir.path()).len(), 1);

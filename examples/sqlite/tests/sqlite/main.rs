@@ -3,6 +3,7 @@
 mod deployment;
 mod differential;
 mod files;
+mod host_faults;
 mod machine;
 mod migrations;
 mod operator;
