@@ -14,7 +14,7 @@ use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use bequest::durable::{self, CopyJob, DurableStateMachine, Received};
+use bequest::durable::{self, CopyJob, CopyOpener, DurableStateMachine, Received};
 use bequest::{RowChange, Stamp};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -161,8 +161,8 @@ impl DurableStateMachine for Log {
         Ok(())
     }
 
-    fn open_copy(&self, path: &Path) -> durable::Result<Self> {
-        Self::open(path)
+    fn copy_opener(&self) -> Option<CopyOpener<Self>> {
+        Some(Box::new(Self::open))
     }
 
     fn restore(&mut self, copy: Received) -> durable::Result<()> {

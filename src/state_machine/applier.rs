@@ -4,6 +4,7 @@
 //! because skipping an entry would make replicas diverge.
 
 mod restoring;
+mod stream;
 
 use std::ops::RangeInclusive;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -15,21 +16,21 @@ use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 
 pub use self::restoring::Restoring;
+pub use self::stream::SnapshotStream;
 use super::audit::SessionAudit;
 use super::binding::{self, Binding};
 use super::digest::{Digests, EntryDigest};
 use super::limit::{StateLimit, LIMIT_ROW};
-use super::preamble::{encode_rows, write_preamble, Header};
+use super::preamble::Header;
 use super::run::Run;
 use super::sessions::{Admission, SessionTable};
 use super::stamp::Stamp;
 use super::time::{GroupTime, TIME_ROW};
-use super::traits::{FlushJob, MachineError, ProgressProbe, Snapshot, StateMachine};
+use super::traits::{FlushJob, MachineError, StateMachine};
 use super::version::{GroupVersion, FIRST_VERSION};
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::event::{Apply, Token};
-use crate::state_machine::traits::CHUNK_BYTES_MAX;
 
 const POISON_REMEDY: &str =
     "if every replica stops here, run a corrected build, or see \"poison command\" in the runbook";
@@ -559,7 +560,7 @@ impl Applier {
             time_nanos: if planted!(SnapshotWithoutTime) { None } else { self.time.row.get() },
             version: if planted!(SnapshotWithoutVersion) { FIRST_VERSION } else { self.version.current() },
         };
-        Ok(SnapshotStream { header, rows: encode_rows(&rows), machine })
+        Ok(SnapshotStream::new(header, &rows, machine, self.version.clone()))
     }
 
     /// Begins to replace the state. The old state remains until [`Restoring::finish`].
@@ -606,41 +607,6 @@ pub(crate) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
 
 fn failure(error: &dyn std::error::Error) -> GroupError {
     GroupError::Failed { message: error.to_string() }
-}
-
-/// A consistent view of a group's state, to be written out on any thread.
-pub struct SnapshotStream {
-    header: Header,
-    rows: Bytes,
-    machine: Box<dyn Snapshot>,
-}
-
-impl SnapshotStream {
-    /// Index of the last entry that the snapshot covers.
-    pub fn applied(&self) -> u64 {
-        self.header.applied
-    }
-
-    pub(crate) fn progress(&self) -> Option<ProgressProbe> {
-        self.machine.progress()
-    }
-
-    /// Writes the snapshot as chunks of 1 to [`CHUNK_BYTES_MAX`] bytes.
-    ///
-    /// # Errors
-    /// If `chunk` fails, or the state machine fails, panics or produces a chunk of an invalid size.
-    pub fn write_to(self, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
-        write_preamble(self.header, &self.rows, chunk)?;
-        let mut checked = |bytes: Bytes| {
-            if bytes.is_empty() || bytes.len() > CHUNK_BYTES_MAX {
-                let bytes = bytes.len();
-                return Err(MachineError::new(format!("snapshot chunk of bytes={bytes} limit={CHUNK_BYTES_MAX}")));
-            }
-            chunk(bytes)
-        };
-        let machine = self.machine;
-        guard("snapshot", || machine.write_to(&mut checked)).map_err(|error| MachineError::new(error.to_string()))?
-    }
 }
 
 #[cfg(test)]

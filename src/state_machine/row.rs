@@ -15,7 +15,7 @@ pub(super) struct Layout {
     pub(super) min: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Row {
     layout: &'static Layout,
     number: Option<u64>,

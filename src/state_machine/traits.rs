@@ -286,12 +286,22 @@ pub trait StateMachine: Send + 'static {
         let _ = applied;
         Ok(false)
     }
+
+    /// Returns whether its commands have the typed encoding.
+    #[doc(hidden)]
+    fn has_typed_commands(&self) -> bool {
+        false
+    }
 }
 
 /// Lets nodes run different types, such as two releases of a service.
 impl StateMachine for Box<dyn StateMachine> {
     fn secure_found_data(&mut self, applied: u64) -> Result<bool, MachineError> {
         (**self).secure_found_data(applied)
+    }
+
+    fn has_typed_commands(&self) -> bool {
+        (**self).has_typed_commands()
     }
 
     fn recover(&mut self) -> Result<Recovered, MachineError> {
@@ -398,12 +408,21 @@ pub trait Snapshot: Send {
     fn content_hash(&self) -> Option<[u8; 32]> {
         None
     }
+
+    /// Takes over the check of a copy that can tell its own index. Call the reader after `write_to` has succeeded.
+    #[doc(hidden)]
+    fn take_copy_reader(&mut self) -> Option<CopyReader> {
+        None
+    }
 }
+
+/// Opens a snapshot's copy as a restore would, and returns what it says about its index.
+pub(crate) type CopyReader = Box<dyn FnOnce() -> Result<CopyIndex, MachineError> + Send>;
 
 /// Returns a number that changes while a snapshot makes progress, and `None` once it has ended. It may be slow.
 pub(crate) type ProgressProbe = Box<dyn Fn() -> Option<u64> + Send>;
 
-/// What a received copy says about its own index.
+/// What a copy says about its own index.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum CopyIndex {

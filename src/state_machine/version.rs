@@ -16,7 +16,7 @@ pub(crate) const FIRST_VERSION: u32 = 1;
 /// A rise calls the state machine once for each version on the way.
 const VERSION_MAX: u32 = 65_535;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct GroupVersion {
     supported: RangeInclusive<u32>,
     pub(super) row: Row,

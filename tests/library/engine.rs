@@ -12,12 +12,15 @@ use std::time::Duration;
 
 use bequest::apply::Applier;
 use bequest::backup::{BackupJob, RestoreJob};
+use bequest::command::Command;
 use bequest::durable::{
     self, CopyJob, CopyKind, CouldNotCheck, Durable, DurableClient, DurableStateMachine, FlushJob, Received,
 };
 use bequest::limits::default_limits;
+use bequest::replica::event::Apply;
 use bequest::testkit::{check_state_machine, Cluster, Rule};
-use bequest::{Limits, ReasonCode, RowChange, Stamp, StateMachine};
+use bequest::{Bytes, Limits, ReasonCode, RowChange, Stamp, StateMachine};
+use bequest_recovery::entry::Entry;
 use serde::{Deserialize, Serialize};
 
 use crate::wait::{eventually, require};
@@ -43,6 +46,7 @@ struct Contents {
 struct Host {
     copies_the_file: AtomicBool,
     cannot_check: AtomicBool,
+    cannot_open_copies: AtomicBool,
     /// `Late` unless it is set.
     copy_kind: Mutex<Option<CopyKind>>,
     flush_fails: AtomicBool,
@@ -160,6 +164,9 @@ impl DurableStateMachine for Engine {
     }
 
     fn open_copy(&self, path: &Path) -> durable::Result<Self> {
+        if self.host.cannot_open_copies.load(Ordering::Relaxed) {
+            return Err("the copy lacks its options".into());
+        }
         Self::open(path, &self.host, true)
     }
 
@@ -287,11 +294,12 @@ async fn fail_to_restart(cluster: &mut Cluster<Machine>, node: u64) -> String {
 
 #[tokio::test]
 async fn a_stored_late_copy_is_refused_until_it_is_declared() -> TestResult {
-    let host = host_with(CopyKind::View);
+    let host = host_with(CopyKind::Late);
     let mut cluster = start(&host).await;
     cluster.kill(2).await;
     let count = publish_late_copy(&cluster, &host).await.len() as u64;
     wipe_all(&mut cluster).await?;
+    *host.copy_kind.lock().expect("no panic") = Some(CopyKind::View);
     for node in [1, 2] {
         let error = fail_to_restart(&mut cluster, node).await;
         assert!(error.contains("return `CopyKind::Late`"), "{error}");
@@ -334,8 +342,53 @@ async fn a_backup_with_a_late_copy_is_restored_unless_it_is_cut_before_that_copy
     Ok(())
 }
 
-/// Restores the snapshot of index 2 from a copy whose rows have the index `copy`. Returns the state's index.
-fn restore_copy_at(copy: u64, kind: CopyKind) -> Result<u64, Box<dyn std::error::Error>> {
+/// Writes until a snapshot fails with `cause`, and then checks that a rebirth has every write.
+async fn survive_failing_snapshots(mut cluster: Cluster<Machine>, host: &Host, cause: &str) -> TestResult {
+    let clients = [client(&cluster, 1).await, client(&cluster, 2).await];
+    let is_failing = |client: &DurableClient<Engine>| {
+        let status = client.client().status();
+        status.reason_code == ReasonCode::SnapshotFailing && status.reason.contains(cause)
+    };
+    let mut count = 0;
+    while !clients.iter().any(is_failing) {
+        assert!(count < 5_000, "no snapshot has failed");
+        count = add(&clients[0]).await;
+    }
+    wipe_all(&mut cluster).await?;
+    host.cannot_open_copies.store(false, Ordering::Relaxed);
+    for node in [1, 2] {
+        cluster.restart(node).await?;
+        assert_eq!(client(&cluster, node).await.read(()).await?.0, count);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_undeclared_late_copy_is_not_published() -> TestResult {
+    let host = host_with(CopyKind::View);
+    survive_failing_snapshots(start(&host).await, &host, "return `CopyKind::Late`").await
+}
+
+#[cfg(feature = "object-store")]
+#[tokio::test]
+async fn an_undeclared_late_copy_is_not_published_in_a_store() -> TestResult {
+    let host = host_with(CopyKind::View);
+    let cluster = start(&host).await;
+    let store = tempfile::tempdir()?;
+    cluster.admin().move_to_store(cluster.group_name(), &format!("file://{}", store.path().display())).await?;
+    survive_failing_snapshots(cluster, &host, "return `CopyKind::Late`").await
+}
+
+#[tokio::test]
+async fn a_copy_that_cannot_be_opened_is_not_published() -> TestResult {
+    let host = Arc::new(Host { cannot_open_copies: true.into(), ..Host::default() });
+    survive_failing_snapshots(start(&host).await, &host, "the copy lacks its options").await
+}
+
+type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
+
+/// Writes the snapshot of index 2 from a copy whose rows have the index `copy`, as the applier or as a wrapper would.
+fn write_copy_at(copy: u64, kind: CopyKind, is_wrapped: bool) -> Outcome<Vec<Bytes>> {
     let host = host_with(kind);
     host.copies_the_file.store(true, Ordering::Relaxed);
     let dir = tempfile::tempdir()?;
@@ -343,21 +396,40 @@ fn restore_copy_at(copy: u64, kind: CopyKind) -> Result<u64, Box<dyn std::error:
     machine.commit(copy, &[])?;
     machine.begin_flush().ok_or("no job")?().map_err(|error| error.to_string())?;
     machine.commit(2, &[])?;
-    let mut source = Applier::recover(Box::new(machine))?;
+    let mut chunks = Vec::new();
+    let mut collect = |chunk| {
+        chunks.push(chunk);
+        Ok(())
+    };
+    if is_wrapped {
+        machine.snapshot()?.write_to(&mut collect)?;
+    } else {
+        let mut source = Applier::recover(Box::new(machine))?;
+        source.snapshot()?.write_to(&mut collect)?;
+    }
+    Ok(chunks)
+}
 
-    let other = tempfile::tempdir()?;
-    let mut target = Applier::recover(Box::new(open(other.path(), &host)))?;
+/// Restores that snapshot, which was published unchecked. Returns the state's index.
+fn restore_copy_at(copy: u64, kind: CopyKind) -> Outcome<u64> {
+    let host = host_with(kind);
+    let dir = tempfile::tempdir()?;
+    let mut target = Applier::recover(Box::new(open(dir.path(), &host)))?;
     let mut restoring = target.restore()?;
-    source.snapshot()?.write_to(&mut |chunk| restoring.write(chunk))?;
+    for chunk in write_copy_at(copy, CopyKind::DataOnly, false)? {
+        restoring.write(chunk)?;
+    }
     restoring.finish(2)?;
     drop(target);
-    Ok(open(other.path(), &host).recover()?.applied)
+    Ok(open(dir.path(), &host).recover()?.applied)
 }
 
 #[test]
 fn a_copy_of_another_index_than_its_snapshot_is_refused_unless_its_kind_explains_that() -> TestResult {
     use CopyKind::{DataOnly, Late, View};
     for (copy, kind, restored) in [(2, View, 2), (2, Late, 2), (3, Late, 3), (1, DataOnly, 2), (3, DataOnly, 2)] {
+        write_copy_at(copy, kind, false)?;
+        write_copy_at(copy, kind, true)?;
         assert_eq!(restore_copy_at(copy, kind)?, restored, "copy={copy} {kind:?}");
     }
     for (copy, kind, remedy) in
@@ -365,7 +437,36 @@ fn a_copy_of_another_index_than_its_snapshot_is_refused_unless_its_kind_explains
     {
         let error = restore_copy_at(copy, kind).expect_err("another index").to_string();
         assert!(error.contains(&format!("copy={copy} snapshot=2")) && error.contains(remedy), "{error}");
+        for is_wrapped in [false, true] {
+            assert_eq!(write_copy_at(copy, kind, is_wrapped).expect_err("another index").to_string(), error);
+        }
     }
+    Ok(())
+}
+
+#[test]
+fn a_snapshot_that_is_taken_behind_a_restored_late_copy_can_be_restored() -> TestResult {
+    let host = Arc::<Host>::default();
+    let dirs = [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?];
+    let [mut first, mut second, mut third] =
+        dirs.each_ref().map(|dir| Applier::recover(Box::new(open(dir.path(), &host))).expect("an empty state"));
+    let apply = |applier: &mut Applier, command: Command| {
+        let entry = Entry { index: applier.applied() + 1, term: 1, data: command.encode(), ..Entry::default() };
+        applier.apply(vec![Apply { entry, token: None }]).map(drop)
+    };
+    let padding = Command::Plain(Machine::encode_command(&String::new())?);
+    apply(&mut first, padding.clone())?;
+    let snapshot = first.snapshot()?;
+    for command in [Command::OpenSession, padding.clone(), padding] {
+        apply(&mut first, command)?;
+    }
+    let mut restoring = second.restore()?;
+    snapshot.write_to(&mut |chunk| restoring.write(chunk))?;
+    restoring.finish(1)?;
+    let mut restoring = third.restore()?;
+    second.snapshot()?.write_to(&mut |chunk| restoring.write(chunk))?;
+    restoring.finish(1)?;
+    assert_eq!((third.applied(), third.state_index()), (1, 4));
     Ok(())
 }
 

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
-use bequest::durable::{CopyJob, CopyKind, DurableStateMachine, FlushJob, Received, Result};
+use bequest::durable::{CopyJob, CopyKind, CopyOpener, DurableStateMachine, FlushJob, Received, Result};
 use bequest::{RowChange, Stamp};
-use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::{CUR_SIZE_ALL_MEM_TABLES, LIVE_SST_FILES_SIZE};
 use rocksdb::{ColumnFamily, DBCompressionType, FlushOptions, IteratorMode, Options, WriteBatch, DB};
 use serde_bytes::ByteBuf;
@@ -155,7 +154,7 @@ impl DurableStateMachine for Store {
 
     fn snapshot(&mut self, to: PathBuf) -> Result<CopyJob> {
         let database = self.database.clone();
-        Ok(Box::new(move || database.with(|db| Ok(Checkpoint::new(db)?.create_checkpoint(to)?))))
+        Ok(Box::new(move || database.with(|db| Ok(rocksdb::checkpoint::Checkpoint::new(db)?.create_checkpoint(to)?))))
     }
 
     /// A checkpoint waits for a flush, so it belongs in the job. It may then have later batches, with their rows.
@@ -167,13 +166,14 @@ impl DurableStateMachine for Store {
         crate::verify::verify(path)
     }
 
-    fn open_copy(&self, path: &Path) -> Result<Self> {
-        // The copy is open only for one commit. A compaction would take disk space, and delay the restore.
+    fn copy_opener(&self) -> Option<CopyOpener<Self>> {
+        // The copy is open for at most one commit. A compaction would take disk space, and delay a restore.
         let mut options = options();
         options.set_disable_auto_compactions(true);
-        let database = Database::default();
-        *database.lock() = Some(open(path, &options)?);
-        Ok(Self { path: path.to_owned(), database, pending: BTreeMap::new(), is_copy: true })
+        Some(Box::new(move |path| {
+            let database = Database(Arc::new(RwLock::new(Some(open(path, &options)?))));
+            Ok(Self { path: path.to_owned(), database, pending: BTreeMap::new(), is_copy: true })
+        }))
     }
 
     fn restore(&mut self, copy: Received) -> Result<()> {

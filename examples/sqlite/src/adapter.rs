@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bequest::durable::{self, CopyJob, DurableStateMachine, Received};
+use bequest::durable::{self, CopyJob, CopyOpener, DurableStateMachine, Received};
 use bequest::{RowChange, Stamp};
 use rusqlite::OpenFlags;
 
@@ -47,8 +47,9 @@ impl DurableStateMachine for Database {
     fn verify_copy(path: &Path) -> durable::Result<()> {
         verify::copy(path)
     }
-    fn open_copy(&self, path: &Path) -> durable::Result<Self> {
-        Ok(Self::open(path, self.settings)?)
+    fn copy_opener(&self) -> Option<CopyOpener<Self>> {
+        let settings = self.settings;
+        Some(Box::new(move |path| Ok(Self::open(path, settings)?)))
     }
     fn restore(&mut self, copy: Received) -> durable::Result<()> {
         live::keep_journal(&self.connection)?;

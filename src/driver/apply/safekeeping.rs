@@ -180,7 +180,7 @@ impl StateCopy {
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(partial)?;
         let survivor = Some(Survivor { node: self.node, committed: view.applied() });
         let mut writer = FileWriter::new(BufWriter::new(SyncingWriter::new(&file)), view.applied())?;
-        view.write_to(&mut |chunk| writer.chunk(&chunk).map_err(|error| MachineError::new(error.to_string())))
+        view.salvage_to(&mut |chunk| writer.chunk(&chunk).map_err(|error| MachineError::new(error.to_string())))
             .map_err(io::Error::other)?;
         writer.marked(self.marks).finish(&Metadata { survivor, ..self.metadata.clone() })?;
         file.sync_all()?;

@@ -3,6 +3,8 @@
 //! A state machine may declare that it takes its copy after the snapshot's index, while later commands are applied. Such a *late copy* is
 //! installed with its own index and rows. The core still continues from the snapshot's index, and the applier skips the
 //! entries that the copy already has.
+//!
+//! [`read_preamble`] and [`LibraryState::choose`] decide what a restore refuses. A new snapshot must pass them too.
 
 use bequest_recovery::planted;
 use bequest_recovery::record::Uuid;
@@ -52,9 +54,7 @@ impl<'a> Restoring<'a> {
     /// If the chunk is invalid. The old state remains.
     pub fn write(&mut self, chunk: Bytes) -> Result<(), MachineError> {
         if !matches!(self.preamble, Preamble::Done { .. }) {
-            self.preamble.read(&chunk)?;
-            let Preamble::Done { header, .. } = &self.preamble else { return Ok(()) };
-            return self.version.require(header.version, header.applied).map_err(machine_error);
+            return read_preamble(&mut self.preamble, &chunk, self.version);
         }
         guard("restore", || self.machine.write(chunk)).map_err(machine_error)?
     }
@@ -69,23 +69,18 @@ impl<'a> Restoring<'a> {
 
     /// Like [`finish`](Self::finish), but refuses a copy that has entries after `last`.
     pub(crate) fn finish_up_to(self, applied: u64, last: u64) -> Result<(), MachineError> {
-        let Preamble::Done { header, rows } = self.preamble else {
-            return Err(MachineError::new("snapshot ends before its rows do"));
-        };
-        if header.applied != applied {
-            let found = header.applied;
-            return Err(MachineError::new(format!("snapshot of another index: found={found} expected={applied}")));
-        }
-        let mut library = LibraryState::of_snapshot(header, rows)?;
+        let (header, rows) = complete(self.preamble, applied)?;
+        let mut chosen = None;
         let mut choose = |own: CopyIndex| {
-            if let Some(late) = own.check(applied)? {
-                check_within_backup(late.applied, last)?;
-                library = LibraryState::of_copy(late, self.version)?;
+            let library = LibraryState::choose(header, rows.clone(), own, self.version)?;
+            if library.applied > applied {
+                check_within_backup(library.applied, last)?;
             }
-            Ok(library.to_install(self.bind_to))
+            Ok(chosen.insert(library).to_install(self.bind_to))
         };
         let machine = self.machine;
         guard("restore", || machine.finish_choosing(&mut choose)).map_err(machine_error)??;
+        let library = chosen.ok_or_else(|| MachineError::new("the restore has finished without the library's rows"))?;
         *self.sessions = library.sessions;
         *self.state_limit = StateLimit::new(library.state_limit);
         self.time.row = library.time;
@@ -100,6 +95,36 @@ impl<'a> Restoring<'a> {
         *self.copied = library.applied;
         Ok(())
     }
+}
+
+/// Reads the next chunk of a preamble, and refuses a version that the state machine does not support.
+pub(super) fn read_preamble(preamble: &mut Preamble, chunk: &[u8], own: &GroupVersion) -> Result<(), MachineError> {
+    preamble.read(chunk)?;
+    let Preamble::Done { header, .. } = preamble else { return Ok(()) };
+    own.require(header.version, header.applied).map_err(machine_error)
+}
+
+/// Fails if [`Restoring::finish`] would refuse a snapshot with this preamble and this copy.
+pub(super) fn check_restorable(
+    preamble: Preamble,
+    applied: u64,
+    copy: CopyIndex,
+    own: &GroupVersion,
+) -> Result<(), MachineError> {
+    let (header, rows) = complete(preamble, applied)?;
+    LibraryState::choose(header, rows, copy, own).map(drop)
+}
+
+/// Returns the header and the session rows of the snapshot at `applied`.
+fn complete(preamble: Preamble, applied: u64) -> Result<(Header, Vec<(Bytes, Bytes)>), MachineError> {
+    let Preamble::Done { header, rows } = preamble else {
+        return Err(MachineError::new("snapshot ends before its rows do"));
+    };
+    if header.applied != applied {
+        let found = header.applied;
+        return Err(MachineError::new(format!("snapshot of another index: found={found} expected={applied}")));
+    }
+    Ok((header, rows))
 }
 
 fn check_within_backup(copy: u64, last: u64) -> Result<(), MachineError> {
@@ -123,6 +148,20 @@ struct LibraryState {
 }
 
 impl LibraryState {
+    /// A late copy makes the snapshot's own rows irrelevant. They can be later than their index too, if the leader had
+    /// just restored a late copy.
+    fn choose(
+        header: Header,
+        session_rows: Vec<(Bytes, Bytes)>,
+        copy: CopyIndex,
+        own: &GroupVersion,
+    ) -> Result<Self, MachineError> {
+        match copy.check(header.applied)? {
+            Some(late) => Self::of_copy(late, own),
+            None => Self::of_snapshot(header, session_rows),
+        }
+    }
+
     fn of_snapshot(header: Header, session_rows: Vec<(Bytes, Bytes)>) -> Result<Self, MachineError> {
         Ok(Self {
             applied: header.applied,

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use bequest_recovery::entry::Entry;
 
 use super::*;
-use crate::state_machine::preamble::PIECE_BYTES_MAX;
-use crate::state_machine::traits::{Recovered, Restore, RowChange};
+use crate::state_machine::preamble::{encode_rows, PIECE_BYTES_MAX};
+use crate::state_machine::traits::{Recovered, Restore, RowChange, Snapshot, CHUNK_BYTES_MAX};
 
 /// What survives a crash of [`Journal`].
 #[derive(Clone, Debug, Default)]
@@ -318,7 +318,8 @@ fn an_oversized_or_empty_chunk_of_the_machine_is_refused() {
     }
     for size in [0, CHUNK_BYTES_MAX + 1] {
         let header = Header { applied: 1, state_limit: None, time_nanos: None, version: 1 };
-        let stream = SnapshotStream { header, rows: Bytes::new(), machine: Box::new(Bad(size)) };
+        let version = GroupVersion::take_from(&mut Vec::new(), 0, 1..=1).expect("a valid range");
+        let stream = SnapshotStream::new(header, &[], Box::new(Bad(size)), version);
         let error = stream.write_to(&mut |_| Ok(())).expect_err("impossible size");
         assert!(error.to_string().contains(&format!("bytes={size}")), "{error}");
     }

@@ -6,14 +6,16 @@
 use std::ops::RangeInclusive;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::rows::{self, index_row, Rows};
-use super::DurableStateMachine;
-use crate::state_machine::files::{describe, machine_error, Staging};
-use crate::state_machine::traits::FlushJob;
+use super::{CopyOpener, DurableStateMachine};
+use crate::driver::sync::lock;
+use crate::state_machine::files::{describe, machine_error, CopyChecks, Result, Staging};
+use crate::state_machine::traits::{CopyIndex, FlushJob};
 use crate::state_machine::typed::{codec, TYPE_QUERY};
 use crate::{CodecError, MachineError, Recovered, Restore, RowChange, Snapshot, Stamp, StateMachine};
 
@@ -25,8 +27,11 @@ const FOUND_COPIES_MAX: usize = 4;
 /// Its associated functions convert values as those of [`Typed`](crate::Typed) do.
 #[derive(Debug)]
 pub struct Durable<M> {
-    machine: M,
+    /// A snapshot's thread borrows it for `open_copy`.
+    machine: Arc<Mutex<M>>,
     dir: PathBuf,
+    /// The index of the last recovery, commit or restore.
+    committed: Option<u64>,
     staging: Option<Staging>,
     stamp: Option<Stamp>,
     /// Whether a commit's rows have been read back. Once is enough to expose a state machine that drops them.
@@ -38,8 +43,17 @@ pub struct Durable<M> {
 impl<M: DurableStateMachine> Durable<M> {
     /// Wraps an opened state machine. `dir` is the directory for its [`Staging`].
     pub fn new(machine: M, dir: &Path) -> Self {
+        let machine = Arc::new(Mutex::new(machine));
         let dir = dir.to_owned();
-        Self { machine, dir, staging: None, stamp: None, has_checked_rows: false, is_indeterminate: false }
+        Self {
+            machine,
+            dir,
+            committed: None,
+            staging: None,
+            stamp: None,
+            has_checked_rows: false,
+            is_indeterminate: false,
+        }
     }
 
     /// Encodes a command. Propose it only to a group of `M`: the replicas of another type would stop at it.
@@ -82,6 +96,10 @@ impl<M: DurableStateMachine> Durable<M> {
         codec::decode(bytes)
     }
 
+    fn machine(&self) -> MutexGuard<'_, M> {
+        lock(&self.machine)
+    }
+
     fn staging(&mut self) -> Result<Staging, MachineError> {
         if let Some(staging) = &self.staging {
             return Ok(staging.clone());
@@ -98,17 +116,36 @@ impl<M: DurableStateMachine> Durable<M> {
     }
 }
 
+/// Opens a snapshot's copy, and returns what it says about its index.
+fn read_index<M: DurableStateMachine>(
+    opener: Option<CopyOpener<M>>,
+    machine: &Weak<Mutex<M>>,
+    path: &Path,
+) -> Result<CopyIndex> {
+    let copy = if let Some(open) = opener {
+        open(path)?
+    } else {
+        // A replica whose state machine is gone has stopped, and publishes nothing.
+        let Some(machine) = machine.upgrade() else { return Ok(CopyIndex::Unknown) };
+        let machine = lock(&machine);
+        machine.open_copy(path)?
+    };
+    rows::of_copy(&copy)
+}
+
 impl<M: DurableStateMachine> StateMachine for Durable<M> {
     fn recover(&mut self) -> Result<Recovered, MachineError> {
         // Opening the staging directory removes what a crash left there.
         self.staging()?;
-        rows::recover(&self.machine).map_err(machine_error)
+        let recovered = rows::recover(&*self.machine()).map_err(machine_error)?;
+        self.committed = Some(recovered.applied);
+        Ok(recovered)
     }
 
     fn secure_found_data(&mut self, applied: u64) -> Result<bool, MachineError> {
         let kept = self.dir.join("bequest-found");
         let has_unlogged_data =
-            if applied == 0 { self.machine.has_data().map_err(machine_error)? } else { Some(false) };
+            if applied == 0 { self.machine().has_data().map_err(machine_error)? } else { Some(false) };
         match has_unlogged_data {
             Some(true) => {
                 return Err(MachineError::new(
@@ -125,7 +162,7 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
                 };
                 // Some state machines cannot take a snapshot before their first commit, and have nothing to keep.
                 let staging = self.staging()?;
-                let keep = AssertUnwindSafe(|| staging.keep(|to| self.machine.snapshot(to), &kept));
+                let keep = AssertUnwindSafe(|| staging.keep(|to| self.machine().snapshot(to), &kept));
                 if let Err(error) = catch_unwind(keep).unwrap_or_else(|_| Err("it panicked".into())) {
                     tracing::warn!(%error, "cannot copy the first state, so any data in it is unsafe; implement has_data");
                 }
@@ -138,17 +175,18 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
     fn try_apply(&mut self, index: u64, command: &Bytes) -> Result<Bytes, MachineError> {
         self.check_usable()?;
         let stamp = self.stamp.take().unwrap_or_else(|| Stamp::fallback(index));
-        codec::apply(index, command, |command| self.machine.apply(index, command, stamp).map_err(machine_error))
+        codec::apply(index, command, |command| self.machine().apply(index, command, stamp).map_err(machine_error))
     }
 
     fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
         self.check_usable()?;
         let (key, value) = index_row(applied);
         let changes = [rows, &[(key, Some(value))]].concat();
-        self.machine.commit(&changes).map_err(machine_error)?;
+        self.machine().commit(&changes).map_err(machine_error)?;
+        self.committed = Some(applied);
         if !self.has_checked_rows {
             self.has_checked_rows = true;
-            rows::check_commit(&self.machine, &changes).map_err(machine_error)?;
+            rows::check_commit(&*self.machine(), &changes).map_err(machine_error)?;
         }
         Ok(())
     }
@@ -158,7 +196,11 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
         if self.is_indeterminate {
             return None;
         }
-        self.machine.begin_flush()
+        self.machine().begin_flush()
+    }
+
+    fn has_typed_commands(&self) -> bool {
+        true
     }
 
     fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {
@@ -167,27 +209,35 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
         }
         self.check_usable()?;
         let query = codec::decode(query).map_err(machine_error)?;
-        let answer = self.machine.query(query).map_err(|error| MachineError::unreadable(describe(&*error)))?;
+        let answer = self.machine().query(query).map_err(|error| MachineError::unreadable(describe(&*error)))?;
         codec::encode(&answer).map_err(machine_error)
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
         self.check_usable()?;
-        self.staging()?.verified_snapshot(|to| self.machine.snapshot(to), M::verify_copy)
+        let opener = self.machine().copy_opener();
+        let machine = Arc::downgrade(&self.machine);
+        let checks = CopyChecks {
+            verify: M::verify_copy,
+            read_index: Some(Box::new(move |path| read_index(opener, &machine, path))),
+            committed: self.committed,
+        };
+        self.staging()?.checked_snapshot(|to| self.machine().snapshot(to), checks)
     }
 
     fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
         self.staging()?.restore_choosing(move |copy, choose| {
             M::verify_copy(copy.path())?;
-            let mut opened = self.machine.open_copy(copy.path())?;
+            let mut opened = self.machine().open_copy(copy.path())?;
             let Recovered { applied, rows } = choose(rows::of_copy(&opened)?)?;
             let rows: Rows = rows.into_iter().chain([index_row(applied)]).collect();
             rows::replace(&mut opened, &rows)?;
             drop(opened);
             copy.sync()?;
             self.is_indeterminate = true;
-            self.machine.restore(copy)?;
-            rows::check_all(&self.machine, &rows, "restore")?;
+            self.machine().restore(copy)?;
+            rows::check_all(&*self.machine(), &rows, "restore")?;
+            self.committed = Some(applied);
             self.is_indeterminate = false;
             Ok(())
         })
@@ -202,40 +252,40 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
     }
 
     fn supported_versions(&self) -> RangeInclusive<u32> {
-        self.machine.supported_versions()
+        self.machine().supported_versions()
     }
 
     fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {
         self.check_usable()?;
-        self.machine.upgrade_to(version).map_err(machine_error)
+        self.machine().upgrade_to(version).map_err(machine_error)
     }
 
     fn state_digest(&self, index: u64) -> Option<u64> {
-        self.machine.state_digest(index)
+        self.machine().state_digest(index)
     }
 
     fn state_size_bytes(&self) -> Option<u64> {
-        self.machine.state_size_bytes()
+        self.machine().state_size_bytes()
     }
 
     fn set_state_limit(&mut self, bytes: u64) {
-        self.machine.set_state_limit(bytes);
+        self.machine().set_state_limit(bytes);
     }
 
     fn uses_time(&self) -> bool {
-        self.machine.uses_time()
+        self.machine().uses_time()
     }
 
     fn advance_time(&mut self, index: u64, now: Duration) -> Result<(), MachineError> {
         self.check_usable()?;
-        self.machine.advance_time(index, now).map_err(machine_error)
+        self.machine().advance_time(index, now).map_err(machine_error)
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.machine.next_deadline()
+        self.machine().next_deadline()
     }
 
     fn ready_to_lead(&self) -> bool {
-        !self.is_indeterminate && self.machine.ready_to_lead()
+        !self.is_indeterminate && self.machine().ready_to_lead()
     }
 }

@@ -16,7 +16,11 @@ use super::traits::FlushJob;
 use crate::StateMachine;
 use crate::{RowChange, Stamp};
 
-/// The moment of which [`DurableStateMachine::snapshot`] makes its copy. A restore checks that by the copy's rows.
+/// Opens a copy as [`DurableStateMachine::open_copy`] does, on any thread.
+pub type CopyOpener<M> = Box<dyn FnOnce(&Path) -> Result<M> + Send>;
+
+/// The moment of which [`DurableStateMachine::snapshot`] makes its copy. The copy's rows must confirm that, or it is
+/// neither published nor restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CopyKind {
@@ -121,8 +125,8 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// The snapshot is tried again later.
     fn snapshot(&mut self, to: PathBuf) -> Result<CopyJob>;
 
-    /// Returns the kind of copy that [`snapshot`](Self::snapshot) makes. It is asked when a copy is restored, so it must
-    /// also be true of those that earlier releases of your service have stored.
+    /// Returns the kind of copy that [`snapshot`](Self::snapshot) makes. It is asked whenever a copy is opened, so it
+    /// must also be true of those that earlier releases of your service have stored.
     fn copy_kind(&self) -> CopyKind {
         CopyKind::View
     }
@@ -157,11 +161,25 @@ pub trait DurableStateMachine: Sized + Send + 'static {
 
     /// Opens a copy that [`snapshot`](Self::snapshot) made, as a separate instance that shares nothing with this one.
     ///
-    /// The library reads its rows, commits the right ones and drops it, which must close its files.
+    /// A restore reads its rows, commits the right ones and drops it, which must close its files. Before a snapshot is
+    /// published, its copy is opened too, and dropped without a commit. Opening must therefore not write to a file that
+    /// the copy shares with the state through a hard link.
+    ///
+    /// Implement either this method or [`copy_opener`](Self::copy_opener). This one may be called within a batch, and
+    /// commands wait for it.
     ///
     /// # Errors
-    /// The restore fails, and the old state remains.
-    fn open_copy(&self, path: &Path) -> Result<Self>;
+    /// The snapshot fails, or the restore fails and the old state remains.
+    fn open_copy(&self, path: &Path) -> Result<Self> {
+        let open = self.copy_opener().ok_or("the state machine implements neither `open_copy` nor `copy_opener`")?;
+        open(path)
+    }
+
+    /// Returns a function that does the work of [`open_copy`](Self::open_copy) while commands are applied. Prefer it if
+    /// opening reads the whole state, or waits for the disk.
+    fn copy_opener(&self) -> Option<CopyOpener<Self>> {
+        None
+    }
 
     /// Atomically replaces the whole state, including the rows, with `copy`.
     ///

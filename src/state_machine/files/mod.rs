@@ -14,6 +14,7 @@
 mod install;
 mod leftovers;
 mod pack;
+mod snapshot;
 mod unpack;
 mod verdict;
 
@@ -21,15 +22,16 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use tempfile::TempDir;
 
 use self::leftovers::{Leftovers, Purpose};
+pub(crate) use self::snapshot::CopyChecks;
+use self::snapshot::FileSnapshot;
 use self::unpack::Unpacker;
 pub use self::verdict::CouldNotCheck;
-use super::traits::{ChooseRows, CopyIndex, MachineError, ProgressProbe, Recovered, Restore, Snapshot};
+use super::traits::{ChooseRows, CopyIndex, MachineError, Recovered, Restore, Snapshot};
 
 const MAGIC: &[u8] = b"bqfiles";
 const FORMAT: u8 = 1;
@@ -98,18 +100,18 @@ impl Staging {
     /// # Errors
     /// If `view` fails, or no temporary directory can be created.
     pub fn snapshot(&self, view: impl FnOnce(PathBuf) -> Result<CopyJob>) -> Result<Box<dyn Snapshot>, MachineError> {
-        self.verified_snapshot(view, |_| Ok(()))
+        self.checked_snapshot(view, CopyChecks::NONE)
     }
 
-    /// Like [`snapshot`](Self::snapshot), but publishes the copy only if it passes `verify`.
-    pub(crate) fn verified_snapshot(
+    /// Like [`snapshot`](Self::snapshot), but publishes the copy only if it passes `checks`.
+    pub(crate) fn checked_snapshot(
         &self,
         view: impl FnOnce(PathBuf) -> Result<CopyJob>,
-        verify: fn(&Path) -> Result<()>,
+        checks: CopyChecks,
     ) -> Result<Box<dyn Snapshot>, MachineError> {
         let dir = self.temporary(Purpose::Snapshot)?;
         let job = view(dir.path().join(COPY_NAME)).map_err(machine_error)?;
-        Ok(Box::new(FileSnapshot { job, dir, verify, leftovers: self.leftovers.clone() }))
+        Ok(Box::new(FileSnapshot::new(job, dir, checks, self.leftovers.clone())))
     }
 
     /// Starts receiving a snapshot that [`snapshot`](Self::snapshot) took.
@@ -190,65 +192,6 @@ impl Received {
     pub(crate) fn sync(&self) -> Result<()> {
         walk(&self.path, "", &mut |path, _, _| sync(path))
     }
-}
-
-struct FileSnapshot {
-    /// Declared first, so that it closes its files before they are deleted.
-    job: CopyJob,
-    dir: TempDir,
-    verify: fn(&Path) -> Result<()>,
-    leftovers: Arc<Leftovers>,
-}
-
-impl Snapshot for FileSnapshot {
-    fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
-        self.leftovers.wait();
-        let Self { job, dir, verify, .. } = *self;
-        job().and_then(|()| check_alone(dir.path())).map_err(machine_error)?;
-        let copy = dir.path().join(COPY_NAME);
-        verify(&copy).map_err(|error| {
-            let message = describe(&*error);
-            if verdict::is_corruption(&*error) {
-                MachineError::unreadable(message)
-            } else {
-                MachineError::new(message)
-            }
-        })?;
-        pack::pack(&copy, chunk).map_err(machine_error)
-    }
-
-    /// The copy makes progress while it grows. It also gets a second per MiB, for work that does not show in its size.
-    fn progress(&self) -> Option<ProgressProbe> {
-        let dir = self.dir.path().to_owned();
-        let began = Instant::now();
-        Some(Box::new(move || {
-            let mut bytes = 0;
-            // The job may remove files meanwhile.
-            drop(walk(&dir, "", &mut |path, _, _| {
-                bytes += fs::metadata(path)?.len();
-                Ok(())
-            }));
-            if !dir.exists() {
-                return None;
-            }
-            let extra_seconds = began.elapsed().as_secs().min(bytes >> 20);
-            Some(bytes + extra_seconds)
-        }))
-    }
-}
-
-/// Fails if `dir` has anything with content beside the copy. A journal there would hold data that the snapshot lacks.
-fn check_alone(dir: &Path) -> Result<()> {
-    for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
-        let entry = entry?;
-        if entry.file_name() != COPY_NAME && entry.metadata()?.len() > 0 {
-            let name = entry.file_name();
-            return Err(
-                format!("snapshot left {name:?} beside its copy; close the copy, or make it a directory").into()
-            );
-        }
-    }
-    Ok(())
 }
 
 struct FileRestore<F> {

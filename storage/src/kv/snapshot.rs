@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 
 use crate::error::StorageError;
-use crate::kv::chunk::Cutter;
+use crate::kv::chunk::{Cutter, Reader};
 use crate::kv::database::{Database, STATE};
 use crate::kv::generation::read_mark;
 use crate::kv::space::{kind, Space, PAIR};
@@ -65,7 +65,7 @@ impl KvSnapshot {
     /// needs them in the same order. The same state gives the same chunks on every node.
     ///
     /// # Errors
-    /// The first error of `sink`, or a failure to read the state.
+    /// The first error of `sink`, a failure to read the state, or a pair that a restore would refuse.
     pub fn write_to<E: From<StorageError>>(self, sink: &mut dyn FnMut(Bytes) -> Result<(), E>) -> Result<(), E> {
         loop {
             match self.next() {
@@ -127,7 +127,12 @@ fn read(database: &Database, space: Space, applied: u64, sender: &SyncSender<Rea
     // RocksDB snapshot would also keep overwritten values in new files, and its release would rewrite the lowest level.
     let mut iterator = database.rocks()?.raw_iterator_cf_opt(&family, options);
     send(Read::Ready)?;
-    let mut sink = |chunk| send(Read::Chunk(chunk));
+    // The WAL is trimmed behind a snapshot, so each chunk must first pass the reader of a restore.
+    let mut reader = Reader::default();
+    let mut sink = |chunk: Bytes| {
+        reader.read(&chunk, &mut |_, _| {})?;
+        send(Read::Chunk(chunk))
+    };
     let mut cutter = Cutter::new(&mut sink);
     iterator.seek_to_first();
     while let Some((key, value)) = iterator.item() {

@@ -292,7 +292,8 @@ impl StateMachine for Lists {
         let mut probe = self.probe();
         if probe.copies_late {
             probe.latest = self.state.clone();
-            return Ok(Box::new(View::of(&State::default())));
+            let rows = self.state.rows.clone().into_iter().collect();
+            return Ok(Box::new(LateView(Recovered { applied: self.state.applied, rows })));
         }
         Ok(Box::new(View::of(&self.state)))
     }
@@ -356,6 +357,20 @@ impl Snapshot for View {
             return Ok(());
         }
         chunk(bytes_of(&[&[EVERYTHING, 0], &self.1 .0.map(|change| change as u64)[..]].concat()))
+    }
+}
+
+/// The snapshot of a state that is copied late. It has the earliest index and rows that the copy can have.
+struct LateView(Recovered);
+
+impl Snapshot for LateView {
+    fn write_to(self: Box<Self>, _: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
+        Ok(())
+    }
+
+    fn take_copy_reader(&mut self) -> Option<Box<dyn FnOnce() -> Result<CopyIndex, MachineError> + Send>> {
+        let own = std::mem::take(&mut self.0);
+        Some(Box::new(|| Ok(CopyIndex::Late(own))))
     }
 }
 

@@ -107,3 +107,14 @@ fn the_digest_of_an_entry_is_stable() {
     assert_eq!(EntryDigest::new(None, None).0, 0);
     assert_eq!(EntryDigest::new(Some(b"a"), Some(1)).0, 0x994d_f8a2_1e96_4e1f);
 }
+
+#[test]
+fn a_new_group_has_no_snapshot_before_it_has_reached_a_supported_version() {
+    let mut applier = Applier::recover(machine(&Arc::default(), 2..=2)).expect("recovers");
+    let write = |applier: &mut Applier| applier.snapshot().expect("a view").write_to(&mut |_| Ok(()));
+    applier.apply(vec![entry(1, Bytes::new())]).expect("applies");
+    let error = write(&mut applier).expect_err("a restore would refuse it").to_string();
+    assert!(error.contains("version=1 index=1 supported=2..=2"), "{error}");
+    applier.apply(vec![raise(2, 2)]).expect("applies");
+    write(&mut applier).expect("a supported version");
+}

@@ -399,3 +399,12 @@ fn another_group_s_restore_leaves_the_lengths_of_values_known() {
     store.forget(GROUP).expect("forgets");
     assert_eq!(known(), None, "a new group of this uuid begins with nothing");
 }
+
+#[test]
+fn a_pair_that_a_restore_would_refuse_fails_the_snapshot() {
+    let (_dir, _store, mut machine) = scratch();
+    machine.pending.insert("key".into(), Some(vec![0; VALUE_BYTES_MAX + 1].into()));
+    machine.commit(1, &[]).expect("commits");
+    let written: Result<(), StorageError> = machine.snapshot().expect("a view").write_to(&mut |_| Ok(()));
+    assert!(matches!(written, Err(StorageError::ChunkDamaged { reason: "value is too long", .. })), "{written:?}");
+}
