@@ -24,6 +24,8 @@
 pub use bequest_recovery::admin::{AdminError, MemberInfo, MoveProgress};
 #[doc(inline)]
 pub use bequest_recovery::replicas::ReplicaReport;
+#[doc(inline)]
+pub use bequest_recovery::unstable::GroupKind;
 
 #[doc(hidden)]
 pub use crate::compat::creation::{create_group, create_group_with_api};

@@ -28,8 +28,10 @@ await_group() {
         fail "found no group after $wait_seconds s: $reason. If a run with --new was interrupted, repeat it on each host." \
             "If the cluster has had data, do not create a group: see docs/guides/operations.md#if-zookeeper-loses-data"
     rm -f "$permit"
-    [[ $report =~ \ api=([^ ]+) && ${api:-${BASH_REMATCH[1]}} == "${BASH_REMATCH[1]}" ]] ||
-        fail "the group has the API ${BASH_REMATCH[1]}, which cannot be changed to $api; correct --api"
+    [[ $report =~ \ api=([^ ]+) ]] || fail "cannot read the group's API: $report"
+    # A group without a label is of no kind until a node has joined it.
+    local found=${BASH_REMATCH[1]/#unknown/kv}
+    [[ ${api:-$found} == "$found" ]] || fail "the group has the API $found, which cannot be changed to $api; correct --api"
     [[ $number == 1 || $report == *" node=$number "* ]] ||
         fail "node $number is not a member of the group; add it with \`bequest member add\`, or pass --no-group"
 }

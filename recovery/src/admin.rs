@@ -10,10 +10,12 @@
 pub(crate) mod creation;
 mod deletion;
 mod error;
+mod kind;
 mod migration;
 mod notes;
 mod reconfigure;
 mod rules;
+mod sample;
 pub(crate) mod transport;
 mod usage;
 mod view;
@@ -22,13 +24,15 @@ pub use crate::genesis::found_configured_group as found_group;
 pub(crate) use deletion::{delete_if_unchanged, replace_deleted};
 pub use deletion::{release_store, reuse_name};
 pub use error::{limit_remedy, AdminError};
+pub use kind::{replace_kind, stored_kind, StoredKind};
 pub use migration::{move_progress, MoveProgress};
 #[doc(hidden)]
 pub use notes::{accept_state, hold_version, notes};
 pub use reconfigure::change;
 pub use rules::{check_limits, check_limits_with_store, BadLimit, Change};
+pub use sample::{walk_snapshot, walk_wal, Walk};
 pub use transport::Transport;
-pub use usage::{catalog, last_listed_index, snapshots, wal_usage, SnapshotInfo, StoredObjects, WalUsage};
+pub use usage::{catalog, last_listed_index, pointer, snapshots, wal_usage, SnapshotInfo, StoredObjects, WalUsage};
 pub use view::{group_names, members, read, GroupView, MemberInfo};
 #[doc(hidden)]
 pub use view::{list_groups, GroupNames};

@@ -5,6 +5,7 @@ pub mod catalog;
 pub(crate) mod compression;
 pub mod entry;
 pub mod epoch;
+pub(crate) mod kind;
 pub mod level;
 pub mod notes;
 pub mod pack;

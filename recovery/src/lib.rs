@@ -32,7 +32,7 @@
 //! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
 //! | `store/` | `store` | Access to an object store |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
-//! | `format/` | [`path`], [`record`], `level`, `api`, [`segment`], [`entry`], `compression`, `catalog`, `pack`, `replicas`, `notes` | Names and contents of znodes and objects |
+//! | `format/` | [`path`], [`record`], `level`, `api`, `kind`, [`segment`], [`entry`], `compression`, `catalog`, `pack`, `replicas`, `notes` | Names and contents of znodes and objects |
 //! | top level | `backoff` | Retry delays |
 //!
 //! # Features
@@ -73,6 +73,7 @@ pub use zk::{address, bundle, keeper, model, queue};
 pub mod unstable {
     pub use crate::admin::creation::{members_read_compressed, NewGroup};
     pub use crate::format::compression::{compress, compress_from, open_chunk, plain_len, plain_record};
+    pub use crate::format::kind::{GroupKind, KindRecord};
     pub use crate::format::level::abilities::{encode_own_registration, encode_registration_of};
     pub use crate::format::notes::trust::{Doubt, Trust};
     #[cfg(feature = "zookeeper")]

@@ -133,11 +133,13 @@ impl GroupError {
     }
 }
 
-/// What never changes about a group.
+/// What a join needs to know about a group.
 pub(super) struct Metadata {
     pub(super) uuid: Uuid,
     pub(super) genesis: Genesis,
     pub(super) api: Option<String>,
+    /// `None` if the group's ballot cannot be read. The replica then stops, and reports why.
+    pub(super) view: Option<Box<GroupView>>,
 }
 
 /// Reads a group's metadata. Waits for ZooKeeper without a timeout.
@@ -149,7 +151,7 @@ pub(super) async fn read_metadata(requester: &Requester, name: &str) -> Result<M
                 let damaged = |what| GroupError::Damaged { path: path.clone(), index: 0, what };
                 let (genesis, api) = decode_genesis(&data).map_err(|error| damaged(error.to_string()))?;
                 let uuid = Uuid::from_slice(&genesis.uuid).ok_or_else(|| damaged("uuid".to_owned()))?;
-                return Ok(Metadata { uuid, genesis, api });
+                return Ok(Metadata { uuid, genesis, api, view: None });
             }
             // A server may lag, so only a transaction proves that a znode does not exist.
             Outcome::Ok(_) if is_missing(requester, NODES).await => {

@@ -1,5 +1,7 @@
 //! Errors from opening a node and joining a group.
 
+use bequest_recovery::unstable::GroupKind;
+
 use super::listen::remedy;
 use super::settings::ConfigError;
 use crate::error::{GroupError, NodeError};
@@ -114,5 +116,20 @@ pub enum JoinError {
         given: Option<String>,
         /// The label of the group.
         found: Option<String>,
+    },
+    /// The group has no API label, and its [kind](crate::Admin::kind) is not that of this state machine.
+    #[error(
+        "group runs another kind of state machine: name={name} given={given} found={found}; join it with its own state \
+         machine, or check the group's name. If the wrong one has joined it first, run `bequest group kind {given} \
+         --group {name}`"
+    )]
+    #[non_exhaustive]
+    OtherKind {
+        /// The name.
+        name: String,
+        /// The kind of the state machine.
+        given: GroupKind,
+        /// The kind of the group.
+        found: GroupKind,
     },
 }

@@ -8,6 +8,7 @@ mod history;
 #[cfg(feature = "http")]
 pub(crate) mod http;
 mod join_budget;
+mod kind;
 pub mod listen;
 mod local_store;
 mod open;

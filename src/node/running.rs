@@ -1,5 +1,6 @@
 //! [`Node`]: joins and leaves groups, and shuts down.
 
+use std::future::Future;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -14,6 +15,7 @@ use super::error::{JoinError, OpenError};
 #[cfg(feature = "http")]
 use super::http::HttpServer;
 use super::join_budget::{JoinBudget, Loaded};
+use super::kind::{self, Runs};
 use super::open::{open, Components};
 use super::replicas::{Replicas, Reserved};
 use super::settings::Settings;
@@ -29,6 +31,7 @@ use crate::driver::monitor::health::Observations;
 use crate::driver::runtime;
 use crate::ops::monitor::handle::Monitor;
 use crate::state_machine::join_context::JoinContext;
+use crate::state_machine::kind::Joiner;
 #[cfg(feature = "node")]
 use crate::state_machine::kv::KeyValue;
 
@@ -166,13 +169,16 @@ impl Node {
     /// Never creates a group. A join that fails may be retried. A group that was left or has [ended](Group::ended) can
     /// be joined again: the call waits until the previous state machine is dropped, and continues from the local log.
     ///
+    /// The first join records the group's [kind](crate::Admin::kind), after which the key-value store cannot join it.
+    ///
     /// # Errors
     /// See [`JoinError`].
     pub async fn join(&self, name: &str, machine: impl StateMachine) -> Result<Group, JoinError> {
         let reserved = self.reserve(name).await?;
-        let (uuid, genesis) = self.begin_join(name, None).await?;
+        let runs = Runs::Application { is_typed: machine.has_typed_commands() };
+        let (uuid, genesis) = self.begin_join(name, runs).await?;
         let machine = Box::new(machine);
-        self.start_replica(reserved, (uuid, genesis), None, machine, Some(uuid), LARGE_PROPOSAL_BYTES_MAX).await
+        self.start_replica(reserved, (uuid, genesis), runs, machine, Some(uuid), LARGE_PROPOSAL_BYTES_MAX).await
     }
 
     /// Joins a group that has this [API label](crate::admin::GroupBuilder::api), with the state machine that `open`
@@ -189,7 +195,7 @@ impl Node {
         open: impl FnOnce(&JoinContext) -> Result<M, MachineError> + Send + 'static,
     ) -> Result<Group, JoinError> {
         let reserved = self.reserve(name).await?;
-        let (uuid, genesis) = self.begin_join(name, Some(api)).await?;
+        let (uuid, genesis) = self.begin_join(name, Runs::Api(api)).await?;
         let store = self.store.clone();
         let label = api.to_owned();
         let initial_limits = genesis.limits.clone().unwrap_or_else(default_limits);
@@ -205,7 +211,7 @@ impl Node {
         self.start_replica(
             reserved,
             (uuid, genesis),
-            Some(api),
+            Runs::Api(api),
             Box::new(machine),
             Some(uuid),
             LARGE_PROPOSAL_BYTES_MAX,
@@ -221,7 +227,7 @@ impl Node {
     /// As for [`join`](Self::join): if the group does not exist, this node is not a member, or it has joined already.
     pub async fn group_api(&self, name: &str) -> Result<Option<String>, JoinError> {
         let _reserved = self.reserve(name).await?;
-        Ok(self.metadata(name).await?.api)
+        Ok(self.unless_ended(Box::pin(self.find_group(name))).await?.api)
     }
 
     /// Joins a group that runs a [`TypedStateMachine`]. `initial` is the state before the group's first command.
@@ -232,14 +238,11 @@ impl Node {
         Ok(TypedClient::unchecked(self.join(name, Typed::new(initial)).await?.client()))
     }
 
-    /// Begins a join: reads the group's metadata and checks its API label. The join can still be retried if this fails.
-    async fn begin_join(&self, name: &str, given: Option<&str>) -> Result<(Uuid, Genesis), JoinError> {
+    /// Begins a join: checks that the group runs this state machine. The join can still be retried if this fails.
+    async fn begin_join(&self, name: &str, runs: Runs<'_>) -> Result<(Uuid, Genesis), JoinError> {
         self.monitor.require(name);
-        let error = match self.metadata(name).await {
-            Ok(Metadata { uuid, genesis, api }) if api.as_deref() == given => return Ok((uuid, genesis)),
-            Ok(Metadata { api: found, .. }) => {
-                JoinError::OtherApi { name: name.to_owned(), given: given.map(str::to_owned), found }
-            }
+        let error = match self.unless_ended(Box::pin(self.admit(name, runs))).await {
+            Ok(admitted) => return Ok(admitted),
             Err(error) => error,
         };
         match &error {
@@ -249,9 +252,26 @@ impl Node {
         Err(error)
     }
 
-    async fn metadata(&self, name: &str) -> Result<Metadata, JoinError> {
+    async fn admit(&self, name: &str, runs: Runs<'_>) -> Result<(Uuid, Genesis), JoinError> {
+        let Metadata { uuid, genesis, api, view } = self.find_group(name).await?;
+        if api.as_deref() != runs.api() {
+            let given = runs.api().map(str::to_owned);
+            return Err(JoinError::OtherApi { name: name.to_owned(), given, found: api });
+        }
+        let (Some(kind), Some(view)) = (runs.kind(), view) else { return Ok((uuid, genesis)) };
+        let stored = self.cleaner.stored(name);
+        // Such a join fails later, with the more general mistake, and must leave no record.
+        let is_foreign = view.is_recreated || stored.is_some_and(|local| local != uuid);
+        if !is_foreign {
+            let joiner = Joiner { kind, is_typed: runs.is_typed(), has_log: stored.is_some() };
+            kind::admit(&self.requester, &self.settings.credentials, &view, joiner).await?;
+        }
+        Ok((uuid, genesis))
+    }
+
+    async fn unless_ended<T>(&self, work: impl Future<Output = Result<T, JoinError>>) -> Result<T, JoinError> {
         tokio::select! {
-            found = Box::pin(self.find_group(name)) => found,
+            result = work => result,
             why = self.why_ended() => Err(why),
         }
     }
@@ -268,7 +288,12 @@ impl Node {
             stored => stored,
         };
         cluster::check_membership(&view, self.id(), stored)?;
-        Ok(Metadata { uuid: view.uuid, genesis: view.genesis, api: view.api })
+        Ok(Metadata {
+            uuid: view.uuid,
+            genesis: view.genesis.clone(),
+            api: view.api.clone(),
+            view: Some(Box::new(view)),
+        })
     }
 
     /// Erases the groups that were deleted while they were hosted. The node's threads must have exited.
@@ -284,7 +309,7 @@ impl Node {
         &self,
         reserved: Reserved,
         (uuid, genesis): (Uuid, Genesis),
-        api: Option<&str>,
+        runs: Runs<'_>,
         machine: Box<dyn StateMachine>,
         bind_to: Option<Uuid>,
         command_bytes_max: usize,
@@ -299,7 +324,7 @@ impl Node {
         let description = backup::Metadata {
             name: name.clone(),
             uuid: uuid.to_bytes(),
-            api: api.map(str::to_owned),
+            api: runs.api().map(str::to_owned),
             members: genesis.voters,
             initial_limits: limits.clone(),
             limits,
@@ -313,7 +338,7 @@ impl Node {
             loaded.release_when_applied(status.clone());
         }
         self.monitor.add_group(&name, status.clone());
-        let safekeeping = Safekeeping::new(&self.settings.data_dir, self.id(), description);
+        let safekeeping = Safekeeping::new(&self.settings.data_dir, self.id(), description.with_kind(runs.kind()));
         let reporter = Reporter::of(ReportFile::new(&self.settings.data_dir, &name, &uuid.0));
         let join = |report_file, report| Join {
             group: number,
@@ -423,7 +448,7 @@ impl Node {
     pub async fn join_key_value(&self, name: &str) -> Result<Group, JoinError> {
         // Reserve first: only one state machine may have the state open.
         let reserved = self.reserve(name).await?;
-        let (uuid, genesis) = self.begin_join(name, None).await?;
+        let (uuid, genesis) = self.begin_join(name, Runs::KeyValue).await?;
         let store = self.store.clone();
         let opening = reserved.machine_opening();
         let opened = runtime::spawn_blocking(move || {
@@ -431,9 +456,9 @@ impl Node {
         });
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         let (machine, _, genesis) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
+        let bytes_max = crate::limits::PROPOSAL_BYTES_MAX;
         // The store keys each state by its group's UUID and always keeps rows, so it needs no binding.
-        self.start_replica(reserved, (uuid, genesis), None, Box::new(machine), None, crate::limits::PROPOSAL_BYTES_MAX)
-            .await
+        self.start_replica(reserved, (uuid, genesis), Runs::KeyValue, Box::new(machine), None, bytes_max).await
     }
 
     /// Checks a durable state that is not bound to a group against this group's history.

@@ -7,13 +7,14 @@ use bequest_recovery::admin::{self, Change, MoveProgress};
 pub(super) use bequest_recovery::admin::{AdminError, MemberInfo};
 use bequest_recovery::record::{Limits, Uuid};
 use bequest_recovery::store::Location;
+use bequest_recovery::unstable::GroupKind;
 
 use super::bootstrap::{BootstrapError, Bootstrapped, NewGroup};
 use super::connection::{Connection, TIMEOUT};
 use super::footprint::{Census, Footprint};
 use super::group_builder::GroupBuilder;
 use super::quota::{self, Budget, Quota};
-use super::store_admin;
+use super::{kind, store_admin};
 use crate::driver::runtime;
 use crate::security::Credentials;
 
@@ -300,6 +301,37 @@ impl Admin {
     /// If the node is no member, or the group has been deleted.
     pub async fn accept_state(&self, name: &str, node: u64) -> Result<bool, AdminError> {
         admin::accept_state(&self.connection.operation(), name, node).await
+    }
+
+    /// Returns the kind of state machine that a group without an [API label](GroupBuilder::api) runs.
+    ///
+    /// The first join records it, and a join with the other kind fails. Without that record, the group's data in ZooKeeper
+    /// shows the kind. Returns `None` if neither does, or if the group has a label.
+    ///
+    /// # Errors
+    /// If the group cannot be read.
+    pub async fn kind(&self, name: &str) -> Result<Option<GroupKind>, AdminError> {
+        let zk = self.connection.operation();
+        kind::find(&zk, &admin::read(&zk, name).await?).await
+    }
+
+    /// Sets a group's [kind](Self::kind), for example because the wrong one has joined first. It causes no failover.
+    ///
+    /// # Errors
+    /// If the group has an API label or data of the other kind, or if it has the other kind and a member is running.
+    pub async fn set_kind(&self, name: &str, kind: GroupKind) -> Result<bool, AdminError> {
+        Box::pin(kind::set(self, name, kind, kind::Change::Checked)).await
+    }
+
+    /// Like [`set_kind`](Self::set_kind), whatever the data and the members say. Stop every node of the other kind first.
+    ///
+    /// The new state machine receives the other kind's commands, which a typed one ignores. It cannot restore that kind's
+    /// snapshots, and its own will replace them.
+    ///
+    /// # Errors
+    /// If the group has an API label.
+    pub async fn force_kind(&self, name: &str, kind: GroupKind) -> Result<bool, AdminError> {
+        Box::pin(kind::set(self, name, kind, kind::Change::Forced)).await
     }
 
     /// Raises a group to level 2. This is irreversible: older releases can no longer join it.

@@ -9,6 +9,7 @@ mod footprint;
 pub(crate) mod group_builder;
 #[cfg(feature = "http")]
 pub(crate) mod http;
+pub(crate) mod kind;
 pub(crate) mod monitor;
 mod quota;
 pub(crate) mod store_access;

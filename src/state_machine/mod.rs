@@ -14,6 +14,8 @@ pub(crate) mod durable;
 pub(crate) mod files;
 #[cfg(feature = "node-lite")]
 pub(crate) mod join_context;
+#[cfg(feature = "node-lite")]
+pub(crate) mod kind;
 #[cfg(feature = "node")]
 pub(crate) mod kv;
 mod limit;

@@ -10,6 +10,7 @@ mod etcd;
 mod executors;
 mod groups;
 mod health;
+mod kind;
 mod level;
 mod lives;
 mod log_memory;

@@ -1,5 +1,6 @@
 //! Errors from administering groups.
 
+use crate::format::kind::GroupKind;
 use crate::format::level::{MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::record::{RecordError, Uuid};
 use crate::store::LocationError;
@@ -208,6 +209,38 @@ pub enum AdminError {
         node: u64,
         /// The current members.
         members: Vec<u64>,
+    },
+    /// The group's API label names its state machine, so it has no kind to set.
+    #[error("group has an API label, which cannot change: name={name} api={api}; check the group's name")]
+    Labelled {
+        /// The name.
+        name: String,
+        /// The label.
+        api: String,
+    },
+    /// The group's data is that of another kind of state machine.
+    #[error(
+        "group has the data of another kind of state machine: name={name} given={given} found={found}; delete the \
+         group and create it again. If {given} can run on that data, pass --force"
+    )]
+    OtherKind {
+        /// The name.
+        name: String,
+        /// The kind that was to be set.
+        given: GroupKind,
+        /// The kind of the data.
+        found: GroupKind,
+    },
+    /// The group's kind cannot change while members may run the old one.
+    #[error(
+        "members still run the group: name={name} nodes={nodes:?}; stop them first. If none of them runs the wrong \
+         kind, pass --force"
+    )]
+    MembersRunning {
+        /// The name.
+        name: String,
+        /// The members that are live, and have not reported that their replica has stopped.
+        nodes: Vec<u64>,
     },
 }
 

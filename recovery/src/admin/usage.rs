@@ -178,13 +178,17 @@ pub async fn catalog(zk: &impl Transport, view: &GroupView) -> Result<Option<Cat
     Ok(None)
 }
 
-async fn pointer(zk: &impl Transport, view: &GroupView) -> Result<Pointer, AdminError> {
+/// Returns the snapshot pointer.
+///
+/// # Errors
+/// As for [`snapshots`].
+pub async fn pointer(zk: &impl Transport, view: &GroupView) -> Result<Pointer, AdminError> {
     let path = view.paths().pointer();
     let Some((bytes, _)) = get(zk, &path).await? else { return Err(AdminError::Inconsistent { path }) };
     record::open(&bytes, Some(view.uuid)).map_err(|error| AdminError::Record { path, error })
 }
 
-async fn manifest(
+pub(super) async fn manifest(
     zk: &impl Transport,
     view: &GroupView,
     name: SnapshotName,

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::admin::GroupView;
 use crate::format::api::is_valid_api;
+use crate::format::kind::GroupKind;
 use crate::format::level::{are_limits, are_members};
 use crate::format::notes::{trust, Difference, Notes};
 use crate::format::path::valid_group_name;
@@ -43,6 +44,9 @@ pub struct Metadata {
     /// The group's snapshot store, for information. The backup does not depend on it.
     #[prost(string, optional, tag = "10")]
     pub snapshot_store: Option<String>,
+    /// The encoded [`kind`](Self::kind), or 0.
+    #[prost(uint32, tag = "20")]
+    pub kind_code: u32,
 }
 
 /// The part of a group's notes that stays with its data. It is encoded as further fields of the [`Metadata`].
@@ -109,7 +113,19 @@ impl Metadata {
             last_term,
             survivor: None,
             snapshot_store: view.ballot.snapshot_store().map(str::to_owned),
+            kind_code: 0,
         }
+    }
+
+    /// Returns the kind of a group without an API label, if it is known.
+    pub fn kind(&self) -> Option<GroupKind> {
+        GroupKind::from_code(self.kind_code)
+    }
+
+    /// Sets the group's kind.
+    #[must_use]
+    pub fn with_kind(self, kind: Option<GroupKind>) -> Self {
+        Self { kind_code: kind.map_or(0, GroupKind::code), ..self }
     }
 
     /// Returns whether a group can be created from this metadata.
@@ -130,6 +146,14 @@ mod tests {
     use super::*;
 
     const FIXTURE: &[u8] = include_bytes!("fixtures/marks-1.bin");
+
+    #[test]
+    fn a_stored_kind_opens() {
+        let fixture: &[u8] = include_bytes!("fixtures/metadata-1-kind.bin");
+        let metadata = Metadata { name: "kv".to_owned(), ..Metadata::default() };
+        assert_eq!(metadata.with_kind(Some(GroupKind::Application)).encode_to_vec(), fixture);
+        assert_eq!(Metadata::decode(fixture).expect("metadata").kind(), Some(GroupKind::Application));
+    }
 
     #[test]
     fn a_stored_doubt_opens() {

@@ -2,7 +2,8 @@
 //!
 //! 1. *Claim* the name: create the group with a new UUID and a ballot that is marked as restoring. No node joins it.
 //! 2. *Upload* the file as one snapshot: as chunks that are fenced by that ballot, or as objects in a snapshot store.
-//! 3. *Publish* in one transaction: the manifest, the pointer, a WAL with one no-op, the notes, and a vacant ballot.
+//! 3. *Publish* in one transaction: the manifest, the pointer, a WAL with one no-op, the notes, the kind, and a vacant
+//!    ballot.
 //!
 //! The ballot holds a hash of the file, the epoch, the members, the store and the last index. A repeated or concurrent
 //! restore with the same hash writes the same snapshot, so it simply joins in. Any other one is refused, except as
@@ -27,6 +28,7 @@ use crate::export::{ObjectStore, StoreError};
 use crate::format::catalog::{seal_manifest, Catalog, Extent};
 use crate::format::entry::{EntryHash, Position};
 use crate::format::epoch::{epoch_of, first_index, EPOCH_MAX};
+use crate::format::kind::KindRecord;
 use crate::format::level::{are_members, Configuration, MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::pack::{UploadId, PACK_BYTES};
 use crate::format::path::valid_group_name;
@@ -427,6 +429,9 @@ impl Plan {
         ops.extend(create_first_wal(&paths, view.uuid, &ballot, base));
         if notes != Default::default() {
             ops.push(create(paths.notes(), notes.encode_for(view.uuid)));
+        }
+        if let Some(kind) = self.file.metadata.kind() {
+            ops.push(create(paths.kind(), KindRecord { kind, is_chosen: false }.encode_for(view.uuid)));
         }
         match transact(zk, &ops).await? {
             Ok(()) | Err(Refusal { op: 0, .. }) => Ok(()),

@@ -189,6 +189,12 @@ impl GroupPaths {
         format!("{}/pins/notes", self.root)
     }
 
+    /// The record of the group's kind. It is beside the pins for the same reason as the notes.
+    #[doc(hidden)]
+    pub fn kind(&self) -> String {
+        format!("{}/pins/kind", self.root)
+    }
+
     /// A node's pin.
     pub fn pin(&self, node: u64) -> String {
         format!("{}/pins/{node:020}", self.root)

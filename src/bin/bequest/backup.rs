@@ -17,9 +17,10 @@ use bequest::backup::{
 };
 use serde_json::Value;
 
+use crate::group::api_name;
 use crate::limits::Snapshots;
 use crate::logging::{print, print_to_stderr};
-use crate::options::{format_size, Api, Backup, LimitOptions, Restore};
+use crate::options::{format_size, Backup, LimitOptions, Restore};
 use crate::output::Row;
 use crate::{all_groups, limits, signals};
 pub(crate) use entries::entries;
@@ -234,7 +235,7 @@ fn describe_restored(restored: &Restored, epoch: u64, info: &BackupInfo) -> Row 
 fn describe(info: &BackupInfo) -> Row {
     let mut row = Row(vec![
         ("name", info.name.clone().into()),
-        ("api", info.api.as_deref().unwrap_or(Api::KeyValue.name()).into()),
+        ("api", api_name(info.api.as_deref(), info.kind).into()),
         ("members", info.members.clone().into()),
         ("term", info.term.to_string().into()),
         ("index", info.index.to_string().into()),

@@ -1,7 +1,7 @@
 //! `bequest group` and `bequest upgrade`: list, resize, move, compress, delete and upgrade groups.
 
 use anyhow::{bail, ensure, Result};
-use bequest::admin::{Admin, GroupInfo};
+use bequest::admin::{Admin, GroupInfo, GroupKind};
 use bequest::monitor::inspect;
 
 use crate::limits::{self, Snapshots};
@@ -16,6 +16,7 @@ pub(crate) async fn group(command: Group) -> Result<()> {
         Group::Limits { place, limits } => set_limits(place, limits).await,
         Group::Version { place, hold, release, all_groups } => version(place, hold, release, all_groups).await,
         Group::Accept(member) => accept(member).await,
+        Group::Kind { kind, force, place } => set_kind(place, kind, force).await,
         Group::Store(options) => store::store(options).await,
         Group::Compress { place, all_groups } => compress(place, all_groups).await,
         Group::Delete(options) => delete(options).await,
@@ -32,12 +33,22 @@ pub(crate) async fn upgrade(Place { cluster, group }: Place) -> Result<()> {
 }
 
 async fn list(cluster: Cluster, format: Format) -> Result<()> {
-    let groups = Admin::connect(&cluster.zk).await?.groups().await?;
-    print_list("groups", groups.into_iter().map(row), format.json);
+    let admin = Admin::connect(&cluster.zk).await?;
+    let mut rows = Vec::new();
+    for group in admin.groups().await? {
+        let kind = if group.api.is_none() { admin.kind(&group.name).await? } else { None };
+        rows.push(row(group, kind));
+    }
+    print_list("groups", rows.into_iter(), format.json);
     Ok(())
 }
 
-fn row(group: GroupInfo) -> Row {
+/// Names what a group runs: its API label, or else its kind.
+pub(crate) fn api_name(label: Option<&str>, kind: Option<GroupKind>) -> &str {
+    label.or(kind.map(GroupKind::name)).unwrap_or("unknown")
+}
+
+fn row(group: GroupInfo, kind: Option<GroupKind>) -> Row {
     Row(vec![
         ("name", group.name.into()),
         ("level", group.level.into()),
@@ -46,7 +57,7 @@ fn row(group: GroupInfo) -> Row {
         ("wal_bytes", group.limits.wal_bytes.into()),
         ("wal_segments", group.limits.wal_segments.into()),
         ("uuid", group.uuid.to_string().into()),
-        ("api", group.api.as_deref().unwrap_or(Api::KeyValue.name()).into()),
+        ("api", api_name(group.api.as_deref(), kind).into()),
         ("snapshot_store", group.snapshot_store.into()),
         ("restoring", group.is_restoring.then_some(true).into()),
         ("compressed", group.is_compressed.into()),
@@ -108,6 +119,23 @@ async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bo
         }
         Some(hold) => format!("group {group} {current}; it does not rise above version {hold}"),
         None => format!("group {group} {current}; it rises once every member supports a higher version"),
+    });
+    Ok(())
+}
+
+async fn set_kind(Place { cluster, group }: Place, kind: Option<GroupKind>, force: bool) -> Result<()> {
+    let admin = Admin::connect(&cluster.zk).await?;
+    match kind {
+        Some(kind) if force => admin.force_kind(&group, kind).await?,
+        Some(kind) => admin.set_kind(&group, kind).await?,
+        None => false,
+    };
+    let GroupInfo { api, is_deleted, .. } = admin.group(&group).await?;
+    ensure!(!is_deleted, "group was deleted: name={group}");
+    print(&match (api, admin.kind(&group).await?) {
+        (Some(api), _) => format!("group {group} has the API label {api}"),
+        (None, Some(kind)) => format!("group {group} is of the kind {kind}"),
+        (None, None) => format!("the kind of group {group} is unknown; the next join records it"),
     });
     Ok(())
 }

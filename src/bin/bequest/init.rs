@@ -48,7 +48,7 @@ pub(crate) async fn init(options: Init) -> Result<()> {
             "group has another API: name={group} given={} found={}; pass the existing one with --api, or choose another \
              --group. A group's API cannot change",
             options.api,
-            found.as_deref().unwrap_or(Api::KeyValue.name())
+            found.as_deref().unwrap_or("kv or application (no label)")
         ),
         Err(error) => return Err(error.into()),
     };

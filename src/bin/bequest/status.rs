@@ -7,9 +7,10 @@ use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::{inspect, inspect_all, Inspection, SnapshotInfo, DIVERGED_REMEDY, HELD_BACK_REMEDY};
 use serde_json::{json, Value};
 
+use crate::group::api_name;
 use crate::logging::print;
 use crate::member;
-use crate::options::{Api, Inspect};
+use crate::options::Inspect;
 use crate::output::Row;
 
 /// Prints all groups, and then fails if one cannot be read or has lost its last replica to a stop.
@@ -92,7 +93,7 @@ impl Report {
         let leader = found.leader();
         let version = found.version();
         let problems = problems(&found);
-        let Inspection { group, term, mut members, wal, snapshots, version_hold, .. } = found;
+        let Inspection { group, term, mut members, wal, snapshots, version_hold, kind, .. } = found;
         // A dead node keeps the ballot until another takes it, but must not be shown as the leader.
         for member in &mut members {
             if !member.is_running() {
@@ -111,7 +112,7 @@ impl Report {
             ("name", group.name.into()),
             ("leader", leader.into()),
             ("term", exact(term)),
-            ("api", group.api.as_deref().unwrap_or(Api::KeyValue.name()).into()),
+            ("api", api_name(group.api.as_deref(), kind).into()),
             ("level", group.level.into()),
             ("state_bytes_limit", group.limits.state_bytes.into()),
             ("uuid", group.uuid.to_string().into()),

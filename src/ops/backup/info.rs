@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use bequest_recovery::backup::{Marks, Metadata};
 use bequest_recovery::epoch::epoch_of;
 use bequest_recovery::record::{Limits, Uuid};
+use bequest_recovery::unstable::GroupKind;
 
 /// What a backup file contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +17,8 @@ pub struct BackupInfo {
     pub uuid: Uuid,
     /// The group's [API label](crate::admin::GroupBuilder::api).
     pub api: Option<String>,
+    /// The [kind](crate::Admin::kind) of a group without a label. Release 0.1.8 and earlier do not record it.
+    pub kind: Option<GroupKind>,
     /// The group's members. After a rescue, only the surviving node is known.
     pub members: Vec<u64>,
     /// The group's limits.
@@ -95,6 +98,7 @@ pub struct Rescued {
 
 impl BackupInfo {
     pub(super) fn new(metadata: Metadata, marks: Marks, index: u64, bytes: u64) -> Self {
+        let kind = metadata.kind();
         let Metadata { name, uuid, api, members, limits, last_term: term, survivor, snapshot_store, .. } = metadata;
         let uuid = Uuid::from_slice(&uuid).expect("metadata is validated when it is read");
         let rescued = survivor.map(|survivor| Rescued { node: survivor.node, committed_index: survivor.committed });
@@ -108,6 +112,7 @@ impl BackupInfo {
             name,
             uuid,
             api,
+            kind,
             members,
             limits,
             snapshot_store,

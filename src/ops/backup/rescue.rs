@@ -9,6 +9,7 @@ use bequest_recovery::admin::check_limits_with_store;
 use bequest_recovery::backup::{Metadata, Survivor};
 use bequest_recovery::entry::Entry;
 use bequest_recovery::record::{Limits, Uuid};
+use bequest_recovery::unstable::GroupKind;
 use bytes::Bytes;
 
 use super::background::{self, Observer, Progress, Reporter, Stage};
@@ -44,6 +45,8 @@ pub struct RescueJob {
     limits: Limits,
     /// Whether the caller knows the state limit among them.
     is_state_limit_given: bool,
+    /// The kind of the state machine that opens the state.
+    kind: GroupKind,
     observer: Observer,
 }
 
@@ -67,7 +70,8 @@ impl RescueJob {
             let scratch = survivor::scratch_in(output.directory()).map_err(|cause| output.error(cause))?;
             let copy = LocalCopy::open(&data_dir, &group, scratch)?;
             let limits = default_limits();
-            Ok(Self { copy, output, limits, is_state_limit_given: false, observer: Observer::default() })
+            let kind = GroupKind::Application;
+            Ok(Self { copy, output, limits, is_state_limit_given: false, kind, observer: Observer::default() })
         })
         .await
     }
@@ -104,7 +108,8 @@ impl RescueJob {
     #[cfg(feature = "node")]
     pub async fn run_key_value(self) -> Result<BackupInfo, BackupError> {
         let store = self.copy.store.clone();
-        self.run(move |context| {
+        let job = Self { kind: GroupKind::KeyValue, ..self };
+        job.run(move |context| {
             let limits = Some(context.initial_limits.clone());
             let genesis = bequest_recovery::record::Genesis { limits, ..Default::default() };
             let machine = crate::state_machine::kv::KeyValue::open(&store, context.uuid, &genesis);
@@ -125,7 +130,7 @@ impl RescueJob {
         self,
         open: impl FnOnce(&JoinContext) -> Result<M, MachineError> + Send + 'static,
     ) -> Result<BackupInfo, BackupError> {
-        let Self { copy, output, limits, is_state_limit_given, observer } = self;
+        let Self { copy, output, limits, is_state_limit_given, kind, observer } = self;
         let needs_no_guess = is_state_limit_given || copy.limits.is_some();
         let GroupLimits { initial: limits, current } = copy.limits.clone().unwrap_or(GroupLimits::unchanged(limits));
         // The directory does not say whether the group had a snapshot store.
@@ -155,6 +160,8 @@ impl RescueJob {
                 file.add_state(applier.snapshot().map_err(unreadable)?)?;
             }
             let metadata = describe(&copy, applied, GroupLimits { initial: limits, current }, file.state_limit);
+            // Any state machine can rescue a bare log, so only a state shows the group's kind.
+            let metadata = metadata.with_kind((applied > 0 && copy.api.is_none()).then_some(kind));
             let mut marks = copy.marks;
             if copy.is_reported && applied > 0 {
                 marks.is_in_doubt = true;
@@ -207,6 +214,7 @@ fn describe(copy: &LocalCopy, applied: u64, limits: GroupLimits, state_limit: Op
         last_term,
         survivor: Some(Survivor { node: copy.node, committed: copy.committed().max(applied) }),
         snapshot_store: None,
+        kind_code: 0,
     }
 }
 

@@ -16,6 +16,7 @@ use super::info::BackupInfo;
 use super::output::{Output, Writer};
 use super::spool::Spool;
 use crate::ops::admin::Admin;
+use crate::ops::kind;
 use crate::ops::store_access::StoreAccess;
 use crate::state_machine::version::FIRST_VERSION;
 
@@ -91,7 +92,9 @@ impl BackupJob {
             marks.divergence = before.divergence().or(marks.divergence);
             let snapshot = SnapshotName { index: summary.base.index, term: summary.base.term };
             marks.is_in_doubt = after.snapshot_doubt(snapshot) != Doubt::NONE;
-            let metadata = Metadata::of(&summary.view, summary.end.term);
+            let kind = caller.block_on(kind::find(&zk, &summary.view))?;
+            let kind = kind.map_err(|error| BackupError::Export(error.into()))?;
+            let metadata = Metadata::of(&summary.view, summary.end.term).with_kind(kind);
             let draft = sink.draft.expect("an export begins with a start");
             draft.writer.marked(marks).finish(&metadata).map(drop).map_err(|cause| output.error(cause))?;
             let info = BackupInfo::new(metadata, marks, summary.end.index, output.commit(&caller)?);

@@ -179,7 +179,7 @@ impl BootstrapError {
     }
 }
 
-/// Names an API label in a message. The command line calls a group without one `kv`.
+/// Names an API label in a message.
 pub(crate) fn api_name(api: Option<&str>) -> &str {
-    api.unwrap_or("kv (no label)")
+    api.unwrap_or("kv or application (no label)")
 }

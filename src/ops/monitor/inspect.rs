@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use bequest_recovery::admin::{self, SnapshotInfo, WalUsage};
 use bequest_recovery::notes::Notes;
-use bequest_recovery::unstable::Trust;
+use bequest_recovery::unstable::{GroupKind, Trust};
 
 use super::advice::holding_back;
 use crate::ops::admin::{Admin, AdminError, GroupInfo, MemberInfo};
+use crate::ops::kind;
 
 /// A group as ZooKeeper shows it. Its parts are read one after another, so they can differ slightly under load.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +32,8 @@ pub struct Inspection {
     pub in_doubt: Vec<u64>,
     /// The version above which an operator has [forbidden a rise](Admin::hold_version).
     pub version_hold: Option<u32>,
+    /// Its [kind](Admin::kind), if it has no API label.
+    pub kind: Option<GroupKind>,
 }
 
 impl Inspection {
@@ -99,7 +102,8 @@ pub async fn inspect(admin: &Admin, name: &str) -> Result<Inspection, AdminError
     let is_in_doubt = |node: &u64| notes.report(*node).is_some() || notes.state_doubt(*node).recovered_from > 0;
     let in_doubt = members.iter().map(|member| member.node).filter(is_in_doubt).collect();
     let version_hold = notes.version_hold;
-    Ok(Inspection { group, term, members, wal, snapshots, diverged_index, failures, in_doubt, version_hold })
+    let kind = kind::find(&zk, &view).await?;
+    Ok(Inspection { group, term, members, wal, snapshots, diverged_index, failures, in_doubt, version_hold, kind })
 }
 
 /// Describes every group that has not been deleted, sorted by name. A corrupt group does not hide the others.

@@ -208,6 +208,10 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
         self.0.next_deadline()
     }
 
+    fn has_typed_commands(&self) -> bool {
+        true
+    }
+
     fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {
         if query == TYPE_QUERY {
             return Ok(std::any::type_name::<M>().into());

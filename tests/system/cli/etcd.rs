@@ -127,7 +127,7 @@ async fn a_group_keeps_its_api_until_it_is_deleted() {
     tokio::time::timeout(TIMEOUT, process.wait()).await.expect("the node exits");
     check(command(zk, "init --voters 1"), 0, "is created").await;
     check(command(zk, "init --voters 1 --api etcd"), 1, "given=etcd found=kv").await;
-    check(command(zk, "group list"), 0, "api=kv").await;
+    check(command(zk, "group list"), 0, "api=unknown").await;
     single.nodes[0].start();
     get_until(single.http(), "/kv/x", |read| read.json()["error"] == "not_found").await;
     check(etcdctl(&endpoint, "get x"), 1, "bequest init --api etcd").await;

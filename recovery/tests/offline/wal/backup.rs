@@ -42,6 +42,7 @@ fn metadata() -> Metadata {
         last_term: 3,
         survivor: Some(Survivor { node: 2, committed: 8 }),
         snapshot_store: None,
+        kind_code: 0,
     }
 }
 

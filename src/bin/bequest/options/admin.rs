@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bequest::admin::GroupKind;
 use clap::{Arg, ArgAction, Args, Subcommand};
 
 use super::place::{Cluster, Place};
@@ -157,6 +158,18 @@ pub(crate) enum Group {
         #[arg(long)]
         all_groups: bool,
     },
+    /// Set the kind of state machine of a group without an API label, if one is given, then print it. Safe to repeat.
+    #[command(after_help = "The first join records the kind. Set it only if the wrong program has joined first.")]
+    Kind {
+        /// kv for `bequest serve`, or application for a service's own state machine.
+        #[arg(value_name = "KIND", value_parser = kind)]
+        kind: Option<GroupKind>,
+        /// Set it although members are running, or the data seems to be of the other kind.
+        #[arg(long, requires = "kind")]
+        force: bool,
+        #[command(flatten)]
+        place: Place,
+    },
     /// Move the group to a snapshot store, if one is given, then print where its snapshots are. Safe to repeat.
     #[command(
         after_help = "A move causes one failover and cannot be undone. Give every node access to the store first."
@@ -244,6 +257,13 @@ pub(super) fn api(text: &str) -> Result<Api, String> {
     let text = values::text(text)?;
     let named = [Api::KeyValue, Api::Etcd].into_iter().find(|api| text.eq_ignore_ascii_case(api.name()));
     named.ok_or_else(|| "expected kv or etcd".to_owned())
+}
+
+fn kind(text: &str) -> Result<GroupKind, String> {
+    let text = values::text(text)?;
+    let named =
+        [GroupKind::KeyValue, GroupKind::Application].into_iter().find(|kind| text.eq_ignore_ascii_case(kind.name()));
+    named.ok_or_else(|| "expected kv or application".to_owned())
 }
 
 fn version(text: &str) -> Result<u32, String> {

@@ -189,6 +189,8 @@ async fn the_leader_s_routes_show_who_holds_the_version_back_and_why_no_node_cou
     let (single, dir) = (ProcessCluster::single(&[]).await, tempfile::tempdir().expect("a directory"));
     let (http, zk) = (single.http(), &single.zk);
     let (two, machine) = (open(2, zk, dir.path()).await, Fragile { is_newer: true, ..Fragile::default() });
+    // The key-value store cannot be made to fail or to have a second version, so its peer is of the other kind.
+    check(command(zk, "group kind application --force"), 0, "kind application").await;
     join(&two, &machine).await;
     let scrape = scrape_until(http, r#"member_version_max{group="kv",member="2"}"#, |highest| highest == 2.0).await;
     assert_eq!(value(&scrape, r#"group_version{group="kv"}"#), Some(1.0), "{scrape}");

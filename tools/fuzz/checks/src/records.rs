@@ -13,6 +13,7 @@ use bequest_recovery::record::{
 };
 use bequest_recovery::replicas::{self, ReplicaReport};
 use bequest_recovery::segment::{self, Body};
+use bequest_recovery::unstable::KindRecord;
 use bytes::Bytes;
 
 use crate::source::Source;
@@ -41,7 +42,7 @@ pub fn records(data: &[u8]) -> bool {
         7 => opens::<Segment>(&sealed, &body) && decodes(&sealed),
         8 => opens::<Manifest>(&sealed, &body),
         9 => opens::<Pointer>(&sealed, &body),
-        10 => opens::<Pin>(&sealed, &body) | notes_decode(&sealed),
+        10 => opens::<Pin>(&sealed, &body) | notes_decode(&sealed) | kind_decodes(&sealed),
         _ => opens::<Cluster>(&body, &sealed),
     }
 }
@@ -64,6 +65,12 @@ fn notes_decode(sealed: &Bytes) -> bool {
     notes.accept(3);
     notes.resolve(&[1, 2], 3, 9);
     assert_eq!(Notes::decode_for(&notes.encode_for(UUID), UUID), Ok(notes));
+    true
+}
+
+fn kind_decodes(sealed: &Bytes) -> bool {
+    let Ok(record) = KindRecord::decode_for(sealed, UUID) else { return false };
+    assert_eq!(KindRecord::decode_for(&record.encode_for(UUID), UUID), Ok(record));
     true
 }
 
