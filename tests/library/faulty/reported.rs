@@ -247,8 +247,10 @@ async fn a_rebuild_from_a_recovered_state_keeps_pointing_to_the_copy_until_a_sta
         pair.fill(1).await?;
         let warns = |reason: &str| reason.contains("the former state is saved") && !reason.contains("no snapshots");
         pair.until("node 2 is rebuilt, and still warns", async || warns(&pair.status(2).reason)).await;
+        assert_eq!(pair.stored().await?.in_doubt, [1, 2]);
         assert!(pair.cluster.admin().accept_state("test", accepted).await?);
         pair.codes_become([ReasonCode::Ok; 2]).await;
+        pair.until("no doubt is left", async || pair.stored().await.is_ok_and(|found| found.in_doubt.is_empty())).await;
     }
     Ok(())
 }
