@@ -12,6 +12,7 @@ use prost::Message;
 
 use crate::driver::disk::{DiskJob, GroupLimits};
 use crate::driver::report_file::diverged_path;
+use crate::ops::monitor::printable::Printable;
 use crate::replica::event::GroupNumber;
 use crate::replica::output::GroupDetails;
 use crate::replica::safeguard::Safeguard;
@@ -161,7 +162,7 @@ impl StateCopy {
                 return Ok(());
             };
             drop(fs::remove_file(&partial));
-            tracing::error!(group, %path, %error, "cannot save a copy of the state");
+            tracing::error!(group, %path, error = %Printable(&error), "cannot save a copy of the state");
             // The restore may go on without the copy: its snapshot has no more doubt than this state, which may be too
             // corrupt to copy.
             if matches!(self.safeguard, Some(Safeguard::Precaution(_) | Safeguard::Discarded)) {

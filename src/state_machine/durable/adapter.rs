@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::rows::{self, index_row, Rows};
 use super::{CopyOpener, DurableStateMachine};
 use crate::driver::sync::lock;
+use crate::ops::monitor::printable::Printable;
 use crate::state_machine::files::{describe, machine_error, CopyChecks, Result, Staging};
 use crate::state_machine::traits::{CopyIndex, FlushJob};
 use crate::state_machine::typed::{codec, TYPE_QUERY};
@@ -164,7 +165,7 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
                 let staging = self.staging()?;
                 let keep = AssertUnwindSafe(|| staging.keep(|to| self.machine().snapshot(to), &kept));
                 if let Err(error) = catch_unwind(keep).unwrap_or_else(|_| Err("it panicked".into())) {
-                    tracing::warn!(%error, "cannot copy the first state, so any data in it is unsafe; implement has_data");
+                    tracing::warn!(error = %Printable(&error), "cannot copy the first state, so any data in it is unsafe; implement has_data");
                 }
             }
             Some(false) => {}

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 
 use super::shape;
+use crate::ops::monitor::printable::Printable;
 use crate::MachineError;
 
 /// No UTF-8 text and no MessagePack value starts with 0xc1.
@@ -55,7 +56,7 @@ pub(crate) fn apply<C: DeserializeOwned, A: Serialize>(
     let command = decode(command)
         .map_err(|error| MachineError::new(format!("{error}; run a version of the service that knows this command")))?;
     Ok(encode(&apply(command)?).unwrap_or_else(|error| {
-        tracing::warn!(index, %error, "command was applied, but its answer cannot be encoded");
+        tracing::warn!(index, error = %Printable(&error), "command was applied, but its answer cannot be encoded");
         // Sessions store answers, so this text must not vary between replicas.
         Bytes::from_static(b"answer cannot be encoded; see the log")
     }))
