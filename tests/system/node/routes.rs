@@ -119,3 +119,14 @@ async fn routes_refuse_before_the_join_and_use_the_client_of_the_latest() -> Tes
     }
     Ok(node.shutdown().await?)
 }
+
+#[tokio::test]
+async fn a_services_own_port_has_the_limits_of_a_nodes() -> TestResult {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    tokio::spawn(bequest::http::serve(listener, Router::new().route("/echo", post(async |body: String| body))));
+    assert_eq!(send(address, "POST", "/echo", &[], b"text").await.text(), "text");
+    let cookie = format!("Cookie: {}", "x".repeat(128 << 10));
+    assert_eq!(send(address, "POST", "/echo", &[&cookie], b"text").await.status, 431);
+    Ok(())
+}
