@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bequest_security::unstable::read_file;
 use bequest_security::{parse_authorities, Refusal};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -242,8 +243,7 @@ fn client(url: &Url, authorities: Option<&Path>, https_only: bool) -> Result<req
 
 fn read_authorities(path: &Path) -> Result<Vec<Certificate>, Fault> {
     let invalid = |why: String| Fault::Other(format!("cannot use AWS_CA_BUNDLE: {why}: path={}", path.display()));
-    let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
-    let authorities = parse_authorities(path, &pem);
+    let authorities = read_file(path).and_then(|pem| parse_authorities(path, &pem));
     let authorities = authorities.map_err(|error| Fault::Other(format!("cannot use AWS_CA_BUNDLE: {error}")))?;
     authorities.iter().map(|der| Certificate::from_der(der).map_err(|error| invalid(error.to_string()))).collect()
 }

@@ -134,7 +134,8 @@ async fn a_tls_server_is_trusted_only_through_its_authority() {
     for (bundle, expected) in [
         (other.ca(), "; check AWS_CA_BUNDLE"),
         (other.ca(), "not signed by a trusted CA"),
-        (dir.path().join("absent.pem"), "cannot use AWS_CA_BUNDLE: No such file"),
+        (dir.path().join("absent.pem"), "absent.pem cause=No such file"),
+        ("/dev/zero".into(), "larger than the limit of 4 MiB"),
         (ours.issue("key", &["127.0.0.1"]).key, "cannot use AWS_CA_BUNDLE"),
         (joined, "AccessDenied"),
     ] {
