@@ -64,7 +64,7 @@ impl Reader {
     /// may have put some back. Returns whether the pass must wait for the answers.
     fn ask_for_creations(&mut self) -> bool {
         let next = self.chain.next_place();
-        if self.has_asked_for_creations || self.counts.lost_segments(next) == 0 {
+        if self.has_asked_for_creations || self.counts.lost_segments(next) == 0 || planted!(MissingSegmentIsTheEnd) {
             return false;
         }
         self.has_asked_for_creations = true;
