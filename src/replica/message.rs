@@ -102,6 +102,9 @@ pub(crate) struct ReplicaReport {
     /// The sender's applied index.
     #[prost(uint64, tag = "11")]
     pub(crate) applied: u64,
+    /// The name of a published object that the sender cannot read.
+    #[prost(string, optional, tag = "12")]
+    pub(crate) unreadable_object: Option<String>,
 }
 
 /// Whether a replica could take over.

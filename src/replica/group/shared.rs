@@ -488,7 +488,9 @@ impl Shared {
             is_answering: role.kind == Role::Leader && applied >= self.led_from,
             bottleneck: bottleneck.map(Into::into),
         };
-        self.reports.send(cx, &self.info, &self.notes, OwnCondition { standing, error: role.error, commit, applied });
+        let own =
+            OwnCondition { standing, error: role.error, commit, applied, unreadable_object: role.unreadable_object };
+        self.reports.send(cx, &self.info, &self.notes, own);
     }
 
     /// Takes a peer's report.

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use bequest_recovery::pack::ObjectName;
 use bequest_recovery::planted;
 
 use crate::busy::Busy;
@@ -77,6 +78,7 @@ pub(crate) struct OwnCondition<'a> {
     pub(crate) error: Option<&'a GroupError>,
     pub(crate) commit: u64,
     pub(crate) applied: u64,
+    pub(crate) unreadable_object: Option<ObjectName>,
 }
 
 #[derive(Debug, Default)]
@@ -191,7 +193,7 @@ impl PeerReports {
         cx: &mut Context<'_>,
         info: &GroupInfo,
         notes: &NotesView,
-        OwnCondition { standing, error, commit, applied }: OwnCondition<'_>,
+        OwnCondition { standing, error, commit, applied, unreadable_object }: OwnCondition<'_>,
     ) {
         let is_due = self.has_news || self.standing != standing || cx.now >= self.repeat_at || error.is_some();
         self.has_news = false;
@@ -216,6 +218,7 @@ impl PeerReports {
                 diverged_at: divergence.map(|divergence| divergence.index),
                 diverged_in_state: divergence.is_some_and(|divergence| divergence.of_state),
                 applied: if wants_progress { applied } else { 0 },
+                unreadable_object: unreadable_object.map(|name| name.to_string()),
                 ..common
             };
             let is_repeated = |at: Now| cx.now >= at + interval && !planted!(ReportsSentOnce);
@@ -297,6 +300,12 @@ impl PeerReports {
     pub(crate) fn bottleneck(&self, facts: &Facts) -> Option<Busy> {
         let of_peer = || self.peers.keys().find_map(|node| self.report(facts, *node)?.standing?.bottleneck);
         self.standing.bottleneck.or_else(of_peer)?.try_into().ok()
+    }
+
+    /// The published objects that linked peers cannot read.
+    pub(crate) fn unreadable_objects<'a>(&'a self, facts: &'a Facts) -> impl Iterator<Item = ObjectName> + 'a {
+        let reports = self.peers.keys().filter_map(|node| self.report(facts, *node));
+        reports.filter_map(|report| ObjectName::parse(report.unreadable_object.as_ref()?))
     }
 
     /// The applied index of a peer whose release reports it.

@@ -48,6 +48,8 @@ pub(crate) struct PublishedProbe {
     /// The objects to open, once that manifest has been read.
     sample: Vec<ObjectName>,
     problem: Option<String>,
+    /// The object at which the last test has failed.
+    unreadable: Option<ObjectName>,
 }
 
 impl PublishedProbe {
@@ -100,6 +102,7 @@ impl PublishedProbe {
         let Some(&object) = self.sample.get(place) else {
             self.step = Step::Resting;
             self.problem = None;
+            self.unreadable = None;
             return;
         };
         self.step = Step::Opening(place);
@@ -117,6 +120,7 @@ impl PublishedProbe {
             }
         };
         let problem = format!("this node cannot read what the leader has published: {cause}");
+        self.unreadable = Some(object);
         // The first text stays, because each new one would be logged.
         if self.problem.is_some() {
             self.step = retry(cx);
@@ -132,6 +136,11 @@ impl PublishedProbe {
 
     pub(crate) fn problem(&self) -> Option<&str> {
         self.problem.as_deref()
+    }
+
+    /// The object that the leader should check. It may be lost for all nodes, and the leader then replaces it.
+    pub(crate) fn unreadable(&self) -> Option<ObjectName> {
+        self.problem.as_ref().and(self.unreadable)
     }
 }
 

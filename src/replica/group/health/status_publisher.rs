@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use bequest_recovery::pack::ObjectName;
+
 use super::condition::{Condition, Stall};
 use super::peer_reports::{PeerReports, NOT_JOINED};
 use super::service_watch::Obstacle;
@@ -29,6 +31,8 @@ pub(crate) struct RoleStatus<'a> {
     pub(crate) wal_segments: u64,
     pub(crate) snapshot_problem: Option<&'a str>,
     pub(crate) store_problem: Option<&'a str>,
+    /// A published object that this follower cannot read.
+    pub(crate) unreadable_object: Option<ObjectName>,
     /// The stored data that the leader is replacing.
     pub(crate) corruption: Option<&'a str>,
     pub(crate) bottleneck: Option<Busy>,
@@ -42,6 +46,7 @@ impl RoleStatus<'_> {
             wal_segments: 0,
             snapshot_problem: None,
             store_problem: None,
+            unreadable_object: None,
             corruption: None,
             bottleneck: None,
         }

@@ -7,6 +7,7 @@ use bequest_recovery::store::Request;
 use super::store::STORED;
 use super::{stage, Stage};
 use crate::environment::apply_thread::Job;
+use crate::environment::store::Damage;
 use crate::environment::world::SimEvent;
 use crate::faults::misconfiguration::Mistake;
 use crate::faults::mix::{Machines, Mix, SECOND};
@@ -247,6 +248,23 @@ pub fn a_follower_reports_that_it_cannot_read_what_is_published() {
             stage.must_be_reborn();
         });
     }
+}
+
+/// The leader's own verification would first read the object after 20 s.
+pub fn the_leader_replaces_an_object_that_only_the_follower_has_missed() {
+    stage(&ROOMY, |stage| {
+        stage.start_with_store();
+        stage.play("pass 3s");
+        let snapshot = *stage.catalog().snapshot();
+        let lost = snapshot.objects(stage.0.groups[0].mirror.uuid).last().expect("an object");
+        stage.0.store.bucket.damage(lost, Damage::Missing);
+        stage.play("kill n2; start n2; until n2 follows; pass 100ms");
+        assert_eq!(stage.reason_code(2), Some(ReasonCode::StoreUnavailable));
+        stage.play("pass 10s");
+        assert!(stage.0.now < 20 * SECOND && stage.0.is_intact(0), "I6: the object is not replaced");
+        assert_eq!([1, 2].map(|node| stage.reason_code(node)), [Some(ReasonCode::Ok); 2]);
+        stage.must_be_reborn();
+    });
 }
 
 /// The leader replaces all objects while the follower's request is in flight.

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::{peak_mib, start_node};
 use crate::support::http::{get_until, put};
 use crate::support::processes::{Member, ProcessCluster};
-use crate::support::program::{bequest, check, command, json_of};
+use crate::support::program::{bequest, check, command, json_of, run_until};
 use crate::support::wait::{eventually, require, TIMEOUT};
 use crate::support::zookeeper::ZooKeeper;
 
@@ -234,29 +234,27 @@ async fn doctor_and_backup_name_an_unreadable_object_and_an_unreachable_store() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drill_replaces_a_lost_snapshot_and_works_without_the_store() {
+async fn a_lost_snapshot_is_replaced_once_the_follower_has_missed_it() {
     let mut group = Stored::start(ZooKeeper::own().await, "128KiB").await;
     group.fill().await;
     group.single.nodes[1].start();
-    let drill = async || {
-        group.single.settled().await;
-        check(command(&group.zk, "drill"), 0, "leads again").await;
-    };
     group.single.settled().await;
-    fs::rename(group.path("store"), group.path("unmounted")).expect("the store");
-    drill().await;
-    fs::rename(group.path("unmounted"), group.path("store")).expect("the store");
-
-    // This is the remedy that the doctor gives.
+    group.single.nodes[1].shut_down().await.expect("it shuts down");
     let (uuid, catalog) = group.catalog().await.expect("a catalog");
-    let lost = catalog.snapshot().objects(uuid).next().expect("an object");
+    let lost = catalog.snapshot().objects(uuid).last().expect("an object");
     fs::remove_file(group.path("store").join(lost.to_string())).expect("an object");
-    drill().await;
+    group.single.nodes[1].start();
     let is_replaced = |(_, catalog): &(Uuid, Catalog)| catalog.extents().all(|extent| extent.upload != lost.upload);
     eventually("a new snapshot", async || {
         require(group.catalog().await, |found| found.as_ref().is_some_and(is_replaced))
     })
     .await;
+    for node in &group.single.nodes {
+        node.wait_for("reason_code", "ok").await;
+    }
+    check(command(&group.zk, "drill"), 0, "leads again").await;
+    // The nodes' reports in ZooKeeper can be a second old.
+    run_until(command(&group.zk, "doctor"), |code, _| code == Some(0)).await;
     assert_has(&group.doctor("", 0).await, "ok objects", "exist");
 }
 

@@ -45,7 +45,11 @@ impl RoleState for Follower {
     }
 
     fn status(&self, _: &Context<'_>) -> RoleStatus<'_> {
-        RoleStatus { store_problem: self.published.problem(), ..RoleStatus::new(self.kind()) }
+        RoleStatus {
+            store_problem: self.published.problem(),
+            unreadable_object: self.published.unreadable(),
+            ..RoleStatus::new(self.kind())
+        }
     }
 
     fn store_status(&self) -> StoreStatus {

@@ -584,6 +584,7 @@ impl RoleState for Leader {
     fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if self.serving {
             self.reports.poll(shared, cx, self.appender.writer().acknowledged().index);
+            self.snapshotter.check_unreadable_objects(shared, cx);
             self.appender.check_last_segment(shared, cx);
         }
     }

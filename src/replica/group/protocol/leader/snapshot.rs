@@ -171,6 +171,13 @@ impl Snapshotter {
         }
     }
 
+    /// Has the objects checked that followers cannot read, although they need no restore.
+    pub(super) fn check_unreadable_objects(&mut self, shared: &Shared, cx: &Context<'_>) {
+        if let Some(offloader) = &mut self.offloader {
+            offloader.report(cx.now, shared.reports.unreadable_objects(cx.facts));
+        }
+    }
+
     /// Takes a peer's request for a snapshot to rebuild from.
     pub(super) fn request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
         let problem = self.store_problem().or(self.problem(cx)).map(str::to_owned);
