@@ -61,8 +61,7 @@ pub(super) async fn admit(
         if let Some(found) = joiner.conflict(stored.record, evidence) {
             return Err(JoinError::OtherKind { name: view.name.clone(), given, found });
         }
-        // A record without evidence could lock out the state machine that the unreadable data belongs to.
-        if is_recorded || evidence == Evidence::Unreadable {
+        if is_recorded || !joiner.may_record(evidence) {
             return Ok(());
         }
         match admin::replace_kind(zk, view, stored, KindRecord { kind: given, is_chosen: false }).await {

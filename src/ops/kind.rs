@@ -117,12 +117,26 @@ async fn read_objects(view: &GroupView, snapshot: Extent, credentials: &Credenti
 
 /// Returns the kind of a group, unless it has an API label or ZooKeeper has nothing that shows the kind.
 pub(super) async fn find(zk: &impl Transport, view: &GroupView) -> Result<Option<GroupKind>, AdminError> {
+    let (record, evidence) = record_and_evidence(zk, view).await?;
+    Ok(kind_of(record, evidence))
+}
+
+/// Like [`find`], but without a guess. A restore records this kind, and so refuses the other.
+pub(super) async fn find_certain(zk: &impl Transport, view: &GroupView) -> Result<Option<GroupKind>, AdminError> {
+    let (record, evidence) = record_and_evidence(zk, view).await?;
+    Ok(kind_of(record, evidence.certain()))
+}
+
+async fn record_and_evidence(
+    zk: &impl Transport,
+    view: &GroupView,
+) -> Result<(Option<KindRecord>, Evidence), AdminError> {
     if view.api.is_some() {
-        return Ok(None);
+        return Ok((None, Evidence::Empty));
     }
     let record = admin::stored_kind(zk, view).await?.record;
     let depth = if record.is_some() { Depth::FirstCommand } else { Depth::ZooKeeper };
-    Ok(kind_of(record, examine(zk, view, depth).await?))
+    Ok((record, examine(zk, view, depth).await?))
 }
 
 /// Whether a change of the kind heeds the group's data and its running members.
@@ -170,7 +184,11 @@ async fn check_change(
             return Err(AdminError::MembersRunning { name, nodes });
         }
     }
-    match examine(&zk, view, Depth::Store(admin.connection.credentials())).await?.kind() {
+    let evidence = examine(&zk, view, Depth::Store(admin.connection.credentials())).await?;
+    // The shape of commands counts against an operator only if a join has recorded the same kind.
+    let is_confirmed = old.is_some_and(|old| Some(old.kind) == evidence.kind());
+    let evidence = if is_confirmed { evidence } else { evidence.certain() };
+    match evidence.kind() {
         Some(found) if found != kind => Err(AdminError::OtherKind { name, given: kind, found }),
         _ => Ok(()),
     }

@@ -35,6 +35,14 @@ impl Evidence {
             Self::Empty | Self::Unreadable => None,
         }
     }
+
+    /// The evidence without a mere suggestion.
+    pub(crate) fn certain(self) -> Self {
+        match self {
+            Self::Suggests(_) => Self::Empty,
+            evidence => evidence,
+        }
+    }
 }
 
 /// Returns the kind of a group, if anything shows it.
@@ -67,10 +75,17 @@ impl Joiner {
             {
                 Some(GroupKind::KeyValue)
             }
-            (None, Evidence::Suggests(GroupKind::KeyValue)) if self.has_log => None,
+            (None, Evidence::Suggests(GroupKind::KeyValue)) => None,
             _ => kind_of(record, evidence),
         };
         found.filter(|found| *found != self.kind)
+    }
+
+    /// Whether its admission should be recorded. A wrong record would lock out the state machine that owns the data, so a
+    /// newcomer records nothing against data that suggests another kind, or that could not be read.
+    pub(crate) fn may_record(self, evidence: Evidence) -> bool {
+        let is_doubtful = evidence.kind().is_some_and(|kind| kind != self.kind) && !self.has_log;
+        evidence != Evidence::Unreadable && !is_doubtful
     }
 }
 

@@ -92,7 +92,7 @@ impl BackupJob {
             marks.divergence = before.divergence().or(marks.divergence);
             let snapshot = SnapshotName { index: summary.base.index, term: summary.base.term };
             marks.is_in_doubt = after.snapshot_doubt(snapshot) != Doubt::NONE;
-            let kind = caller.block_on(kind::find(&zk, &summary.view))?;
+            let kind = caller.block_on(kind::find_certain(&zk, &summary.view))?;
             let kind = kind.map_err(|error| BackupError::Export(error.into()))?;
             let metadata = Metadata::of(&summary.view, summary.end.term).with_kind(kind);
             let draft = sink.draft.expect("an export begins with a start");

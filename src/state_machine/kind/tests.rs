@@ -133,7 +133,7 @@ fn an_operator_outranks_a_proof_which_outranks_a_record_which_outranks_a_guess()
     for (record, evidence, admitted) in [
         (None, Empty, [true, true, true, true]),
         (None, Unreadable, [true, true, true, true]),
-        (None, Suggests(KeyValue), [true, false, true, false]),
+        (None, Suggests(KeyValue), [true, false, true, true]),
         (None, Suggests(Application), [false, true, true, true]),
         (None, Proves(KeyValue), [true, false, false, false]),
         (joined(KeyValue), Empty, [true, false, false, false]),

@@ -86,7 +86,11 @@ impl Service {
     }
 
     async fn assert_others_are_refused(self, node: &Node) {
-        for other in Self::ALL.into_iter().filter(|other| other.kind() != self.kind()) {
+        self.assert_refuses(&Self::ALL, node).await;
+    }
+
+    async fn assert_refuses(self, others: &[Self], node: &Node) {
+        for other in others.iter().filter(|other| other.kind() != self.kind()) {
             let error = other.join(node).await.expect_err("another kind");
             assert!(matches!(error, JoinError::OtherKind { found, .. } if found == self.kind()), "{other:?}: {error}");
         }
@@ -138,8 +142,10 @@ async fn check_data_decides(service: Service, commands: u64, has_store: bool) ->
     if !has_store {
         assert_eq!(admin.kind(GROUP).await?, Some(service.kind()));
     }
+    // Key-value commands could be those of a state machine on bytes.
+    let contradicted: &[_] = if commands > 16 { &Service::ALL } else { &[Service::KeyValue, Service::Typed] };
     let two = cluster.open(2).await?;
-    service.assert_others_are_refused(&two).await;
+    service.assert_refuses(contradicted, &two).await;
     service.assert_has(&service.join(&two).await?, commands).await?;
     assert!(cluster.zookeeper_client().await?.check_stat(RECORD).await?.is_some());
     drop((one, two));
@@ -150,7 +156,7 @@ async fn check_data_decides(service: Service, commands: u64, has_store: bool) ->
     let node = restored.open(1).await?;
     service.assert_others_are_refused(&node).await;
     forget_kind(&restored).await?;
-    service.assert_others_are_refused(&node).await;
+    service.assert_refuses(contradicted, &node).await;
     service.assert_has(&service.join(&node).await?, commands).await
 }
 
@@ -178,10 +184,21 @@ async fn an_application_whose_commands_look_like_puts_keeps_its_group() -> TestR
     Service::Bytes.join(&one).await?.propose(bequest::storage::KvCommand::put("key", "value")).await?;
     one.shutdown().await?;
     forget_kind(&cluster).await?;
-    let nodes = [cluster.open(1).await?, cluster.open(2).await?];
-    for node in &nodes {
+    let admin = cluster.admin().await?;
+    let file = cluster.scratch.path().join("backup");
+    assert_eq!(BackupJob::new(GROUP, &file).run(&admin).await?.kind, None);
+    let restored = Cluster::empty().await;
+    RestoreJob::new(&file, 1).run(&restored.admin().await?).await?;
+    let node = restored.open(1).await?;
+    assert_eq!(Service::Bytes.join(&node).await?.read("").await?, "14");
+
+    // Only the node that has run the group before records the kind.
+    let nodes = [cluster.open(2).await?, cluster.open(1).await?];
+    for (node, is_recorded) in nodes.iter().zip([false, true]) {
         assert_eq!(Service::Bytes.join(node).await?.read("").await?, "14");
+        assert_eq!(cluster.zookeeper_client().await?.check_stat(RECORD).await?.is_some(), is_recorded);
     }
+    assert_eq!(admin.kind(GROUP).await?, Some(GroupKind::Application));
     Ok(())
 }
 
