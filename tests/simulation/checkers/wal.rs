@@ -291,6 +291,8 @@ impl Mirror {
             _ => None,
         });
         let first = first.map(|(_, index, _)| index);
+        // No other transaction writes both the pointer and a manifest.
+        let is_rewrite = ops.iter().any(|op| matches!(op, Op::Set { path, .. } if *path == self.paths.pointer()));
         for op in ops {
             let path = op.path();
             if !matches!(op, Op::Check { .. } | Op::Delete { .. }) && path.starts_with(NODES) {
@@ -314,7 +316,8 @@ impl Mirror {
             match op {
                 Op::Set { data, .. } if path == ballot => self.ballot_set(data, counts),
                 Op::Set { data, .. } if path == self.paths.pointer() => self.pointer_set(data, counts),
-                Op::Set { data, .. } if path.starts_with(&self.paths.manifests()) => self.rewritten(data, counts),
+                Op::Delete { .. } if is_rewrite => {}
+                Op::Create { data, .. } if is_rewrite => self.rewritten(data, counts),
                 Op::Create { data, .. } => self.created(path, data, first, counts),
                 Op::Delete { .. } => self.deleted(path, ops, counts),
                 Op::Set { .. } | Op::Check { .. } => {}

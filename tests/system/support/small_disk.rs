@@ -52,7 +52,7 @@ impl SmallDisk {
 
     /// Leaves no byte free.
     pub(crate) async fn fill(&self) {
-        let (done, written) = self.run("cat /dev/zero > \"$0/filler\"").await;
+        let (done, written) = self.run("cat /dev/zero >> \"$0/filler\"").await;
         assert!(!done && written.contains("No space left"), "{written}");
     }
 

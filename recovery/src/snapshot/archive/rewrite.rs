@@ -1,6 +1,6 @@
 //! Removes extents from the published catalogs, so that a full store can be emptied without an upload.
 //!
-//! A new manifest needs a new index, and therefore a new object. A rewrite instead changes the existing manifests, in
+//! A new manifest needs a new index, and therefore a new object. A rewrite instead replaces the existing manifests, in
 //! one transaction with the pointer. It only removes extents, so whoever still has an earlier version of a catalog
 //! deletes too little, and never too much. The pointer's version orders rewrites and publications.
 
@@ -53,8 +53,9 @@ impl Archive {
         let mut ops = vec![Op::Set { path: self.paths.pointer(), data, version: self.pointer_version }];
         for catalog in &rewrite.catalogs {
             let path = self.paths.manifest(catalog.end().index, catalog.end().term);
-            // ZooKeeper treats -1 as any version.
-            ops.push(Op::Set { path, data: seal_manifest(self.uuid, voters.to_vec(), catalog), version: -1 });
+            // This needs no version of the manifest.
+            ops.push(Op::Delete { path: path.clone(), version: None });
+            ops.push(Op::Create { path, data: seal_manifest(self.uuid, voters.to_vec(), catalog), ephemeral: false });
         }
         if planted!(HeldLogIsDeletedButNamed) {
             ops.truncate(1);

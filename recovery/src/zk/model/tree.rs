@@ -219,6 +219,8 @@ impl Tree {
                 }
                 Ok(())
             }
+            // The client refuses a write at any version.
+            Op::Set { version: -1, .. } => Err(Reason::BadArguments),
             Op::Set { version, .. } => {
                 let znode = self.nodes.get(path).ok_or(Reason::NoNode)?;
                 self.allowed(path)?;

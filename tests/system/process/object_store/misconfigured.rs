@@ -2,8 +2,8 @@
 
 use bequest_harness::{StoreKind, TestStore};
 
-use super::{Stage, UNAVAILABLE, VALUE};
-use crate::support::processes::ProcessCluster;
+use super::{Stage, UNAVAILABLE, VALUE, WAL_BYTES};
+use crate::support::processes::{ProcessCluster, SMALL};
 use crate::support::program::{check, command, run_until};
 use crate::support::skipped;
 use crate::support::small_disk::SmallDisk;
@@ -19,6 +19,27 @@ async fn a_small_state_keeps_taking_writes_in_a_store_that_its_log_fills() {
     cluster.write(5, VALUE).await;
     cluster.written.overwrite(&cluster.nodes, 300, VALUE_BYTES).await;
     assert!(cluster.nodes.iter().any(|node| node.log().contains("making room in a full snapshot store")));
+    cluster.lose_both_disks().await;
+    cluster.start_nodes().await;
+    cluster.nothing_is_lost().await;
+}
+
+/// Only a rewrite of the manifests can free space here.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_without_a_free_byte_gives_up_its_fallback_and_takes_writes_again() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let Some(disk) = SmallDisk::at(&dir.path().join("store"), 4).await else { return };
+    let url = format!("file://{}", disk.path().display());
+    let mut cluster = ProcessCluster::start(&[&["--snapshot-store", &url], SMALL].concat()).await;
+    cluster.write(2, VALUE).await;
+    cluster.written.overwrite(&cluster.nodes, WAL_BYTES / VALUE, VALUE).await;
+    let leader = cluster.leader().await;
+    // The filler takes whatever the leader frees by itself.
+    while !cluster.nodes[leader].log().contains("cause=fallback_dropped") {
+        disk.fill().await;
+        cluster.written.overwrite(&cluster.nodes, 1, VALUE).await;
+    }
+    cluster.written.overwrite(&cluster.nodes, 2 * WAL_BYTES / VALUE, VALUE).await;
     cluster.lose_both_disks().await;
     cluster.start_nodes().await;
     cluster.nothing_is_lost().await;
