@@ -48,6 +48,8 @@ pub enum Reply {
     Corrupt(String),
     /// The result of a `List`, without names that no writer of this format uses.
     Names(Vec<ObjectName>),
+    /// The store has refused a `Put` because it has no space left, or because of a quota.
+    Full(String),
     /// The store did not answer, or refused. The outcome is unknown.
     Failed(String),
 }

@@ -67,7 +67,9 @@ impl Stores {
                 (Some(object), Reply::Corrupt(cause)) => {
                     tracing::warn!(store = url, %object, cause, "object is corrupt");
                 }
-                (_, Reply::Failed(cause)) => tracing::debug!(store = url, operation, cause, "store request failed"),
+                (_, Reply::Failed(cause) | Reply::Full(cause)) => {
+                    tracing::debug!(store = url, operation, cause, "store request failed")
+                }
                 _ => {}
             }
             statistics.count(operation, outcome(&reply));
@@ -104,7 +106,7 @@ fn outcome(reply: &Reply) -> &'static str {
     match reply {
         Reply::Missing => "missing",
         Reply::Corrupt(_) => "corrupt",
-        Reply::Failed(_) => "failed",
+        Reply::Failed(_) | Reply::Full(_) => "failed",
         _ => "ok",
     }
 }

@@ -41,7 +41,7 @@ impl StoreAccess {
 impl ObjectStore for StoreAccess {
     async fn request(&self, url: &str, request: Request) -> Result<Reply, StoreError> {
         match self.client(url)?.execute(request).await {
-            Reply::Failed(cause) => Err(StoreError::new(url, cause)),
+            Reply::Failed(cause) | Reply::Full(cause) => Err(StoreError::new(url, cause)),
             reply => Ok(reply),
         }
     }

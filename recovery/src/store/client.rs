@@ -157,8 +157,12 @@ impl Client {
     /// The reply is [`Reply::Failed`] once the store has been silent for the [timeout](Settings::with_timeout).
     /// [`Reply::Missing`] means that the store itself was found.
     pub async fn execute(&self, request: Request) -> Reply {
-        let reply = self.retry(move |shared| shared.execute(request.clone())).await;
-        reply.unwrap_or_else(|fault| Reply::Failed(fault.to_string()))
+        let is_put = matches!(request, Request::Put(..));
+        match self.retry(move |shared| shared.execute(request.clone())).await {
+            Ok(reply) => reply,
+            Err(fault) if is_put && fault.is_full() => Reply::Full(fault.to_string()),
+            Err(fault) => Reply::Failed(fault.to_string()),
+        }
     }
 
     /// Like [`Request::List`], but lists only the objects without contents.
@@ -205,7 +209,7 @@ impl Client {
     async fn expect(&self, step: &'static str, request: Request, expected: Reply) -> Result<(), ClientError> {
         match self.execute(request).await {
             reply if reply == expected => Ok(()),
-            Reply::Failed(reason) => Err(self.failed(step, reason)),
+            Reply::Failed(reason) | Reply::Full(reason) => Err(self.failed(step, reason)),
             _ => Err(self.failed(step, "the result is out of date; use a strongly consistent store".to_owned())),
         }
     }

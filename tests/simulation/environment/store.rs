@@ -181,15 +181,15 @@ impl World {
     fn execute_in_store(&mut self, Sent { pid, group, term, request, rng, .. }: &mut Sent) -> Reply {
         let place = self.processes.get(pid).map_or_else(|| self.last_places[pid], |process| process.place);
         let lost = self.mix.store.map_or(0, |mix| mix.lost);
-        if let Some(cause) = self.store.outages.get(&place.node).and_then(|outage| outage.refusal(request)) {
+        if let Some(refusal) = self.store.outages.get(&place.node).and_then(|outage| outage.refusal(request)) {
             if let (Request::Put(name, _), false) = (&*request, is_probe(request)) {
                 self.counts.one("store: pack refused");
                 *self.store.refusals.entry(*name).or_default() += 1;
             }
-            return Reply::Failed(cause.to_owned());
+            return refusal;
         }
-        if let Some(cause) = self.store.setup_refusal(place.node, request) {
-            return Reply::Failed(cause.to_owned());
+        if let Some(refusal) = self.store.setup_refusal(place.node, request) {
+            return refusal;
         }
         if self.draw_fault(rng, "request-lost", lost) {
             return Reply::Failed("connection refused".to_owned());

@@ -54,14 +54,15 @@ impl Misconfiguration {
 }
 
 impl Store {
-    /// Why the setup makes this request of a node fail, if it does.
-    pub fn setup_refusal(&self, node: u64, request: &Request) -> Option<&'static str> {
+    /// How the setup makes this request of a node fail, if it does.
+    pub fn setup_refusal(&self, node: u64, request: &Request) -> Option<Reply> {
+        let denied = || Some(Reply::Failed("access denied".to_owned()));
         match request {
-            _ if self.setup.has(node, Mistake::Denied) => Some("access denied"),
-            Request::Get(name) | Request::Peek(name) if self.setup.is_denied(node, name) => Some("access denied"),
+            _ if self.setup.has(node, Mistake::Denied) => denied(),
+            Request::Get(name) | Request::Peek(name) if self.setup.is_denied(node, name) => denied(),
             Request::Put(name, pack) if !self.bucket.contains(*name) => {
                 let exceeds = self.setup.quota.is_some_and(|quota| self.bucket.bytes() + pack.bytes() > quota);
-                exceeds.then_some("quota exceeded")
+                exceeds.then(|| Reply::Full("quota exceeded".to_owned()))
             }
             _ => None,
         }

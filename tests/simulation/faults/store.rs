@@ -2,7 +2,7 @@
 
 use bequest::GroupError;
 use bequest_recovery::catalog::{Catalog, Extent};
-use bequest_recovery::store::Request;
+use bequest_recovery::store::{Reply, Request};
 use rand::Rng;
 
 use crate::checkers::store::has_route;
@@ -29,13 +29,16 @@ pub enum Outage {
 impl Outage {
     pub const ALL: [Self; 5] = [Self::Unreachable, Self::ReadOnly, Self::Full, Self::Hang, Self::ProbesOnly];
 
-    /// Why the request fails, if it does.
-    pub fn refusal(self, request: &Request) -> Option<&'static str> {
+    /// How the request fails, if it does.
+    pub fn refusal(self, request: &Request) -> Option<Reply> {
+        let failed = |cause: &str| Some(Reply::Failed(cause.to_owned()));
         match (self, request) {
-            (Self::Unreachable | Self::Hang, _) => Some("connection refused"),
-            (Self::ReadOnly, Request::Put(..) | Request::Delete(_)) => Some("read-only file system"),
-            (Self::Full, Request::Put(_, pack)) if pack.bytes() > 1 => Some("no space left on device"),
-            (Self::ProbesOnly, Request::Put(..)) if !is_probe(request) => Some("access denied"),
+            (Self::Unreachable | Self::Hang, _) => failed("connection refused"),
+            (Self::ReadOnly, Request::Put(..) | Request::Delete(_)) => failed("read-only file system"),
+            (Self::Full, Request::Put(_, pack)) if pack.bytes() > 1 => {
+                Some(Reply::Full("no space left on device".to_owned()))
+            }
+            (Self::ProbesOnly, Request::Put(..)) if !is_probe(request) => failed("access denied"),
             _ => None,
         }
     }

@@ -72,6 +72,9 @@ pub(super) enum Fault {
     /// The store was reached, and another attempt may succeed.
     #[error("{0}")]
     Transient(String),
+    /// A file system has no space left, or its quota is used up.
+    #[error("{0}")]
+    NoSpace(String),
     /// An operator has to act.
     #[error("{0}")]
     Other(String),
@@ -89,7 +92,17 @@ impl Fault {
             Self::Undeleted { cause, .. } => cause.is_transient(),
             Self::Transient(_) => true,
             Self::Stalled(_) | Self::TooSlow(_) | Self::Unreachable(_) => false,
-            Self::TooLarge(_) | Self::TooMany | Self::Other(_) => false,
+            Self::TooLarge(_) | Self::TooMany | Self::NoSpace(_) | Self::Other(_) => false,
+        }
+    }
+
+    /// Returns whether the store has said that it lacks space. Servers name their quotas differently.
+    pub(super) fn is_full(&self) -> bool {
+        match self {
+            Self::Refused { status, code, .. } => {
+                *status == 507 || code.as_deref().is_some_and(|code| code.contains("Quota") || code.contains("Full"))
+            }
+            _ => matches!(self, Self::NoSpace(_)),
         }
     }
 

@@ -61,7 +61,7 @@ impl StoreProbe {
     pub(crate) fn reply(&mut self, cx: &mut Context<'_>, info: &GroupInfo, url: &str, reply: Reply) {
         let sent_at = self.sent_at.take();
         self.ended_at = cx.now;
-        if let Reply::Failed(cause) = reply {
+        if let Reply::Failed(cause) | Reply::Full(cause) = reply {
             let delay = self.failure.take().map_or(RETRY.min, |(_, delay)| RETRY.after(delay));
             self.due_at = cx.now + retry_delay(cx, delay);
             self.failure = Some((format!("this node cannot write to it: {cause}"), delay));

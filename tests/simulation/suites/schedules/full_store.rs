@@ -174,6 +174,21 @@ pub fn the_fallback_goes_only_when_writes_would_stop() {
     });
 }
 
+pub fn a_store_that_refuses_uploads_for_another_reason_keeps_the_fallback() {
+    stage(&ROOMY, |stage| {
+        stage.start_with_store();
+        stage.play("pass 5s");
+        let published = stage.0.published_objects(0);
+        stage.0.store.fail(Outage::ProbesOnly, &[1, 2]);
+        while stage.count("busy") == 0 {
+            stage.overwrite();
+        }
+        stage.play("pass 60s");
+        assert_eq!(stage.0.published_objects(0), published);
+        stage.must_be_reborn();
+    });
+}
+
 /// The fault strikes at each millisecond around the rewrite of the manifests.
 pub fn room_is_made_whenever_the_leader_dies_or_loses_its_connection() {
     let prepare = |stage: &mut Stage| {

@@ -57,7 +57,9 @@ pub(super) fn failed<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Err
                 "{text}{}; the store must belong to the nodes' user: run `chown -R USER` on its directory",
                 owner(path).unwrap_or_default()
             ),
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => format!("{text}; free space in the store"),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                return Fault::NoSpace(format!("{text}; free space in the store"))
+            }
             _ => return Fault::Unreachable(text),
         })
     }

@@ -76,6 +76,8 @@ impl FullStore {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shortage {
     pub(super) wal: WalUse,
+    /// The store has named a lack of space as its reason. It could otherwise be overloaded, or deny uploads.
+    pub(super) is_certain: bool,
     /// The leader is uploading log, and a snapshot could replace that.
     pub(super) can_skip_log: bool,
     /// Nothing is known against the newest snapshot or the log after it.
@@ -84,14 +86,16 @@ pub(super) struct Shortage {
 
 impl Shortage {
     /// The cheapest way to make room that is justified now. A restore can take hours, so a brief refusal must not end
-    /// it. The fallback goes only to keep writes from stopping.
+    /// it. The fallback goes only to keep writes from stopping, and only if that can help.
     pub(super) fn relief(self, archive: &Archive) -> Option<Relief> {
         let is_held = is_held(archive);
         if is_held && self.wal == WalUse::Low {
             return None;
         }
-        let drops_fallback =
-            self.wal == WalUse::Full && self.is_newest_sound && archive.can_reduce(Reduction::Fallback);
+        let drops_fallback = self.wal == WalUse::Full
+            && self.is_certain
+            && self.is_newest_sound
+            && archive.can_reduce(Reduction::Fallback);
         first_cause([
             (is_held && !planted!(HeldLogOutranksWrites), Relief::Readers),
             (self.can_skip_log && !planted!(BacklogMustFitTheStore), Relief::Log),

@@ -347,7 +347,8 @@ impl Offloader {
         self.collector.expedite(cx.now);
         let catalog = archive.catalog()?;
         let can_skip_log = self.log.is_some() && self.prefers_snapshot(shared, cx, catalog);
-        Shortage { wal, can_skip_log, is_newest_sound: is_newest_sound(shared, catalog) }.relief(archive)
+        let is_certain = self.uploads().any(Packs::lacks_space);
+        Shortage { wal, is_certain, can_skip_log, is_newest_sound: is_newest_sound(shared, catalog) }.relief(archive)
     }
 
     /// Whether a snapshot may be taken, and would be smaller than the log since the last one. Writes wait for a snapshot
@@ -364,7 +365,7 @@ impl Offloader {
 
     /// Abandons the upload of the log. A snapshot under way stays if it can be the next manifest by itself.
     fn skip_log(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        self.skips_log = self.upload_problem().map(|cause| format!("it is full: {cause}"));
+        self.skips_log = self.upload_problem().map(|cause| format!("it has refused the log: {cause}"));
         self.log = None;
         self.open_log = None;
         self.collector.packs_abandoned();

@@ -28,6 +28,8 @@ struct Pending {
     /// When and why the last attempt failed.
     failure: Option<(Now, String)>,
     failures: u32,
+    /// The store has named a lack of space as the cause of the last failure.
+    lacks_space: bool,
 }
 
 #[derive(Debug)]
@@ -71,7 +73,8 @@ impl Packs {
 
     pub(super) fn push(&mut self, pack: Pack) {
         self.bytes += pack.bytes();
-        self.pending.insert(self.count, Pending { pack, send_at: Some(Now::default()), failure: None, failures: 0 });
+        let pending = Pending { pack, send_at: Some(Now::default()), failure: None, failures: 0, lacks_space: false };
+        self.pending.insert(self.count, pending);
         self.count += 1;
     }
 
@@ -101,16 +104,18 @@ impl Packs {
 
     /// Takes the reply to a `Put`. Returns whether the pack is stored.
     pub(super) fn reply(&mut self, now: Now, pack: u32, reply: Reply) -> bool {
+        let lacks_space = matches!(reply, Reply::Full(_)) || planted!(AnyRefusalDropsTheFallback);
         let failure = match reply {
             Reply::Done => return self.pending.remove(&pack).is_some(),
             Reply::Failed(_) if planted!(FailedPutIsStored) => return self.pending.remove(&pack).is_some(),
-            Reply::Failed(cause) | Reply::Corrupt(cause) => cause,
+            Reply::Failed(cause) | Reply::Full(cause) | Reply::Corrupt(cause) => cause,
             _ => "an object could not be read back".to_owned(),
         };
         if let Some(pending) = self.pending.get_mut(&pack) {
             pending.send_at = Some(now + RETRY.delay(pending.failures));
             pending.failure = Some((now, failure));
             pending.failures += 1;
+            pending.lacks_space = lacks_space;
         }
         false
     }
@@ -126,6 +131,11 @@ impl Packs {
     pub(super) fn problem(&self) -> Option<&str> {
         let (_, cause) = self.pending.values().find_map(|pending| pending.failure.as_ref())?;
         Some(cause)
+    }
+
+    /// Whether the store has said that it has no space for a pending pack.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.pending.values().any(|pending| pending.lacks_space)
     }
 
     /// When a pending pack has last been refused, if one has.
