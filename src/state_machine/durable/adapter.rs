@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -22,6 +22,8 @@ use crate::{CodecError, MachineError, Recovered, Restore, RowChange, Snapshot, S
 
 /// Keeps a node in a crash loop from filling its disk with copies of a state that has no rows.
 const FOUND_COPIES_MAX: usize = 4;
+/// A wait of this length for `open_copy` is logged.
+const SLOW_OPEN: Duration = Duration::from_millis(100);
 
 /// Adapts a [`DurableStateMachine`] to [`StateMachine`], for example for the [test kit](crate::testkit).
 ///
@@ -129,7 +131,13 @@ fn read_index<M: DurableStateMachine>(
         // A replica whose state machine is gone has stopped, and publishes nothing.
         let Some(machine) = machine.upgrade() else { return Ok(CopyIndex::Unknown) };
         let machine = lock(&machine);
-        machine.open_copy(path)?
+        let began = Instant::now();
+        let copy = machine.open_copy(path)?;
+        let took = began.elapsed();
+        if took >= SLOW_OPEN {
+            tracing::warn!(?took, "commands have waited for open_copy; implement copy_opener instead");
+        }
+        copy
     };
     rows::of_copy(&copy)
 }
