@@ -137,6 +137,8 @@ pub struct Writer {
     done: Vec<Acknowledged>,
     /// The path of a deleted segment that [`Writer::take_lost`] has not returned yet.
     lost: Option<String>,
+    /// The number of segments at which the WAL has left the last bucket that had a wrong count.
+    segments_min: u64,
     tags: u64,
     fences: u64,
     is_compressed: bool,
@@ -175,6 +177,7 @@ impl Writer {
             flights: VecDeque::new(),
             done: Vec::new(),
             lost: None,
+            segments_min: 0,
             tags: 0,
             fences: 0,
             is_compressed: false,
@@ -231,6 +234,29 @@ impl Writer {
             return None;
         }
         Some(self.paths.segment(self.wal, self.ordinal.checked_sub(1)?, self.predecessor?))
+    }
+
+    /// The path of the last segment's bucket, and the number of segments in this WAL, unless an append is in flight.
+    pub fn idle_bucket(&self) -> Option<(String, u64)> {
+        if !self.flights.is_empty() {
+            return None;
+        }
+        Some((self.paths.bucket(self.wal, self.ordinal.checked_sub(1)?), self.ordinal))
+    }
+
+    /// Takes the metadata that the [idle bucket](Self::idle_bucket) had while the WAL had this number of `segments`.
+    ///
+    /// If another client has created a znode there, a reader would take the count for lost segments. Only the last
+    /// bucket's count matters, so the WAL must then grow into the next one.
+    pub fn bucket_counted(&mut self, segments: u64, stat: Stat) {
+        if segments == self.ordinal && stat.created_children() > (segments - 1) % BUCKET_SEGMENTS + 1 {
+            self.segments_min = segments.next_multiple_of(BUCKET_SEGMENTS) + 1;
+        }
+    }
+
+    /// Whether the leader should append a no-op now, to leave a bucket whose count is wrong.
+    pub fn needs_padding(&self) -> bool {
+        self.ordinal < self.segments_min && self.flights.is_empty()
     }
 
     /// Returns the segments that were acknowledged since the last call, in order.

@@ -153,6 +153,8 @@ pub(crate) enum RoleCall {
     Append(u64, Lane),
     /// Asks whether an idle leader's last segment still exists.
     LastSegment,
+    /// Reads the count of the last bucket, while the WAL has this many segments.
+    LastBucket(u64),
     ReadFence(u64),
     Archive(u64),
     /// Confirms the pointer before objects are deleted from the snapshot store.

@@ -79,6 +79,7 @@ schedules! {
     paths::a_rebirth_refuses_a_server_that_has_lost_the_last_wal,
     lost_end::no_node_serves_without_the_last_segments_until_they_are_put_back,
     lost_end::the_leader_replaces_its_lost_last_segments,
+    lost_end::a_foreign_znode_that_came_and_went_stops_no_failover,
     lost_end::a_leader_does_not_take_a_rollback_for_deleted_segments,
     paths::a_group_serves_again_once_its_anchor_is_replaced,
     anchors::a_delayed_vacate_does_not_change_a_recreated_group,

@@ -1,7 +1,7 @@
-//! An operator deletes the last segments of the WAL.
+//! An operator deletes the last segments of the WAL, or creates a znode beside them.
 
 use bequest::ReasonCode;
-use bequest_recovery::path::{number, GroupPaths};
+use bequest_recovery::path::{number, GroupPaths, BUCKET_SEGMENTS};
 use bytes::Bytes;
 
 use super::store::STORED;
@@ -72,6 +72,24 @@ pub fn the_leader_replaces_its_lost_last_segments() {
             stage.must_recover();
         });
     }
+}
+
+/// The count of the last bucket is too high, although no segment is missing.
+pub fn a_foreign_znode_that_came_and_went_stops_no_failover() {
+    stage(&CALM, |stage| {
+        stage.write_segments(5);
+        stage.0.expects_stops = false;
+        let (last, _, _) = stage.znodes().into_iter().rfind(|(path, ..)| path.contains("/wal/")).expect("a segment");
+        let stray = format!("{last}-copy");
+        stage.0.zoo.tamper(&stray, Some(Bytes::new()));
+        stage.0.zoo.tamper(&stray, None);
+        stage.play("pass 5s");
+        let end = stage.end();
+        stage.play("pass 5s");
+        assert!(stage.end() == end && end <= 2 * BUCKET_SEGMENTS, "the leader does not come to rest: {end}");
+        stage.play("kill n1; until n2 leads; kill n2; wipe n1 n2");
+        stage.must_recover();
+    });
 }
 
 pub fn a_leader_does_not_take_a_rollback_for_deleted_segments() {

@@ -284,7 +284,7 @@ async fn a_server_that_lacks_the_end_of_the_wal_is_found() {
     client.delete(segments(&tree(&client, GROUP).await).last().expect("segments"), None).await.expect("a deletion");
     let [short, whole] = [&copy, single.zookeeper.server()].map(|server| server.address().to_string());
     (Findings::of(&format!("zk://{short},{whole}/test"), 1).await)
-        .has("error", "rebirth", &[&short, "would lose writes", "another server has the data"])
+        .has("error", "rebirth", &[&short, "the last segments are missing", "another server has the data"])
         .has("ok", "rebirth", &[&whole])
         .has("error", "ensemble", &["independent servers"]);
 }

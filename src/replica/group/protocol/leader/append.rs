@@ -44,6 +44,8 @@ pub(super) struct Appender {
     progressed_at: Now,
     /// Appends wait in the node's append queue. This is set at the term's first commit.
     takes_turns: bool,
+    /// The next check of the WAL's end reads the bucket, instead of the segment.
+    checks_bucket: bool,
 }
 
 impl Appender {
@@ -59,6 +61,7 @@ impl Appender {
             retry_at: None,
             progressed_at: cx.now,
             takes_turns: false,
+            checks_bucket: false,
         }
     }
 
@@ -156,11 +159,19 @@ impl Appender {
         shared.info.call(cx, Urgency::Shared, RoleCall::ReadFence(self.writer.fence()), Request::Multi(vec![check]));
     }
 
-    /// Every append checks the segment before it. Without appends, this read finds out that the WAL has lost its end.
-    pub(super) fn check_last_segment(&self, shared: &Shared, cx: &mut Context<'_>) {
-        if let Some(path) = self.writer.idle_segment() {
-            shared.info.call(cx, Urgency::Normal, RoleCall::LastSegment, Request::Exists { path, watch: false });
-        }
+    /// Finds out whether another client has changed the end of the WAL, by reading the last segment and its bucket in
+    /// turn. A busy leader needs neither: every append checks the segment before it, and the bucket is soon full.
+    pub(super) fn check_end(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let (Some(segment), Some((bucket, segments))) = (self.writer.idle_segment(), self.writer.idle_bucket()) else {
+            return;
+        };
+        let (call, path) = if self.checks_bucket {
+            (RoleCall::LastBucket(segments), bucket)
+        } else {
+            (RoleCall::LastSegment, segment)
+        };
+        self.checks_bucket = !self.checks_bucket;
+        shared.info.call(cx, Urgency::Normal, call, Request::Exists { path, watch: false });
     }
 
     /// The number that the next fenced transaction will have.

@@ -544,6 +544,12 @@ impl RoleState for Leader {
                 proposals::propose_no_op(shared);
                 Ok(())
             }
+            RoleCall::LastBucket(segments) => {
+                if let Outcome::Ok(Reply::Stat(Some(stat))) = outcome {
+                    self.appender.writer_mut().bucket_counted(segments, stat);
+                }
+                Ok(())
+            }
             RoleCall::Collect => {
                 self.snapshotter.collection_outcome(shared, cx, &outcome);
                 Ok(())
@@ -585,7 +591,7 @@ impl RoleState for Leader {
         if self.serving {
             self.reports.poll(shared, cx, self.appender.writer().acknowledged().index);
             self.snapshotter.check_unreadable_objects(shared, cx);
-            self.appender.check_last_segment(shared, cx);
+            self.appender.check_end(shared, cx);
         }
     }
 
@@ -727,6 +733,10 @@ impl RoleState for Leader {
         self.appender.resend(shared, cx);
         if self.serving && self.transfer.is_none() {
             self.version.advance(shared, cx);
+            let writer = self.appender.writer();
+            if writer.needs_padding() && shared.log.last_index() == writer.end().index {
+                proposals::propose_no_op(shared);
+            }
         }
         if !shared.backlog.is_empty() {
             self.drain_backlog(shared, cx);
