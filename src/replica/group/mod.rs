@@ -259,16 +259,10 @@ impl Replica {
 
     /// The leader asks whether this node can write to the store. A node that could not take over does not answer.
     pub(crate) fn store_check(&mut self, cx: &Context<'_>, peer: NodeId, check: &StoreCheck) {
-        if self.shares_store_with(cx, peer, check.version) && self.shared.is_fit_to_lead(cx) {
+        let is_follower = self.role.kind() == Role::Follower && self.shared.ballot.names(peer, check.version);
+        if is_follower && self.shared.is_fit_to_lead(cx) {
             self.shared.store_probe.ask(peer, check);
         }
-    }
-
-    /// Whether this replica follows that version of the peer's ballot, and has not failed to read what is published. A
-    /// leader with a store of its own would trim the WAL behind snapshots that no other node can read.
-    fn shares_store_with(&self, cx: &Context<'_>, peer: NodeId, version: i32) -> bool {
-        let follows = self.role.kind() == Role::Follower && self.shared.ballot.names(peer, version);
-        follows && self.role.status(cx).store_problem.is_none()
     }
 
     pub(crate) fn store_checked(&mut self, cx: &mut Context<'_>, peer: NodeId, answer: &StoreChecked) {
@@ -408,7 +402,8 @@ impl Replica {
 
     /// Whether to ask the peer, which placement has chosen, for this version of the ballot.
     pub(crate) fn wants_leadership(&self, cx: &Context<'_>, peer: NodeId, version: i32) -> bool {
-        self.shares_store_with(cx, peer, version) && self.shared.may_volunteer(cx)
+        let follows = self.role.kind() == Role::Follower && self.shared.ballot.names(peer, version);
+        follows && self.role.status(cx).store_problem.is_none() && self.shared.may_volunteer(cx)
     }
 
     /// A peer that placement favours asks for this version of the ballot. Returns whether a transfer starts.

@@ -262,6 +262,7 @@ schedules! {
     full_store::a_replay_limit_holds_without_a_further_write,
     full_store::a_follower_reports_that_it_cannot_read_what_is_published,
     full_store::the_leader_replaces_an_object_that_only_the_follower_has_missed,
+    full_store::a_follower_takes_over_a_replaced_store_before_writes_stop_for_good,
     full_store::a_follower_does_not_report_an_object_that_has_become_obsolete,
     store_failover::a_leader_that_alone_cannot_write_is_replaced,
     store_failover::a_general_outage_moves_no_leadership,

@@ -302,10 +302,9 @@ impl PeerReports {
         self.standing.bottleneck.or_else(of_peer)?.try_into().ok()
     }
 
-    /// The published objects that linked peers cannot read.
-    pub(crate) fn unreadable_objects<'a>(&'a self, facts: &'a Facts) -> impl Iterator<Item = ObjectName> + 'a {
-        let reports = self.peers.keys().filter_map(|node| self.report(facts, *node));
-        reports.filter_map(|report| ObjectName::parse(report.unreadable_object.as_ref()?))
+    /// A published object that a linked peer cannot read.
+    pub(crate) fn unreadable_object(&self, facts: &Facts, node: NodeId) -> Option<ObjectName> {
+        ObjectName::parse(self.report(facts, node)?.unreadable_object.as_ref()?)
     }
 
     /// The applied index of a peer whose release reports it.

@@ -250,7 +250,7 @@ pub fn a_follower_reports_that_it_cannot_read_what_is_published() {
             stage.play("start n1; until n1 leads; start n2; until n2 follows; pass 500ms");
             assert_eq!(stage.reason_code(2), Some(ReasonCode::StoreUnavailable), "I21: {mistake:?}");
             assert!(stage.status(2).reason.contains("cannot read what the leader has published"));
-            // It does not get the leadership because the right store has a fault.
+            // A fault of the right store does not give it the leadership while the WAL has room.
             let term = stage.term();
             stage.0.store.fail(Outage::ReadOnly, &[1]);
             stage.must_write(30);
@@ -263,6 +263,21 @@ pub fn a_follower_reports_that_it_cannot_read_what_is_published() {
             stage.must_be_reborn();
         });
     }
+}
+
+/// The new store is empty, and only the follower has its credentials.
+pub fn a_follower_takes_over_a_replaced_store_before_writes_stop_for_good() {
+    stage(&ROOMY, |stage| {
+        stage.start_with_store();
+        stage.play("pass 3s");
+        stage.0.published_objects(0).into_iter().for_each(|name| stage.0.store.bucket.damage(name, Damage::Missing));
+        stage.0.store.setup.mistakes.insert(1, Mistake::Denied);
+        stage.until("the follower notices", |stage| stage.reason_code(2) == Some(ReasonCode::StoreUnavailable));
+        stage.must_write(400);
+        assert_eq!(stage.role(2), Role::Leader);
+        stage.0.store.setup.mistakes.clear();
+        stage.must_be_reborn();
+    });
 }
 
 /// The leader's own verification would first read the object after 20 s.

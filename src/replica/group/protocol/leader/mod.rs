@@ -579,6 +579,7 @@ impl RoleState for Leader {
     }
 
     fn store_checked(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, is_writable: bool) -> Step {
+        let is_writable = is_writable && self.snapshotter.may_leave_store_to(shared, cx, peer);
         if is_writable {
             self.snapshotter.expedite_uploads(cx.now);
         }

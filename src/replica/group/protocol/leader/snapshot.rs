@@ -57,7 +57,7 @@ use crate::replica::group::integrity::trust;
 use crate::replica::group::pacing::archive_queue::{ArchiveQueue, REQUESTS_MAX};
 use crate::replica::group::pacing::background_rate::{BackgroundRate, Demand, WalSize};
 use crate::replica::group::pacing::early_snapshot;
-use crate::replica::group::pacing::snapshot_schedule::Schedule;
+use crate::replica::group::pacing::snapshot_schedule::{Schedule, WalUse};
 use crate::replica::group::pacing::snapshot_size::SnapshotSize;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::shared::Shared;
@@ -174,8 +174,16 @@ impl Snapshotter {
     /// Has the objects checked that followers cannot read, although they need no restore.
     pub(super) fn check_unreadable_objects(&mut self, shared: &Shared, cx: &Context<'_>) {
         if let Some(offloader) = &mut self.offloader {
-            offloader.report(cx.now, shared.reports.unreadable_objects(cx.facts));
+            let peers = shared.info.peers(cx.config.node);
+            offloader.report(cx.now, peers.filter_map(|peer| shared.reports.unreadable_object(cx.facts, peer)));
         }
+    }
+
+    /// Whether a follower that can write to its store should do so in this leader's place. One that cannot read the
+    /// published objects may have a store of its own, so it takes over only once writes would stop.
+    pub(super) fn may_leave_store_to(&self, shared: &Shared, cx: &Context<'_>, peer: NodeId) -> bool {
+        shared.reports.unreadable_object(cx.facts, peer).is_none()
+            || self.schedule.wal_use(shared, &self.archive) == WalUse::Full
     }
 
     /// Takes a peer's request for a snapshot to rebuild from.
