@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use bequest_harness::ZooKeeperServer;
-use serde_json::json;
+use serde_json::{json, Value};
 
 use crate::process::namespaces::{Cable, Hosts};
 use crate::support::http::ask;
@@ -105,8 +105,10 @@ async fn a_host_that_vanishes_without_a_word_is_replaced_and_follows_when_it_is_
         net.cluster.written.write(&net.cluster.nodes[follower..=follower], 10, 20).await;
 
         net.hosts.plug_in(leader);
-        let old = net.cluster.nodes[leader].wait_for("role", "follower").await;
-        assert_eq!(old["term"], net.cluster.nodes[follower].status().await["term"], "{old}");
+        // A refused append ends its leadership before it has heard of the new term.
+        let term = net.cluster.nodes[follower].status().await["term"].clone();
+        let follows = |status: &Value| status["role"] == "follower" && status["term"] == term;
+        net.cluster.nodes[leader].status_until("a follower in the new term", follows).await;
         assert!(net.ballots().await > before, "the ballot tells");
         net.cluster.nothing_is_lost().await;
     }
