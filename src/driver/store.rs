@@ -68,7 +68,7 @@ impl Stores {
                     tracing::warn!(store = url, %object, cause, "object is corrupt");
                 }
                 (_, Reply::Failed(cause) | Reply::Full(cause)) => {
-                    tracing::debug!(store = url, operation, cause, "store request failed")
+                    tracing::debug!(store = url, operation, cause, "store request failed");
                 }
                 _ => {}
             }
