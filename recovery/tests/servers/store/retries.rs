@@ -31,7 +31,7 @@ fn failing(count: usize, failure: fn() -> Answer) -> Mock {
 
 async fn assert_all_succeed(client: impl Fn() -> Client) {
     let replies = join_all(all_kinds().map(async |request| client().execute(request).await)).await;
-    assert_eq!(replies, [Reply::Done, Reply::Pack(chunks(10)), Reply::Names(vec![]), Reply::Done]);
+    assert_eq!(replies, [Reply::Done, Reply::Pack(chunks(10)), Reply::Done, Reply::Names(vec![]), Reply::Done]);
 }
 
 #[tokio::test]
