@@ -69,7 +69,7 @@ impl Trial {
 }
 
 /// Classifies a failure by the first two clauses of its message, without numbers, hashes, or anything in quotes or
-/// braces. The names of invariants and nodes stay, such as I1 and n2.
+/// braces. The names of invariants and nodes stay, such as I1 and n2. The length of a list of numbers does not.
 pub fn class(failure: &str) -> String {
     const NAME_MAX: usize = 3;
     let line = failure.lines().next().unwrap_or_default();
@@ -83,6 +83,9 @@ pub fn class(failure: &str) -> String {
         let value = !name && word.contains(|symbol: char| symbol.is_ascii_digit());
         text.push_str(if value { "#" } else { word });
         text.push_str(rest);
+    }
+    while text.contains("#, #") {
+        text = text.replace("#, #", "#");
     }
     let clauses: Vec<&str> = text.split(": ").take(2).collect();
     clauses.join(": ").trim().to_owned()

@@ -133,6 +133,7 @@ fn failures_are_told_apart_by_their_words_alone() {
             "the pointer moved to 107 though chunk 1d2a588d9e6c is missing",
             "the pointer moved to # though chunk # is missing",
         ),
+        ("I5: Pid(21) listed [8, 28, 30] under 3", "I5: Pid(#) listed [#] under #"),
         ("terms ascend: Ballot { format: 1, term: 1 }", "terms ascend: Ballot"),
         ("WALs overlap: previous=Place { ordinal: 7 }", "WALs overlap: previous"),
     ] {

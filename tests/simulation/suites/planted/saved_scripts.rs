@@ -73,7 +73,7 @@ fn every_script_kept_of_a_planted_bug_fails_as_written() {
 
 #[test]
 fn a_failing_run_is_shrunk_to_a_few_necessary_faults() {
-    let bug = Bug::DeposedAnswersDone;
+    let bug = Bug::ReadByAnEarlierFence;
     let shrunk = shrink_failing_run(bug);
     let left = shrunk.run_result.injected.len();
     assert!(shrunk.minimal && left > 0 && left <= 10 && shrunk.from >= left * 5, "{left} of {}", shrunk.from);
