@@ -8,10 +8,10 @@
 use std::hint::black_box;
 use std::time::Duration;
 
-use bequest::command::Command;
-use bequest::replica::event::{Apply, Config, Effect, Event, GroupNumber, MachineEvent, NodeId, Now, Token};
-use bequest::replica::status::Role;
-use bequest::replica::{Core, Options};
+use bequest::unstable::command::Command;
+use bequest::unstable::replica::event::{Apply, Config, Effect, Event, GroupNumber, MachineEvent, NodeId, Now, Token};
+use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::{Core, Options};
 use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, SessionNumber};
 use bequest_recovery::model::{SessionId, ZooModel};

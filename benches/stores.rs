@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use bequest::apply::Applier;
-use bequest::command::Command;
-use bequest::replica::event::Apply;
+use bequest::unstable::apply::Applier;
+use bequest::unstable::command::Command;
+use bequest::unstable::replica::event::Apply;
 use bequest::{MachineError, Restore, RowChange, Snapshot, StateMachine};
 use bequest_recovery::entry::Entry;
 use bequest_storage::{GroupMeta, GroupUuid, KvCommand, KvMachine, KvOptions, LogBatch, LogEntry, Options, Store};

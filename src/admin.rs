@@ -23,12 +23,14 @@
 #[doc(inline)]
 pub use bequest_recovery::admin::{AdminError, MemberInfo, MoveProgress};
 #[doc(inline)]
+pub use bequest_recovery::keeper::Reason;
+#[doc(inline)]
+pub use bequest_recovery::record::RecordError;
+#[doc(inline)]
 pub use bequest_recovery::replicas::ReplicaReport;
 #[doc(inline)]
 pub use bequest_recovery::unstable::GroupKind;
 
-#[doc(hidden)]
-pub use crate::compat::creation::{create_group, create_group_with_api};
 pub use crate::error::RebuildError;
 pub use crate::ops::admin::{Admin, GroupInfo};
 pub use crate::ops::backup::adopt::create_from;

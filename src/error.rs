@@ -69,7 +69,7 @@ pub enum ProposeError {
     /// The session request has an invalid number. The call had no effect.
     #[error("bad session request: field={field}; numbers count from 1, and lowest_open is at most sequence")]
     BadSessionRequest {
-        /// The field of [`SessionRequest`](crate::SessionRequest).
+        /// The field of [`SessionRequest`](crate::command::SessionRequest).
         field: &'static str,
     },
     /// The replica has stopped, or its node has failed. The call had no effect.

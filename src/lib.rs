@@ -94,9 +94,7 @@ pub mod admin;
 mod busy;
 #[cfg(feature = "node-lite")]
 mod client;
-#[doc(hidden)]
-pub mod command;
-mod compat;
+mod command;
 #[cfg(feature = "node-lite")]
 mod driver;
 #[cfg(feature = "node-lite")]
@@ -104,6 +102,8 @@ pub mod durable;
 mod error;
 #[cfg(feature = "etcd")]
 pub mod etcd;
+#[cfg(any(test, fuzzing))]
+mod fuzzing;
 #[cfg(feature = "http")]
 pub mod http;
 pub mod limits;
@@ -116,18 +116,14 @@ mod node_id;
 mod ops;
 #[cfg(feature = "http")]
 mod port;
-// Public so that the fuzzers' crate can reach it. It exists only in their build, and in the tests that replay their
-// corpora.
-#[cfg(any(test, fuzzing))]
-#[doc(hidden)]
-pub mod fuzzing;
-#[doc(hidden)]
-pub mod replica;
+mod replica;
 #[cfg(feature = "node-lite")]
 pub mod security;
 mod state_machine;
 #[cfg(feature = "node-lite")]
 pub mod testkit;
+#[doc(hidden)]
+pub mod unstable;
 #[cfg(any(feature = "node-lite", test, fuzzing))]
 #[cfg_attr(not(feature = "node-lite"), allow(dead_code, reason = "without sockets only what judges bytes is used"))]
 mod wire;
@@ -181,57 +177,3 @@ pub use {
     state_machine::join_context::JoinContext,
     state_machine::typed::{codec::CodecError, Typed, TypedStateMachine},
 };
-
-#[doc(hidden)]
-pub use compat::*;
-
-// For the programs, the simulator and the fuzzers.
-#[doc(hidden)]
-pub use state_machine::{applier as apply, sessions};
-#[cfg(feature = "node-lite")]
-#[doc(hidden)]
-pub use {bequest_recovery::keeper::Reason, bequest_recovery::record::RecordError, node::settings::endpoint};
-#[cfg(feature = "http")]
-#[doc(hidden)]
-pub use {
-    ops::http::operator::{Operator, SoleGroup},
-    ops::http::operator_routes,
-    port::PortServer,
-};
-
-/// What the programs and the simulator need from the library. It may change in any release.
-#[doc(hidden)]
-pub mod unstable {
-    #[cfg(feature = "node-lite")]
-    pub use crate::ops::monitor::doctor::gateway::{add_foreign_node, add_gateway, Destination};
-    #[cfg(feature = "node-lite")]
-    pub use crate::ops::monitor::{
-        doctor::quorum::{ClientEndpoint, Ensemble},
-        drill::transfer_obstacle,
-    };
-    #[cfg(feature = "http")]
-    pub use crate::port::{announce_shutdown, follow_leadership, label::Label};
-    pub use crate::replica::group::{
-        Consequences, CorruptionReports, LocalState, NotesRequest, NotesView, RestorePurpose, RestoreVerdict,
-    };
-    pub use crate::replica::link_setup::LinkProgress;
-    pub use crate::replica::report_custody::{FiledReport, ReportCustody};
-    pub use crate::replica::safeguard::Safeguard;
-    pub use crate::replica::status::service::{BalancerCheck, Service};
-    pub use crate::state_machine::applier::without_panic_text;
-    pub use crate::state_machine::traits::CopyIndex;
-    #[cfg(feature = "node-lite")]
-    pub use crate::{
-        node::listen, node::standby::transfer_before_stop, ops::monitor::doctor::members::add_missing_links,
-    };
-
-    /// The state machines to flush, behind the effects of this output.
-    pub fn flushes(output: &crate::replica::output::Output) -> Vec<crate::replica::event::GroupNumber> {
-        output.flushes.clone()
-    }
-
-    /// The copy that must precede a restore that begins in the step of these details.
-    pub fn safeguard(details: &crate::replica::output::GroupDetails) -> Option<Safeguard> {
-        details.safeguard
-    }
-}

@@ -27,12 +27,8 @@ pub use crate::ops::monitor::printable::Printable;
 #[doc(inline)]
 pub use bequest_recovery::admin::{SnapshotInfo, StoredObjects, WalUsage};
 
-#[doc(hidden)]
-pub use crate::compat::monitoring::doctor_with_read_limit;
 pub use crate::driver::monitor::failovers::{Failover, Takeover};
 pub use crate::driver::net::counters::PeerCounters;
-#[doc(hidden)]
-pub use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, NO_ROUTES_REMEDY};
 #[doc(inline)]
 pub use crate::replica::status::{
     Divergence, FailoverCause, RecoveredEntries, RestorePhase, RestoreProgress, StoreContents, StoreStatus,

@@ -16,7 +16,7 @@ use super::quota::Quota;
 use super::replica_calls::ReplicaCalls;
 use super::reporter::Reporter;
 use crate::busy::{Busy, BusyCause};
-use crate::command::{Command, Control, SessionRequest, COMMAND_OVERHEAD_BYTES_MAX};
+use crate::command::{Command, Control, COMMAND_OVERHEAD_BYTES_MAX};
 use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::Observations;
@@ -25,7 +25,6 @@ use crate::driver::runtime;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
 use crate::replica::event::GroupNumber;
-use crate::state_machine::applier::Answer;
 use crate::state_machine::stamp::Stamp;
 use crate::state_machine::version::FIRST_VERSION;
 
@@ -74,8 +73,9 @@ impl std::fmt::Debug for Group {
 }
 
 /// Maps a dropped response channel to `Unknown`: the node stopped, and may or may not have replicated the command.
-fn outcome(answered: Result<ProposeResult, RecvError>) -> Result<Answer, ProposeError> {
-    answered.unwrap_or(Err(ProposeError::Unknown)).map(|(_, answer)| answer)
+fn outcome(answered: Result<ProposeResult, RecvError>) -> Result<Bytes, ProposeError> {
+    let (_, answer) = answered.unwrap_or(Err(ProposeError::Unknown))?;
+    answer.into_result()
 }
 
 #[expect(clippy::disallowed_methods, reason = "a stamp is data for the state machine, and decides nothing here")]
@@ -164,18 +164,15 @@ impl Group {
     /// Each [`ProposeError`] says whether the command may have taken effect. A retry after `Unknown` may apply the
     /// command twice; a [`Session`](crate::session::Session) prevents that.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Bytes, ProposeError> {
-        let answer = self.propose_as_leader(Command::Plain(command.into())).await?;
-        answer.into_result().inspect_err(|error| self.write_failed(error))
+        self.propose_as_leader(command.into()).await.inspect_err(|error| self.write_failed(error))
     }
 
-    /// Replicates any kind of command without forwarding it.
-    pub(crate) async fn propose_as_leader(&self, command: Command) -> Result<Answer, ProposeError> {
-        let count = |error: &ProposeError| self.write_failed(error);
-        let (waiting, answered) = self.submit(command).inspect_err(count)?;
+    async fn propose_as_leader(&self, command: Bytes) -> Result<Bytes, ProposeError> {
+        let (waiting, answered) = self.submit(command)?;
         if waiting.was_queued() {
-            return Box::pin(self.wait_while_leading(waiting, answered)).await.inspect_err(count);
+            return Box::pin(self.wait_while_leading(waiting, answered)).await;
         }
-        outcome(answered.await).inspect_err(count)
+        outcome(answered.await)
     }
 
     /// Waits for a write that had to queue, and withdraws it from the queue if this node stops leading. The write has
@@ -184,7 +181,7 @@ impl Group {
         &self,
         mut waiting: Waiting<'_>,
         mut answered: oneshot::Receiver<ProposeResult>,
-    ) -> Result<Answer, ProposeError> {
+    ) -> Result<Bytes, ProposeError> {
         let result = loop {
             // Created before the check, so that a change between the two is not missed.
             let role_changed = self.shared.role_changed.notified();
@@ -246,19 +243,10 @@ impl Group {
         }
     }
 
-    pub(crate) async fn propose_in_session_as_leader(
-        &self,
-        request: SessionRequest,
-        command: Bytes,
-    ) -> Result<Bytes, ProposeError> {
-        let answer = self.propose_as_leader(Command::InSession(request, command)).await?;
-        answer.into_result().inspect_err(|error| self.write_failed(error))
-    }
-
     /// Queues a command. Not async, so that the thousands of futures that may be waiting stay small.
-    fn submit(&self, command: Command) -> Result<(Waiting<'_>, oneshot::Receiver<ProposeResult>), ProposeError> {
-        let flow = Flow::LeaderOnly.of_command(&command);
-        let data = self.encode(command)?;
+    fn submit(&self, command: Bytes) -> Result<(Waiting<'_>, oneshot::Receiver<ProposeResult>), ProposeError> {
+        let flow = Flow::LeaderOnly;
+        let data = self.encode(Command::Plain(command))?;
         let timeout = self.shared.has_rate_cap.then_some(CAPPED_WAIT);
         let (answer, answered) = ProposeAnswer::channel();
         let request = Request { flow, bytes: data.len(), arrived: Instant::now(), timeout, fails_fast: true };

@@ -103,7 +103,7 @@ impl Client {
     /// Every request below `next_sequence` must be completed or abandoned, and no later one may have been sent. To
     /// resume after a crash, call [`Session::request`], persist [`Session::next_sequence`], and only then send.
     pub fn resume_session(&self, session: u64, next_sequence: u64) -> Session {
-        Session::new(self.group.clone(), session, next_sequence, Some(self.caller.timeout))
+        Session::new(self.group.clone(), session, next_sequence, self.caller.timeout)
     }
 
     /// Closes a session and frees its stored responses. Succeeds also if the session is already gone.

@@ -7,7 +7,6 @@ pub(crate) mod forward;
 pub(crate) mod gate;
 pub(crate) mod group;
 pub(crate) mod handle;
-pub(crate) mod health;
 #[cfg(feature = "node")]
 pub(crate) mod kv_client;
 pub(crate) mod messages;

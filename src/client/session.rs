@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::admission::{Flow, DEFAULT_TIMEOUT};
+use super::admission::Flow;
 use super::forward::{self, Caller, Committed};
 use super::group::Group;
 use super::messages::{decode_answer, Messages, TypedError};
@@ -26,13 +26,12 @@ pub struct Session {
     group: Group,
     id: u64,
     open: Arc<Mutex<Sequences>>,
-    /// `None` if requests take the leader-only path.
-    forward_timeout: Option<Duration>,
+    timeout: Duration,
 }
 
 impl Session {
-    pub(crate) fn new(group: Group, id: u64, next_sequence: u64, forward_timeout: Option<Duration>) -> Self {
-        Self { group, id, open: Arc::new(Mutex::new(Sequences::starting_at(next_sequence))), forward_timeout }
+    pub(super) fn new(group: Group, id: u64, next_sequence: u64, timeout: Duration) -> Self {
+        Self { group, id, open: Arc::new(Mutex::new(Sequences::starting_at(next_sequence))), timeout }
     }
 
     /// The session's id: the index of the entry that opened it.
@@ -72,7 +71,7 @@ impl Session {
     }
 
     fn caller(&self) -> Caller {
-        Caller::of(Flow::Session(self.id), self.forward_timeout.unwrap_or(DEFAULT_TIMEOUT))
+        Caller::of(Flow::Session(self.id), self.timeout)
     }
 
     fn numbers(&self) -> MutexGuard<'_, Sequences> {
@@ -113,14 +112,12 @@ impl Request {
         if expected != found {
             return Err(ProposeError::OtherGroup { name: group.name().to_owned(), expected, found });
         }
-        let numbers = self.numbers();
-        let command = self.command.clone();
-        match self.session.forward_timeout {
-            Some(_) => {
-                Ok(forward::write(group, self.session.caller(), Command::InSession(numbers, command)).await?.answer)
-            }
-            None => group.propose_in_session_as_leader(numbers, command).await,
-        }
+        Ok(self.attempt(group).await?.answer)
+    }
+
+    async fn attempt(&self, group: &Group) -> Result<Committed, ProposeError> {
+        let command = Command::InSession(self.numbers(), self.command.clone());
+        forward::write(group, self.session.caller(), command).await
     }
 
     /// Returns the request's current numbers, for forwarding it to another process's replica of the same group.
@@ -198,9 +195,7 @@ impl<M: Messages> TypedRequest<M> {
     /// # Errors
     /// `Propose` or `AnswerLost`.
     pub async fn send(&self) -> Result<Committed<M::Answer>, TypedError> {
-        let Request { session, command, .. } = &self.request;
-        let attempt = Command::InSession(self.numbers(), command.clone());
-        decode_answer(forward::write(&session.group, session.caller(), attempt).await?)
+        decode_answer(self.request.attempt(&self.request.session.group).await?)
     }
 
     /// Returns the numbers for a [retry on another node](crate::TypedClient::propose_in_session).

@@ -28,8 +28,6 @@ pub use group::{group_builder, API, WAL_BYTES_MIN};
 pub use replica::Etcd;
 
 use crate::backup::{BackupError, BackupInfo, RescueJob};
-#[doc(hidden)]
-pub use crate::compat::creation::create_etcd_group as create_group;
 
 /// Runs the rescue of a group whose [API label](RescueJob::api) is [`API`].
 ///

@@ -172,15 +172,3 @@ async fn is_missing(requester: &Requester, path: &str) -> bool {
     let outcome = requester.request(Request::Multi(vec![check])).await;
     matches!(outcome, Outcome::Refused(refusal) if refusal.reason == Reason::NoNode)
 }
-
-/// Waits until this ZooKeeper session sees a group that another session created.
-pub(crate) async fn wait_for_group(requester: &Requester, name: &str) {
-    let path = GroupPaths::new(name).genesis().to_owned();
-    loop {
-        let found = requester.request(Request::Exists { path: path.clone(), watch: false }).await;
-        if matches!(found, Outcome::Ok(Reply::Stat(Some(_)))) {
-            return;
-        }
-        runtime::sleep(PAUSE / 10).await;
-    }
-}

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bequest_recovery::backup;
 use bequest_recovery::path::valid_group_name;
 use bequest_recovery::record::{Genesis, Uuid};
+use bequest_storage::unstable::machines;
 use tokio::sync::watch;
 
 use super::cleaner::{find_deleted, Cleaner};
@@ -201,7 +202,7 @@ impl Node {
         let initial_limits = genesis.limits.clone().unwrap_or_else(default_limits);
         let opening = reserved.machine_opening();
         let opened = runtime::spawn_blocking(move || {
-            let dir = store.machine_dir(uuid.0, &label).map_err(|error| error.to_string())?;
+            let dir = machines::create_dir(&store, uuid.0, &label).map_err(|error| error.to_string())?;
             let machine = open(&JoinContext { uuid, initial_limits, dir }).map_err(|error| error.to_string())?;
             Ok((machine, opening))
         });

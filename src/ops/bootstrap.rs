@@ -422,7 +422,10 @@ async fn get(zk: &Connection, path: &str) -> Result<Option<(Bytes, i32)>, Bootst
 fn from_admin(zk: &Connection, error: AdminError) -> BootstrapError {
     match error {
         AdminError::Refused { path, reason } => BootstrapError::Refused { path: zk.path(&path), reason },
-        error => BootstrapError::from_admin(error),
+        AdminError::Address(error) => BootstrapError::Address(error),
+        AdminError::NoAnswer { address, last } => BootstrapError::NoAnswer { address, last },
+        AdminError::AmbiguousPath { existing, intended } => BootstrapError::AmbiguousPath { existing, intended },
+        error => BootstrapError::Replace(error),
     }
 }
 

@@ -54,9 +54,6 @@ mod syncing;
 pub use error::{Remedy, StorageError};
 pub use ids::{GroupMeta, GroupUuid, Identity};
 #[cfg(feature = "rocksdb")]
-#[doc(hidden)]
-pub use kv::database::version::newer_rocksdb;
-#[cfg(feature = "rocksdb")]
 pub use kv::{kv_answer, kv_command, kv_query, kv_response};
 #[cfg(feature = "rocksdb")]
 pub use kv::{KvAnswer, KvCommand, KvError, KvMachine, KvOptions, KvPair, KvQuery, KvResponse, KvRestore, KvSnapshot};
@@ -64,14 +61,16 @@ pub use kv::{KvAnswer, KvCommand, KvError, KvMachine, KvOptions, KvPair, KvQuery
 pub use kv::{Recovered, CHUNK_BYTES_MAX, KEY_BYTES_MAX, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, VALUE_BYTES_MAX};
 pub use log::{Base, HardState, Known, LocalLog, LogBatch, LogEntry, LogSlot};
 pub use options::Options;
-#[doc(hidden)]
-pub use store::copy::copy_store;
 pub use store::{Opened, Store};
 pub use syncing::SyncingWriter;
 
 /// What the other crates of bequest need from this one. It may change in any release.
 #[doc(hidden)]
 pub mod unstable {
+    #[cfg(feature = "rocksdb")]
+    pub use crate::kv::database::version::newer_rocksdb;
+    pub use crate::store::{copy::copy_store, machines};
+
     /// A restored backup continues at the index `epoch << EPOCH_SHIFT`. Stored data depends on this value.
     ///
     /// `bequest-recovery` does not depend on this crate, and has a copy. `bequest` compiles only if the two agree.

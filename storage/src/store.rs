@@ -1,7 +1,7 @@
 //! A node's store: opening it, its identity, and access to its log and key-value states.
 
 pub(crate) mod copy;
-mod machines;
+pub mod machines;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -75,7 +75,7 @@ impl Store {
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<(Self, Opened), StorageError> {
         let directory = Arc::new(Directory::lock(dir.as_ref())?);
         #[cfg(feature = "rocksdb")]
-        if let Some((found, linked)) = crate::newer_rocksdb(&directory.database()) {
+        if let Some((found, linked)) = crate::unstable::newer_rocksdb(&directory.database()) {
             return Err(StorageError::NewerRocksDb { dir: directory.path().to_owned(), found, linked });
         }
         #[cfg_attr(not(feature = "rocksdb"), expect(unused_variables, reason = "both formats have the same log"))]
@@ -205,37 +205,6 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the directory of the state machine of `group`, and creates it if necessary. `api` becomes part of its
-    /// name.
-    ///
-    /// # Errors
-    /// If it cannot be created.
-    #[doc(hidden)]
-    pub fn machine_dir(&self, group: GroupUuid, api: &str) -> Result<PathBuf, StorageError> {
-        machines::create(self.shared.latch.directory(), group, api)
-    }
-
-    /// Returns the API label and the path of the [`machine_dir`](Self::machine_dir) of `group`, if it has one.
-    ///
-    /// # Errors
-    /// If the directories cannot be listed.
-    #[doc(hidden)]
-    pub fn find_machine_dir(&self, group: GroupUuid) -> Result<Option<(String, PathBuf)>, StorageError> {
-        machines::find(self.shared.latch.directory(), group)
-    }
-
-    /// Returns what [`set_marks`](Self::set_marks) has last stored for `group`, or nothing.
-    #[doc(hidden)]
-    pub fn marks(&self, group: GroupUuid) -> Result<Vec<u8>, StorageError> {
-        machines::marks(self.shared.latch.directory(), group)
-    }
-
-    /// Durably stores a small record beside the log of `group`.
-    #[doc(hidden)]
-    pub fn set_marks(&self, group: GroupUuid, bytes: &[u8]) -> Result<(), StorageError> {
-        machines::set_marks(self.shared.latch.directory(), group, bytes)
-    }
-
     /// Durably removes the log, hard state, rollback record and state of `group`. An unknown group is not an error. The
     /// group's key-value state machine must have been dropped. Without the `rocksdb` feature, a key-value state that
     /// another build wrote remains.
@@ -246,8 +215,8 @@ impl Store {
         // A crash in between leaves a log without a state, which is replayed or restored.
         #[cfg(feature = "rocksdb")]
         self.forget_state(group)?;
-        machines::remove(self.shared.latch.directory(), group)?;
-        self.set_marks(group, &[])?;
+        machines::remove_dir(self, group)?;
+        machines::set_marks(self, group, &[])?;
         let forgotten = self.shared.log()?.forget(&group);
         forgotten.map_err(|error| self.shared.latch.stop(error))?;
         self.sync()?;

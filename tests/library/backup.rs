@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{mpsc, Arc, Mutex};
 
 use bequest::backup::{verify, BackupJob, RescueJob, RestoreJob, Stage};
+use bequest::limits::default_limits;
 use bequest::storage::{GroupMeta, HardState, Identity, LogBatch, LogEntry, Options, Store};
 use bequest::testkit::{Cluster, ClusterError};
-use bequest::{default_limits, GroupError, JoinError, Limits, ProposeError, StateMachine};
+use bequest::{GroupError, JoinError, Limits, ProposeError, StateMachine};
 
 use crate::set::{Defect, Set};
 
@@ -57,7 +58,7 @@ async fn a_restored_group_has_the_state_but_not_the_sessions_and_can_be_backed_u
     for wal_bytes in [64 << 10, 1 << 20] {
         let ((mut cluster, _), dir) = (filled(wal_bytes).await?, tempfile::tempdir()?);
         let (file, admin) = (dir.path().join("backup"), cluster.admin());
-        let session = cluster.group(cluster.leader().await?)?.open_session().await?.id();
+        let session = cluster.client(cluster.leader().await?)?.open_session().await?.id();
         for epoch in [1, 5] {
             let info = BackupJob::new(cluster.group_name(), &file).run(&admin).await?;
             assert_eq!(verify(&file).await?, info);
@@ -66,8 +67,8 @@ async fn a_restored_group_has_the_state_but_not_the_sessions_and_can_be_backed_u
             assert_ne!(restored.uuid, info.uuid);
             assert_serves(&mut cluster, epoch).await?;
         }
-        let request = bequest::SessionRequest { session, sequence: 1, lowest_open: 1 };
-        let retried = cluster.group(cluster.leader().await?)?.propose_in_session(request, vec![1]).await;
+        let request = bequest::session::SessionRequest { session, sequence: 1, lowest_open: 1 };
+        let retried = cluster.client(cluster.leader().await?)?.propose_in_session(request, vec![1]).await;
         assert_eq!(retried, Err(ProposeError::SessionGone { session }));
     }
     Ok(())

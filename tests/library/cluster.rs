@@ -1,7 +1,8 @@
 use std::time::Duration;
 
+use bequest::limits::default_limits;
 use bequest::testkit::{check_state_machine, Cluster, ClusterError};
-use bequest::{default_limits, Limits, ReadError, Typed};
+use bequest::{Limits, ReadError, Typed};
 
 use crate::set::{Defect, Set};
 use crate::sum::Sum;

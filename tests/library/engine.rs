@@ -10,15 +10,15 @@ use std::sync::mpsc::{channel, Sender};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bequest::apply::Applier;
 use bequest::backup::{BackupJob, RestoreJob};
-use bequest::command::Command;
 use bequest::durable::{
     self, CopyJob, CopyKind, CouldNotCheck, Durable, DurableClient, DurableStateMachine, FlushJob, Received,
 };
 use bequest::limits::default_limits;
-use bequest::replica::event::Apply;
 use bequest::testkit::{check_state_machine, Cluster, Rule};
+use bequest::unstable::apply::Applier;
+use bequest::unstable::command::Command;
+use bequest::unstable::replica::event::Apply;
 use bequest::{Bytes, Limits, ReasonCode, RowChange, Stamp, StateMachine};
 use bequest_recovery::entry::Entry;
 use serde::{Deserialize, Serialize};

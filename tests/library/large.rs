@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
+use bequest::limits::{default_limits, LARGE_PROPOSAL_BYTES_MAX, PROPOSAL_BYTES_MAX};
 use bequest::testkit::Cluster;
-use bequest::{
-    default_limits, Limits, MachineError, ProposeError, Restore, Snapshot, StateMachine, LARGE_PROPOSAL_BYTES_MAX,
-    PROPOSAL_BYTES_MAX,
-};
+use bequest::{Limits, MachineError, ProposeError, Restore, Snapshot, StateMachine};
 use bytes::Bytes;
 
 use crate::TestResult;
@@ -70,14 +68,11 @@ const PATIENT: Duration = Duration::from_secs(120);
 async fn the_largest_command_takes_effect_once_on_every_path() -> TestResult {
     // A failover would fail the leader's own proposal, so a loaded host must not cause one.
     let builder = Cluster::builder(|_, _| Checksums::default());
-    let mut cluster = builder
-        .configure(|node| node.configure(|config| config.election_timeout = Duration::from_secs(5)))
-        .start()
-        .await?;
+    let mut cluster = builder.configure(|node| node.election_timeout(Duration::from_secs(5))).start().await?;
     let leader = cluster.leader().await?;
     let (group, forwarder) = (cluster.group(leader)?, cluster.client(3 - leader)?.with_timeout(PATIENT));
     let (size, limit) = (LARGE_PROPOSAL_BYTES_MAX + 1, LARGE_PROPOSAL_BYTES_MAX);
-    assert_eq!(group.proposal_bytes_max(), limit);
+    assert_eq!(group.client().proposal_bytes_max(), limit);
     assert_eq!(group.propose(command(size)).await, Err(ProposeError::ProposalTooLarge { size, limit }));
 
     let largest = command(limit);
@@ -100,7 +95,7 @@ async fn commands_of_half_the_wal_keep_passing_while_snapshots_make_room() -> Te
     let sizes = [2 << 20, PROPOSAL_BYTES_MAX + 65, 2 << 20, 10, 2 << 20, 3 << 19, 2 << 20];
     for (count, size) in (1..).zip(sizes) {
         let client = cluster.client(count % 2 + 1)?.with_timeout(PATIENT);
-        assert_eq!(client.group().proposal_bytes_max(), 2 << 20);
+        assert_eq!(client.proposal_bytes_max(), 2 << 20);
         let request = client.open_session().await?.request(command(size))?;
         let result = match request.send().await {
             // The follower fell behind the trimmed WAL and restored a snapshot.

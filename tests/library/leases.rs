@@ -90,14 +90,15 @@ async fn a_lease_expires_but_never_early_and_then_the_group_is_silent() -> TestR
         eventually("the expiry", async || require(is_gone(&client, "a").await, |gone| *gone)).await;
         assert!(proposed.elapsed() >= Duration::from_millis(300), "{:?}", proposed.elapsed());
 
-        let group = cluster.group(node)?;
-        let applied = || async { group.read_stale(Typed::<Leases>::encode_query(&()).expect("encodes")).await };
-        let (term, before) = (group.status().term, applied().await?);
+        let replica = client.client();
+        let applied = || async { replica.read_stale(Typed::<Leases>::encode_query(&()).expect("encodes")).await };
+        let (term, before) = (replica.status().term, applied().await?);
         tokio::time::sleep(Duration::from_millis(700)).await;
         let after = applied().await?;
         // On a loaded host a failover may append its own entry, which the status shows a little later.
         if after != before {
-            eventually("the failover that wrote", async || require(group.status(), |status| status.term > term)).await;
+            eventually("the failover that wrote", async || require(replica.status(), |status| status.term > term))
+                .await;
         }
     }
     Ok(())
@@ -112,7 +113,7 @@ async fn constant_failovers_do_not_keep_a_lease_alive() -> TestResult {
         tokio::time::sleep(Duration::from_millis(40)).await;
         let leader = cluster.leader().await.expect("a leader");
         // It may have lost the leadership already.
-        let _ = cluster.group(leader).expect("running").hand_over().await;
+        let _ = cluster.client(leader).expect("running").election().resign().await;
         require(is_gone(&client, "a").await, |gone| *gone)
     };
     eventually("the expiry", fail_over).await;
@@ -122,7 +123,7 @@ async fn constant_failovers_do_not_keep_a_lease_alive() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn time_and_leases_survive_the_loss_of_both_disks() -> TestResult {
-    let limits = bequest::Limits { wal_bytes: 64 << 10, ..bequest::default_limits() };
+    let limits = bequest::Limits { wal_bytes: 64 << 10, ..bequest::limits::default_limits() };
     let mut cluster = Cluster::builder(|_, _| Typed::new(Leases::<CORRECT>::default())).limits(limits).start().await?;
     let (client, began) = (cluster.typed_client(1)?, Instant::now());
     client.propose(lease("long", 3_600_000)).await?;

@@ -169,7 +169,7 @@ async fn a_new_field_counts_from_the_same_index_and_an_old_release_is_refused() 
         (1, 1..) | (2, 2) => release::<1, 2>(),
         _ => release::<1, 1>(),
     };
-    let limits = Limits { wal_bytes: 64 << 10, wal_segments: 100, ..bequest::default_limits() };
+    let limits = Limits { wal_bytes: 64 << 10, wal_segments: 100, ..bequest::limits::default_limits() };
     let mut cluster = Cluster::builder(open).limits(limits).start().await?;
     for node in [1, 2] {
         stage.store(node, Ordering::SeqCst);

@@ -6,24 +6,6 @@ use std::path::{Path, PathBuf};
 const ROOT_NAMES_MAX: usize = 50;
 /// Leaves room for swaps and natural pairs.
 const TUPLE_BINDINGS_MAX: usize = 40;
-/// The superseded calls and types whose names nothing else has.
-const SUPERSEDED: [&str; 15] = [
-    ".keeper(",
-    "NodeConfig",
-    "bootstrap(",
-    "bootstrap_with(",
-    "::create_group",
-    ".create_group",
-    "GroupStatus",
-    "bequest::Role",
-    "watch_status(",
-    "store_status(",
-    "hand_over(",
-    "peer_counters(",
-    "::with_session_timeout(",
-    "doctor_with_read_limit",
-    "bequest::default_limits",
-];
 
 /// Counts the names that the top-level `pub` items of a source file document.
 fn documented_names(source: &str) -> usize {
@@ -65,18 +47,6 @@ fn the_crate_root_documents_at_most_fifty_names() {
     let names = documented_names(include_str!("../../src/lib.rs"));
     println!("the crate root documents {names} names");
     assert!((30..=ROOT_NAMES_MAX).contains(&names), "{names} names; put new ones in a module");
-}
-
-#[test]
-fn examples_and_programs_use_no_superseded_call() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let files = ["examples", "src/bin", "benches/cluster/src"].map(|folder| sources(&root.join(folder))).concat();
-    assert!(files.len() > 50, "only {} files were found", files.len());
-    for file in files {
-        let source = std::fs::read_to_string(&file).expect("a readable file");
-        let found: Vec<_> = SUPERSEDED.iter().filter(|name| source.contains(*name)).collect();
-        assert!(found.is_empty(), "{} uses {found:?}; src/compat names the replacements", file.display());
-    }
 }
 
 /// Whether a line begins a statement like `let (a, b) = (x, y);`.

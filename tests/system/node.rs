@@ -3,7 +3,6 @@
 mod ageing;
 mod changes;
 mod client;
-mod compat;
 mod durable;
 mod election;
 mod etcd;

@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use bequest_storage::newer_rocksdb;
+use bequest_storage::unstable::newer_rocksdb;
 
 use super::database::Database;
 use super::error::Fault;

@@ -90,7 +90,7 @@ fn a_snapshot_and_a_directory_of_format_1_hold_the_state_of_that_log() {
     let dir = tempfile::tempdir().expect("a directory");
     tar("-xzf", dir.path());
     // An older RocksDB can read this fixture, but is refused while the file names a newer one.
-    if bequest_storage::newer_rocksdb(&dir.path().join("1")).is_some() {
+    if bequest_storage::unstable::newer_rocksdb(&dir.path().join("1")).is_some() {
         fs::remove_file(dir.path().join("1/OPTIONS-000007")).expect("the file");
     }
     let opened = Replica::open(dir, LIMIT);

@@ -35,7 +35,8 @@ use axum::Router;
 use bequest::etcd::Etcd;
 use bequest::limits::{BusyCause, PROPOSAL_BYTES_MAX};
 use bequest::security::Access;
-use bequest::{operator_routes, Group, Operator, SoleGroup};
+use bequest::unstable::{operator_routes, Operator, SoleGroup};
+use bequest::Group;
 use tokio::sync::SetOnce;
 
 use permits::Permits;

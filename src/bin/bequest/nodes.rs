@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Result};
 use bequest::admin::MemberInfo;
-use bequest::monitor::NO_ROUTES_REMEDY;
 use bequest::security::ClientCredentials;
-use bequest::unstable::transfer_obstacle;
+use bequest::unstable::{transfer_obstacle, NO_ROUTES_REMEDY};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};

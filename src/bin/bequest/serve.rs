@@ -10,8 +10,8 @@ use anyhow::{anyhow, ensure, Context, Result};
 use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
-use bequest::unstable::{announce_shutdown, follow_leadership, listen, transfer_before_stop};
-use bequest::{Group, GroupError, JoinError, Node, Operator, PortServer, ReplicaRole};
+use bequest::unstable::{announce_shutdown, follow_leadership, listen, transfer_before_stop, Operator, PortServer};
+use bequest::{Group, GroupError, JoinError, Node, ReplicaRole};
 use tokio::net::TcpListener;
 use tokio::time::{timeout_at, Instant};
 

@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use bequest::admin::{Admin, MemberInfo};
-use bequest::monitor::{inspect, inspect_all, Inspection, SnapshotInfo, DIVERGED_REMEDY, HELD_BACK_REMEDY};
+use bequest::monitor::{inspect, inspect_all, Inspection, SnapshotInfo};
+use bequest::unstable::{DIVERGED_REMEDY, HELD_BACK_REMEDY};
 use serde_json::{json, Value};
 
 use crate::group::api_name;

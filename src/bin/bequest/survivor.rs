@@ -10,7 +10,8 @@ pub(crate) mod servers;
 use anyhow::{bail, ensure, Context, Result};
 use bequest::admin::MemberInfo;
 use bequest::limits::LARGE_PROPOSAL_BYTES_MAX;
-use bequest::monitor::{Inspection, DIVERGED_REMEDY};
+use bequest::monitor::Inspection;
+use bequest::unstable::DIVERGED_REMEDY;
 use bequest::ReasonCode;
 use serde_json::Value;
 

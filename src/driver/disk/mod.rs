@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bequest_recovery::record::Uuid;
+use bequest_storage::unstable::machines;
 use bequest_storage::{
     Base, GroupMeta, HardState, Identity, Known, LocalLog, LogBatch, LogEntry, LogSlot, StorageError, Store,
 };
@@ -164,7 +165,7 @@ impl Writer {
                     self.limits.insert(group, limits);
                 }
                 DiskJob::EndReport(file, ended) => file.remove(ended),
-                DiskJob::Marks(group, bytes) => self.store.set_marks(group.0, &bytes)?,
+                DiskJob::Marks(group, bytes) => machines::set_marks(&self.store, group.0, &bytes)?,
                 DiskJob::Persist(group, persist) => next = self.write(group, persist, jobs)?,
                 DiskJob::Fetch { group, low, high } => self.fetch(group, low, high)?,
                 DiskJob::Stop => return self.store.sync(),

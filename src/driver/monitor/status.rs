@@ -79,8 +79,7 @@ pub struct Status {
     /// The details of the condition, for people.
     pub reason: String,
     /// A coarser form of `reason_code`, which `/status` also reports.
-    #[doc(hidden)]
-    pub mode: Mode,
+    pub(crate) mode: Mode,
     /// Why the replica has stopped, unless it runs or its node was shut down.
     pub stopped: Option<GroupError>,
     /// The group's [level](crate::admin), as this node last saw it in ZooKeeper. It never decreases.
@@ -221,6 +220,6 @@ impl Status {
     }
 }
 
-pub(crate) fn is_nearly_full(bytes: u64, limit: u64) -> bool {
+pub(super) fn is_nearly_full(bytes: u64, limit: u64) -> bool {
     u128::from(bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT
 }

@@ -168,17 +168,6 @@ pub enum BootstrapError {
     },
 }
 
-impl BootstrapError {
-    pub(crate) fn from_admin(error: AdminError) -> Self {
-        match error {
-            AdminError::Address(error) => Self::Address(error),
-            AdminError::NoAnswer { address, last } => Self::NoAnswer { address, last },
-            AdminError::AmbiguousPath { existing, intended } => Self::AmbiguousPath { existing, intended },
-            error => Self::Replace(error),
-        }
-    }
-}
-
 /// Names an API label in a message.
 pub(crate) fn api_name(api: Option<&str>) -> &str {
     api.unwrap_or("kv or application (no label)")

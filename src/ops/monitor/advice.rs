@@ -6,7 +6,6 @@ pub(crate) const STOPPED_REMEDY: &str =
      the node is retired, remove the member";
 
 /// What to do about diverged replicas.
-#[doc(hidden)]
 pub const DIVERGED_REMEDY: &str = "decide which replica is wrong, and rebuild that one with `bequest rebuild ID` or \
     Client::rebuild before you restart the other. If the report stays, `bequest doctor` names the next step";
 
@@ -15,11 +14,9 @@ pub(crate) const UNREADY_REMEDY: &str =
     "do not stop another node until this has ended; if it lasts, read that node's log";
 
 /// What to do about members that hold the group's version back.
-#[doc(hidden)]
 pub const HELD_BACK_REMEDY: &str = "run the newer state machine on those nodes, or remove them from the group";
 
 /// What to do about a node whose client address does not serve the operator's routes.
-#[doc(hidden)]
 pub const NO_ROUTES_REMEDY: &str = "if the node embeds the library, open it with NodeBuilder::http (feature `http`) \
     and keep that port as its client address. Otherwise check that it runs, and its release, its address and the TLS options";
 

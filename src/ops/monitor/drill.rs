@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 use crate::client::election::ElectionError;
 use crate::client::forward;
 use crate::client::group::Group;
-use crate::client::health::Health;
 use crate::client::peer_wait::REPORT_TIMEOUT;
 use crate::command::Command;
+use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::runtime;
 use crate::error::ProposeError;
-use crate::replica::status::{Need, Readiness};
-use crate::replica::status::{ReasonCode, Role};
+use crate::replica::status::{Need, Readiness, ReasonCode};
 
 /// The time in which a follower must acknowledge a new entry to count as healthy.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,7 +43,7 @@ pub enum DrillError {
     #[error("not a working leader: role={role:?} reason_code={reason_code}; run the drill on a healthy leader")]
     NotLeader {
         /// This node's role.
-        role: Role,
+        role: ReplicaRole,
         /// Its condition.
         reason_code: ReasonCode,
     },
@@ -82,10 +81,10 @@ pub enum DrillError {
 /// # Errors
 /// See [`DrillError`].
 pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillError> {
-    let health = Health::new(group.client().status());
-    let from = match &health.status.leader {
-        Some(own) if health.is_serving_leader() => own.node.0,
-        _ => return Err(DrillError::NotLeader { role: health.status.role, reason_code: health.reason_code }),
+    let status = group.client().status();
+    let from = match &status.leader {
+        Some(own) if status.is_serving_leader() => own.node.0,
+        _ => return Err(DrillError::NotLeader { role: status.role, reason_code: status.reason_code }),
     };
     let (index, baseline) = write(group).await.map_err(DrillError::NotWritable)?;
     let to = healthy_follower(group, from, to, index).await?;

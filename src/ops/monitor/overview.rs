@@ -4,10 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bequest_recovery::address::Address;
-use bequest_recovery::record::{Addresses, Limits};
+use bequest_recovery::record::Addresses;
 
 use super::advice::holding_back;
-use crate::client::health::Health;
 use crate::driver::monitor::failovers::Failover;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::{ReplicaRole, Status};
@@ -67,12 +66,6 @@ pub struct GroupOverview {
     pub name: String,
     /// The replica's role, progress and condition.
     pub status: Status,
-    /// Superseded by `status`.
-    #[doc(hidden)]
-    pub health: Health,
-    /// Superseded by `status.limits`.
-    #[doc(hidden)]
-    pub limits: Limits,
     /// The group's members, sorted by id. They are sampled twice a second.
     pub members: Vec<MemberOverview>,
     /// The time since this node first saw the newest snapshot, or joined the group. The snapshot may be older.
@@ -106,8 +99,6 @@ impl GroupOverview {
         members.sort_by_key(|member| member.node);
         Self {
             name: name.to_owned(),
-            health: Health::new(status.clone()),
-            limits: status.limits.clone(),
             status,
             members,
             snapshot_age: statistics.snapshot_seen.elapsed(),

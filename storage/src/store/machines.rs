@@ -6,21 +6,21 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use crate::directory::{
-    exists, io_error, read_if_there, remove_if_there, sync_directory, write_durably, Directory, MACHINES,
-};
+use super::Store;
+use crate::directory::{exists, io_error, read_if_there, remove_if_there, sync_directory, write_durably, MACHINES};
 use crate::error::StorageError;
 use crate::ids::GroupUuid;
 
-pub(super) fn create(directory: &Directory, group: GroupUuid, api: &str) -> Result<PathBuf, StorageError> {
-    let path = root(directory).join(format!("{}{api}", prefix(group)));
+/// Returns the directory of the state machine of `group`, and creates it if necessary. `api` becomes part of its name.
+pub fn create_dir(store: &Store, group: GroupUuid, api: &str) -> Result<PathBuf, StorageError> {
+    let path = root(store).join(format!("{}{api}", prefix(group)));
     fs::create_dir_all(&path).map_err(|error| io_error("create a state machine's directory", &path, error))?;
     Ok(path)
 }
 
 /// Returns the API and the path of a group's directory, if it has one.
-pub(super) fn find(directory: &Directory, group: GroupUuid) -> Result<Option<(String, PathBuf)>, StorageError> {
-    let root = root(directory);
+pub fn find_dir(store: &Store, group: GroupUuid) -> Result<Option<(String, PathBuf)>, StorageError> {
+    let root = root(store);
     let prefix = prefix(group);
     if !exists(&root)? {
         return Ok(None);
@@ -37,28 +37,29 @@ pub(super) fn find(directory: &Directory, group: GroupUuid) -> Result<Option<(St
     Ok(found.into_iter().min_by_key(|(api, _)| api.len()))
 }
 
-pub(super) fn remove(directory: &Directory, group: GroupUuid) -> Result<(), StorageError> {
-    let Some((_, path)) = find(directory, group)? else { return Ok(()) };
-    match fs::remove_dir_all(&path).and_then(|()| sync_directory(&root(directory))) {
+pub(super) fn remove_dir(store: &Store, group: GroupUuid) -> Result<(), StorageError> {
+    let Some((_, path)) = find_dir(store, group)? else { return Ok(()) };
+    match fs::remove_dir_all(&path).and_then(|()| sync_directory(&root(store))) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("remove", &path, error)),
         _ => Ok(()),
     }
 }
 
-/// Reads `marks-<uuid>`, which exists only if it is not empty.
-pub(super) fn marks(directory: &Directory, group: GroupUuid) -> Result<Vec<u8>, StorageError> {
-    Ok(read_if_there(&root(directory).join(marks_name(group)))?.unwrap_or_default())
+/// Returns what [`set_marks`] has last stored for `group`. The file `marks-<uuid>` exists only if it is not empty.
+pub fn marks(store: &Store, group: GroupUuid) -> Result<Vec<u8>, StorageError> {
+    Ok(read_if_there(&root(store).join(marks_name(group)))?.unwrap_or_default())
 }
 
-pub(super) fn set_marks(directory: &Directory, group: GroupUuid, bytes: &[u8]) -> Result<(), StorageError> {
-    let root = root(directory);
+/// Durably stores a small record beside the log of `group`.
+pub fn set_marks(store: &Store, group: GroupUuid, bytes: &[u8]) -> Result<(), StorageError> {
+    let root = root(store);
     let name = marks_name(group);
     if bytes.is_empty() {
         return remove_if_there(&root.join(name));
-    } else if marks(directory, group)? == bytes {
+    } else if marks(store, group)? == bytes {
         return Ok(());
     }
-    (fs::create_dir_all(&root).and_then(|()| sync_directory(&directory.database())))
+    (fs::create_dir_all(&root).and_then(|()| sync_directory(&store.shared.latch.directory().database())))
         .and_then(|()| write_durably(&root, &name, bytes))
         .map_err(|error| io_error("write", &root.join(name), error))
 }
@@ -67,8 +68,8 @@ fn marks_name(group: GroupUuid) -> String {
     format!("marks-{:032x}", u128::from_be_bytes(group))
 }
 
-fn root(directory: &Directory) -> PathBuf {
-    directory.database().join(MACHINES)
+fn root(store: &Store) -> PathBuf {
+    store.shared.latch.directory().database().join(MACHINES)
 }
 
 fn prefix(group: GroupUuid) -> String {

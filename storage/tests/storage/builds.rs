@@ -47,7 +47,7 @@ fn fixture(format: u32) -> TempDir {
     tar("-xzf", format, dir.path());
     // An older RocksDB can read this fixture, but is refused while the file names a newer one.
     #[cfg(feature = "rocksdb")]
-    if bequest_storage::newer_rocksdb(&dir.path().join("rocksdb")).is_some() {
+    if bequest_storage::unstable::newer_rocksdb(&dir.path().join("rocksdb")).is_some() {
         fs::remove_file(dir.path().join("rocksdb/OPTIONS-000007")).expect("removes");
     }
     assert_format(&dir, format);
@@ -106,7 +106,7 @@ fn only_the_directory_of_a_newer_rocksdb_is_refused_and_it_stays_unchanged() {
     let own = text.lines().find_map(|line| line.trim().strip_prefix("rocksdb_version=")).expect("a version");
     let own: Vec<u32> = own.split('.').flat_map(str::parse).collect();
     let stamp = |version: &str| fs::write(&path, format!("rocksdb_version={version}")).expect("writes");
-    let is_newer = || bequest_storage::newer_rocksdb(&dir.path().join("rocksdb")).is_some();
+    let is_newer = || bequest_storage::unstable::newer_rocksdb(&dir.path().join("rocksdb")).is_some();
     let mut random = StdRng::seed_from_u64(1);
     for _ in 0..200 {
         let version = [0, 1, 2].map(|part| own[part].saturating_add_signed(random.random_range(-2..=2)));

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use bequest_storage::unstable::machines;
 use bequest_storage::{
     GroupMeta, HardState, Identity, Known, KvCommand, KvError, KvMachine, KvOptions, KvQuery, LogBatch, LogEntry,
     Opened, Options, Remedy, StorageError, Store,
@@ -440,7 +441,7 @@ fn an_operators_files_in_the_directory_are_neither_read_nor_deleted() {
     let (_scratch, data) = scratch();
     let (store, _) = open(&data).expect("opens");
     store.write(&[batch(1..10)], true).expect("writes");
-    let machine = store.machine_dir(GROUP, "orders").expect("creates");
+    let machine = machines::create_dir(&store, GROUP, "orders").expect("creates");
     drop(store);
     let copies = ["bak", "old", "2026"].map(|suffix| machine.with_extension(format!("orders.{suffix}")));
     copies.iter().for_each(|copy| fs::create_dir(copy).expect("writable"));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use bequest::replica::event::NodeId;
+use bequest::unstable::replica::event::NodeId;
 use bequest::unstable::{CorruptionReports, LocalState, NotesView, ReportCustody, RestorePurpose};
 use bequest_recovery::notes::Notes;
 use bequest_recovery::record::SnapshotName;

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use bequest::unstable::replica::status::Role;
 use bequest::unstable::{BalancerCheck, Service};
-use bequest::{ReasonCode, Role};
+use bequest::ReasonCode;
 
 use crate::environment::process::{Process, Replica};
 use crate::environment::world::{Group, Pid, World};

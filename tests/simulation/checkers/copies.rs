@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use bequest::Role;
+use bequest::unstable::replica::status::Role;
 use bequest_recovery::pack::ObjectName;
 
 use crate::environment::process::Process;

@@ -8,8 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bequest::unstable::replica::status::Role;
 use bequest::unstable::Safeguard;
-use bequest::{ReasonCode, Role};
+use bequest::ReasonCode;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::unstable::Trust;

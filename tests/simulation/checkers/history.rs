@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use bequest::replica::status::GroupStatus;
+use bequest::unstable::replica::status::GroupStatus;
 
 use crate::checkers::accounts::{between, Accounts};
 use crate::environment::apply_thread::ApplyThread;

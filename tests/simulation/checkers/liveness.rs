@@ -1,7 +1,7 @@
 //! Liveness (I8, I12). At the end of a run all faults end, and every group must then serve without an operator.
 
-use bequest::replica::input::Input;
-use bequest::replica::status::Unready;
+use bequest::unstable::replica::input::Input;
+use bequest::unstable::replica::status::Unready;
 use bequest::ReasonCode;
 use rand::Rng;
 

@@ -1,7 +1,7 @@
 //! What one core has used, for tests of budgets and pacing.
 
-use bequest::replica::event::Effect;
-use bequest::replica::output::Output;
+use bequest::unstable::replica::event::Effect;
+use bequest::unstable::replica::output::Output;
 use bequest::ProposeError;
 use bequest_recovery::keeper::{Op, Request};
 use bequest_recovery::model::frame_bytes;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use bequest::replica::status::Role;
+use bequest::unstable::replica::status::Role;
 use bequest_recovery::keeper::{Op, Request, RequestId};
 use bequest_recovery::path::GROUPS;
 use bequest_recovery::store;

@@ -1,6 +1,6 @@
 //! Checks that leaders end up spread evenly, and stay where they are.
 
-use bequest::Role;
+use bequest::unstable::replica::status::Role;
 
 use crate::environment::world::World;
 use crate::faults::mix::{Micros, SECOND};

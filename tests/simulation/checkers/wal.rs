@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bequest::command::{Command, Part, Payload};
+use bequest::unstable::command::{Command, Part, Payload};
 use bequest_recovery::ballot::{Configuration, StoredBallot};
 use bequest_recovery::catalog::{self, Catalog};
 use bequest_recovery::entry::{Entry, EntryHash, Position};

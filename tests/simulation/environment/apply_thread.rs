@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bequest::apply::{Answer, Applier};
-use bequest::replica::event::{Apply, MachineEvent, Token};
-use bequest::replica::input::{MachineReport, TICK_INTERVAL};
+use bequest::unstable::apply::{Answer, Applier};
+use bequest::unstable::replica::event::{Apply, MachineEvent, Token};
+use bequest::unstable::replica::input::{MachineReport, TICK_INTERVAL};
 use bequest::unstable::Safeguard;
 use bytes::Bytes;
 

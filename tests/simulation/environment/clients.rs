@@ -4,11 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use bequest::apply::Answer;
-use bequest::command::{Command, SessionRequest};
-use bequest::replica::event::{Event, MachineEvent, Token};
-use bequest::replica::input::GroupInput;
-use bequest::replica::input::MachineReport;
+use bequest::unstable::apply::Answer;
+use bequest::unstable::command::{Command, SessionRequest};
+use bequest::unstable::replica::event::{Event, MachineEvent, Token};
+use bequest::unstable::replica::input::{GroupInput, MachineReport};
 use bequest::{ProposeError, ReadError};
 use bequest_recovery::unstable::compress_from;
 use bytes::Bytes;

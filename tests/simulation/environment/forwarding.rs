@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bequest::replica::event::{Effect, GroupNumber, NodeId, Now, Token};
-use bequest::replica::input::{GroupInput, Input};
-use bequest::{ProposeError, Role};
+use bequest::unstable::replica::event::{Effect, GroupNumber, NodeId, Now, Token};
+use bequest::unstable::replica::input::{GroupInput, Input};
+use bequest::unstable::replica::status::Role;
+use bequest::ProposeError;
 use rand::Rng;
 
 use crate::checkers::coverage::Counts;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bequest::replica::event::{Event, Incarnation, LinkEvent, NodeId};
+use bequest::unstable::replica::event::{Event, Incarnation, LinkEvent, NodeId};
 use bequest::unstable::LinkProgress;
 use bytes::Bytes;
 use rand::Rng;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bequest::replica::event::{Config, Effect, Event, GroupNumber, Incarnation, NodeId, Token};
-use bequest::replica::input::{GroupInput, Input, MachineReport};
-use bequest::replica::output::{GroupDetails, Output};
-use bequest::replica::status::{GroupStatus, Role};
-use bequest::replica::{Core, Options};
+use bequest::unstable::replica::event::{Config, Effect, Event, GroupNumber, Incarnation, NodeId, Token};
+use bequest::unstable::replica::input::{GroupInput, Input, MachineReport};
+use bequest::unstable::replica::output::{GroupDetails, Output};
+use bequest::unstable::replica::status::{GroupStatus, Role};
+use bequest::unstable::replica::{Core, Options};
 use bequest::unstable::ReportCustody;
 use bequest_recovery::keeper::KeeperEvent;
 use bequest_recovery::record::Addresses;
@@ -120,7 +120,7 @@ impl Replica {
 /// A job for the disk thread.
 #[derive(Debug)]
 pub enum DiskJob {
-    Persist(Box<bequest::replica::event::Persist>),
+    Persist(Box<bequest::unstable::replica::event::Persist>),
     Fetch { low: u64, high: u64 },
     EndReport(u64),
 }
@@ -318,7 +318,7 @@ impl World {
         process.wake_serial += 1;
         let serial = process.wake_serial;
         let inputs = std::mem::take(&mut process.inbox);
-        let now = bequest::replica::event::Now(Duration::from_micros(process.clock.reading(self.now)));
+        let now = bequest::unstable::replica::event::Now(Duration::from_micros(process.clock.reading(self.now)));
         if self.trace.keeps() {
             for input in &inputs {
                 let text = crate::environment::trace_format::input(input);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bequest::replica::input::{Input, MachineReport};
+use bequest::unstable::replica::input::{Input, MachineReport};
 
 use crate::environment::process::number;
 use crate::environment::world::{Pid, World};

@@ -6,7 +6,7 @@ mod bucket;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bequest::replica::input::{Input, StoreCall};
+use bequest::unstable::replica::input::{Input, StoreCall};
 use bequest_recovery::catalog::Catalog;
 use bequest_recovery::pack::{ObjectName, Pack};
 use bequest_recovery::store::{Location, Reply, Request};

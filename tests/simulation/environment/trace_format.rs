@@ -1,7 +1,7 @@
 //! Formats inputs and effects for the trace, one line each.
 
-use bequest::replica::event::{Effect, Event, LinkEvent, MachineEvent};
-use bequest::replica::input::Input;
+use bequest::unstable::replica::event::{Effect, Event, LinkEvent, MachineEvent};
+use bequest::unstable::replica::input::Input;
 use bequest_recovery::keeper::{KeeperEvent, Op, Request};
 use bequest_recovery::pack::ObjectName;
 use bequest_recovery::store;

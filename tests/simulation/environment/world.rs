@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bequest::replica::event::{Event, GroupNumber, NodeId, Token};
-use bequest::replica::input::{GroupInput, Input};
+use bequest::unstable::replica::event::{Event, GroupNumber, NodeId, Token};
+use bequest::unstable::replica::input::{GroupInput, Input};
 use bequest::unstable::LinkProgress;
 use bequest_recovery::keeper::{Request, RequestId};
 use bequest_recovery::model::{Delivery, SessionId, ZooModel};

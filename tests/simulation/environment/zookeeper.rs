@@ -8,7 +8,7 @@ mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bequest::replica::event::Event;
+use bequest::unstable::replica::event::Event;
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reason, Reply, Request, RequestId, SessionNumber, Urgency};
 use bequest_recovery::model::{Delivery, Late, Served, SessionId};
 use bequest_recovery::queue::{Parcel, Queue};

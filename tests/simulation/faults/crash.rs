@@ -1,6 +1,6 @@
 //! Crashes, exits and pauses of processes.
 
-use bequest::replica::status::Role;
+use bequest::unstable::replica::status::Role;
 use rand::Rng;
 
 use crate::environment::process::{DiskJob, Replica};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
 
-use bequest::replica::event::{Effect, NodeId};
+use bequest::unstable::replica::event::{Effect, NodeId};
 use bequest_recovery::keeper::{Op, Request, RequestId};
 use bequest_recovery::model::SessionId;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Draws the weighted faults of a mix, injects them, and ends them.
 
-use bequest::replica::event::{Event, MachineEvent};
+use bequest::unstable::replica::event::{Event, MachineEvent};
 use bequest_recovery::path::GroupPaths;
 use rand::Rng;
 

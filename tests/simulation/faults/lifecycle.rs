@@ -1,8 +1,8 @@
 //! Replicas that leave and join again within one process, and replicas that rebuild their state.
 
-use bequest::replica::event::{Event, GroupNumber, Token};
-use bequest::replica::input::{GroupInput, Input};
-use bequest::replica::output::RebuildError;
+use bequest::unstable::replica::event::{Event, GroupNumber, Token};
+use bequest::unstable::replica::input::{GroupInput, Input};
+use bequest::unstable::replica::output::RebuildError;
 use rand::Rng;
 
 use crate::environment::apply_thread::ApplyThread;

@@ -3,8 +3,8 @@
 mod fault;
 mod kinds;
 
-use bequest::replica::event::Config;
-use bequest::replica::Options;
+use bequest::unstable::replica::event::Config;
+use bequest::unstable::replica::Options;
 
 pub use fault::Fault;
 use kinds::{CAPS, EXTENSIONS, SITES, STORES, SURGES};

@@ -1,9 +1,9 @@
 //! Drives a core through the calls that its options and its output have superseded.
 
-use bequest::replica::event::{Config, Now};
-use bequest::replica::input::Input;
-use bequest::replica::output::{GroupDetails, Output};
-use bequest::replica::{Core, Options};
+use bequest::unstable::replica::event::{Config, Now};
+use bequest::unstable::replica::input::Input;
+use bequest::unstable::replica::output::{GroupDetails, Output};
+use bequest::unstable::replica::{Core, Options};
 
 use crate::environment::process::number;
 use crate::environment::world::World;

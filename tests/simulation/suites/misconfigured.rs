@@ -7,8 +7,8 @@
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
-use bequest::replica::event::NodeId;
-use bequest::replica::input::GroupInput;
+use bequest::unstable::replica::event::NodeId;
+use bequest::unstable::replica::input::GroupInput;
 use bequest::ReasonCode;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

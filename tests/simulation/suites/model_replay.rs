@@ -5,7 +5,7 @@
 //! actions, which the model must allow, and commands that cause the same in the simulator. After each episode, the test
 //! compares the ballot, the log in ZooKeeper, the acknowledged writes and what each node has applied.
 
-use bequest::command::Command;
+use bequest::unstable::command::Command;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use stateright::Model;

@@ -13,9 +13,10 @@ mod replays;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::time::Duration;
 
-use bequest::replica::event::NodeId;
-use bequest::replica::input::GroupInput;
-use bequest::{ReasonCode, Role};
+use bequest::unstable::replica::event::NodeId;
+use bequest::unstable::replica::input::GroupInput;
+use bequest::unstable::replica::status::Role;
+use bequest::ReasonCode;
 use bequest_recovery::admin::{accept_state, Change};
 use bequest_recovery::record::Pointer;
 use bequest_recovery::unstable::Trust;

@@ -1,6 +1,7 @@
 //! Scenarios with one fault each, and the exact behaviour that must follow.
 
-use bequest::{GroupError, NodeError, Role};
+use bequest::unstable::replica::status::Role;
+use bequest::{GroupError, NodeError};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Pointer};
 use bytes::Bytes;

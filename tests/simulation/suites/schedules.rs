@@ -36,8 +36,8 @@ mod store;
 mod store_failover;
 mod time;
 
-use bequest::replica::output::GroupDetails;
-use bequest::{GroupStatus, Role};
+use bequest::unstable::replica::output::GroupDetails;
+use bequest::unstable::replica::status::{GroupStatus, Role};
 
 use crate::environment::process::Process;
 use crate::environment::rng::RngStreams;

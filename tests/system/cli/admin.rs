@@ -72,7 +72,7 @@ async fn a_raised_limit_admits_a_write_that_did_not_fit() {
     let zk = &single.zk;
     assert_eq!(send(single.http(), "PUT", "/kv/x", &[], &[0; 2048]).await.status, 507);
     let limits = bequest::Limits { state_bytes: 1 << 20, wal_bytes: 8 << 20, wal_segments: 16_384 };
-    let heap = format!("-Xmx{}m", bequest::zookeeper_heap_bytes(&limits) >> 20);
+    let heap = format!("-Xmx{}m", bequest::limits::zookeeper_heap_bytes(&limits) >> 20);
     check(command(zk, "group limits --state-bytes 1MiB").env("BEQUEST_WAL_BYTES", "1GiB"), 0, &heap).await;
     get_until(single.http(), "/status", |status| status.json()["state"]["limit"] == 1 << 20).await;
     get_until(single.http(), "/leader", |response| response.status == 200).await;

@@ -2,7 +2,8 @@
 
 use std::process::Stdio;
 
-use bequest::{Addresses, DetectError, LeaderDetector};
+use bequest::election::{DetectError, LeaderDetector};
+use bequest::Addresses;
 use bequest_harness::{Framing, Proxy, ZooKeeperServer};
 use bequest_recovery::path::{self, GroupPaths};
 use bequest_recovery::record::{self, Ballot, Registration};

@@ -70,7 +70,7 @@ async fn init_creates_nothing_from_a_misspelt_or_ambiguous_setting() {
 async fn init_prints_the_heap_and_derives_limits_that_fit() {
     let zookeeper = ZooKeeper::shared().await;
     let init = |path: &str| init(&format!("{}-{path}", zookeeper.url()), "1,2");
-    let heap = bequest::zookeeper_heap_bytes(&bequest::default_limits()) >> 20;
+    let heap = bequest::limits::zookeeper_heap_bytes(&bequest::limits::default_limits()) >> 20;
     check(init("default"), 0, &format!("-Xmx{heap}m")).await;
     check(
         init("default").args(["--zk-heap", "1GiB"]),
@@ -82,9 +82,9 @@ async fn init_prints_the_heap_and_derives_limits_that_fit() {
     check(init("small").args(["--zk-heap", "64m"]), 1, "too small").await;
     check(init("small").args(["--zk-heap", "1GiB", "--state-bytes", "512MiB"]), 1, "do not fit").await;
     let output = check(init("small").args(["--zk-heap", "1GiB"]), 0, "is created").await;
-    let derived = bequest::limits_for_zookeeper_heap(1 << 30).expect("limits");
-    let stored = bequest::bootstrap(&format!("{}-small", zookeeper.url()), "kv", &[1, 2], derived).await;
-    assert_eq!(stored, Ok(bequest::Bootstrapped::AlreadyThere));
+    let derived = bequest::limits::limits_for_zookeeper_heap(1 << 30).expect("limits");
+    let admin = bequest::Admin::connect(&format!("{}-small", zookeeper.url())).await.expect("a session");
+    assert_eq!(admin.group("kv").await.expect("the group").limits, derived);
     check(init("small").env("BEQUEST_ZK_HEAP", "1g"), 0, "nothing changed").await;
     let flags = output.lines().find_map(|line| line.strip_prefix("limits: ")).expect("the limits");
     check(init("small").args(flags.split(' ')), 0, "nothing changed").await;

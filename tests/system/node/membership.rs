@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
-use bequest::admin::{AdminError, Bootstrapped};
+use bequest::admin::{AdminError, Bootstrapped, Reason};
 use bequest::limits::default_limits;
 use bequest::storage::{KvCommand, Options, Store};
-use bequest::{Admin, Client, GroupError, JoinError, KvClient, KvClientError, Limits, Reason, ReplicaRole, Status};
+use bequest::{Admin, Client, GroupError, JoinError, KvClient, KvClientError, Limits, ReplicaRole, Status};
 use tokio::sync::watch;
 
 use crate::support::embedded::{await_status, group_of, leads, Cluster, GROUP};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use bequest::limits::PROPOSAL_BYTES_MAX;
-use bequest::{JoinError, Node, NodeError, OpenError, ProposeError};
+use bequest::limits::{default_limits, PROPOSAL_BYTES_MAX};
+use bequest::{JoinError, Limits, Node, NodeError, OpenError, ProposeError};
 use bequest_harness::ZooKeeperServer;
 use bequest_storage::{KvCommand, StorageError};
 use prost::Message;
@@ -150,5 +150,21 @@ async fn a_node_that_is_refused_while_it_joins_says_so_and_not_that_the_group_is
     assert!(error.to_string().contains("or by a node of this one"), "{error}");
     put(&client, "k", "still leading").await?;
     one.shutdown().await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limits_that_no_group_could_live_with_are_refused() -> TestResult {
+    let cluster = Cluster::empty().await;
+    let usual = default_limits;
+    for (limits, told) in [
+        (Limits { wal_bytes: u64::MAX, ..usual() }, "wal_bytes=18446744073709551615; 65536 to 1099511627776"),
+        (Limits { wal_segments: 0, ..usual() }, "wal_segments=0; 100 to"),
+        (Limits { state_bytes: 0, ..usual() }, "state_bytes=0; 1 to"),
+        (Limits { state_bytes: 8 << 30, ..usual() }, "state_bytes=8589934592; 1 to 1073741824"),
+    ] {
+        let error = cluster.create(group_of(&[1, 2]).limits(limits)).await.expect_err("refused");
+        assert!(error.to_string().contains(told), "{error}");
+    }
     Ok(())
 }

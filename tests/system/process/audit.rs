@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::error::Error;
 
-use bequest::command::Command;
+use bequest::unstable::command::Command;
 use bequest_recovery::path::{GroupPaths, WalName};
 use bequest_recovery::record::{self, Segment};
 use bytes::Bytes;

@@ -23,7 +23,7 @@ fn unpack(dir: &Path) -> TestResult<[PathBuf; 2]> {
     run(Command::new("tar").args(["-xzf", archive]).current_dir(dir))?;
     let nodes = ["node-1", "node-2"].map(|name| dir.join(name));
     // An older RocksDB can read this fixture, but is refused while the file names a newer one.
-    for node in nodes.iter().filter(|node| bequest_storage::newer_rocksdb(&node.join("rocksdb")).is_some()) {
+    for node in nodes.iter().filter(|node| bequest_storage::unstable::newer_rocksdb(&node.join("rocksdb")).is_some()) {
         fs::remove_file(node.join("rocksdb/OPTIONS-000007"))?;
     }
     Ok(nodes)

@@ -1,5 +1,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    bequest::fuzzing::messages(data);
+    bequest::unstable::fuzzing::messages(data);
 });

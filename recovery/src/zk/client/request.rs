@@ -208,7 +208,7 @@ async fn multi(client: &Client, acls: Acls<'static>, ops: &[Op]) -> Answer {
 
 /// Sends empty transactions after a large one. A server retains its last 500 transactions in three copies, whatever
 /// their size. Two empty transactions after each large one bound that memory at 500 MiB instead of 1,500.
-/// `bequest::zookeeper_heap_bytes` relies on it.
+/// `bequest::limits::zookeeper_heap_bytes` relies on it.
 fn pad(client: &Client, ops: &[Op]) {
     if frame_bytes(chroot_bytes(client.path()), ops) > UNPADDED_BYTES_MAX {
         for _ in 0..PADDING_TRANSACTIONS {

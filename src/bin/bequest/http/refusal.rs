@@ -24,7 +24,7 @@ use axum::http::{header, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::Json;
 use bequest::limits::BusyCause;
-use bequest::unstable::without_panic_text;
+use bequest::unstable::apply::without_panic_text;
 use bequest::{Leader, ProposeError, ReadError};
 use serde_json::{json, Value};
 
@@ -226,7 +226,7 @@ fn hex(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bequest::replica::event::NodeId;
+    use bequest::unstable::replica::event::NodeId;
     use bequest::Addresses;
 
     fn leader(node: u64, client: &str) -> Option<Leader> {

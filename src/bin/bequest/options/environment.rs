@@ -4,7 +4,7 @@ mod empty;
 
 use std::collections::BTreeSet;
 
-use bequest::endpoint::clean;
+use bequest::unstable::endpoint::clean;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};

@@ -236,7 +236,7 @@ pub(super) fn endpoints(text: &str) -> Result<EndpointList, String> {
 }
 
 fn name(text: &str) -> Result<String, String> {
-    let name = bequest::endpoint::clean(text);
+    let name = bequest::unstable::endpoint::clean(text);
     if name.contains('/') && values::may_hold_password(name) {
         return Err("a name cannot contain a slash".to_owned());
     }

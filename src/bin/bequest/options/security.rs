@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure, Context, Result};
-use bequest::endpoint::clean;
 use bequest::security::{ClientCredentials, ClientPort, ClientTls, PeerTls, ServerTls, Tokens, ZooKeeperSecurity};
+use bequest::unstable::endpoint::clean;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::Args;
 

@@ -10,7 +10,7 @@ mod number;
 use std::path::PathBuf;
 
 use bequest::config::{StoreLocation, StoreLocationError};
-use bequest::endpoint::clean;
+use bequest::unstable::endpoint::clean;
 
 pub(crate) use address::{host, http_advertised, http_listen, peer_address};
 pub(crate) use log::{log_filter, log_format, LogFilter, LogFormat};

@@ -6,7 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use bequest_recovery::backup::Marks;
-use bequest_storage::{copy_store, LocalLog, Opened, Options, Store};
+use bequest_storage::unstable::{copy_store, machines};
+use bequest_storage::{LocalLog, Opened, Options, Store};
 use prost::Message;
 use tempfile::TempDir;
 
@@ -55,13 +56,16 @@ impl LocalCopy {
             let found = groups.into_iter().map(|group| group.name).collect();
             return Err(RescueError::NoSuchGroup { name: name.to_owned(), found });
         };
-        let (api, machine_dir) = match store.find_machine_dir(log.meta.uuid)? {
+        let (api, machine_dir) = match machines::find_dir(&store, log.meta.uuid)? {
             Some((api, dir)) => (Some(api), dir),
-            None => (None, store.machine_dir(log.meta.uuid, "")?),
+            None => (None, machines::create_dir(&store, log.meta.uuid, "")?),
         };
-        let marks = Marks::decode(&store.marks(log.meta.uuid)?[..]).map_err(|error| RescueError::Unreadable {
-            cause: format!("rocksdb/machines/marks-* is corrupt: {error}; delete it to go on without the version hold"),
-        })?;
+        let marks =
+            Marks::decode(&machines::marks(&store, log.meta.uuid)?[..]).map_err(|error| RescueError::Unreadable {
+                cause: format!(
+                    "rocksdb/machines/marks-* is corrupt: {error}; delete it to go on without the version hold"
+                ),
+            })?;
         let limits = log.settings.as_deref().map(GroupLimits::decode).transpose();
         let limits = limits.map_err(|error| RescueError::Unreadable { cause: format!("bad limits: {error}") })?;
         let is_reported = ReportFile::new(data_dir, name, &log.meta.uuid).read().is_some();

@@ -1,6 +1,6 @@
 //! The loss of a ZooKeeper connection, and reconnection.
 
-use bequest::replica::event::Event;
+use bequest::unstable::replica::event::Event;
 use bequest_recovery::keeper::{KeeperEvent, SessionNumber};
 use bequest_recovery::model::AttachError;
 use rand::Rng;

@@ -1,6 +1,6 @@
 //! ZooKeeper sessions: how they go silent, expire, and outlive their processes.
 
-use bequest::replica::event::Event;
+use bequest::unstable::replica::event::Event;
 use bequest_recovery::keeper::{KeeperEvent, SessionNumber};
 use bequest_recovery::model::SessionId;
 use rand::Rng;

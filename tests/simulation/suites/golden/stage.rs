@@ -1,7 +1,7 @@
 //! Executes golden scripts in a simulation without randomness, whose only faults and requests are the script's.
 
-use bequest::replica::event::Event;
-use bequest::replica::status::Role;
+use bequest::unstable::replica::event::Event;
+use bequest::unstable::replica::status::Role;
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Segment, Uuid};
 use bytes::Bytes;

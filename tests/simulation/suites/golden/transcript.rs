@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use bequest::replica::event::{Effect, Event, LinkEvent, MachineEvent, Persist, Token};
-use bequest::replica::input::{GroupInput, Input};
-use bequest::replica::status::{GroupStatus, Mode, Role};
+use bequest::unstable::replica::event::{Effect, Event, LinkEvent, MachineEvent, Persist, Token};
+use bequest::unstable::replica::input::{GroupInput, Input};
+use bequest::unstable::replica::status::{GroupStatus, Mode, Role};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, RequestId};
 use bequest_recovery::model::{Change, ZooModel};
 
@@ -273,7 +273,9 @@ impl Transcript {
             Effect::Persist(_, persist) => format!("persist #{} ({})", persist.number, persisted(persist)),
             Effect::FetchLog { low, high, .. } => format!("fetch log {}", span(*low, high - 1)),
             Effect::Apply(_, entries) => {
-                let index = |apply: Option<&bequest::replica::event::Apply>| apply.map_or(0, |apply| apply.entry.index);
+                let index = |apply: Option<&bequest::unstable::replica::event::Apply>| {
+                    apply.map_or(0, |apply| apply.entry.index)
+                };
                 format!("apply {}", span(index(entries.first()), index(entries.last())))
             }
             Effect::Query(_, token) => format!("query for {}", self.token(*token)),
@@ -328,7 +330,7 @@ impl Transcript {
         for output in output {
             match output {
                 Output::AppliedWrite(took) => words.push(format!("v{} at {}", took.value, took.index)),
-                Output::Answer(token, bequest::apply::Answer::Machine(bytes)) => words.push(format!(
+                Output::Answer(token, bequest::unstable::apply::Answer::Machine(bytes)) => words.push(format!(
                     "answer {}: took effect at {}",
                     self.token(*token),
                     answered_index(bytes).unwrap_or_default()

@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::task::{Context, Poll, Waker};
 
-use bequest::replica::input::GroupInput;
-use bequest::Role;
+use bequest::unstable::replica::input::GroupInput;
+use bequest::unstable::replica::status::Role;
 use bequest_recovery::admin::{AdminError, Transport};
 use bequest_recovery::export::{export, ObjectStore, Part, Session, StoreError, Summary};
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};

@@ -1,7 +1,7 @@
 //! The fixed scenario: writes, a failover, a transfer, snapshots, trimming and a rebirth, with as few other effects as
 //! possible.
 
-use bequest::Role;
+use bequest::unstable::replica::status::Role;
 
 use crate::environment::forwarding::LONG_TIMEOUT;
 use crate::environment::rng::RngStreams;

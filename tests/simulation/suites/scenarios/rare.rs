@@ -1,7 +1,7 @@
 //! Scenarios that random runs rarely isolate, such as simultaneous duplicates, lost watches, exhausted quotas and
 //! unready nodes.
 
-use bequest::replica::event::{Event, MachineEvent};
+use bequest::unstable::replica::event::{Event, MachineEvent};
 
 use super::*;
 use crate::environment::process::number;

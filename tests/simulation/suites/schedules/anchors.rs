@@ -1,6 +1,7 @@
 //! A group is deleted and created again while a node of the old group still runs.
 
-use bequest::{GroupError, Role};
+use bequest::unstable::replica::status::Role;
+use bequest::GroupError;
 use bequest_recovery::genesis::found_group;
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
 use bequest_recovery::model::Change;
@@ -41,7 +42,7 @@ impl Stage {
     /// Replaces the group by the worst case: one that has reached the same ballot version and the same WAL names.
     fn recreate_group(&mut self) {
         let paths = paths();
-        let limits = bequest::replica::default_limits();
+        let limits = bequest::unstable::replica::default_limits();
         let Request::Multi(mut ops) = found_group(&bootstrap::name(0), NEW_UUID, &[1, 2], limits) else {
             panic!("a group is created by one transaction")
         };

@@ -1,6 +1,7 @@
 //! ZooKeeper is reachable, but appends fail.
 
-use bequest::{Mode, ReasonCode, Role};
+use bequest::unstable::replica::status::{Mode, Role};
+use bequest::ReasonCode;
 use bequest_recovery::model::Change;
 
 use super::{stage, Stage};

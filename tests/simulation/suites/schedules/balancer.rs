@@ -1,8 +1,8 @@
 //! I14 on nodes whose replicas are reported, stopped or not joined. The world checks it after every step.
 
-use bequest::replica::event::{Event, MachineEvent};
-use bequest::replica::input::{GroupInput, MachineReport};
-use bequest::Role;
+use bequest::unstable::replica::event::{Event, MachineEvent};
+use bequest::unstable::replica::input::{GroupInput, MachineReport};
+use bequest::unstable::replica::status::Role;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use bequest::command::Command;
 use bequest::limits::BusyCause;
-use bequest::replica::input::GroupInput;
+use bequest::unstable::command::Command;
+use bequest::unstable::replica::input::GroupInput;
 
 use super::store::STORED;
 use super::{stage, Stage};
@@ -71,7 +71,7 @@ pub fn small_writes_do_not_starve_the_largest_command() {
     for node in [1, 2] {
         stage(&Mix { wal_bytes: 16 << 10, ..ROOMY }, |stage| {
             stage.play(&format!("{START}; submit n1; submit n1; submit n1; submit n1; until answered"));
-            stage.submit_sized(node, bequest::replica::proposal_bytes_max(1, 16 << 10) - 8, 1_000);
+            stage.submit_sized(node, bequest::unstable::replica::proposal_bytes_max(1, 16 << 10) - 8, 1_000);
             (0..600).for_each(|_| stage.play(&format!("submit n{node}; pass 2ms")));
             stage.play("until answered");
             assert_eq!(stage.busy_causes(node), []);

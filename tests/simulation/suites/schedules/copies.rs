@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use bequest::replica::input::MachineReport;
-use bequest::{GroupError, ReasonCode, Role};
+use bequest::unstable::replica::input::MachineReport;
+use bequest::unstable::replica::status::Role;
+use bequest::{GroupError, ReasonCode};
 use bequest_recovery::admin::accept_state;
 use bequest_recovery::catalog::Catalog;
 use bequest_recovery::store::Request;

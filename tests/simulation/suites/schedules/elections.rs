@@ -1,8 +1,8 @@
 //! Candidacy, transfers to a chosen node, and fast timers.
 
-use bequest::replica::event::NodeId;
-use bequest::replica::input::GroupInput::{self, SetCandidate, TransferTo};
-use bequest::Role;
+use bequest::unstable::replica::event::NodeId;
+use bequest::unstable::replica::input::GroupInput::{self, SetCandidate, TransferTo};
+use bequest::unstable::replica::status::Role;
 
 use super::{stage, Stage};
 use crate::environment::network::Block;

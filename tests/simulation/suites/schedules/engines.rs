@@ -1,6 +1,6 @@
 //! What a storage engine does to a group: copies that hang, batches that are not flushed, and long installations.
 
-use bequest::Role;
+use bequest::unstable::replica::status::Role;
 
 use super::store::STORED;
 use super::{stage, Stage};

@@ -1,6 +1,7 @@
 //! A store without room, and what a leader keeps in it for a restoring follower.
 
-use bequest::{ReasonCode, Role};
+use bequest::unstable::replica::status::Role;
+use bequest::ReasonCode;
 use bequest_recovery::catalog::total_bytes;
 use bequest_recovery::store::Request;
 

@@ -1,7 +1,7 @@
 //! Messages from and to a node's earlier incarnations.
 
-use bequest::replica::event::{Event, LinkEvent, NodeId};
-use bequest::replica::input::Input;
+use bequest::unstable::replica::event::{Event, LinkEvent, NodeId};
+use bequest::unstable::replica::input::Input;
 use bequest_recovery::planted;
 
 use super::{stage, Stage};

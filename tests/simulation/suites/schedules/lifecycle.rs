@@ -1,9 +1,9 @@
 //! Leaving, joining again, and rebuilding.
 
-use bequest::replica::input::GroupInput;
-use bequest::replica::output::RebuildError;
-use bequest::replica::status::FailoverCause;
-use bequest::{ReasonCode, Role};
+use bequest::unstable::replica::input::GroupInput;
+use bequest::unstable::replica::output::RebuildError;
+use bequest::unstable::replica::status::{FailoverCause, Role};
+use bequest::ReasonCode;
 
 use super::store::STORED;
 use super::{stage, Stage};

@@ -7,7 +7,7 @@ mod rate_cap;
 mod snapshot_costs;
 mod snapshot_speed;
 
-use bequest::Role;
+use bequest::unstable::replica::status::Role;
 
 use super::Stage;
 use crate::checkers::meter::Meter;

@@ -1,6 +1,6 @@
 //! Membership changes, levels and deletion.
 
-use bequest::replica::default_limits;
+use bequest::unstable::replica::default_limits;
 use bequest_recovery::admin::{self, AdminError, Change, GroupView};
 use bequest_recovery::ballot;
 use bequest_recovery::keeper::Request;

@@ -1,9 +1,8 @@
 //! Leadership placement: when leadership moves towards ZooKeeper, and when it must not.
 
-use bequest::replica::event::NodeId;
-use bequest::replica::input::GroupInput::{SetCandidate, TransferTo};
-use bequest::replica::status::FailoverCause;
-use bequest::Role;
+use bequest::unstable::replica::event::NodeId;
+use bequest::unstable::replica::input::GroupInput::{SetCandidate, TransferTo};
+use bequest::unstable::replica::status::{FailoverCause, Role};
 
 use super::store::STORED;
 use super::{stage, Stage};

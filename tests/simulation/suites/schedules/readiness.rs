@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use bequest::replica::event::{NodeId, Token};
-use bequest::replica::input::{GroupInput, Input};
+use bequest::unstable::replica::event::{NodeId, Token};
+use bequest::unstable::replica::input::{GroupInput, Input};
+use bequest::unstable::replica::status::Role;
 use bequest::unstable::Service;
-use bequest::{ReasonCode, Role};
+use bequest::ReasonCode;
 
 use super::{stage, Stage};
 use crate::environment::network::LinkFault;

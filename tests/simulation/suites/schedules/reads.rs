@@ -1,6 +1,6 @@
 //! Replies of a leader that has just taken over, or that does not know yet that it was deposed.
 
-use bequest::Role;
+use bequest::unstable::replica::status::Role;
 
 use super::stage;
 use crate::faults::hold::HoldPoint;

@@ -1,6 +1,6 @@
 //! Seals whose outcome is unknown.
 
-use bequest::Role;
+use bequest::unstable::replica::status::Role;
 use bequest_recovery::path::GroupPaths;
 
 use super::{stage, Stage};

@@ -1,6 +1,6 @@
 //! What replicas report to each other: stops, versions and digests.
 
-use bequest::replica::event::{Event, MachineEvent};
+use bequest::unstable::replica::event::{Event, MachineEvent};
 use bequest::ReasonCode;
 
 use super::{stage, Stage};

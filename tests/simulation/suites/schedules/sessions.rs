@@ -1,6 +1,6 @@
 //! Sessions that their client abandons while ZooKeeper still has them, with their requests and ephemeral znodes.
 
-use bequest::Role;
+use bequest::unstable::replica::status::Role;
 use bequest_recovery::path;
 
 use super::{stage, Stage};

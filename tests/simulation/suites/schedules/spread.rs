@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use bequest::replica::event::NodeId;
-use bequest::replica::input::GroupInput::{SetCandidate, TransferTo};
-use bequest::replica::status::FailoverCause;
-use bequest::Role;
+use bequest::unstable::replica::event::NodeId;
+use bequest::unstable::replica::input::GroupInput::{SetCandidate, TransferTo};
+use bequest::unstable::replica::status::{FailoverCause, Role};
 
 use super::{stage, Stage};
 use crate::faults::mix::{Forwarding, Mix};

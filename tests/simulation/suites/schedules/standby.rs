@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use bequest::replica::event::{Event, MachineEvent};
-use bequest::replica::input::MachineReport;
-use bequest::{ReasonCode, Role};
+use bequest::unstable::replica::event::{Event, MachineEvent};
+use bequest::unstable::replica::input::MachineReport;
+use bequest::unstable::replica::status::Role;
+use bequest::ReasonCode;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record;

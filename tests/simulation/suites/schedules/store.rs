@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use bequest::{GroupError, ReasonCode, StoreStatus};
+use bequest::unstable::replica::status::StoreStatus;
+use bequest::{GroupError, ReasonCode};
 use bequest_recovery::catalog::Catalog;
 use bequest_recovery::pack::{ObjectName, Pack};
 use bequest_recovery::path::GroupPaths;

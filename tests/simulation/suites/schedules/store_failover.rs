@@ -1,7 +1,7 @@
 //! Nodes that cannot write to the snapshot store, alone or together.
 
-use bequest::replica::status::FailoverCause;
-use bequest::{ReasonCode, Role};
+use bequest::unstable::replica::status::{FailoverCause, Role};
+use bequest::ReasonCode;
 
 use super::store::STORED;
 use super::{stage, Stage};

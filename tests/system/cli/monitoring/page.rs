@@ -21,7 +21,7 @@ async fn an_open_page_follows_a_failover_and_shows_markup_as_text() {
     let ([first, second], zk) = (single.addresses(), single.zk.clone());
     check(command(&zk, "member add 3"), 0, "added").await;
     let dir = tempfile::tempdir().expect("a directory");
-    let third = Node::builder(3).keeper(&zk).listen("127.0.0.1:0").data_dir(dir.path()).client_address(MARKUP);
+    let third = Node::builder(3).zookeeper(&zk).listen("127.0.0.1:0").data_dir(dir.path()).client_address(MARKUP);
     let third = third.candidate(false).open().await.expect("an embedded node");
     third.join_key_value("kv").await.expect("a member");
     // With this timeout, only the leader's death causes a failover.

@@ -5,8 +5,9 @@ use std::time::Duration;
 use bequest::etcd::client::Client;
 use bequest::etcd::proto::RangeRequest;
 use bequest::etcd::{self, Etcd, ServerConfig};
+use bequest::limits::default_limits;
 use bequest::security::{with_login, ClientPort, PeerTls, ServerTls, Tokens};
-use bequest::{default_limits, Node};
+use bequest::{Admin, Node};
 use bequest_harness::{Authority, Issued};
 use tokio::net::TcpListener;
 
@@ -110,9 +111,10 @@ async fn an_embedded_server_has_the_same_checks() {
     let cluster = open_cluster(ZooKeeper::shared().await);
     let ca = Authority::create(cluster.dir().join("trusted"));
     let (zk, own) = (&cluster.zk, ca.issue_node(1, "127.0.0.1"));
-    etcd::create_group(zk, "kv", &[1], default_limits()).await.expect("the group is created");
+    let admin = Admin::connect(zk).await.expect("a session");
+    admin.create(etcd::group_builder("kv", &[1]).limits(default_limits())).await.expect("the group is created");
     let peer_tls = PeerTls::load(1, &own.certificate, &own.key, ca.ca()).expect("valid files");
-    let builder = |id| Node::builder(id).keeper(zk).listen("127.0.0.1:0").data_dir(cluster.dir().join("data"));
+    let builder = |id| Node::builder(id).zookeeper(zk).listen("127.0.0.1:0").data_dir(cluster.dir().join("data"));
     let error = builder(2).peer_tls(peer_tls.clone()).open().await.expect_err("another node's certificate");
     assert_has(&error.to_string(), &["the certificate of node 1"]);
 

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use base64::prelude::{Engine, BASE64_STANDARD};
 use bequest::admin::Admin;
+use bequest::config::Address;
 use bequest::security::{ClientTls, ZooKeeperSecurity};
-use bequest::Address;
 use bequest_harness::{free_address, Authority, Installation, ZooKeeperServer, ZooKeeperServerBuilder};
 use bequest_recovery::zookeeper::four_letter_word;
 use zookeeper_client::{Acl, AuthId, Client, Error, Permission, SaslOptions};

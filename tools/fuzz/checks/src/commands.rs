@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use bequest::apply::Applier;
-use bequest::command::{Command, Control, Part, Payload, SessionRequest};
-use bequest::replica::event::Apply;
-use bequest::sessions::{Admission, SessionTable};
+use bequest::unstable::apply::Applier;
+use bequest::unstable::command::{Command, Control, Part, Payload, SessionRequest};
+use bequest::unstable::replica::event::Apply;
+use bequest::unstable::sessions::{Admission, SessionTable};
 use bequest::{MachineError, Recovered, Restore, Snapshot, StateMachine};
 use bequest_recovery::entry::Entry;
 use bytes::{BufMut, Bytes, BytesMut};

@@ -34,7 +34,7 @@ pub fn requests(data: &[u8]) -> bool {
         return false;
     };
     let service = Arc::new(Service::new(1, "orders".to_owned(), Arc::default()));
-    let operator = Arc::new(bequest::Operator::new(1, "zk://h:2181/x".to_owned(), Some(service.clone())));
+    let operator = Arc::new(bequest::unstable::Operator::new(1, "zk://h:2181/x".to_owned(), Some(service.clone())));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let response = runtime.block_on(router(service, &operator).oneshot(request)).expect("the router answers");
     assert_ne!(response.status(), StatusCode::INTERNAL_SERVER_ERROR, "{response:?}");

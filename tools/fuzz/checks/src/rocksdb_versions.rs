@@ -1,6 +1,6 @@
 //! The version in RocksDB's `OPTIONS` files.
 
-use bequest_storage::newer_rocksdb;
+use bequest_storage::unstable::newer_rocksdb;
 
 /// An input is accepted if it names a newer RocksDB than the linked one.
 pub fn rocksdb_versions(data: &[u8]) -> bool {

@@ -1,8 +1,8 @@
 //! Commands and snapshots of a typed state machine.
 
-use bequest::apply::Applier;
-use bequest::command::Command;
-use bequest::replica::event::Apply;
+use bequest::unstable::apply::Applier;
+use bequest::unstable::command::Command;
+use bequest::unstable::replica::event::Apply;
 use bequest::{MachineError, Restore, Snapshot, StateMachine, Typed, TypedStateMachine};
 use bequest_recovery::entry::Entry;
 use bytes::Bytes;

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 
 use bequest::config::Address;
-use bequest::endpoint::clean;
+use bequest::unstable::endpoint::clean;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, Error};
 

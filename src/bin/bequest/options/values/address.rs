@@ -3,7 +3,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 
 use bequest::config::ConfigError;
-use bequest::endpoint;
+use bequest::unstable::endpoint;
 
 /// Parses a peer address. The node's configuration check validates the host and the port.
 pub(crate) fn peer_address(text: &str) -> Result<String, String> {

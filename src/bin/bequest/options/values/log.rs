@@ -1,6 +1,6 @@
 //! The log filter and the log format.
 
-use bequest::endpoint::clean;
+use bequest::unstable::endpoint::clean;
 use tracing_subscriber::filter::{EnvFilter, LevelFilter};
 
 const EXPECTED: &str = "expected off, error, warn, info, debug or trace, or a list such as warn,bequest=debug";

@@ -1,6 +1,6 @@
 //! Sizes, counts and node IDs.
 
-use bequest::endpoint::clean;
+use bequest::unstable::endpoint::clean;
 
 /// An alias, so that clap treats one list as one value.
 pub(crate) type NodeIds = Vec<u64>;

@@ -1,6 +1,6 @@
 //! Snapshots that are taken because replaying the tail would cost more than restoring the state.
 
-use bequest::Mode;
+use bequest::unstable::replica::status::Mode;
 
 use super::{Stage, LOADED, ROUND_TRIP};
 use crate::faults::mix::{Mix, SECOND};

@@ -1,7 +1,8 @@
 //! The node-wide budget for log entries in memory. Each scenario also runs with the default one, to show that it would
 //! exceed the small one.
 
-use bequest::{ProposeError, Role};
+use bequest::unstable::replica::status::Role;
+use bequest::ProposeError;
 
 use super::{Stage, LOADED, ROUND_TRIP};
 use crate::environment::world::SimEvent;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bequest::Role;
+use bequest::unstable::replica::status::Role;
 
 use super::{Stage, LOADED};
 use crate::faults::mix::{delay, Mix, StoreMix, SECOND};

@@ -1,6 +1,7 @@
 //! What a capped node sends to ZooKeeper in a minute.
 
-use bequest::{ProposeError, Role};
+use bequest::unstable::replica::status::Role;
+use bequest::ProposeError;
 
 use super::{Stage, LOADED};
 use crate::faults::mix::{Mix, MILLI, SECOND};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bequest::replica::input::MachineReport;
+use bequest::unstable::replica::input::MachineReport;
 use bequest_recovery::catalog::total_bytes;
 use bequest_recovery::pack::UploadId;
 use rand::rngs::StdRng;

@@ -1,6 +1,6 @@
 //! The speed of snapshots under load. At full speed, eight chunks are written and read back in two round trips.
 
-use bequest::Role;
+use bequest::unstable::replica::status::Role;
 
 use super::{Stage, LOADED, ROUND_TRIP};
 use crate::faults::mix::{Micros, Mix, FAST_TIMEOUT, MILLI, SECOND};

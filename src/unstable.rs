@@ -1,0 +1,59 @@
+//! What the workspace's programs, tests and fuzzers need from the library. It may change in any release.
+
+// The program `bequest`.
+#[cfg(feature = "node-lite")]
+pub use crate::{
+    node::listen,
+    node::settings::endpoint,
+    node::standby::transfer_before_stop,
+    ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, NO_ROUTES_REMEDY},
+    ops::monitor::doctor::gateway::{add_foreign_node, add_gateway, Destination},
+    ops::monitor::doctor::members::add_missing_links,
+    ops::monitor::doctor::quorum::{ClientEndpoint, Ensemble},
+    ops::monitor::drill::transfer_obstacle,
+};
+#[cfg(feature = "http")]
+pub use crate::{
+    ops::http::operator::{Operator, SoleGroup},
+    ops::http::operator_routes,
+    port::{announce_shutdown, follow_leadership, label::Label, PortServer},
+};
+
+// The simulator, the model checker and the benchmarks.
+pub use crate::replica::group::{
+    Consequences, CorruptionReports, LocalState, NotesRequest, NotesView, RestorePurpose, RestoreVerdict,
+};
+pub use crate::replica::link_setup::LinkProgress;
+pub use crate::replica::report_custody::{FiledReport, ReportCustody};
+pub use crate::replica::safeguard::Safeguard;
+pub use crate::replica::status::service::{BalancerCheck, Service};
+pub use crate::state_machine::traits::CopyIndex;
+pub use crate::state_machine::{applier as apply, sessions};
+
+/// The deterministic core.
+pub mod replica {
+    pub use crate::replica::*;
+}
+
+/// The encoding of commands in log entries.
+pub mod command {
+    pub use crate::command::*;
+}
+
+/// The state machines to flush, behind the effects of this output.
+pub fn flushes(output: &replica::output::Output) -> Vec<replica::event::GroupNumber> {
+    output.flushes.clone()
+}
+
+/// The copy that must precede a restore that begins in the step of these details.
+pub fn safeguard(details: &replica::output::GroupDetails) -> Option<Safeguard> {
+    details.safeguard
+}
+
+// The fuzzers.
+
+/// Fuzz targets for private code. They exist only in the fuzzers' build, and in the tests that replay their corpora.
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing {
+    pub use crate::fuzzing::*;
+}
