@@ -54,6 +54,7 @@ fn ballots(criterion: &mut Criterion) {
         addresses: Some(addresses),
         vacant: false,
         served: true,
+        ..Ballot::default()
     };
     let sealed = record::seal(&ballot);
     criterion.bench_function("ballot/encode", |bencher| bencher.iter(|| record::seal(black_box(&ballot))));

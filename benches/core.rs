@@ -12,7 +12,7 @@ use bequest::unstable::command::Command;
 use bequest::unstable::replica::event::{Apply, Config, Effect, Event, GroupNumber, MachineEvent, NodeId, Now, Token};
 use bequest::unstable::replica::status::Role;
 use bequest::unstable::replica::{Core, Options};
-use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
+use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, SessionNumber};
 use bequest_recovery::model::{SessionId, ZooModel};
 use bequest_recovery::record::{Addresses, Limits, Uuid};
@@ -49,7 +49,8 @@ impl Rig {
         let record = cluster_record(Uuid([0xc1; 16]));
         let mut cluster = vec![Op::Create { path: "/".to_owned(), data: record, ephemeral: false }];
         cluster.extend(cluster_parents());
-        for request in [Request::Multi(cluster), found_group(NAME, Uuid([7; 16]), &[1], limits)] {
+        let group = NewGroup { level: 1, ..NewGroup::new(Uuid([7; 16]), &[1], limits) };
+        for request in [cluster, group.transaction(NAME)].map(Request::Multi) {
             let outcome = zoo.execute(session, &request);
             assert!(matches!(outcome, Outcome::Ok(_)), "founding was refused: {outcome:?}");
         }

@@ -25,11 +25,11 @@ pub use bequest_recovery::admin::{AdminError, MemberInfo, MoveProgress};
 #[doc(inline)]
 pub use bequest_recovery::keeper::Reason;
 #[doc(inline)]
+pub use bequest_recovery::kind::GroupKind;
+#[doc(inline)]
 pub use bequest_recovery::record::RecordError;
 #[doc(inline)]
 pub use bequest_recovery::replicas::ReplicaReport;
-#[doc(inline)]
-pub use bequest_recovery::unstable::GroupKind;
 
 pub use crate::error::RebuildError;
 pub use crate::ops::admin::{Admin, GroupInfo};

@@ -7,7 +7,7 @@
 //! These functions await nothing but their [`Transport`], and changes send one request at a time. They need no runtime,
 //! so the simulator can poll them. Dropping a future is equivalent to a crash.
 
-pub(crate) mod creation;
+mod creation;
 mod deletion;
 mod error;
 mod kind;
@@ -20,8 +20,8 @@ pub(crate) mod transport;
 mod usage;
 mod view;
 
-pub use crate::genesis::found_configured_group as found_group;
-pub(crate) use deletion::{delete_if_unchanged, replace_deleted};
+pub use creation::members_read_compressed;
+pub(crate) use deletion::delete_if_unchanged;
 pub use deletion::{release_store, reuse_name};
 pub use error::{limit_remedy, AdminError};
 pub use kind::{replace_kind, stored_kind, StoredKind};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-pub use crate::format::level::{Configuration, StoredBallot};
+pub use crate::format::level::Configuration;
 use crate::format::path::{self, GroupPaths, WalName};
 use crate::format::record::{self, Ballot, WalHeader, FORMAT};
 use crate::planted;
@@ -46,23 +46,18 @@ pub fn wal_header(ballot: &Ballot) -> Bytes {
 /// The transaction that takes the ballot and creates its WAL. Once it succeeds, no lower term can append (I2).
 ///
 /// The ballot must have the version `expected`, and the node's registration must have the version `registration`.
+/// `ballot` must have the configuration that version `expected` has.
 ///
 /// A crash right after the transaction is safe: the ballot names an incarnation that never appends, and the next
 /// candidate seals over it.
 pub fn seal(paths: &GroupPaths, ballot: &Ballot, expected: i32, registration: i32) -> Request {
-    seal_stored(paths, &StoredBallot { record: ballot.clone(), config: None }, expected, registration)
-}
-
-/// Like [`seal`], at any level. `ballot` must have the configuration that version `expected` has.
-pub fn seal_stored(paths: &GroupPaths, ballot: &StoredBallot, expected: i32, registration: i32) -> Request {
-    let wal = WalName { term: ballot.term, node: ballot.node };
     // ZooKeeper treats -1 as any version.
     let registration = if planted!(SealBySupersededProcess) { -1 } else { registration };
     let expected = if planted!(SealWithoutCompare) { -1 } else { expected };
     Request::Multi(vec![
         Op::Check { path: path::node(ballot.node), version: registration },
-        Op::Set { path: paths.ballot(), data: ballot.encode(), version: expected },
-        Op::Create { path: paths.wal(wal), data: wal_header(ballot), ephemeral: false },
+        Op::Set { path: paths.ballot(), data: record::seal(ballot), version: expected },
+        Op::Create { path: paths.wal(ballot.wal()), data: wal_header(ballot), ephemeral: false },
     ])
 }
 
@@ -83,12 +78,6 @@ pub fn seal_refused(paths: &GroupPaths, wal: WalName, refusal: Refusal) -> SealR
 ///
 /// A crash right after the transaction is safe: the ballot has no active holder, and the next seal uses a higher term.
 pub fn vacate(paths: &GroupPaths, ballot: &Ballot, expected: i32, served: bool) -> Request {
-    vacate_stored(paths, &StoredBallot { record: ballot.clone(), config: None }, expected, served)
-}
-
-/// Like [`vacate`], at any level.
-pub fn vacate_stored(paths: &GroupPaths, ballot: &StoredBallot, expected: i32, served: bool) -> Request {
-    let record = Ballot { vacant: true, served, ..ballot.record.clone() };
-    let data = StoredBallot { record, config: ballot.config.clone() }.encode();
+    let data = record::seal(&Ballot { vacant: true, served, ..ballot.clone() });
     Request::Multi(vec![Op::Set { path: paths.ballot(), data, version: expected }])
 }

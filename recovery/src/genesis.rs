@@ -3,16 +3,14 @@
 use bytes::Bytes;
 
 use crate::ballot::wal_header;
-use crate::format::api::encode_genesis;
 use crate::format::entry::{Entry, Position};
 use crate::format::epoch::first_index;
-use crate::format::level::{Configuration, StoredBallot};
+use crate::format::level::{Configuration, LEVEL_MAX};
 use crate::format::path::{self, GroupPaths, WalName};
 use crate::format::record::{self, Ballot, Genesis, Limits, Pointer, Uuid, FORMAT};
 use crate::format::segment;
 use crate::planted;
-use crate::store::Location;
-use crate::zk::keeper::{Op, Request};
+use crate::zk::keeper::Op;
 
 /// The limits of a group whose genesis has none, and the default for new groups.
 #[doc(hidden)]
@@ -36,66 +34,60 @@ pub fn cluster_parents() -> Vec<Op> {
     vec![create(path::NODES, Bytes::new()), create(path::GROUPS, Bytes::new())]
 }
 
-/// The transaction that creates a group: its metadata, a vacant ballot at term 0, an empty root WAL, and a pointer
-/// without snapshots.
-///
-/// It is atomic, so a crash leaves no partial group. `voters` must be in ascending order.
-pub fn found_group(name: &str, uuid: Uuid, voters: &[u64], limits: Limits) -> Request {
-    create_group(name, uuid, genesis_record(uuid, voters, limits, None), None)
+/// What a group is created with.
+#[derive(Clone, Debug)]
+pub struct NewGroup {
+    /// Its UUID.
+    pub uuid: Uuid,
+    /// Its level. At level 1 the ballot has no configuration, so only the members and the initial limits count.
+    pub level: u32,
+    /// Its API label, if it has one.
+    pub api: Option<String>,
+    /// The limits in its genesis. They differ from those of the configuration only in a restored group.
+    pub initial_limits: Limits,
+    /// Its members, limits, store and compression.
+    pub config: Configuration,
 }
 
-/// Like [`found_group`], at level 2.
-pub fn found_configured_group(name: &str, uuid: Uuid, members: &[u64], limits: Limits) -> Request {
-    found_labelled_group(name, uuid, members, limits, None)
+impl NewGroup {
+    /// Returns a plain group of the highest level, without a label or a store. `members` must be in ascending order.
+    pub fn new(uuid: Uuid, members: &[u64], limits: Limits) -> Self {
+        let config = Configuration::new(members, limits.clone());
+        Self { uuid, level: LEVEL_MAX, api: None, initial_limits: limits, config }
+    }
+
+    /// The transaction that creates the group under a name that has never been used: its metadata, a vacant ballot at
+    /// term 0, an empty root WAL, and a pointer without snapshots.
+    ///
+    /// It is atomic, so a crash leaves no partial group.
+    pub fn transaction(&self, name: &str) -> Vec<Op> {
+        let paths = GroupPaths::new(name);
+        let config = (self.level > 1).then(|| self.config.clone());
+        let ballot = first_ballot(self.uuid, config, 0);
+        let mut ops = vec![create(paths.genesis(), self.genesis()), create(paths.ballot(), record::seal(&ballot))];
+        ops.extend(paths.parents().map(|parent| create(parent, Bytes::new())));
+        ops.extend([create(paths.wal(WalName::ROOT), wal_header(&ballot)), create_pointer(&paths, self.uuid)]);
+        ops.extend(create_anchor(&paths, self.uuid));
+        ops
+    }
+
+    pub(crate) fn genesis(&self) -> Bytes {
+        record::seal(&Genesis {
+            format: FORMAT,
+            uuid: self.uuid.to_bytes(),
+            voters: self.config.members.clone(),
+            limits: Some(self.initial_limits.clone()),
+            api: self.api.clone(),
+        })
+    }
 }
 
-/// Like [`found_configured_group`], with an API label if one is given.
-#[doc(hidden)]
-pub fn found_labelled_group(name: &str, uuid: Uuid, members: &[u64], limits: Limits, api: Option<&str>) -> Request {
-    let genesis = genesis_record(uuid, members, limits.clone(), api);
-    create_group(name, uuid, genesis, Some(Configuration::new(members, limits)))
-}
-
-/// Like [`found_labelled_group`], for a group whose snapshots and older log are in `store`.
-#[doc(hidden)]
-pub fn found_group_with_store(
-    name: &str,
-    uuid: Uuid,
-    members: &[u64],
-    limits: Limits,
-    api: Option<&str>,
-    store: &Location,
-) -> Request {
-    let genesis = genesis_record(uuid, members, limits.clone(), api);
-    create_group(name, uuid, genesis, Some(first_configuration(members, limits, Some(store))))
-}
-
-pub(crate) fn first_configuration(members: &[u64], limits: Limits, store: Option<&Location>) -> Configuration {
-    let snapshot_store = store.map(Location::to_string).unwrap_or_default();
-    Configuration { snapshot_store, ..Configuration::new(members, limits) }
-}
-
-fn create_group(name: &str, uuid: Uuid, genesis: Bytes, config: Option<Configuration>) -> Request {
-    Request::Multi(group_operations(name, uuid, genesis, config))
-}
-
-pub(crate) fn group_operations(name: &str, uuid: Uuid, genesis: Bytes, config: Option<Configuration>) -> Vec<Op> {
-    let paths = GroupPaths::new(name);
-    let ballot = first_ballot(uuid, config, 0);
-    let mut ops = vec![create(paths.genesis(), genesis), create(paths.ballot(), ballot.encode())];
-    ops.extend(paths.parents().map(|parent| create(parent, Bytes::new())));
-    ops.extend([create(paths.wal(WalName::ROOT), wal_header(&ballot)), create_pointer(&paths, uuid)]);
-    ops.extend(create_anchor(&paths, uuid));
-    ops
-}
-
-pub(crate) fn genesis_record(uuid: Uuid, voters: &[u64], limits: Limits, api: Option<&str>) -> Bytes {
-    let genesis = Genesis { format: FORMAT, uuid: uuid.to_bytes(), voters: voters.to_vec(), limits: Some(limits) };
-    encode_genesis(&genesis, api)
-}
-
-pub(crate) fn first_ballot(uuid: Uuid, config: Option<Configuration>, term: u64) -> StoredBallot {
-    StoredBallot::new(Ballot { uuid: uuid.to_bytes(), term, vacant: true, ..Ballot::default() }, config)
+pub(crate) fn first_ballot(uuid: Uuid, config: Option<Configuration>, term: u64) -> Ballot {
+    let ballot = Ballot { format: FORMAT, uuid: uuid.to_bytes(), term, vacant: true, ..Ballot::default() };
+    match config {
+        Some(config) => ballot.configured(config),
+        None => ballot,
+    }
 }
 
 pub(crate) fn create_pointer(paths: &GroupPaths, uuid: Uuid) -> Op {
@@ -114,7 +106,7 @@ pub(crate) fn first_term(epoch: u64, ballot_version: i32) -> u64 {
 ///
 /// The first leader ends the last WAL that has a segment. Without one, it would write below [`WalName::ROOT`].
 pub(crate) fn create_first_wal(paths: &GroupPaths, uuid: Uuid, ballot: &Ballot, base: Position) -> [Op; 3] {
-    let wal = WalName { term: ballot.term, node: ballot.node };
+    let wal = ballot.wal();
     let index = base.index + 1;
     let no_op = Entry { index, term: wal.term, ..Entry::default() };
     let (segment, _) = segment::encode(uuid, wal.term, 0, base, vec![no_op]);

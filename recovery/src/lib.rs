@@ -32,7 +32,7 @@
 //! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
 //! | `store/` | `store` | Access to an object store |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
-//! | `format/` | [`path`], [`record`], `level`, `api`, `kind`, [`segment`], [`entry`], `compression`, `catalog`, `pack`, `replicas`, `notes` | Names and contents of znodes and objects |
+//! | `format/` | [`path`], [`record`], `level`, `kind`, [`segment`], [`entry`], `compression`, `catalog`, `pack`, `replicas`, `notes` | Names and contents of znodes and objects |
 //! | top level | `backoff` | Retry delays |
 //!
 //! # Features
@@ -59,23 +59,11 @@ pub mod store;
 mod wal;
 mod zk;
 
-#[doc(hidden)]
-pub use format::{api, catalog, epoch, level, notes, pack, replay, replicas};
-pub use format::{entry, path, record, segment};
+pub use format::{
+    catalog, compression, entry, epoch, kind, level, notes, pack, path, record, replay, replicas, segment,
+};
 pub use snapshot::archive;
 pub use wal::{reader, writer};
 #[cfg(feature = "zookeeper")]
 pub use zk::client as zookeeper;
 pub use zk::{address, bundle, keeper, model, queue};
-
-/// What the other crates of bequest need from this one. It may change in any release.
-#[doc(hidden)]
-pub mod unstable {
-    pub use crate::admin::creation::{members_read_compressed, NewGroup};
-    pub use crate::format::compression::{compress, compress_from, open_chunk, plain_len, plain_record};
-    pub use crate::format::kind::{GroupKind, KindRecord};
-    pub use crate::format::level::abilities::{encode_own_registration, encode_registration_of};
-    pub use crate::format::notes::trust::{Doubt, Trust};
-    #[cfg(feature = "zookeeper")]
-    pub use crate::zk::client::{relay::accepts_request, security::uses_sasl_password};
-}

@@ -3,6 +3,7 @@
 pub mod address;
 pub(crate) mod ask;
 pub mod bundle;
+mod cause;
 #[cfg(feature = "zookeeper")]
 pub mod client;
 pub mod keeper;

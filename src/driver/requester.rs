@@ -54,7 +54,7 @@ impl Requester {
 
     /// Sends one request, without retries.
     pub(crate) async fn request(&self, request: Request) -> Outcome {
-        let gone = || Outcome::Unknown("the zookeeper client was closed".to_owned());
+        let gone = || Outcome::Unknown("the zookeeper client was closed".into());
         let id = RequestId(OWN | self.waiting.requests.fetch_add(1, Ordering::Relaxed));
         let (answer, outcome) = oneshot::channel();
         {

@@ -6,10 +6,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::keeper::{Outcome, Reply, Request};
 use bequest_recovery::path::GroupPaths;
-use bequest_recovery::record::Uuid;
+use bequest_recovery::record::{self, Ballot, Uuid};
 use bequest_storage::{GroupUuid, Store};
 
 use super::replicas::{Replicas, Reserved};
@@ -120,7 +119,7 @@ pub(super) async fn find_deleted(requester: &Requester, groups: Vec<(String, Uui
     for (name, uuid) in groups {
         let ballot = match requester.request(Request::Get { path: GroupPaths::new(&name).ballot(), watch: false }).await
         {
-            Outcome::Ok(Reply::Data(Some((bytes, _)))) => StoredBallot::decode(&bytes, None),
+            Outcome::Ok(Reply::Data(Some((bytes, _)))) => record::open::<Ballot>(&bytes, None),
             Outcome::Ok(_) | Outcome::Refused(_) => continue,
             Outcome::Unknown(_) => break,
         };

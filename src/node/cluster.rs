@@ -4,11 +4,9 @@ use std::time::{Duration, Instant};
 
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, AdminError, GroupView, Transport};
-use bequest_recovery::api::decode_genesis;
-use bequest_recovery::keeper::{Op, Outcome, Reason, Reply, Request};
+use bequest_recovery::keeper::{Fault, Op, Outcome, Reason, Reply, Request};
 use bequest_recovery::path::{GroupPaths, NODES};
-use bequest_recovery::record::{Genesis, Uuid};
-use bequest_recovery::zookeeper::Fault;
+use bequest_recovery::record::{self, Genesis, Uuid};
 use bytes::Bytes;
 
 use super::error::{JoinError, OpenError};
@@ -43,12 +41,12 @@ pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> 
                 (Outcome::Refused(refusal), _) => format!("{refusal:?}"),
                 (Outcome::Unknown(cause), is_large) => {
                     // A timeout or a replaced session says nothing about the size.
-                    let is_rejected = is_large && Fault::of(&cause) == Some(Fault::RequestSize);
+                    let is_rejected = is_large && cause.fault == Some(Fault::RequestSize);
                     large_attempts = if is_rejected { large_attempts + 1 } else { 0 };
                     if large_attempts >= LARGE_ATTEMPTS {
                         return Err(OpenError::RequestTooLarge { bytes: REQUEST_BYTES_MAX });
                     }
-                    cause
+                    cause.text
                 }
             },
             Outcome::Refused(refusal) if refusal.reason == Reason::NoAuth => return Err(denied("/")),
@@ -56,7 +54,7 @@ pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> 
             Outcome::Unknown(cause) => {
                 // Small requests fail too, so size is not the cause.
                 large_attempts = 0;
-                cause
+                cause.text
             }
         };
         if logged.is_none_or(|logged| logged.elapsed() >= LOG_PAUSE) {
@@ -93,7 +91,7 @@ impl Transport for Requester {
     async fn request(&self, request: Request) -> Result<Outcome, AdminError> {
         let outcome = Requester::request(self, request).await;
         if let Outcome::Unknown(cause) = &outcome {
-            tracing::debug!(cause, "waiting for zookeeper");
+            tracing::debug!(cause = cause.text, "waiting for zookeeper");
             runtime::sleep(PAUSE).await;
         }
         Ok(outcome)
@@ -137,7 +135,6 @@ impl GroupError {
 pub(super) struct Metadata {
     pub(super) uuid: Uuid,
     pub(super) genesis: Genesis,
-    pub(super) api: Option<String>,
     /// `None` if the group's ballot cannot be read. The replica then stops, and reports why.
     pub(super) view: Option<Box<GroupView>>,
 }
@@ -149,9 +146,9 @@ pub(super) async fn read_metadata(requester: &Requester, name: &str) -> Result<M
         match requester.request(Request::Get { path: path.clone(), watch: false }).await {
             Outcome::Ok(Reply::Data(Some((data, _)))) => {
                 let damaged = |what| GroupError::Damaged { path: path.clone(), index: 0, what };
-                let (genesis, api) = decode_genesis(&data).map_err(|error| damaged(error.to_string()))?;
+                let genesis: Genesis = record::open(&data, None).map_err(|error| damaged(error.to_string()))?;
                 let uuid = Uuid::from_slice(&genesis.uuid).ok_or_else(|| damaged("uuid".to_owned()))?;
-                return Ok(Metadata { uuid, genesis, api, view: None });
+                return Ok(Metadata { uuid, genesis, view: None });
             }
             // A server may lag, so only a transaction proves that a znode does not exist.
             Outcome::Ok(_) if is_missing(requester, NODES).await => {
@@ -160,7 +157,7 @@ pub(super) async fn read_metadata(requester: &Requester, name: &str) -> Result<M
             Outcome::Ok(_) if is_missing(requester, &path).await => return Err(GroupError::NoSuchGroup { path }.into()),
             Outcome::Refused(_) => return Err(GroupError::Denied { path }.into()),
             Outcome::Ok(_) => {}
-            Outcome::Unknown(cause) => tracing::debug!(cause, "waiting for zookeeper"),
+            Outcome::Unknown(cause) => tracing::debug!(cause = cause.text, "waiting for zookeeper"),
         }
         runtime::sleep(PAUSE).await;
     }

@@ -1,6 +1,6 @@
 //! Errors from opening a node and joining a group.
 
-use bequest_recovery::unstable::GroupKind;
+use bequest_recovery::kind::GroupKind;
 
 use super::listen::remedy;
 use super::settings::ConfigError;

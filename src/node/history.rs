@@ -5,16 +5,15 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use bequest_recovery::catalog::{open_manifest, Catalog, Extent};
+use bequest_recovery::catalog::{Catalog, Extent};
+use bequest_recovery::compression::open_chunk;
 use bequest_recovery::export::{fetch, ObjectStore};
 use bequest_recovery::keeper::{Outcome, Reply, Request};
-use bequest_recovery::level::StoredBallot;
 use bequest_recovery::pack::Pack;
 use bequest_recovery::path::GroupPaths;
-use bequest_recovery::record::{self, Manifest, Pointer, Uuid};
+use bequest_recovery::record::{self, Ballot, Manifest, Pointer, Uuid};
 use bequest_recovery::replay::ReplayPart;
 use bequest_recovery::store;
-use bequest_recovery::unstable::open_chunk;
 use bequest_storage::Store;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -101,14 +100,16 @@ impl Snapshots<'_> {
         let mut has_catalog = false;
         for name in [newest, previous].into_iter().flatten() {
             let stored = self.get(self.paths.manifest(name.index, name.term)).await;
-            let is_readable = match stored.and_then(|bytes| open_manifest(&bytes, Some(self.group)).ok()) {
-                Some((manifest, None)) => check(audit, self.sessions_in_zookeeper(manifest).await)?,
-                // Consecutive catalogs share nearly all their objects.
-                Some((_, Some(_))) if has_catalog => true,
-                Some((_, Some(catalog))) => {
-                    has_catalog = true;
-                    self.audit_catalog(audit, &catalog).await?
-                }
+            let is_readable = match stored.and_then(|bytes| record::open::<Manifest>(&bytes, Some(self.group)).ok()) {
+                Some(manifest) => match manifest.catalog() {
+                    None => check(audit, self.sessions_in_zookeeper(manifest).await)?,
+                    // Consecutive catalogs share nearly all their objects.
+                    Some(_) if has_catalog => true,
+                    Some(catalog) => {
+                        has_catalog = true;
+                        self.audit_catalog(audit, &catalog).await?
+                    }
+                },
                 None => false,
             };
             if !is_readable {
@@ -133,8 +134,8 @@ impl Snapshots<'_> {
     /// Audits the snapshots and the log in a snapshot store, and returns whether all that was needed was readable.
     async fn audit_catalog(&self, audit: &SessionAudit, catalog: &Catalog) -> Result<bool, GroupError> {
         let ballot = self.get(self.paths.ballot()).await;
-        let ballot = ballot.and_then(|bytes| StoredBallot::decode(&bytes, Some(self.group)).ok());
-        let Some(url) = ballot.as_ref().and_then(StoredBallot::snapshot_store) else { return Ok(false) };
+        let ballot = ballot.and_then(|bytes| record::open::<Ballot>(&bytes, Some(self.group)).ok());
+        let Some(url) = ballot.as_ref().and_then(Ballot::snapshot_store) else { return Ok(false) };
         for snapshot in &catalog.snapshots {
             if !check(audit, self.sessions_in_store(url, snapshot).await)? {
                 return Ok(false);

@@ -2,8 +2,8 @@
 
 use bequest_recovery::admin::{self, AdminError, GroupView};
 use bequest_recovery::keeper::Reason;
+use bequest_recovery::kind::{GroupKind, KindRecord};
 use bequest_recovery::record::RecordError;
-use bequest_recovery::unstable::{GroupKind, KindRecord};
 
 use super::error::JoinError;
 use crate::driver::requester::Requester;

@@ -8,7 +8,7 @@ use bequest_lifeline::Lifeline;
 use bequest_recovery::address::Address;
 use bequest_recovery::keeper::Keeper;
 use bequest_recovery::record::{Addresses, Uuid};
-use bequest_recovery::zookeeper::{Config as ZooKeeperConfig, Options, ZooKeeper};
+use bequest_recovery::zookeeper::{Config as ZooKeeperConfig, ZooKeeper};
 use bequest_storage::{GroupUuid, Store};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -172,11 +172,10 @@ fn connect(
     let mut config = ZooKeeperConfig::new(address.clone()).session_timeout(settings.session_timeout);
     // A single group must be able to fill its window.
     config.window_shared = config.window_shared.max(settings.segments_in_flight);
-    let mut options = Options::default();
-    options.security = Some(settings.credentials.for_zookeeper(address));
-    options.prefers_fastest = true;
-    options.own_transactions = statistics.client_transactions.clone();
-    let (zookeeper, work) = ZooKeeper::with_options(config, options, sink);
+    config.security = settings.credentials.for_zookeeper(address);
+    config.prefers_fastest = true;
+    config.own_transactions = statistics.client_transactions.clone();
+    let (zookeeper, work) = ZooKeeper::new(config, sink);
     raft_thread.spawn(async move {
         let _failure = StopNodeOnPanic(inbox);
         work.await;

@@ -228,7 +228,7 @@ impl Node {
     /// As for [`join`](Self::join): if the group does not exist, this node is not a member, or it has joined already.
     pub async fn group_api(&self, name: &str) -> Result<Option<String>, JoinError> {
         let _reserved = self.reserve(name).await?;
-        Ok(self.unless_ended(Box::pin(self.find_group(name))).await?.api)
+        Ok(self.unless_ended(Box::pin(self.find_group(name))).await?.genesis.api)
     }
 
     /// Joins a group that runs a [`TypedStateMachine`]. `initial` is the state before the group's first command.
@@ -254,10 +254,10 @@ impl Node {
     }
 
     async fn admit(&self, name: &str, runs: Runs<'_>) -> Result<(Uuid, Genesis), JoinError> {
-        let Metadata { uuid, genesis, api, view } = self.find_group(name).await?;
-        if api.as_deref() != runs.api() {
+        let Metadata { uuid, genesis, view } = self.find_group(name).await?;
+        if genesis.api.as_deref() != runs.api() {
             let given = runs.api().map(str::to_owned);
-            return Err(JoinError::OtherApi { name: name.to_owned(), given, found: api });
+            return Err(JoinError::OtherApi { name: name.to_owned(), given, found: genesis.api });
         }
         let (Some(kind), Some(view)) = (runs.kind(), view) else { return Ok((uuid, genesis)) };
         let stored = self.cleaner.stored(name);
@@ -289,12 +289,7 @@ impl Node {
             stored => stored,
         };
         cluster::check_membership(&view, self.id(), stored)?;
-        Ok(Metadata {
-            uuid: view.uuid,
-            genesis: view.genesis.clone(),
-            api: view.api.clone(),
-            view: Some(Box::new(view)),
-        })
+        Ok(Metadata { uuid: view.uuid, genesis: view.genesis.clone(), view: Some(Box::new(view)) })
     }
 
     /// Erases the groups that were deleted while they were hosted. The node's threads must have exited.

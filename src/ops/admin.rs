@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, Change, MoveProgress};
 pub(super) use bequest_recovery::admin::{AdminError, MemberInfo};
+use bequest_recovery::kind::GroupKind;
 use bequest_recovery::record::{Limits, Uuid};
 use bequest_recovery::store::Location;
-use bequest_recovery::unstable::GroupKind;
 
 use super::bootstrap::{BootstrapError, Bootstrapped, NewGroup};
 use super::connection::{Connection, TIMEOUT};
@@ -133,7 +133,7 @@ impl Admin {
             is_deleted: view.ballot.is_deleted(),
             is_restoring: view.ballot.is_restoring(),
             name: view.name,
-            api: view.api,
+            api: view.genesis.api,
         })
     }
 

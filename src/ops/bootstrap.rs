@@ -8,15 +8,12 @@ use std::time::Duration;
 
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, AdminError, BadLimit, GroupView};
-use bequest_recovery::api::{decode_genesis, is_valid_api};
 use bequest_recovery::backup::Metadata;
-use bequest_recovery::ballot::Configuration;
-use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
+use bequest_recovery::genesis::{self, cluster_parents, cluster_record};
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::path::{valid_group_name, GroupPaths};
-use bequest_recovery::record::{open, Cluster, Genesis, Limits, Record, Uuid};
+use bequest_recovery::record::{is_valid_api, open, Cluster, Genesis, Limits, Record, Uuid};
 use bequest_recovery::store::Location;
-use bequest_recovery::unstable;
 use bequest_recovery::zookeeper::acl;
 use bytes::Bytes;
 
@@ -241,54 +238,44 @@ impl<'a> NewGroup<'a> {
         let path = zk.path(GroupPaths::new(self.name).genesis());
         loop {
             let Some((data, _)) = get(zk, &path).await? else {
-                match zk.multi(zk.below_root(self.transaction(zk).await?)).await {
+                match zk.multi(zk.below_root(self.describe(zk).await?.transaction(self.name))).await {
                     Ok(()) => return Ok(Bootstrapped::Created),
                     Err(Refusal { reason: Reason::NodeExists, .. }) => continue,
                     Err(refusal) => return Err(refused(&path, refusal)),
                 }
             };
             let foreign = |error| BootstrapError::Foreign { path: path.clone(), error };
-            let (genesis, api) = decode_genesis(&data).map_err(foreign)?;
+            let genesis: Genesis = open(&data, None).map_err(foreign)?;
             let operation = zk.operation();
             match admin::read(&operation, self.name).await {
                 // This call created the group, by an attempt whose reply was lost or by reusing the name.
                 Ok(view) if view.uuid == self.uuid => return Ok(Bootstrapped::Created),
                 Ok(view) if view.ballot.is_deleted() => {
-                    self.at_level_two(zk)
-                        .await?
-                        .replace(&operation, &view)
-                        .await
-                        .map_err(|error| from_admin(zk, error))?;
+                    let group = self.describe(zk).await?;
+                    admin::reuse_name(&operation, &view, &group).await.map_err(|error| from_admin(zk, error))?;
                 }
                 Ok(view) => {
                     self.compare_store(&view)?;
-                    return self.compare(&view.genesis, view.api.as_deref(), view.members(), Some(view.limits()));
+                    return self.compare(&view.genesis, view.members(), Some(view.limits()));
                 }
                 Err(error @ AdminError::NoAnswer { .. }) => return Err(from_admin(zk, error)),
                 // The group exists. A join reports what is wrong with its ballot.
-                Err(_) => return self.compare(&genesis, api.as_deref(), &genesis.voters, genesis.limits.clone()),
+                Err(_) => return self.compare(&genesis, &genesis.voters, genesis.limits.clone()),
             }
         }
     }
 
-    async fn transaction(&self, zk: &Connection) -> Result<Vec<Op>, BootstrapError> {
-        if self.level > 1 {
-            return Ok(self.at_level_two(zk).await?.transaction(self.name));
-        }
-        match found_group(self.name, self.uuid, &self.voters, self.limits.clone()) {
-            Request::Multi(ops) => Ok(ops),
-            other => unreachable!("one transaction creates a group: {other:?}"),
-        }
-    }
-
-    async fn at_level_two(&self, zk: &Connection) -> Result<unstable::NewGroup<'a>, BootstrapError> {
-        let mut config = Configuration::new(&self.voters, self.limits.clone());
-        config.snapshot_store = self.store.as_ref().map(Location::to_string).unwrap_or_default();
+    /// Returns what to create. The group is compressed only if all its members can read that.
+    async fn describe(&self, zk: &Connection) -> Result<genesis::NewGroup, BootstrapError> {
+        let mut group = genesis::NewGroup::new(self.uuid, &self.voters, self.limits.clone());
+        group.level = self.level;
+        group.api = self.api.map(str::to_owned);
+        group.config.snapshot_store = self.store.as_ref().map(Location::to_string).unwrap_or_default();
         if self.wants_compression {
-            let is_supported = unstable::members_read_compressed(&zk.operation(), &self.voters).await;
-            config.is_compressed = is_supported.map_err(|error| from_admin(zk, error))?;
+            let is_supported = admin::members_read_compressed(&zk.operation(), &self.voters).await;
+            group.config.is_compressed = is_supported.map_err(|error| from_admin(zk, error))?;
         }
-        Ok(unstable::NewGroup { uuid: self.uuid, api: self.api, config })
+        Ok(group)
     }
 
     /// Accepts a request without a store if the group can have been created without one, and moved since.
@@ -307,14 +294,13 @@ impl<'a> NewGroup<'a> {
     fn compare(
         &self,
         genesis: &Genesis,
-        api: Option<&str>,
         voters: &[u64],
         limits: Option<Limits>,
     ) -> Result<Bootstrapped, BootstrapError> {
         let name = self.name.to_owned();
-        if self.api != api {
+        if self.api != genesis.api.as_deref() {
             let given = self.api.map(str::to_owned);
-            let found = api.map(str::to_owned);
+            let found = genesis.api.clone();
             return Err(BootstrapError::OtherApi { name, given, found });
         }
         if self.voters != genesis.voters && self.voters != voters {

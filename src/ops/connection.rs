@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{AdminError, Transport};
 use bequest_recovery::export::Session;
-use bequest_recovery::keeper::{Keeper, KeeperEvent, Op, Outcome, Reason, Refusal, Request, SessionNumber};
+use bequest_recovery::keeper::{
+    Cause, Fault, Keeper, KeeperEvent, Op, Outcome, Reason, Refusal, Request, SessionNumber,
+};
 use bequest_recovery::path::GROUPS;
-use bequest_recovery::zookeeper::{Config, Fault, Options, ZooKeeper};
+use bequest_recovery::zookeeper::{Config, ZooKeeper};
 use tokio::sync::Notify;
 
 use crate::driver::requester::{Requester, Waiting};
@@ -45,8 +47,8 @@ struct State {
     granted_timeout: Option<Duration>,
     disconnects: u64,
     /// The latest causes, for [`AdminError::NoAnswer`].
-    connection_failure: Option<String>,
-    request_failure: Option<String>,
+    connection_failure: Option<Cause>,
+    request_failure: Option<Cause>,
     /// Since when authentication has been failing.
     rejected_since: Option<Instant>,
 }
@@ -60,15 +62,14 @@ impl State {
                 self.granted_timeout = Some(Duration::from_millis(timeout_ms));
                 self.rejected_since = None;
                 // A new connection does not disprove a malformed reply, so that cause is kept.
-                let lasting =
-                    self.connection_failure.take().filter(|cause| Fault::of(cause) == Some(Fault::MalformedReply));
+                let lasting = self.connection_failure.take().filter(|cause| cause.fault == Some(Fault::MalformedReply));
                 self.request_failure = lasting.or(self.request_failure.take());
             }
             KeeperEvent::Disconnected { .. } | KeeperEvent::Expired { .. } => self.disconnects += 1,
             KeeperEvent::Changed { .. } => {}
             KeeperEvent::Trouble(cause) => {
                 let since = self.rejected_since.unwrap_or_else(Instant::now);
-                self.rejected_since = (Fault::of(&cause) == Some(Fault::Authentication)).then_some(since);
+                self.rejected_since = (cause.fault == Some(Fault::Authentication)).then_some(since);
                 self.connection_failure = Some(cause);
                 return false;
             }
@@ -87,13 +88,12 @@ impl Connection {
     }
 
     /// Opens a session with the chroot in `config`, below which the cluster is at `cluster_path`.
-    pub(super) fn start(config: Config, cluster_path: &str, credentials: &Credentials) -> Self {
+    pub(super) fn start(mut config: Config, cluster_path: &str, credentials: &Credentials) -> Self {
         let address = config.address.to_string();
-        let mut options = Options::default();
-        options.security = Some(credentials.for_zookeeper(&config.address));
-        options.cluster_path = Some(cluster_path.to_owned());
+        config.security = credentials.for_zookeeper(&config.address);
+        config.cluster_path = Some(cluster_path.to_owned());
         let connection = Self::on_client(|sink| {
-            let (client, work) = ZooKeeper::with_options(config, options, sink);
+            let (client, work) = ZooKeeper::new(config, sink);
             runtime::spawn(work);
             Arc::new(client)
         });
@@ -179,7 +179,7 @@ impl Connection {
     pub(super) async fn send(&self, request: Request) -> Outcome {
         let outcome = self.requester.request(request).await;
         if let Outcome::Unknown(cause) = &outcome {
-            tracing::debug!(cause, "zookeeper did not answer, trying again");
+            tracing::debug!(cause = cause.text, "zookeeper did not answer, trying again");
             lock(&self.state).request_failure = Some(cause.clone());
             runtime::sleep(RETRY_DELAY).await;
         }
@@ -225,7 +225,11 @@ impl Connection {
 
     pub(super) fn no_answer(&self) -> AdminError {
         let State { connection_failure, request_failure, .. } = &*lock(&self.state);
-        let last = connection_failure.as_deref().or(request_failure.as_deref()).unwrap_or("timed out").to_owned();
+        let last = connection_failure
+            .as_ref()
+            .or(request_failure.as_ref())
+            .map_or("timed out", |cause| &cause.text)
+            .to_owned();
         AdminError::NoAnswer { address: self.address.clone(), last }
     }
 

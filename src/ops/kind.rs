@@ -5,10 +5,10 @@ use std::time::Duration;
 use bequest_recovery::admin::{self, AdminError, GroupView, Transport, Walk};
 use bequest_recovery::catalog::Extent;
 use bequest_recovery::export::ObjectStore;
+use bequest_recovery::kind::{GroupKind, KindRecord};
 use bequest_recovery::pack::Pack;
 use bequest_recovery::record::SnapshotName;
 use bequest_recovery::store::{Reply, Request};
-use bequest_recovery::unstable::{GroupKind, KindRecord};
 
 use super::admin::Admin;
 use super::store_access::StoreAccess;
@@ -131,7 +131,7 @@ async fn record_and_evidence(
     zk: &impl Transport,
     view: &GroupView,
 ) -> Result<(Option<KindRecord>, Evidence), AdminError> {
-    if view.api.is_some() {
+    if view.genesis.api.is_some() {
         return Ok((None, Evidence::Empty));
     }
     let record = admin::stored_kind(zk, view).await?.record;
@@ -152,7 +152,7 @@ pub(super) async fn set(admin: &Admin, name: &str, kind: GroupKind, change: Chan
     let mut has_tried = false;
     loop {
         let view = admin::read(&zk, name).await?;
-        if let Some(api) = view.api {
+        if let Some(api) = view.genesis.api {
             return Err(AdminError::Labelled { name: view.name, api });
         }
         let old = admin::stored_kind(&zk, &view).await?;

@@ -9,7 +9,7 @@ use axum::body::{to_bytes, Body, HttpBody};
 use axum::http::{header, HeaderValue, Request, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use bequest_security::unstable::accept_opened;
+use bequest_security::accept_opened;
 use http_body_util::BodyExt;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};

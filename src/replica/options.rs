@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use bequest_recovery::compression::plain_len;
 use bequest_recovery::keeper::{Op, Request, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
 use bequest_recovery::model::frame_bytes;
-use bequest_recovery::unstable::plain_len;
 
 /// The most that compression multiplies a cap on bytes by. Real data shrinks by less. Without a bound, constant values
 /// would cost almost nothing, and a cap that throttles them in a plain group would never be reached.
@@ -117,7 +117,7 @@ fn compression_surcharge(request: &Request) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use bequest_recovery::unstable::compress;
+    use bequest_recovery::compression::compress;
 
     use super::*;
 
@@ -130,8 +130,8 @@ mod tests {
         };
         let overhead = charged(bytes::Bytes::new());
         let squares: String = (0..10_000u64).map(|number| (number * number).to_string()).collect();
-        let text = compress(squares.as_bytes()).expect("digits compress");
+        let text = compress(squares.as_bytes(), None).expect("digits compress");
         assert_eq!(charged(text.clone()), overhead + text.len());
-        assert_eq!(charged(compress(&vec![b'x'; 64_000]).expect("a run compresses")), overhead + 4_000);
+        assert_eq!(charged(compress(&vec![b'x'; 64_000], None).expect("a run compresses")), overhead + 4_000);
     }
 }

@@ -5,8 +5,8 @@
 use std::ops::ControlFlow;
 
 use bequest_recovery::entry::Entry;
+use bequest_recovery::kind::{GroupKind, KindRecord};
 use bequest_recovery::replay::ReplayPart;
-use bequest_recovery::unstable::{GroupKind, KindRecord};
 use bytes::Bytes;
 use prost::Message;
 

@@ -147,7 +147,7 @@ impl Client {
     }
 
     fn report_unanswered(&self, id: RequestId) {
-        let outcome = Outcome::Unknown("no connection".to_owned());
+        let outcome = Outcome::Unknown("no connection".into());
         (self.sink)(KeeperEvent::Outcome { id, session: self.number, outcome });
     }
 

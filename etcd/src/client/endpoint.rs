@@ -82,7 +82,7 @@ impl Dialer {
         let stream = match &self.connector {
             Some(connect) => connect(address.to_owned()).await?,
             None => {
-                let stream = bequest_security::unstable::dial::connect(address).await?;
+                let stream = bequest_security::dial::connect(address).await?;
                 stream.set_nodelay(true)?;
                 Box::new(stream)
             }

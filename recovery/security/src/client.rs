@@ -136,7 +136,7 @@ impl ClientCredentials {
             let message = format!("{endpoint} uses TLS, but no CA certificate is configured (--cacert)");
             return Err(io::Error::new(ErrorKind::InvalidInput, message));
         }
-        let stream = crate::unstable::dial::connect(address).await?;
+        let stream = crate::dial::connect(address).await?;
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);

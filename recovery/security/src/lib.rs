@@ -18,6 +18,7 @@ compile_error!("bequest needs a Unix system such as Linux; on Windows, build and
 mod cause;
 mod certificate;
 mod client;
+pub mod dial;
 mod error;
 mod explain;
 mod files;
@@ -31,29 +32,15 @@ mod reload;
 mod server;
 mod tokens;
 
-/// What the other crates of bequest need from this one. It may change in any release.
-#[doc(hidden)]
-pub mod unstable {
-    pub mod dial;
-
-    pub use crate::files::read as read_file;
-    pub use crate::port::accept_opened;
-}
-
 pub use cause::Cause;
 pub use client::{ClientCredentials, ClientTls, Stream};
 pub use error::SecurityError;
+pub use files::{entries, read as read_file, Files};
+pub use handshake::{is_tls, Handshakes, Slot};
+pub use material::parse_authorities;
 pub use peer::PeerTls;
-pub use port::{Accepted, Caller, ClientPort};
+pub use port::{accept_opened, Accepted, Caller, ClientPort};
 pub use refusal::{Refusal, Refusals};
-pub use reload::FileStatus;
+pub use reload::{FileStatus, Reloading};
 pub use server::ServerTls;
-pub use tokens::{Access, Tokens};
-#[doc(hidden)]
-pub use {
-    files::{entries, Files},
-    handshake::{is_tls, Handshakes, Slot},
-    material::parse_authorities,
-    reload::Reloading,
-    tokens::TokenTable,
-};
+pub use tokens::{Access, TokenTable, Tokens};

@@ -16,44 +16,23 @@ use super::rules::Change;
 use super::transport::{children, get, refused_path, transact, Transport};
 use super::view::{read, GroupView, ATTEMPTS_MAX};
 use crate::format::entry::Position;
-use crate::format::level::{Configuration, StoredBallot};
-use crate::format::record::{Limits, Uuid};
-use crate::genesis::{create_first_wal, create_pointer, first_ballot, first_configuration, first_term, genesis_record};
+use crate::format::level::Configuration;
+use crate::format::record::{self, Uuid};
+use crate::genesis::{create_first_wal, create_pointer, first_ballot, first_term, NewGroup};
 use crate::planted;
-use crate::store::Location;
 use crate::zk::keeper::{Op, Reason, Refusal};
 
 /// Deletions per transaction. This stays far below ZooKeeper's request size limit.
 const BATCH_MAX: usize = 128;
 
-/// Replaces a deleted group by a new one at level 2. `members` ascend.
+/// Replaces a deleted group by a new one. That has level 2 in any case, because it inherits the tombstones.
 ///
 /// Returns `false` if `view` is not, or no longer, that of a deleted group. The caller should then read the group
-/// again: if a reply was lost, the group already has this `uuid`.
+/// again: if a reply was lost, the group already has the new UUID.
 ///
 /// # Errors
 /// If the deleted group's store has not been released, or ZooKeeper refuses or does not answer.
-pub async fn reuse_name(
-    zk: &impl Transport,
-    view: &GroupView,
-    uuid: Uuid,
-    members: &[u64],
-    limits: Limits,
-    api: Option<&str>,
-    store: Option<&Location>,
-) -> Result<bool, AdminError> {
-    let genesis = genesis_record(uuid, members, limits.clone(), api);
-    replace_deleted(zk, view, uuid, genesis, first_configuration(members, limits, store)).await
-}
-
-/// As [`reuse_name`], with any genesis and configuration.
-pub(crate) async fn replace_deleted(
-    zk: &impl Transport,
-    view: &GroupView,
-    uuid: Uuid,
-    genesis: Bytes,
-    config: Configuration,
-) -> Result<bool, AdminError> {
+pub async fn reuse_name(zk: &impl Transport, view: &GroupView, group: &NewGroup) -> Result<bool, AdminError> {
     if !view.ballot.is_deleted() {
         return Ok(false);
     }
@@ -67,9 +46,10 @@ pub(crate) async fn replace_deleted(
         }
     }
     let paths = view.paths();
-    let is_restoring = config.is_restoring;
+    let uuid = group.uuid;
+    let is_restoring = group.config.is_restoring;
     // A node that was down during the deletion still needs its tombstone.
-    let config = Configuration { tombstones: old.tombstones.clone(), ..config };
+    let config = Configuration { tombstones: old.tombstones.clone(), ..group.config.clone() };
     // A restore begins its log later. Until then the old term stays, so its epoch is known if the restore is discarded.
     let term = if is_restoring { view.ballot.term } else { first_term(0, view.version) };
     let ballot = first_ballot(uuid, Some(config), term);
@@ -77,8 +57,8 @@ pub(crate) async fn replace_deleted(
     loop {
         purge(zk, view).await?;
         let mut ops = vec![
-            Op::Set { path: paths.ballot(), data: ballot.encode(), version: view.version },
-            view.rewrite_genesis(genesis.clone()),
+            Op::Set { path: paths.ballot(), data: record::seal(&ballot), version: view.version },
+            view.rewrite_genesis(group.genesis()),
             Op::Delete { path: paths.anchor(view.uuid), version: None },
             create_empty(paths.anchor(uuid)),
             create_pointer(&paths, uuid),
@@ -122,7 +102,7 @@ pub(crate) async fn delete_if_unchanged(zk: &impl Transport, view: &GroupView) -
 
 /// Writes `config` into the ballot. Returns `false` if the ballot has changed since `view`.
 async fn set_configuration(zk: &impl Transport, view: &GroupView, config: Configuration) -> Result<bool, AdminError> {
-    let data = StoredBallot::new(view.ballot.record.clone(), Some(config)).encode();
+    let data = record::seal(&view.ballot.clone().configured(config));
     let ops = [Op::Set { path: view.paths().ballot(), data, version: view.version }, view.check_anchor()];
     match transact(zk, &ops).await? {
         Ok(()) => Ok(true),

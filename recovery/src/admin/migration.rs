@@ -3,8 +3,7 @@
 use super::error::AdminError;
 use super::transport::{get, Transport};
 use super::view::{GroupView, ATTEMPTS_MAX};
-use crate::format::catalog::open_manifest;
-use crate::format::record::{self, Pointer, SnapshotName};
+use crate::format::record::{self, Manifest, Pointer, SnapshotName};
 
 /// Where the snapshots of a group with a store are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +75,7 @@ async fn size_in_zookeeper(
 ) -> Result<Option<u64>, AdminError> {
     let path = view.paths().manifest(name.index, name.term);
     let Some((bytes, _)) = get(zk, &path).await? else { return Err(AdminError::Inconsistent { path }) };
-    let (manifest, catalog) =
-        open_manifest(&bytes, Some(view.uuid)).map_err(|error| AdminError::Record { path, error })?;
-    Ok(catalog.is_none().then_some(manifest.bytes))
+    let manifest =
+        record::open::<Manifest>(&bytes, Some(view.uuid)).map_err(|error| AdminError::Record { path, error })?;
+    Ok(manifest.catalog().is_none().then_some(manifest.bytes))
 }

@@ -7,10 +7,9 @@ use super::error::AdminError;
 use super::rules::Change;
 use super::transport::{conflict, get, refused_path, Transport};
 use super::view::{read, registration, unreadable, GroupView, ATTEMPTS_MAX};
-use crate::format::api::encode_genesis;
-use crate::format::level::{encode_placeholder, Configuration, StoredBallot};
+use crate::format::level::Configuration;
 use crate::format::path;
-use crate::format::record::{self, Ballot, Cluster, Genesis};
+use crate::format::record::{self, Ballot, Cluster, Genesis, Registration};
 use crate::genesis::create_anchor;
 use crate::planted;
 use crate::zk::keeper::{Op, Outcome, Request};
@@ -88,14 +87,14 @@ async fn transaction(
         return Ok(vec![view.rewrite_genesis(record::seal(&genesis))]);
     }
     // Members take a vacant ballot without delay if it is marked as served.
-    let ballot = StoredBallot::new(Ballot { vacant: true, served: true, ..view.ballot.record.clone() }, Some(config));
-    let mut ops = vec![Op::Set { path: paths.ballot(), data: ballot.encode(), version: view.version }];
+    let ballot = Ballot { vacant: true, served: true, ..view.ballot.clone() }.configured(config);
+    let mut ops = vec![Op::Set { path: paths.ballot(), data: record::seal(&ballot), version: view.version }];
     for &node in change.new_readers(view) {
         ops.extend(require_support(zk, node, &ballot).await?);
     }
     if matches!(change, Change::Add(_)) {
         // A genesis at version 0 lists every node that has ever been a member. Other nodes need not read the ballot.
-        ops.push(view.rewrite_genesis(encode_genesis(&view.genesis, view.api.as_deref())));
+        ops.push(view.rewrite_genesis(record::seal(&view.genesis)));
     }
     // Both the check and the creation of the anchor fail if the group has been replaced by one with its own anchor.
     if view.has_anchor {
@@ -107,21 +106,21 @@ async fn transaction(
 }
 
 /// Checks that a node can read a group with this ballot, and returns operations that fail if it has registered since.
-async fn require_support(zk: &impl Transport, node: u64, ballot: &StoredBallot) -> Result<Vec<Op>, AdminError> {
-    let path = path::node(node);
-    let required = ballot.level();
-    match registration(zk, node).await? {
-        Some(found) if !found.has_started() => Ok(vec![Op::Check { path, version: found.version }]),
-        Some(found) if found.level < required => Err(AdminError::OlderRelease { node, level: found.level, required }),
-        Some(found) if ballot.snapshot_store().is_some() && !found.abilities.has_store_client => {
-            Err(AdminError::NoStoreClient { node })
+async fn require_support(zk: &impl Transport, node: u64, ballot: &Ballot) -> Result<Vec<Op>, AdminError> {
+    let Some((found, version)) = registration(zk, node).await? else { return create_placeholder(zk, node).await };
+    if found.has_started() {
+        let required = ballot.level();
+        if found.level_max() < required {
+            return Err(AdminError::OlderRelease { node, level: found.level_max(), required });
         }
-        Some(found) if ballot.is_compressed() && !found.abilities.reads_compressed => {
-            Err(AdminError::NoCompression { node })
+        if ballot.snapshot_store().is_some() && !found.has_store_client {
+            return Err(AdminError::NoStoreClient { node });
         }
-        Some(found) => Ok(vec![Op::Check { path, version: found.version }]),
-        None => create_placeholder(zk, node).await,
+        if ballot.is_compressed() && !found.reads_compressed {
+            return Err(AdminError::NoCompression { node });
+        }
     }
+    Ok(vec![Op::Check { path: path::node(node), version }])
 }
 
 /// Returns the operations that create the registration of a node that has never been started. ZooKeeper cannot check
@@ -134,7 +133,7 @@ async fn create_placeholder(zk: &impl Transport, node: u64) -> Result<Vec<Op>, A
     let (bytes, _) = get(zk, "/").await?.ok_or(AdminError::NoSuchCluster)?;
     let cluster: Cluster = record::open(&bytes, None).map_err(unreadable("/".to_owned()))?;
     Ok(vec![
-        create(path::node(node), encode_placeholder(cluster.uuid)),
+        create(path::node(node), record::seal(&Registration::placeholder(cluster.uuid))),
         create(path::challenges(node), Bytes::new()),
         create(path::answers(node), Bytes::new()),
     ])

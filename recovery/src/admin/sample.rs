@@ -82,8 +82,8 @@ pub async fn walk_snapshot(
     name: SnapshotName,
     mut visit: impl FnMut(Bytes) -> ControlFlow<()>,
 ) -> Result<Walk, AdminError> {
-    let Some((manifest, catalog)) = manifest(zk, view, name).await? else { return Ok(Walk::Broken) };
-    if let Some(catalog) = catalog {
+    let Some(manifest) = manifest(zk, view, name).await? else { return Ok(Walk::Broken) };
+    if let Some(catalog) = manifest.catalog() {
         return Ok(Walk::InStore(*catalog.snapshot()));
     }
     for name in &manifest.chunks {

@@ -9,7 +9,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use super::error::AdminError;
 use super::transport::{children, get, Transport};
 use super::view::GroupView;
-use crate::format::catalog::{open_manifest, total_bytes, Catalog};
+use crate::format::catalog::{total_bytes, Catalog};
 use crate::format::path::{number, WalName};
 use crate::format::record::{self, Manifest, Pointer, SnapshotName};
 use crate::format::segment;
@@ -139,8 +139,8 @@ pub async fn snapshots(zk: &impl Transport, view: &GroupView) -> Result<Vec<Snap
     names.dedup();
     let mut found = Vec::new();
     for name @ SnapshotName { index, term } in names {
-        let (manifest, catalog) = manifest(zk, view, name).await?.unzip();
-        let store = catalog.flatten().as_ref().map(StoredObjects::of);
+        let manifest = manifest(zk, view, name).await?;
+        let store = manifest.as_ref().and_then(Manifest::catalog).as_ref().map(StoredObjects::of);
         let bytes = manifest.as_ref().map(|manifest| manifest.bytes);
         let (chunks, stored_bytes) = match manifest {
             Some(manifest) if store.is_none() => {
@@ -171,8 +171,8 @@ async fn stored_bytes(zk: &impl Transport, view: &GroupView, manifest: Manifest)
 pub async fn catalog(zk: &impl Transport, view: &GroupView) -> Result<Option<Catalog>, AdminError> {
     let Pointer { newest, previous, .. } = pointer(zk, view).await?;
     for name in [newest, previous].into_iter().flatten() {
-        if let Some((_, catalog)) = manifest(zk, view, name).await? {
-            return Ok(catalog);
+        if let Some(manifest) = manifest(zk, view, name).await? {
+            return Ok(manifest.catalog());
         }
     }
     Ok(None)
@@ -192,9 +192,9 @@ pub(super) async fn manifest(
     zk: &impl Transport,
     view: &GroupView,
     name: SnapshotName,
-) -> Result<Option<(Manifest, Option<Catalog>)>, AdminError> {
+) -> Result<Option<Manifest>, AdminError> {
     let stored = get(zk, &view.paths().manifest(name.index, name.term)).await?;
-    Ok(stored.and_then(|(bytes, _)| open_manifest(&bytes, Some(view.uuid)).ok()))
+    Ok(stored.and_then(|(bytes, _)| record::open::<Manifest>(&bytes, Some(view.uuid)).ok()))
 }
 
 /// Lists segments and end markers in the order of the log.

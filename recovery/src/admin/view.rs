@@ -5,11 +5,8 @@ use futures::future::join_all;
 
 use super::error::AdminError;
 use super::transport::{children, exists, get, transact, Transport};
-use crate::format::api::decode_genesis;
-use crate::format::level::abilities::Abilities;
-use crate::format::level::{decode_registration, StoredBallot};
 use crate::format::path::{self, valid_group_name, GroupPaths, GROUPS};
-use crate::format::record::{Addresses, Genesis, Limits, RecordError, Uuid};
+use crate::format::record::{self, Addresses, Ballot, Genesis, Limits, RecordError, Registration, Uuid};
 use crate::format::replicas::{self, ReplicaReport};
 use crate::genesis::DEFAULT_LIMITS;
 use crate::zk::keeper::{Op, Refusal};
@@ -27,12 +24,10 @@ pub struct GroupView {
     pub name: String,
     /// The group's uuid.
     pub uuid: Uuid,
-    /// The members and limits that it was created with.
+    /// The members, limits and API label that it was created with.
     pub genesis: Genesis,
-    /// The label of the state machine that its nodes must run, if it has one.
-    pub api: Option<String>,
     /// The ballot.
-    pub ballot: StoredBallot,
+    pub ballot: Ballot,
     /// The version of the ballot's znode.
     pub version: i32,
     /// The ballot was not created together with the group, as in a tree that was copied znode by znode. Nodes refuse
@@ -125,21 +120,6 @@ impl MemberInfo {
     }
 }
 
-pub(super) struct Registered {
-    pub(super) version: i32,
-    pub(super) level: u32,
-    pub(super) abilities: Abilities,
-    addresses: Option<Addresses>,
-    incarnation: u64,
-}
-
-impl Registered {
-    /// Whether the node has ever been started. Until then, its registration is a placeholder.
-    pub(super) fn has_started(&self) -> bool {
-        self.incarnation > 0
-    }
-}
-
 /// Reads a group, which may be a deleted one. The result was current at some moment during the call.
 ///
 /// # Errors
@@ -173,9 +153,9 @@ async fn read_unconfirmed(
     paths: &GroupPaths,
 ) -> Result<Option<GroupView>, AdminError> {
     let Some((bytes, genesis_stat)) = get(zk, paths.genesis()).await? else { return Ok(None) };
-    let (genesis, api) = decode_genesis(&bytes).map_err(unreadable(paths.genesis().to_owned()))?;
+    let genesis: Genesis = record::open(&bytes, None).map_err(unreadable(paths.genesis().to_owned()))?;
     let Some((bytes, stat)) = get(zk, &paths.ballot()).await? else { return Ok(None) };
-    let ballot = StoredBallot::decode(&bytes, None).map_err(unreadable(paths.ballot()))?;
+    let ballot = record::open::<Ballot>(&bytes, None).map_err(unreadable(paths.ballot()))?;
     if genesis.uuid != ballot.uuid {
         return Ok(None);
     }
@@ -184,7 +164,7 @@ async fn read_unconfirmed(
     let version = stat.version;
     let genesis_version = genesis_stat.version;
     let is_recreated = stat.czxid != genesis_stat.czxid || (version == 0 && ballot.term > 0);
-    Ok(Some(GroupView { name, uuid, genesis, api, ballot, version, is_recreated, genesis_version, has_anchor: false }))
+    Ok(Some(GroupView { name, uuid, genesis, ballot, version, is_recreated, genesis_version, has_anchor: false }))
 }
 
 /// Returns the names of the cluster's groups in ascending order, including deleted ones.
@@ -218,7 +198,7 @@ pub async fn list_groups(zk: &impl Transport) -> Result<GroupNames, AdminError> 
         let reads = join_all(paths.iter().map(|path| get(zk, path)));
         for (name, ballot) in names.iter().zip(reads.await) {
             match ballot {
-                Ok(Some((bytes, _))) if StoredBallot::decode(&bytes, None).is_ok_and(|it| it.is_deleted()) => {
+                Ok(Some((bytes, _))) if record::open::<Ballot>(&bytes, None).is_ok_and(|it| it.is_deleted()) => {
                     listed.deleted.push(name.clone());
                 }
                 Err(error @ AdminError::NoAnswer { .. }) => return Err(error),
@@ -240,7 +220,7 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
     }
     let mut members = Vec::new();
     for &node in view.members() {
-        let registered = registration(zk, node).await?.filter(Registered::has_started);
+        let registered = registration(zk, node).await?.map(|(found, _)| found).filter(Registration::has_started);
         let live = get(zk, &path::live(node)).await?;
         let is_live = live.is_some();
         let is_leader = view.holder() == Some(node);
@@ -248,8 +228,8 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
             (Some((data, _)), Some(found)) => replicas::decode(&data, found.incarnation, name).ok().flatten(),
             _ => None,
         };
-        let release = registered.as_ref().and_then(|found| found.abilities.release());
-        let (level, addresses) = registered.map(|found| (found.level, found.addresses)).unzip();
+        let release = registered.as_ref().and_then(Registration::release_name);
+        let (level, addresses) = registered.map(|found| (found.level_max(), found.addresses)).unzip();
         members.push(MemberInfo { node, addresses: addresses.flatten(), level, is_live, is_leader, replica, release });
     }
     add_stops_seen_by_peers(&mut members);
@@ -267,12 +247,11 @@ fn add_stops_seen_by_peers(members: &mut [MemberInfo]) {
     }
 }
 
-pub(super) async fn registration(zk: &impl Transport, node: u64) -> Result<Option<Registered>, AdminError> {
+/// Reads a node's registration and its version.
+pub(super) async fn registration(zk: &impl Transport, node: u64) -> Result<Option<(Registration, i32)>, AdminError> {
     let Some((bytes, stat)) = get(zk, &path::node(node)).await? else { return Ok(None) };
-    let (record, level) = decode_registration(&bytes).map_err(unreadable(path::node(node)))?;
-    let abilities = Abilities::of(&bytes);
-    let incarnation = record.incarnation;
-    Ok(Some(Registered { version: stat.version, level, abilities, addresses: record.addresses, incarnation }))
+    let found = record::open(&bytes, None).map_err(unreadable(path::node(node)))?;
+    Ok(Some((found, stat.version)))
 }
 
 async fn require_cluster(zk: &impl Transport) -> Result<(), AdminError> {

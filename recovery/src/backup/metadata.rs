@@ -3,12 +3,11 @@
 use bytes::Bytes;
 
 use crate::admin::GroupView;
-use crate::format::api::is_valid_api;
 use crate::format::kind::GroupKind;
 use crate::format::level::{are_limits, are_members};
 use crate::format::notes::{trust, Difference, Notes};
 use crate::format::path::valid_group_name;
-use crate::format::record::{Limits, SnapshotName, Uuid};
+use crate::format::record::{is_valid_api, Limits, SnapshotName, Uuid};
 use crate::genesis::DEFAULT_LIMITS;
 
 /// The identity and configuration of a backup's group.
@@ -105,7 +104,7 @@ impl Metadata {
         Self {
             name: view.name.clone(),
             uuid: view.uuid.to_bytes(),
-            api: view.api.clone(),
+            api: view.genesis.api.clone(),
             members: view.members().to_vec(),
             limits: view.limits(),
             initial_limits: view.genesis.limits.clone().unwrap_or(DEFAULT_LIMITS),

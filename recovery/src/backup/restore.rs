@@ -21,19 +21,19 @@ use super::log::IndexError;
 use super::reader::{FileError, FileSummary};
 use super::tail::Tail;
 use super::upload::{self, Destination, Stop};
-use crate::admin::creation::members_read_compressed;
+use crate::admin::members_read_compressed;
 use crate::admin::transport::{refused_path, transact};
 use crate::admin::{self, AdminError, GroupView, Transport};
 use crate::export::{ObjectStore, StoreError};
-use crate::format::catalog::{seal_manifest, Catalog, Extent};
+use crate::format::catalog::{Catalog, Extent};
 use crate::format::entry::{EntryHash, Position};
 use crate::format::epoch::{epoch_of, first_index, EPOCH_MAX};
 use crate::format::kind::KindRecord;
-use crate::format::level::{are_members, Configuration, MEMBERS_MAX, STATE_BYTES_MAX};
+use crate::format::level::{are_members, Configuration, LEVEL_MAX, MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::pack::{UploadId, PACK_BYTES};
 use crate::format::path::valid_group_name;
 use crate::format::record::{self, Limits, Manifest, Pointer, SnapshotName, Uuid, FORMAT};
-use crate::genesis::{create_first_wal, first_ballot, first_term, genesis_record, group_operations};
+use crate::genesis::{create_first_wal, first_ballot, first_term, NewGroup};
 use crate::planted;
 use crate::snapshot::archive::CHUNKS_MAX;
 use crate::store::Location;
@@ -337,11 +337,12 @@ impl Plan {
         let config = Configuration { is_compressed, ..self.configuration() };
         let metadata = &self.file.metadata;
         let name = || self.name.clone();
-        let genesis = genesis_record(uuid, &self.members, metadata.initial_limits.clone(), metadata.api.as_deref());
+        let initial_limits = metadata.initial_limits.clone();
+        let group = NewGroup { uuid, level: LEVEL_MAX, api: metadata.api.clone(), initial_limits, config };
         loop {
             let view = match admin::read(zk, &self.name).await {
                 Err(AdminError::NoSuchGroup { .. }) => {
-                    let ops = group_operations(&self.name, uuid, genesis.clone(), Some(config.clone()));
+                    let ops = group.transaction(&self.name);
                     match transact(zk, &ops).await? {
                         Ok(()) | Err(Refusal { reason: Reason::NodeExists, .. }) => continue,
                         Err(refusal) => return Err(inconsistent(&ops, refusal)),
@@ -356,9 +357,9 @@ impl Plan {
                 _ if view.ballot.has_tombstone(uuid) => return Err(AdminError::Deleted { name: name() }.into()),
                 _ if view.ballot.is_deleted() => {
                     check_epoch(self.epoch, view.ballot.term)?;
-                    admin::replace_deleted(zk, &view, uuid, genesis.clone(), config.clone()).await?;
+                    admin::reuse_name(zk, &view, &group).await?;
                 }
-                _ if *id == config.restore_id[..ID_BYTES] => return Ok(view),
+                _ if *id == group.config.restore_id[..ID_BYTES] => return Ok(view),
                 Some(found) if both_have_state_hash && found.is_restoring => {
                     admin::delete_if_unchanged(zk, &view).await?;
                 }
@@ -393,19 +394,10 @@ impl Plan {
             let to = Destination { store, url, pack_bytes: self.pack_bytes };
             let empty = Extent { upload, packs: 0, bytes: 0, after: 0, end };
             let snapshot = upload::to_store(zk, view, layout, to, empty).await?;
-            return Ok(seal_manifest(view.uuid, voters, &Catalog::new(snapshot)));
+            return Ok(record::seal(&Manifest::of_catalog(view.uuid, voters, &Catalog::new(snapshot))));
         }
         let chunks = upload::to_zookeeper(zk, view, layout).await?;
-        Ok(record::seal(&Manifest {
-            format: FORMAT,
-            uuid: view.uuid.to_bytes(),
-            index: end.index,
-            term: end.term,
-            hash: end.hash.to_bytes(),
-            voters,
-            bytes: chunks.iter().map(|chunk| u64::from(chunk.length)).sum(),
-            chunks,
-        }))
+        Ok(record::seal(&Manifest::of_chunks(view.uuid, voters, end, chunks)))
     }
 
     async fn publish(&self, zk: &impl Transport, view: &GroupView, manifest: Bytes) -> Result<(), RestoreError> {
@@ -420,7 +412,7 @@ impl Plan {
         let create = |path, data| Op::Create { path, data, ephemeral: false };
         let notes = self.file.marks.restore(self.tail.after, first);
         let mut ops = vec![
-            Op::Set { path: paths.ballot(), data: ballot.encode(), version: view.version },
+            Op::Set { path: paths.ballot(), data: record::seal(&ballot), version: view.version },
             view.check_anchor(),
             create(paths.manifest(first, first), manifest),
             Op::Set { path: paths.pointer(), data: record::seal(&pointer), version: 0 },

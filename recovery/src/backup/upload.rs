@@ -111,7 +111,7 @@ async fn put(
 
 /// Creates a chunk, unless an earlier attempt has, and reads it back.
 async fn store(zk: &impl Transport, view: &GroupView, path: String, chunk: Bytes) -> Result<(), Stop> {
-    let compressed = if view.ballot.is_compressed() { compress(&chunk) } else { None };
+    let compressed = if view.ballot.is_compressed() { compress(&chunk, None) } else { None };
     let data = compressed.unwrap_or_else(|| chunk.clone());
     let mut is_corrupt = false;
     for _ in 0..ATTEMPTS_MAX {

@@ -90,7 +90,7 @@ impl<R: Fn(Ask) -> F, F: Future<Output = Answer>> RunningPass<R, F> {
         let snapshot = match snapshot {
             Some((base, manifest)) if !self.has_reported_snapshot => {
                 self.has_reported_snapshot = true;
-                Some(Chosen { base, manifest: manifest.clone(), catalog: self.reader.catalog().cloned() })
+                Some(Chosen { base, manifest: manifest.clone(), catalog: manifest.catalog() })
             }
             _ => None,
         };
@@ -113,5 +113,5 @@ pub(super) async fn request(zk: &impl Session, Ask { tag, request }: Ask) -> Ans
     let session = zk.session();
     let outcome = zk.request(request).await?;
     let is_same = zk.session() == session;
-    Ok((tag, session, if is_same { outcome } else { Outcome::Unknown("the session changed".to_owned()) }))
+    Ok((tag, session, if is_same { outcome } else { Outcome::Unknown("the session changed".into()) }))
 }

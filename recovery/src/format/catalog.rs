@@ -3,12 +3,11 @@
 //! Like any other manifest, each of them stands for the state at its index. That state is rebuilt from either of up to
 //! two snapshots, and the log from there to the index.
 
-use bytes::Bytes;
 use prost::Message;
 
 use super::entry::Position;
 use super::pack::{ObjectName, StoredPosition, UploadId};
-use super::record::{self, Manifest, Record, RecordError, Uuid, COUNT_MAX};
+use super::record::{Manifest, Uuid, COUNT_MAX};
 
 /// The format of a manifest with a catalog.
 pub const CATALOG_FORMAT: u32 = 2;
@@ -158,8 +157,9 @@ pub fn total_bytes<'a>(extents: impl IntoIterator<Item = &'a Extent>) -> u64 {
     extents.into_iter().fold(0, |sum, extent| sum.saturating_add(extent.bytes))
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct StoredExtent {
+/// An [`Extent`] as a manifest stores it.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct StoredExtent {
     #[prost(message, required, tag = "1")]
     upload: UploadId,
     #[prost(uint32, tag = "2")]
@@ -172,54 +172,54 @@ struct StoredExtent {
     end: StoredPosition,
 }
 
-#[derive(Message)]
-struct ManifestExtension {
-    #[prost(message, repeated, tag = "9")]
-    snapshots: Vec<StoredExtent>,
-    #[prost(message, repeated, tag = "10")]
-    logs: Vec<StoredExtent>,
-}
-
-/// Encodes the manifest of a catalog.
-pub fn seal_manifest(uuid: Uuid, voters: Vec<u64>, catalog: &Catalog) -> Bytes {
-    let Position { index, term, hash } = catalog.end();
-    let uuid = uuid.to_bytes();
-    let hash = hash.to_bytes();
-    let bytes = catalog.bytes();
-    let manifest = Manifest { format: CATALOG_FORMAT, uuid, index, term, hash, voters, chunks: Vec::new(), bytes };
-    let store = |&Extent { upload, packs, bytes, after, end }| StoredExtent {
-        upload,
-        packs,
-        bytes,
-        after,
-        end: StoredPosition::new(end),
-    };
-    let snapshots = catalog.snapshots.iter().map(store).collect();
-    let logs = catalog.logs.iter().map(store).collect();
-    record::seal_extended(&manifest, &ManifestExtension { snapshots, logs })
-}
-
-/// Checks and decodes a manifest of any format. A manifest of format 2 has a catalog and no chunks.
-///
-/// # Errors
-/// As for [`record::open`], and if the catalog is inconsistent.
-pub fn open_manifest(bytes: &Bytes, uuid: Option<Uuid>) -> Result<(Manifest, Option<Catalog>), RecordError> {
-    let manifest: Manifest = record::open_up_to(bytes, uuid, CATALOG_FORMAT)?;
-    if manifest.format < CATALOG_FORMAT {
-        return Ok((manifest, None));
+impl StoredExtent {
+    fn new(&Extent { upload, packs, bytes, after, end }: &Extent) -> Self {
+        Self { upload, packs, bytes, after, end: StoredPosition::new(end) }
     }
-    let load = |StoredExtent { upload, packs, bytes, after, end }| {
-        Some(Extent { upload, packs, bytes, after, end: end.get()? })
-    };
-    let load_all = |stored: Vec<StoredExtent>| stored.into_iter().map(load).collect::<Option<_>>();
-    let fits = |catalog: &Catalog| {
+
+    fn get(&self) -> Option<Extent> {
+        let &Self { upload, packs, bytes, after, .. } = self;
+        Some(Extent { upload, packs, bytes, after, end: self.end.get()? })
+    }
+}
+
+impl Manifest {
+    /// Returns the manifest of a catalog.
+    pub fn of_catalog(uuid: Uuid, voters: Vec<u64>, catalog: &Catalog) -> Self {
         let Position { index, term, hash } = catalog.end();
-        (index, term, &hash.0[..]) == (manifest.index, manifest.term, &manifest.hash[..]) && manifest.chunks.is_empty()
-    };
-    let catalog = ManifestExtension::decode(bytes.clone())
-        .ok()
-        .and_then(|stored| Some(Catalog { snapshots: load_all(stored.snapshots)?, logs: load_all(stored.logs)? }))
-        .filter(|catalog| catalog.is_valid() && fits(catalog))
-        .ok_or(RecordError::Field { kind: Manifest::KIND, field: "catalog" })?;
-    Ok((manifest, Some(catalog)))
+        Self {
+            format: CATALOG_FORMAT,
+            uuid: uuid.to_bytes(),
+            index,
+            term,
+            hash: hash.to_bytes(),
+            voters,
+            chunks: Vec::new(),
+            bytes: catalog.bytes(),
+            snapshots: catalog.snapshots.iter().map(StoredExtent::new).collect(),
+            logs: catalog.logs.iter().map(StoredExtent::new).collect(),
+        }
+    }
+
+    /// Returns the catalog of a valid manifest, or `None` if it has chunks instead.
+    pub fn catalog(&self) -> Option<Catalog> {
+        if self.format < CATALOG_FORMAT {
+            return None;
+        }
+        let load = |stored: &[StoredExtent]| stored.iter().map(StoredExtent::get).collect::<Option<_>>();
+        Some(Catalog { snapshots: load(&self.snapshots)?, logs: load(&self.logs)? })
+    }
+
+    /// Returns the name of the catalog if the format requires one, and it is inconsistent or does not fit the manifest.
+    pub(super) fn invalid_catalog(&self) -> Option<&'static str> {
+        if self.format < CATALOG_FORMAT {
+            return None;
+        }
+        let fits = |catalog: &Catalog| {
+            let Position { index, term, hash } = catalog.end();
+            (index, term, &hash.0[..]) == (self.index, self.term, &self.hash[..]) && self.chunks.is_empty()
+        };
+        let is_valid = self.catalog().is_some_and(|catalog| catalog.is_valid() && fits(&catalog));
+        (!is_valid).then_some("catalog")
+    }
 }

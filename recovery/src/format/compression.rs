@@ -2,7 +2,7 @@
 //!
 //! That form is [`MAGIC`], the plain length as a little-endian `u32`, and a zstd frame. Checksums, hashes and names are
 //! of the plain bytes, so nothing depends on the version of zstd that has written a znode. Readers accept both forms in
-//! any group. Only a writer whose ballot [says so](super::level::StoredBallot::is_compressed) uses the compressed form.
+//! any group. Only a writer whose ballot [says so](super::record::Ballot::is_compressed) uses the compressed form.
 
 use bytes::Bytes;
 
@@ -26,14 +26,38 @@ const RUN_BYTES: usize = 32;
 /// Two random bytes are equal once in 256 times, and two bytes of text about once in 15.
 const RANDOM_ODDS_MIN: usize = 64;
 
-/// Returns the compressed form of `plain`, or `None` if it should be stored as it is.
-pub fn compress(plain: &[u8]) -> Option<Bytes> {
-    compress_from(plain, None)
+/// One piece of a snapshot, on its way to ZooKeeper.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Chunk {
+    /// What the state machine has written.
+    pub plain: Bytes,
+    /// The result of [`compress`]. It must be `None` unless the group's ballot allows compression.
+    pub compressed: Option<Bytes>,
 }
 
-/// Like [`compress`], but `bytes_min` replaces the size from which data is compressed. Simulations set it, because
-/// their data is small.
-pub fn compress_from(plain: &[u8], bytes_min: Option<usize>) -> Option<Bytes> {
+impl Chunk {
+    /// Returns a chunk that is stored as it is.
+    pub fn plain(plain: impl Into<Bytes>) -> Self {
+        Self { plain: plain.into(), compressed: None }
+    }
+
+    /// The data of its znode.
+    pub fn stored(&self) -> &Bytes {
+        self.compressed.as_ref().unwrap_or(&self.plain)
+    }
+
+    /// Whether a znode with the data `found` holds this chunk, and can stay. A plain znode from before the group was
+    /// compressed does not stay if there is a compressed form.
+    pub(crate) fn accepts(&self, found: &Bytes) -> bool {
+        let could_shrink = found.len() == self.plain.len() && self.stored().len() < found.len();
+        !could_shrink && plain_chunk(found, self.plain.len()).is_some_and(|plain| plain == self.plain)
+    }
+}
+
+/// Returns the compressed form of `plain`, or `None` if it should be stored as it is.
+///
+/// `bytes_min` replaces the size from which data is compressed. Simulations set it, because their data is small.
+pub fn compress(plain: &[u8], bytes_min: Option<usize>) -> Option<Bytes> {
     let bytes_min = bytes_min.unwrap_or(PLAIN_BYTES_MIN).max(RUN_BYTES);
     if !(bytes_min..=PLAIN_BYTES_MAX).contains(&plain.len()) || looks_random(plain) {
         return None;
@@ -141,7 +165,7 @@ mod tests {
                 let bytes = 1 << rng.random_range(0..15);
                 plain.extend(if rng.random() { text(bytes) } else { noise(&mut rng, bytes) });
             }
-            let Some(stored) = compress(&plain) else { continue };
+            let Some(stored) = compress(&plain, None) else { continue };
             compressed += 1;
             assert!(stored.len() * 8 <= plain.len() * 7 + 7, "seed={seed}");
             assert_eq!(plain_len(&stored), plain.len(), "seed={seed}");
@@ -164,13 +188,13 @@ mod tests {
     #[test]
     fn only_data_within_the_bounds_is_compressed() {
         let sizes = [0, PLAIN_BYTES_MIN - 1, PLAIN_BYTES_MIN, PLAIN_BYTES_MAX, PLAIN_BYTES_MAX + 1];
-        assert_eq!(sizes.map(|bytes| compress(&text(bytes)).is_some()), [false, false, true, true, false]);
+        assert_eq!(sizes.map(|bytes| compress(&text(bytes), None).is_some()), [false, false, true, true, false]);
     }
 
     #[test]
     fn a_corrupt_chunk_is_refused_or_yields_the_right_bytes() {
         let plain = text(4096);
-        let stored = compress(&plain).expect("text compresses");
+        let stored = compress(&plain, None).expect("text compresses");
         let name = name(&plain);
         for bit in 0..stored.len() * 8 {
             let mut corrupt = stored.to_vec();
@@ -196,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_plain_chunk_that_looks_compressed_is_returned_as_it_is() {
-        let nested = compress(&text(4096)).expect("text compresses");
+        let nested = compress(&text(4096), None).expect("text compresses");
         let own_length = Bytes::from([&MAGIC[..], &12u32.to_le_bytes(), b"rest"].concat());
         for chunk in [nested, own_length] {
             assert_eq!(open_chunk(&chunk, &name(&chunk)), Some(chunk));

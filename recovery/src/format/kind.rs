@@ -72,7 +72,7 @@ impl Record for Stored {
         (self.format, &self.uuid)
     }
 
-    fn beyond(&self) -> Option<&'static str> {
+    fn invalid_field(&self) -> Option<&'static str> {
         None
     }
 }

@@ -7,15 +7,11 @@
 //! A level-2 group with a snapshot store has a ballot of format 3, so no seal can drop the store. A compressed group has
 //! one of format 4, with or without a store, so no release that would take its segments for corrupt can seal.
 
-pub(crate) mod abilities;
-
-use std::ops::Deref;
-
 use bytes::Bytes;
 use prost::Message;
 
-use self::abilities::Abilities;
-use super::record::{self, Ballot, Limits, Record, RecordError, Registration, Uuid, COUNT_MAX, FORMAT};
+use super::path::WalName;
+use super::record::{Ballot, Limits, Uuid, COUNT_MAX, FORMAT};
 use crate::planted;
 
 /// The highest level that this release supports.
@@ -23,7 +19,7 @@ pub const LEVEL_MAX: u32 = 2;
 /// The format of a ballot that names a snapshot store.
 pub const STORE_BALLOT_FORMAT: u32 = 3;
 /// The format of a compressed group's ballot.
-const COMPRESSED_BALLOT_FORMAT: u32 = 4;
+pub(super) const COMPRESSED_BALLOT_FORMAT: u32 = 4;
 /// The maximum number of members of a group.
 pub const MEMBERS_MAX: usize = 7;
 /// The largest state limit without a snapshot store. A snapshot in ZooKeeper has a bounded number of chunks, and
@@ -46,7 +42,7 @@ pub(crate) fn are_limits(limits: &Limits) -> bool {
     ![limits.wal_bytes, limits.wal_segments, limits.state_bytes].contains(&0)
 }
 
-/// The part of a format-2 ballot that only an administrator changes. Seals and vacates copy it.
+/// The part of a ballot that only an administrator changes. Seals and vacates copy it.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct Configuration {
@@ -117,28 +113,13 @@ impl Configuration {
     }
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct BallotExtension {
-    #[prost(message, optional, tag = "10")]
-    config: Option<Configuration>,
-}
-
-/// A ballot of any format.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct StoredBallot {
-    /// The fields that all formats have.
-    pub record: Ballot,
-    /// The configuration, from level 2 on.
-    pub config: Option<Configuration>,
-}
-
-impl StoredBallot {
-    /// Combines the parts, and sets the format that they require.
-    pub fn new(record: Ballot, config: Option<Configuration>) -> Self {
-        let mut ballot = Self { record, config };
-        ballot.record.format = if planted!(LevelInFormatOne) { FORMAT } else { ballot.required_format() };
-        ballot
+impl Ballot {
+    /// Returns this ballot with `config`, and with the format that it requires.
+    #[must_use]
+    pub fn configured(self, config: Configuration) -> Self {
+        let ballot = Self { config: Some(config), ..self };
+        let format = if planted!(LevelInFormatOne) { FORMAT } else { ballot.required_format() };
+        Self { format, ..ballot }
     }
 
     fn required_format(&self) -> u32 {
@@ -151,34 +132,19 @@ impl StoredBallot {
         }
     }
 
-    /// Checks and decodes a ballot. `uuid` is the group that it must belong to, if that is known.
-    ///
-    /// # Errors
-    /// As for [`record::open`], and if the configuration is missing or invalid.
-    pub fn decode(bytes: &Bytes, uuid: Option<Uuid>) -> Result<Self, RecordError> {
-        let record: Ballot = record::open_up_to(bytes, uuid, COMPRESSED_BALLOT_FORMAT)?;
-        if record.format == FORMAT && !planted!(LevelInFormatOne) {
-            return Ok(Self { record, config: None });
-        }
-        let malformed = |field| RecordError::Field { kind: Ballot::KIND, field };
-        let BallotExtension { config } = Message::decode(bytes.clone()).map_err(|_| malformed("protobuf"))?;
-        let invalid = match &config {
-            Some(config) => match config.field_contradicting(record.format) {
-                Some(_) if planted!(LevelInFormatOne) => None,
-                Some(field) => Some(field),
-                None => config.invalid_field(),
-            },
-            None => (record.format > FORMAT).then_some("configuration"),
-        };
-        match invalid {
-            Some(field) => Err(malformed(field)),
-            None => Ok(Self { record, config }),
+    /// Returns the name of the field that makes the configuration invalid, or contradicts the format.
+    pub(super) fn invalid_configuration(&self) -> Option<&'static str> {
+        match &self.config {
+            None => (self.format > FORMAT).then_some("configuration"),
+            Some(config) if planted!(LevelInFormatOne) => config.invalid_field(),
+            Some(_) if self.format == FORMAT => Some("configuration"),
+            Some(config) => config.field_contradicting(self.format).or_else(|| config.invalid_field()),
         }
     }
 
-    /// Encodes the ballot with its checksum.
-    pub fn encode(&self) -> Bytes {
-        record::seal_extended(&self.record, &BallotExtension { config: self.config.clone() })
+    /// The WAL that the holder writes.
+    pub fn wal(&self) -> WalName {
+        WalName { term: self.term, node: self.node }
     }
 
     /// The group's level.
@@ -219,45 +185,4 @@ impl StoredBallot {
     pub fn has_tombstone(&self, uuid: Uuid) -> bool {
         self.config.as_ref().is_some_and(|config| config.tombstones.iter().any(|deleted| *deleted == uuid.0[..]))
     }
-}
-
-impl Deref for StoredBallot {
-    type Target = Ballot;
-
-    fn deref(&self) -> &Ballot {
-        &self.record
-    }
-}
-
-/// Encodes a registration that advertises [`LEVEL_MAX`].
-pub fn encode_registration(registration: &Registration) -> Bytes {
-    encode_registration_with(registration, false)
-}
-
-/// Like [`encode_registration`], and also advertises whether the node can use a snapshot store.
-pub fn encode_registration_with(registration: &Registration, has_store_client: bool) -> Bytes {
-    record::seal_extended(registration, &Abilities { level: LEVEL_MAX, has_store_client, ..Abilities::default() })
-}
-
-/// Encodes the registration that an administrator creates for a node that has never been started.
-///
-/// Its incarnation is 0 and it has no addresses. It advertises all that 0.1.5 asks for, so that it is no obstacle
-/// to older tools.
-pub(crate) fn encode_placeholder(cluster: Bytes) -> Bytes {
-    encode_registration_with(&Registration { format: FORMAT, uuid: cluster, ..Registration::default() }, true)
-}
-
-/// Returns whether a registration that [`decode_registration`] accepts says that its node can use a snapshot store.
-pub fn has_store_client(registration: &Bytes) -> bool {
-    Abilities::of(registration).has_store_client
-}
-
-/// Decodes a registration and the level that it advertises.
-///
-/// # Errors
-/// As for [`record::open`].
-pub fn decode_registration(bytes: &Bytes) -> Result<(Registration, u32), RecordError> {
-    let registration = record::open(bytes, None)?;
-    let malformed = RecordError::Field { kind: Registration::KIND, field: "level" };
-    Ok((registration, Abilities::decode(bytes.clone()).or(Err(malformed))?.level.max(1)))
 }

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::record::{self, Record, RecordError, SnapshotName, Uuid, FORMAT};
+pub use trust::Doubt;
 use trust::{Author, Corruption};
 
 /// The side of a state that is not known to equal any other. It is never the chosen one.
@@ -130,7 +131,7 @@ impl Record for Notes {
         (self.format, &self.uuid)
     }
 
-    fn beyond(&self) -> Option<&'static str> {
+    fn invalid_field(&self) -> Option<&'static str> {
         self.rebuilt.values().chain([&self.resolved]).any(|index| *index >= 1 << 63).then_some("rebuilt")
     }
 }
@@ -357,27 +358,6 @@ impl Notes {
         };
         side == chosen || (self.difference(side, chosen).is_none() && self.divergences.iter().any(is_shared))
     }
-
-    /// Records a rebuild as release 0.1.2 does. Superseded by [`restored`](Self::restored).
-    #[doc(hidden)]
-    pub fn rebuilt(&mut self, node: u64, source: u64, index: u64) {
-        if self.rebuilt.get(&node) >= Some(&index) {
-            return;
-        }
-        self.rebuilt.insert(node, index);
-        let before = self.divergences.len();
-        self.divergences.retain(|known| known.peer_of(node).is_none() || known.index > index);
-        if self.divergences.len() < before {
-            // The fallback snapshot may hold the discarded state.
-            self.snapshot_floor = self.snapshot_floor.max(index);
-        }
-        // The node now differs from all that its source differs from.
-        for known in self.divergences.clone() {
-            if let Some(third) = known.peer_of(source).filter(|third| *third != node && known.index <= index) {
-                self.diverged([node, third], index + 1, known.of_state);
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -392,17 +372,12 @@ mod tests {
     }
 
     #[test]
-    fn a_rebuild_resolves_only_what_it_has_replaced() {
+    fn each_pair_keeps_its_first_difference() {
         let mut notes = Notes::default();
         for (nodes, index) in [([2, 1], 9), ([1, 2], 5), ([1, 2], 7), ([1, 3], 5)] {
             notes.diverged(nodes, index, false);
         }
         assert_eq!(pairs(&notes), [[1, 2, 5], [1, 3, 5]]);
-        notes.rebuilt(2, 1, 20);
-        notes.diverged([1, 2], 20, false);
-        assert_eq!(pairs(&notes), [[1, 3, 5], [2, 3, 21]]);
-        notes.rebuilt(3, 2, 30);
-        assert_eq!((pairs(&notes), notes.snapshot_floor), (vec![], 30));
     }
 
     /// Node 1 leads term 5 and differs from the others.
@@ -485,7 +460,7 @@ mod tests {
     #[test]
     fn stored_notes_open_and_corrupt_ones_do_not() {
         let mut notes = Notes { version_hold: Some(2), snapshot_floor: 40, ..Notes::default() };
-        notes.rebuilt(3, 1, 20);
+        notes.rebuilt.insert(3, 20);
         notes.diverged([2, 1], 50, true);
         notes.failures.insert(2, Failure { cause: "disk full".to_owned(), is_suspect: true, rebuild_term: 4 });
         assert_eq!(notes.encode_for(GROUP), FIXTURE);

@@ -7,9 +7,12 @@
 use bytes::{BufMut, Bytes};
 use prost::Message;
 
-use crate::format::entry::Entry;
+use crate::format::catalog::{StoredExtent, CATALOG_FORMAT};
+use crate::format::entry::{Entry, Position};
+use crate::format::level::{Configuration, COMPRESSED_BALLOT_FORMAT};
+use crate::format::path::valid_group_name;
 
-/// The format of every record but a level-2 ballot, which is a [`StoredBallot`](crate::ballot::StoredBallot).
+/// The format of every record, except for a [`Ballot`] with a configuration and a [`Manifest`] with a catalog.
 pub const FORMAT: u32 = 1;
 
 /// ZooKeeper's default `jute.maxbuffer`: a larger request makes the server drop the connection.
@@ -107,10 +110,12 @@ impl std::fmt::Debug for Uuid {
 pub trait Record: Message + Default {
     /// The record's name in error messages.
     const KIND: &'static str;
+    /// The newest format of this record.
+    const FORMAT_MAX: u32 = FORMAT;
     /// Returns the format and UUID fields.
     fn head(&self) -> (u32, &Bytes);
-    /// Returns the name of a counter field that exceeds [`COUNT_MAX`], if any does.
-    fn beyond(&self) -> Option<&'static str>;
+    /// Returns the name of a field with an invalid value, such as a counter above [`COUNT_MAX`], if there is one.
+    fn invalid_field(&self) -> Option<&'static str>;
 }
 
 /// A field that holds one or more counters.
@@ -132,14 +137,8 @@ impl Count for Option<SnapshotName> {
 
 /// Encodes a record with its checksum.
 pub fn seal<R: Record>(record: &R) -> Bytes {
-    seal_extended(record, &())
-}
-
-/// Like [`seal`], with further fields. Concatenated protobuf messages decode as one.
-pub(super) fn seal_extended(record: &impl Record, extension: &impl Message) -> Bytes {
-    let mut bytes = Vec::with_capacity(record.encoded_len() + extension.encoded_len() + CRC_BYTES);
+    let mut bytes = Vec::with_capacity(record.encoded_len() + CRC_BYTES);
     record.encode_raw(&mut bytes);
-    extension.encode_raw(&mut bytes);
     let crc = crc32c::crc32c(&bytes);
     bytes.put_u8(CRC_TAG);
     bytes.put_u32_le(crc);
@@ -151,11 +150,6 @@ pub(super) fn seal_extended(record: &impl Record, extension: &impl Message) -> B
 /// # Errors
 /// If the record is corrupt or malformed, has a newer format, or belongs to another cluster or group.
 pub fn open<R: Record>(bytes: &Bytes, uuid: Option<Uuid>) -> Result<R, RecordError> {
-    open_up_to(bytes, uuid, FORMAT)
-}
-
-/// Like [`open`], for a record whose newest format is `max`.
-pub(super) fn open_up_to<R: Record>(bytes: &Bytes, uuid: Option<Uuid>, max: u32) -> Result<R, RecordError> {
     let kind = R::KIND;
     let Some(length) = bytes.len().checked_sub(CRC_BYTES).filter(|length| bytes[*length] == CRC_TAG) else {
         return Err(RecordError::Unsealed { kind, bytes: bytes.len() });
@@ -168,13 +162,13 @@ pub(super) fn open_up_to<R: Record>(bytes: &Bytes, uuid: Option<Uuid>, max: u32)
     }
     let record = R::decode(bytes.slice(..length)).map_err(|_| RecordError::Field { kind, field: "protobuf" })?;
     let (format, owner) = record.head();
-    if format > max {
-        return Err(RecordError::UnsupportedFormat { kind, found: format, max });
+    if format > R::FORMAT_MAX {
+        return Err(RecordError::UnsupportedFormat { kind, found: format, max: R::FORMAT_MAX });
     }
     if format == 0 {
         return Err(RecordError::Field { kind, field: "format" });
     }
-    if let Some(field) = record.beyond() {
+    if let Some(field) = record.invalid_field() {
         return Err(RecordError::Field { kind, field });
     }
     let owner = Uuid::from_slice(owner).ok_or(RecordError::Field { kind, field: "uuid" })?;
@@ -186,9 +180,10 @@ pub(super) fn open_up_to<R: Record>(bytes: &Bytes, uuid: Option<Uuid>, max: u32)
     }
 }
 
-// Each record's name in errors is followed by its counter fields, in brackets.
+// Each record's name in errors is followed by its counter fields, in brackets. `max` is its newest format, and `check`
+// finds any other invalid field.
 macro_rules! records {
-    ($($(#[$doc:meta])* $name:ident ($kind:literal [$($count:ident)*]) { $($(#[$field_meta:meta])* $field:ident: $type:ty,)* })*) => {$(
+    ($($(#[$doc:meta])* $name:ident ($kind:literal [$($count:ident)*] $(, max = $max:expr)? $(, check = $check:path)?) { $($(#[$field_meta:meta])* $field:ident: $type:ty,)* })*) => {$(
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, prost::Message)]
         pub struct $name {
@@ -202,10 +197,12 @@ macro_rules! records {
         }
         impl Record for $name {
             const KIND: &'static str = $kind;
+            $(const FORMAT_MAX: u32 = $max;)?
             fn head(&self) -> (u32, &Bytes) { (self.format, &self.uuid) }
-            fn beyond(&self) -> Option<&'static str> {
+            fn invalid_field(&self) -> Option<&'static str> {
                 let counts: &[(&'static str, u64)] = &[$((stringify!($count), self.$count.highest())),*];
                 counts.iter().find(|(_, highest)| *highest > COUNT_MAX).map(|(field, _)| *field)
+                    $(.or_else(|| $check(self)))?
             }
         }
     )*};
@@ -235,9 +232,6 @@ pub struct Limits {
     #[prost(uint64, tag = "3")]
     pub state_bytes: u64,
 }
-
-#[doc(hidden)]
-pub use {ProbeAnswer as Testimony, ProbeQuestion as Doubt};
 
 /// A group whose leader a liveness probe suspects.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -292,7 +286,7 @@ pub struct ChunkName {
 records! {
     /// The cluster record, which is stored in the chroot's znode.
     Cluster("cluster" []) {}
-    /// A node's registration.
+    /// A node's registration, which also says what its process supports.
     Registration("registration" [incarnation]) {
         /// Incarnation, counted from 1. It is 0 in the placeholder of a node that has never been started.
         #[prost(uint64, tag = "3")]
@@ -303,6 +297,19 @@ records! {
         /// The node's addresses.
         #[prost(message, optional, tag = "5")]
         addresses: Option<Addresses>,
+        /// The highest level that the process supports. Read it with [`level_max`](Self::level_max).
+        #[prost(uint32, tag = "6")]
+        level: u32,
+        /// Whether the process can use a snapshot store.
+        #[prost(bool, tag = "7")]
+        has_store_client: bool,
+        /// Whether the process can read a compressed group.
+        #[prost(bool, tag = "8")]
+        reads_compressed: bool,
+        /// The process's release, which only operators use. The field holds bytes rather than a string, so that no
+        /// value can make the registration unreadable.
+        #[prost(bytes = "bytes", tag = "9")]
+        release: Bytes,
     }
     /// A liveness probe, which asks a node whether it still leads the groups whose ballots it holds.
     Challenge("challenge" []) {
@@ -326,16 +333,20 @@ records! {
         testimonies: Vec<ProbeAnswer>,
     }
     /// A group's metadata, written when the group is created.
-    Genesis("genesis" []) {
+    Genesis("genesis" [], check = Genesis::invalid_label) {
         /// Voting nodes, ascending.
         #[prost(uint64, repeated, tag = "3")]
         voters: Vec<u64>,
         /// The group's initial limits.
         #[prost(message, optional, tag = "4")]
         limits: Option<Limits>,
+        /// The *API label*, which names the state machine that the group's nodes must run, such as `etcd`. Only groups
+        /// that were created at level 2 have one.
+        #[prost(string, optional, tag = "5")]
+        api: Option<String>,
     }
     /// The ballot, which names the only leader that may write, and its term.
-    Ballot("ballot" [term incarnation]) {
+    Ballot("ballot" [term incarnation], max = COMPRESSED_BALLOT_FORMAT, check = Ballot::invalid_configuration) {
         /// Raft term.
         #[prost(uint64, tag = "3")]
         term: u64,
@@ -357,6 +368,10 @@ records! {
         /// Whether the holder had served as leader before it resigned.
         #[prost(bool, tag = "9")]
         served: bool,
+        /// The group's configuration, from level 2 on. Change it with [`configured`](Self::configured), because it
+        /// determines the format.
+        #[prost(message, optional, tag = "10")]
+        config: Option<Configuration>,
     }
     /// The header of one term's WAL.
     WalHeader("wal header" [term]) {
@@ -396,9 +411,13 @@ records! {
         /// In an end marker, the term of the WAL that follows. It is 0 in a segment with entries.
         #[prost(uint64, tag = "10")]
         closed_by: u64,
+        /// The bytes that compression has saved in all earlier segments of this WAL. The plain size of a WAL thus
+        /// follows from its first and last segments.
+        #[prost(uint64, tag = "11")]
+        saved_before: u64,
     }
-    /// A snapshot's position and its list of chunks.
-    Manifest("manifest" [index term bytes]) {
+    /// A snapshot's position, and either its chunks or its [catalog](Self::catalog).
+    Manifest("manifest" [index term bytes], max = CATALOG_FORMAT, check = Manifest::invalid_catalog) {
         /// Index it covers.
         #[prost(uint64, tag = "3")]
         index: u64,
@@ -414,9 +433,15 @@ records! {
         /// Chunks in order.
         #[prost(message, repeated, tag = "7")]
         chunks: Vec<ChunkName>,
-        /// Sum of the chunks' lengths.
+        /// The sum of the chunks' lengths, or the [size of the catalog](crate::catalog::Catalog::bytes).
         #[prost(uint64, tag = "8")]
         bytes: u64,
+        /// The catalog's snapshots.
+        #[prost(message, repeated, tag = "9")]
+        snapshots: Vec<StoredExtent>,
+        /// The catalog's log.
+        #[prost(message, repeated, tag = "10")]
+        logs: Vec<StoredExtent>,
     }
     /// Names the snapshots that may be restored.
     Pointer("pointer" [newest previous]) {
@@ -436,6 +461,34 @@ records! {
         #[prost(uint64, tag = "4")]
         incarnation: u64,
     }
+}
+
+impl Genesis {
+    fn invalid_label(&self) -> Option<&'static str> {
+        self.api.as_deref().is_some_and(|api| !is_valid_api(api)).then_some("api")
+    }
+}
+
+impl Manifest {
+    /// Returns the manifest of a snapshot of the state at `base`, which consists of these chunks.
+    pub fn of_chunks(uuid: Uuid, voters: Vec<u64>, base: Position, chunks: Vec<ChunkName>) -> Self {
+        Self {
+            format: FORMAT,
+            uuid: uuid.to_bytes(),
+            index: base.index,
+            term: base.term,
+            hash: base.hash.to_bytes(),
+            voters,
+            bytes: chunks.iter().map(|chunk| u64::from(chunk.length)).sum(),
+            chunks,
+            ..Self::default()
+        }
+    }
+}
+
+/// Returns whether `api` can be the API label of a [`Genesis`]. The rules are those of a group's name.
+pub fn is_valid_api(api: &str) -> bool {
+    valid_group_name(api)
 }
 
 #[cfg(test)]

@@ -84,7 +84,7 @@ impl Record for Reports {
         (self.format, &self.uuid)
     }
 
-    fn beyond(&self) -> Option<&'static str> {
+    fn invalid_field(&self) -> Option<&'static str> {
         None
     }
 }

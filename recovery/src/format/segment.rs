@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use prost::Message;
 
 use crate::format::compression::plain_record;
 use crate::format::entry::{Entry, EntryHash, Position};
@@ -71,19 +70,6 @@ pub fn encode_to(uuid: Uuid, term: u64, ordinal: u64, prev: Position, entries: V
     record::seal(&with_entries(uuid, term, ordinal, prev, entries, end))
 }
 
-/// A further field of a segment. With this field, the plain size of a WAL follows from its first and last segments.
-#[derive(Message)]
-struct Savings {
-    /// The bytes that compression has saved in all earlier segments of this WAL. It is omitted while it is zero.
-    #[prost(uint64, tag = "11")]
-    saved_before: u64,
-}
-
-/// Encodes a segment in its plain form, with the bytes that compression has saved in its WAL so far.
-pub(crate) fn seal(segment: &Segment, saved_before: u64) -> Bytes {
-    record::seal_extended(segment, &Savings { saved_before })
-}
-
 /// Returns the bytes that compression has saved in a WAL before and up to this segment, or `None` if the segment is
 /// corrupt or an end marker.
 pub(crate) fn savings(stored: &Bytes, uuid: Uuid) -> Option<Range<u64>> {
@@ -93,8 +79,7 @@ pub(crate) fn savings(stored: &Bytes, uuid: Uuid) -> Option<Range<u64>> {
         return None;
     }
     let own = plain.len().saturating_sub(stored.len()) as u64;
-    let Savings { saved_before } = Savings::decode(plain).ok()?;
-    Some(saved_before..saved_before.saturating_add(own))
+    Some(segment.saved_before..segment.saved_before.saturating_add(own))
 }
 
 /// Returns the record that [`encode_to`] encodes, and panics in the same cases.
@@ -132,8 +117,7 @@ fn without_entries(uuid: Uuid, term: u64, ordinal: u64, prev: Position) -> Segme
         prev_term: prev.term,
         prev_hash: prev.hash.to_bytes(),
         hash: prev.hash.to_bytes(),
-        entries: Vec::new(),
-        closed_by: 0,
+        ..Segment::default()
     }
 }
 

@@ -28,7 +28,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::format::catalog::{self, Catalog};
 use crate::format::compression::plain_len;
 use crate::format::entry::{Entry, EntryHash, Position};
 use crate::format::path::{self, WalName};
@@ -70,7 +69,6 @@ pub struct Reader {
     ahead: Vec<(Request, SessionNumber, Outcome)>,
     base: Position,
     snapshot: Option<Manifest>,
-    catalog: Option<Catalog>,
     /// The segments and end markers to read, in the order of the log.
     plan: Vec<Item>,
     /// The number of reads that remain before the pass can decide its result.
@@ -141,7 +139,6 @@ impl Reader {
             has_asked_for_creations: false,
             ahead: Vec::new(),
             snapshot: None,
-            catalog: None,
             plan: Vec::new(),
             unread: 0,
             chain: Chain::new(Position::START),
@@ -211,13 +208,6 @@ impl Reader {
     /// log has been verified.
     pub(crate) fn last_listed(&self) -> Option<u64> {
         self.plan.last().map(|item| item.first)
-    }
-
-    /// The catalog of the chosen snapshot, if that is in an object store. It is still available after the pass has
-    /// ended.
-    #[doc(hidden)]
-    pub fn catalog(&self) -> Option<&Catalog> {
-        self.catalog.as_ref()
     }
 
     /// The memory that the segments read so far take, roughly.
@@ -309,7 +299,7 @@ impl Reader {
     fn on_outcome(&mut self, query: Query, session: SessionNumber, outcome: Outcome) -> Option<End> {
         let reply = match outcome {
             Outcome::Ok(reply) => reply,
-            Outcome::Unknown(cause) => return Some(End::Again(cause)),
+            Outcome::Unknown(cause) => return Some(End::Again(cause.text)),
             Outcome::Refused(refusal) => return Some(self.refused(&query, refusal.reason)),
         };
         match self.session {
@@ -475,7 +465,7 @@ impl Reader {
             self.report_corrupt_snapshot(path, name.index, "manifest missing");
             return;
         };
-        let (manifest, catalog) = match catalog::open_manifest(&bytes, Some(self.pass.uuid)) {
+        let manifest = match record::open::<Manifest>(&bytes, Some(self.pass.uuid)) {
             Ok(opened) => opened,
             Err(error) => {
                 self.report_corrupt_snapshot(path, name.index, error);
@@ -486,7 +476,6 @@ impl Reader {
             Some(hash) if (manifest.index, manifest.term) == (name.index, name.term) => {
                 self.base = Position { index: name.index, term: name.term, hash };
                 self.snapshot = Some(manifest);
-                self.catalog = catalog;
                 self.plan_reads();
             }
             _ => self.report_corrupt_snapshot(path, name.index, "manifest does not fit its name"),

@@ -15,11 +15,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::format::compression::compress_from;
+use crate::format::compression::compress;
 use crate::format::entry::{Entry, Position};
-use crate::format::level::StoredBallot;
 use crate::format::path::{GroupPaths, WalName, BUCKET_SEGMENTS};
-use crate::format::record::Uuid;
+use crate::format::record::{self, Ballot, Segment, Uuid};
 use crate::format::segment;
 use crate::planted;
 use crate::wal::place::Place;
@@ -159,14 +158,25 @@ pub struct Acknowledged {
 }
 
 impl Writer {
-    /// Creates the writer of a WAL that follows `end`, where the WALs of all lower terms end. The first append also
-    /// creates the previous WAL's end marker at `previous`, the place of that WAL's next segment.
-    pub fn new(paths: GroupPaths, uuid: Uuid, wal: WalName, version: i32, previous: Place, end: Position) -> Self {
+    /// Creates the writer of the ballot's WAL. It follows `end`, where the WALs of all lower terms end. The first append
+    /// also creates the previous WAL's end marker at `previous`, the place of that WAL's next segment.
+    ///
+    /// It compresses the segments that gain from it, if the ballot allows that. Only tests set `compression_bytes_min`,
+    /// the size from which a segment is compressed.
+    pub fn new(
+        paths: GroupPaths,
+        uuid: Uuid,
+        ballot: &Ballot,
+        version: i32,
+        previous: Place,
+        end: Position,
+        compression_bytes_min: Option<usize>,
+    ) -> Self {
         assert!(previous.index == end.index + 1, "WALs overlap: previous={previous:?} end={end:?}");
         Self {
             paths,
             uuid,
-            wal,
+            wal: ballot.wal(),
             version,
             previous,
             begin: end,
@@ -180,18 +190,10 @@ impl Writer {
             segments_min: 0,
             tags: 0,
             fences: 0,
-            is_compressed: false,
-            compression_bytes_min: None,
+            is_compressed: ballot.is_compressed() || planted!(CompressesUnasked),
+            compression_bytes_min,
             saved: 0,
         }
-    }
-
-    /// Makes the writer compress the segments that gain from it, if the ballot allows that. Only tests set
-    /// `compression_bytes_min`, the size from which a segment is compressed.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn under(self, ballot: &StoredBallot, compression_bytes_min: Option<usize>) -> Self {
-        Self { is_compressed: ballot.is_compressed() || planted!(CompressesUnasked), compression_bytes_min, ..self }
     }
 
     /// The position that the next append will follow.
@@ -286,9 +288,9 @@ impl Writer {
     /// A crash at any point is safe: the segment exists whole or not at all, and only after all earlier segments.
     pub fn append(&mut self, entries: Vec<Entry>, end: Position) -> Ask {
         let segment = segment::with_entries(self.uuid, self.wal.term, self.ordinal, self.end, entries, end);
-        let plain = segment::seal(&segment, self.saved);
+        let plain = record::seal(&Segment { saved_before: self.saved, ..segment });
         // The flight keeps the stored form, so every attempt sends the same bytes.
-        let compressed = if self.is_compressed { compress_from(&plain, self.compression_bytes_min) } else { None };
+        let compressed = if self.is_compressed { compress(&plain, self.compression_bytes_min) } else { None };
         let record = compressed.unwrap_or_else(|| plain.clone());
         self.saved += (plain.len() - record.len()) as u64;
         let flight = Flight {

@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn what_takes_effect_together_is_done_for_all_and_what_is_unknown_is_so_for_all() {
         let (bundle, _) = Bundle::new(multis());
-        for outcome in [Outcome::Ok(Reply::Done), Outcome::Unknown("lost".to_owned())] {
+        for outcome in [Outcome::Ok(Reply::Done), Outcome::Unknown("lost".into())] {
             assert_eq!(bundle.outcomes(&outcome), vec![Some(outcome.clone()); 3]);
         }
     }

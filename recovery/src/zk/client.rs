@@ -22,18 +22,17 @@ mod connect;
 mod connection;
 mod credentials;
 mod diagnostics;
-mod fault;
 mod kerberos;
 mod learned;
 mod log_limit;
 mod names;
 mod reconfig;
 mod refusals;
-pub(crate) mod relay;
+mod relay;
 mod request;
 mod search;
 mod secure;
-pub(crate) mod security;
+mod security;
 mod session;
 mod siblings;
 mod survey;
@@ -52,15 +51,12 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use config::Config;
 #[doc(hidden)]
-pub use config::Options;
-#[doc(hidden)]
 pub use credentials::Identities;
-#[doc(hidden)]
-pub use fault::Fault;
 pub use kerberos::KerberosError;
+pub use relay::accepts_request;
 pub use request::{frame_bytes, FRAME_BYTES_MAX};
 pub use secure::{secure, secure_with, SecureError, Secured};
-pub use security::Security;
+pub use security::{uses_sasl_password, Security};
 pub use transport::{four_letter_word, four_letter_word_with};
 
 /// A client of a ZooKeeper ensemble. Send requests with [`Keeper::submit`].
@@ -95,23 +91,12 @@ impl ZooKeeper {
         config: Config,
         sink: impl Fn(KeeperEvent) + Send + Sync + 'static,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        Self::with_options(config, Options::default(), sink)
-    }
-
-    /// As [`ZooKeeper::new`], with more settings.
-    #[doc(hidden)]
-    pub fn with_options(
-        config: Config,
-        options: Options,
-        sink: impl Fn(KeeperEvent) + Send + Sync + 'static,
-    ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let dispatcher = Arc::new(Dispatcher::new(&config, sink));
         let (submissions, inbox) = mpsc::unbounded_channel();
         let (end, ended) = oneshot::channel();
-        let security = options.security.clone().unwrap_or_else(|| Security::of(&config.address.servers));
         let shared = Arc::clone(&dispatcher);
         let work = async move {
-            Box::pin(Connection::new(config, security, options, shared, inbox).run()).await;
+            Box::pin(Connection::new(config, shared, inbox).run()).await;
             drop(end);
         };
         (Self { dispatcher, submissions, ended }, work)

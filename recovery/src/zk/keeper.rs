@@ -5,6 +5,8 @@
 
 use bytes::Bytes;
 
+pub use super::cause::{Cause, Fault};
+
 /// The client follows a larger transaction with [`PADDING_TRANSACTIONS`] empty ones.
 ///
 /// Three arrays of this length fit a 1 MiB G1 region. Segments of the default size stay below it.
@@ -187,8 +189,8 @@ pub enum Outcome {
     Ok(Reply),
     /// This attempt was not applied and never will be.
     Refused(Refusal),
-    /// The request may have been applied, may be applied later, or may never be. The cause is only for diagnostics.
-    Unknown(String),
+    /// The request may have been applied, may be applied later, or may never be.
+    Unknown(Cause),
 }
 
 /// Identifies a ZooKeeper session of this process, counted from 1. A rebuilt client has a new session.
@@ -236,7 +238,7 @@ pub enum KeeperEvent {
         session: SessionNumber,
     },
     /// ZooKeeper is unusable for a reason that retries alone will not fix. The client keeps trying.
-    Trouble(String),
+    Trouble(Cause),
     /// A request's outcome. Exactly one is reported for every request submitted.
     Outcome {
         /// The request.

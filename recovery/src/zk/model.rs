@@ -402,7 +402,7 @@ impl ZooModel {
         if self.attached(id).is_none() {
             self.catch_up(0);
             if let Err(error) = self.attach(id, 0) {
-                return Outcome::Unknown(error.to_string());
+                return Outcome::Unknown(error.to_string().into());
             }
         }
         let own = RequestId(u64::MAX);
@@ -410,10 +410,10 @@ impl ZooModel {
         loop {
             match self.serve(id) {
                 Served::Answered => {}
-                Served::Nothing => return Outcome::Unknown("no answer".to_owned()),
+                Served::Nothing => return Outcome::Unknown("no answer".into()),
                 Served::HungUp => {
                     self.cut(id, 0);
-                    return Outcome::Unknown("connection lost".to_owned());
+                    return Outcome::Unknown("connection lost".into());
                 }
             }
             match self.session(id).outbox.pop_back() {

@@ -9,20 +9,17 @@ use std::future::Future;
 use std::task::{Context, Poll, Waker};
 
 use bequest_recovery::admin::{self, AdminError, Change, GroupView, MoveProgress, Transport};
-use bequest_recovery::api;
-use bequest_recovery::ballot::vacate_stored;
-use bequest_recovery::catalog::{seal_manifest, Catalog, Extent};
+use bequest_recovery::ballot::vacate;
+use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::entry::{EntryHash, Position};
-use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group, found_group_with_store, DEFAULT_LIMITS};
+use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup, DEFAULT_LIMITS};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
-use bequest_recovery::level::{
-    decode_registration, encode_registration, encode_registration_with, has_store_client, Configuration, StoredBallot,
-};
+use bequest_recovery::level::Configuration;
 use bequest_recovery::model::{SessionId, ZooModel};
 use bequest_recovery::pack::UploadId;
 use bequest_recovery::path::{self, GroupPaths, WalName};
 use bequest_recovery::record::{
-    self, Ballot, Limits, Manifest, Pointer, RecordError, Registration, SnapshotName, Uuid,
+    self, Ballot, Genesis, Limits, Manifest, Pointer, Record, RecordError, Registration, SnapshotName, Uuid,
 };
 use bequest_recovery::store::Location;
 use bytes::Bytes;
@@ -55,20 +52,19 @@ impl Transport for Zoo {
 
 impl Zoo {
     fn at_level(level: u32) -> Self {
-        let found = if level == 1 { found_group } else { admin::found_group };
-        Self::with_group(found("g", UUID, &[1, 2], DEFAULT_LIMITS))
+        Self::with_group(NewGroup { level, ..NewGroup::new(UUID, &[1, 2], DEFAULT_LIMITS) })
     }
 
     fn with_store() -> Self {
-        Self::with_group(found_group_with_store("g", UUID, &[1, 2], DEFAULT_LIMITS, None, &location(STORE)))
+        Self::with_group(group_with_store(UUID, &[1, 2], STORE))
     }
 
-    fn with_group(creation: Request) -> Self {
+    fn with_group(group: NewGroup) -> Self {
         let mut model = ZooModel::new(1);
         let zoo = Self { session: model.connect(0), model: model.into(), last_id: Cell::new(1) };
         zoo.put("/".into(), cluster_record(UUID));
         zoo.write(Request::Multi(cluster_parents()));
-        zoo.write(creation);
+        zoo.write(Request::Multi(group.transaction("g")));
         zoo
     }
 
@@ -127,17 +123,33 @@ fn move_to(url: &str) -> Change {
     Change::MoveToStore(location(url))
 }
 
-fn registration() -> Registration {
-    Registration { format: 1, uuid: UUID.to_bytes(), incarnation: 7, nonce: 42, addresses: None }
+fn group_with_store(uuid: Uuid, members: &[u64], url: &str) -> NewGroup {
+    let mut group = NewGroup::new(uuid, members, DEFAULT_LIMITS);
+    group.config.snapshot_store = url.to_owned();
+    group
 }
 
-fn ballot(members: &[u64], tombstones: &[Uuid]) -> StoredBallot {
+/// The registration of a node that supports level 2, but not compression.
+fn registration(has_store_client: bool) -> Registration {
+    Registration { reads_compressed: false, release: Bytes::new(), ..own_registration(has_store_client) }
+}
+
+fn own_registration(has_store_client: bool) -> Registration {
+    Registration { incarnation: 7, nonce: 42, ..Registration::new(UUID, has_store_client) }
+}
+
+fn assert_matches_fixture<R: Record + PartialEq + std::fmt::Debug>(record: R, name: &str) {
+    assert_eq!(record::seal(&record), fixture(name), "{name}");
+    assert_eq!(record::open(&fixture(name), Some(UUID)), Ok(record), "{name}");
+}
+
+fn ballot(members: &[u64], tombstones: &[Uuid]) -> Ballot {
     let mut config =
         Configuration::new(members, Limits { wal_bytes: 1 << 28, wal_segments: 100, state_bytes: 1 << 29 });
     (config.revision, config.change_id, config.logs_state_limit) = (5, 0x0102_0304_0506_0708, true);
     config.tombstones = tombstones.iter().map(|uuid| uuid.to_bytes()).collect();
     let record = Ballot { uuid: UUID.to_bytes(), term: 3, node: 1, vacant: true, served: true, ..Ballot::default() };
-    StoredBallot::new(record, Some(config))
+    record.configured(config)
 }
 
 fn fixture(name: &str) -> Bytes {
@@ -149,26 +161,27 @@ fn fixture(name: &str) -> Bytes {
 #[test]
 fn level_2_records_match_their_fixtures() {
     for (name, ballot) in [("ballot", ballot(&[3, 4], &[OTHER])), ("tombstone", ballot(&[3, 4], &[OTHER, UUID]))] {
-        assert_eq!((ballot.encode(), ballot.is_deleted()), (fixture(name), name == "tombstone"));
-        assert_eq!(StoredBallot::decode(&fixture(name), Some(UUID)), Ok(ballot));
-        let refusal = RecordError::UnsupportedFormat { kind: "ballot", found: 2, max: 1 };
-        assert_eq!(record::open::<Ballot>(&fixture(name), None), Err(refusal));
+        assert_eq!((ballot.format, ballot.is_deleted()), (2, name == "tombstone"));
+        assert_matches_fixture(ballot, name);
     }
-    assert_eq!(encode_registration(&registration()), fixture("registration"));
-    assert_eq!(decode_registration(&fixture("registration")), Ok((registration(), 2)));
-    assert_eq!(record::open(&fixture("registration"), None), Ok(registration()));
+    assert_matches_fixture(registration(false), "registration");
 }
 
 #[test]
 fn an_api_label_matches_its_fixture_and_is_validated() {
     let limits = Some(Limits { wal_bytes: 1 << 28, wal_segments: 100, state_bytes: 1 << 29 });
-    let genesis = record::Genesis { format: 1, uuid: UUID.to_bytes(), voters: vec![1, 2], limits };
-    assert_eq!(api::encode_genesis(&genesis, Some("etcd")), fixture("labelled genesis"));
-    assert_eq!(api::decode_genesis(&fixture("labelled genesis")), Ok((genesis.clone(), Some("etcd".to_owned()))));
-    assert_eq!(api::decode_genesis(&record::seal(&genesis)), Ok((genesis.clone(), None)));
+    let genesis = |api: Option<&str>| Genesis {
+        format: 1,
+        uuid: UUID.to_bytes(),
+        voters: vec![1, 2],
+        limits: limits.clone(),
+        api: api.map(str::to_owned),
+    };
+    assert_matches_fixture(genesis(Some("etcd")), "labelled genesis");
+    assert_eq!(record::open(&record::seal(&genesis(None)), None), Ok(genesis(None)));
     for label in ["", "../x", "a b"] {
         let refusal = RecordError::Field { kind: "genesis", field: "api" };
-        assert_eq!(api::decode_genesis(&api::encode_genesis(&genesis, Some(label))), Err(refusal));
+        assert_eq!(record::open::<Genesis>(&record::seal(&genesis(Some(label))), None), Err(refusal));
     }
 }
 
@@ -176,10 +189,13 @@ fn an_api_label_matches_its_fixture_and_is_validated() {
 fn an_invalid_or_newer_ballot_is_refused() {
     let malformed = |field| Err(RecordError::Field { kind: "ballot", field });
     for members in [&[][..], &[0], &[2, 1], &[1, 1], &[1 << 63], &[1, 2, 3, 4, 5, 6, 7, 8]] {
-        assert_eq!(StoredBallot::decode(&ballot(members, &[]).encode(), None), malformed("members"));
+        assert_eq!(record::open::<Ballot>(&record::seal(&ballot(members, &[])), None), malformed("members"));
     }
-    let bare = |format| StoredBallot::decode(&record::seal(&Ballot { format, ..ballot(&[1], &[]).record }), None);
+    let bare =
+        |format| record::open::<Ballot>(&record::seal(&Ballot { format, config: None, ..ballot(&[1], &[]) }), None);
     assert_eq!(bare(2), malformed("configuration"));
+    let at_format_1 = record::seal(&Ballot { format: 1, ..ballot(&[1], &[]) });
+    assert_eq!(record::open::<Ballot>(&at_format_1, None), malformed("configuration"));
     assert_eq!(bare(5), Err(RecordError::UnsupportedFormat { kind: "ballot", found: 5, max: 4 }));
 }
 
@@ -196,9 +212,10 @@ fn mutated(name: &str, random: &mut StdRng) -> Bytes {
 #[test]
 fn mutated_metadata_is_refused_or_survives_a_round_trip() {
     let mut random = StdRng::seed_from_u64(1);
-    let decoded = (0..5000).filter_map(|_| api::decode_genesis(&mutated("labelled genesis", &mut random)).ok());
+    let decoded =
+        (0..5000).filter_map(|_| record::open::<Genesis>(&mutated("labelled genesis", &mut random), None).ok());
     let accepted = decoded.inspect(|found| {
-        assert_eq!(api::decode_genesis(&api::encode_genesis(&found.0, found.1.as_deref())).as_ref(), Ok(found));
+        assert_eq!(record::open(&record::seal(found), None).as_ref(), Ok(found));
     });
     assert!((100..4900).contains(&accepted.count()));
 }
@@ -207,8 +224,8 @@ fn mutated_metadata_is_refused_or_survives_a_round_trip() {
 fn a_mutated_ballot_is_refused_or_survives_a_round_trip() {
     let (mut random, mut accepted) = (StdRng::seed_from_u64(1), 0);
     for name in ["tombstone", "released store"].into_iter().cycle().take(5000) {
-        if let Ok(found) = StoredBallot::decode(&mutated(name, &mut random), None) {
-            assert_eq!(StoredBallot::decode(&found.encode(), None), Ok(found));
+        if let Ok(found) = record::open::<Ballot>(&mutated(name, &mut random), None) {
+            assert_eq!(record::open::<Ballot>(&record::seal(&found), None), Ok(found));
             accepted += 1;
         }
     }
@@ -236,9 +253,9 @@ fn refused_and_redundant_changes_leave_the_ballot_alone() {
 fn an_older_release_that_registers_during_a_change_blocks_it() {
     for (level, change, node) in [(1, Change::Upgrade, 1), (1, Change::Upgrade, 2), (2, Change::Add(3), 3)] {
         let zoo = Zoo::at_level(level);
-        zoo.put(path::node(1), encode_registration(&registration()));
+        zoo.put(path::node(1), record::seal(&registration(false)));
         let result = zoo.change_with(change, |request| {
-            zoo.put(path::node(node), record::seal(&registration()));
+            zoo.put(path::node(node), record::seal(&Registration { level: 0, ..registration(false) }));
             zoo.execute(request)
         });
         assert_eq!((result, zoo.view().version), (Err(AdminError::OlderRelease { node, level: 1, required: 2 }), 0));
@@ -275,7 +292,7 @@ fn a_name_is_reused_whenever_the_purge_of_an_older_release_removes_its_parents()
                 Ok(zoo.execute(&request))
             });
             assert_eq!(
-                ready(admin::reuse_name(&racing, &zoo.view(), OTHER, &[5], DEFAULT_LIMITS, None, None)),
+                ready(admin::reuse_name(&racing, &zoo.view(), &NewGroup::new(OTHER, &[5], DEFAULT_LIMITS))),
                 Ok(true)
             );
             assert!(parents.iter().all(|parent| zoo.group_znodes().contains(parent)), "removed={removed} step={step}");
@@ -306,7 +323,10 @@ fn the_next_group_inherits_neither_late_notes_nor_what_a_stale_listing_hides() {
                 _ => zoo.execute(&request),
             })
         });
-        assert_eq!(ready(admin::reuse_name(&lagging, &zoo.view(), OTHER, &[5], DEFAULT_LIMITS, None, None)), Ok(true));
+        assert_eq!(
+            ready(admin::reuse_name(&lagging, &zoo.view(), &NewGroup::new(OTHER, &[5], DEFAULT_LIMITS))),
+            Ok(true)
+        );
         let znodes = zoo.group_znodes();
         assert!(!znodes.iter().any(|path| left.contains(path) || *path == paths.notes()), "step={step}: {znodes:?}");
         if requests.get() <= step {
@@ -337,7 +357,7 @@ fn a_change_whose_reply_is_lost_never_undoes_a_later_one() {
             if is_applied {
                 zoo.write(request.clone());
             }
-            zoo.write(vacate_stored(&GroupPaths::new("g"), &zoo.view().ballot, zoo.view().version, true));
+            zoo.write(vacate(&GroupPaths::new("g"), &zoo.view().ballot, zoo.view().version, true));
             later.iter().for_each(|change| assert_eq!(zoo.change(change.clone()), Ok(true)));
             Outcome::Unknown("lost".into())
         });
@@ -367,7 +387,7 @@ fn a_deletion_resumes_after_any_crash_and_its_late_requests_spare_the_next_group
         let kept = [paths.ballot(), paths.chunks(), id, anchor, paths.pins(), paths.manifests(), paths.wals()];
         assert_eq!(zoo.group_znodes(), kept);
 
-        assert_eq!(ready(admin::reuse_name(&zoo, &zoo.view(), OTHER, &[5], DEFAULT_LIMITS, None, None)), Ok(true));
+        assert_eq!(ready(admin::reuse_name(&zoo, &zoo.view(), &NewGroup::new(OTHER, &[5], DEFAULT_LIMITS))), Ok(true));
         let before = zoo.group_znodes();
         sent.take().iter().for_each(|late| drop(zoo.execute(late)));
         let view = zoo.view();
@@ -384,18 +404,14 @@ fn a_deletion_resumes_after_any_crash_and_its_late_requests_spare_the_next_group
 #[test]
 fn records_with_a_store_match_their_fixtures() {
     for (name, tombstones) in [("store ballot", &[OTHER][..]), ("released store", &[OTHER, UUID])] {
-        let StoredBallot { record, config, .. } = ballot(&[3, 4], tombstones);
-        let mut config = config.expect("level 2");
+        let plain = ballot(&[3, 4], tombstones);
+        let mut config = plain.config.clone().expect("level 2");
         (config.snapshot_store, config.is_store_released) = (STORE.to_owned(), name == "released store");
-        let ballot = StoredBallot::new(record, Some(config));
-        assert_eq!((ballot.format, ballot.level(), ballot.encode()), (3, 2, fixture(name)));
-        assert_eq!(StoredBallot::decode(&fixture(name), Some(UUID)), Ok(ballot));
-        let refusal = RecordError::UnsupportedFormat { kind: "ballot", found: 3, max: 1 };
-        assert_eq!(record::open::<Ballot>(&fixture(name), None), Err(refusal));
+        let ballot = plain.configured(config);
+        assert_eq!((ballot.format, ballot.level()), (3, 2));
+        assert_matches_fixture(ballot, name);
     }
-    assert_eq!(encode_registration_with(&registration(), true), fixture("store registration"));
-    assert_eq!(record::open(&fixture("store registration"), None), Ok(registration()));
-    assert_eq!(["store registration", "registration"].map(|name| has_store_client(&fixture(name))), [true, false]);
+    assert_matches_fixture(registration(true), "store registration");
 }
 
 #[test]
@@ -410,7 +426,7 @@ fn a_store_is_set_once_and_survives_other_changes() {
         assert!(matches!(&refused, Err(AdminError::OtherStore { found, .. }) if found == STORE), "{refused:?}");
         assert_eq!(zoo.view().version, version);
         assert_eq!(zoo.change(Change::Add(3)), Ok(true));
-        zoo.write(vacate_stored(&GroupPaths::new("g"), &zoo.view().ballot, zoo.view().version, true));
+        zoo.write(vacate(&GroupPaths::new("g"), &zoo.view().ballot, zoo.view().version, true));
         assert_eq!((zoo.view().snapshot_store(), zoo.view().ballot.format), (Some(STORE), 3));
     }
 }
@@ -420,14 +436,14 @@ fn a_node_without_a_store_client_blocks_a_move_and_its_addition_even_if_it_regis
     for (is_move, node) in [(true, 1), (true, 2), (false, 3)] {
         let (zoo, change) =
             if is_move { (Zoo::at_level(2), move_to(STORE)) } else { (Zoo::with_store(), Change::Add(3)) };
-        zoo.put(path::node(1), encode_registration_with(&registration(), true));
+        zoo.put(path::node(1), record::seal(&registration(true)));
         let refused = zoo.change_with(change.clone(), |request| {
-            zoo.put(path::node(node), encode_registration(&registration()));
+            zoo.put(path::node(node), record::seal(&registration(false)));
             zoo.execute(request)
         });
         assert!(matches!(refused, Err(AdminError::NoStoreClient { node: found, .. }) if found == node), "{refused:?}");
         assert_eq!(zoo.view().version, 0);
-        zoo.put(path::node(node), encode_registration_with(&registration(), true));
+        zoo.put(path::node(node), record::seal(&registration(true)));
         assert_eq!(zoo.change(change), Ok(true));
     }
 }
@@ -469,7 +485,10 @@ fn a_move_is_complete_when_both_snapshots_are_in_the_store() {
     for index in [2, 3] {
         let end = Position { index, term: 1, hash: EntryHash([1; 16]) };
         let snapshot = Extent { upload: UploadId::default(), packs: 1, bytes: 700, after: 0, end };
-        zoo.put(paths.manifest(index, 1), seal_manifest(UUID, vec![1, 2], &Catalog::new(snapshot)));
+        zoo.put(
+            paths.manifest(index, 1),
+            record::seal(&Manifest::of_catalog(UUID, vec![1, 2], &Catalog::new(snapshot))),
+        );
     }
     point_at(1);
     assert!(matches!(progress(), Ok(MoveProgress::Pending { zookeeper_bytes: 500, .. })), "{:?}", progress());
@@ -485,8 +504,7 @@ fn a_move_is_complete_when_both_snapshots_are_in_the_store() {
 fn a_name_is_reused_only_after_its_store_is_released_and_a_late_release_spares_the_next_group() {
     for crash_at in 0.. {
         let zoo = Zoo::with_store();
-        let store = location("file:///next");
-        let reuse = |uuid| ready(admin::reuse_name(&zoo, &zoo.view(), uuid, &[5], DEFAULT_LIMITS, None, Some(&store)));
+        let reuse = |uuid| ready(admin::reuse_name(&zoo, &zoo.view(), &group_with_store(uuid, &[5], "file:///next")));
         assert_eq!(ready(admin::release_store(&zoo, "g", UUID)), Err(AdminError::Conflict { name: "g".into() }));
         assert_eq!(zoo.change(Change::Delete(UUID)), Ok(true));
         let refused = reuse(OTHER);

@@ -52,8 +52,16 @@ fn records() -> Vec<(&'static str, Bytes)> {
         addresses: addresses(),
         vacant: false,
         served: false,
+        ..Ballot::default()
     };
-    let registration = Registration { format, uuid: uuid.clone(), incarnation: 7, nonce: 42, addresses: addresses() };
+    let registration = Registration {
+        format,
+        uuid: uuid.clone(),
+        incarnation: 7,
+        nonce: 42,
+        addresses: addresses(),
+        ..Registration::default()
+    };
     let doubts = vec![ProbeQuestion { group: group.clone(), version: 9 }];
     let testimonies = vec![ProbeAnswer { group, version: 9, stand: 2, progress: 17 }];
     let chunks = vec![ChunkName { hash: Bytes::from_static(&[0xaa; 32]), length: 4096 }];
@@ -63,7 +71,7 @@ fn records() -> Vec<(&'static str, Bytes)> {
         ("registration", seal(&registration)),
         ("challenge", seal(&Challenge { format, uuid: uuid.clone(), nonce: 5, incarnation: 7, doubts })),
         ("answer", seal(&Answer { format, uuid: uuid.clone(), nonce: 5, testimonies })),
-        ("genesis", seal(&Genesis { format, uuid: uuid.clone(), voters: vec![1, 2], limits })),
+        ("genesis", seal(&Genesis { format, uuid: uuid.clone(), voters: vec![1, 2], limits, ..Genesis::default() })),
         ("ballot", seal(&ballot)),
         ("vacant ballot", seal(&Ballot { vacant: true, served: true, ..ballot })),
         ("wal header", seal(&WalHeader { format, uuid: uuid.clone(), term: 3, node: 1, nonce: 8 })),
@@ -80,6 +88,7 @@ fn records() -> Vec<(&'static str, Bytes)> {
                 voters: vec![1, 2],
                 chunks,
                 bytes: 4096,
+                ..Manifest::default()
             }),
         ),
         ("pointer", seal(&Pointer { format, uuid: uuid.clone(), newest: name(20), previous: name(10) })),

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bequest_harness::{Ensemble, ZooKeeperServer};
-use bequest_recovery::keeper::{KeeperEvent, Outcome, Request};
+use bequest_recovery::keeper::{Fault, KeeperEvent, Outcome, Request};
 use bequest_recovery::zookeeper::Config;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -104,8 +104,9 @@ async fn server_limits_are_named_and_reconnects_back_off() {
     let started = Instant::now();
     let Outcome::Unknown(cause) = rig.multi(oversized.clone()).await else { panic!("the server answered") };
     for part in [&proxy.address().to_string(), "request_bytes=600", "jute.maxbuffer", "granted=5000ms asked=6000ms"] {
-        assert!(cause.contains(part), "{part}: {cause}");
+        assert!(cause.text.contains(part), "{part}: {cause}");
     }
+    assert_eq!(cause.fault, Some(Fault::RequestSize));
     while started.elapsed() < Duration::from_secs(3) {
         assert!(is_unknown(&rig.multi(oversized.clone()).await));
     }
@@ -128,7 +129,8 @@ async fn a_failed_connection_names_the_server_and_the_cause_but_not_the_password
         stream.write_all(response.as_bytes()).await.expect("an open socket");
         drop(stream);
         let cause = format!("{address}: {cause}");
-        rig.wait_count(1, &cause, |event| matches!(event, KeeperEvent::Trouble(text) if text.contains(&cause))).await;
+        rig.wait_count(1, &cause, |event| matches!(event, KeeperEvent::Trouble(found) if found.text.contains(&cause)))
+            .await;
     }
     assert!(!format!("{config:?} {:?}", rig.events()).contains("s3cr3t"));
 }

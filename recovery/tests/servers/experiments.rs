@@ -133,7 +133,7 @@ async fn a_write_is_applied_after_its_client_saw_a_reset() {
         proxy.refuse().await;
         proxy.cut_client(Close::Reset);
         let outcome = rig.outcome(late).await;
-        assert!(matches!(&outcome, Outcome::Unknown(cause) if cause.contains("reset")), "{outcome:?}");
+        assert!(matches!(&outcome, Outcome::Unknown(cause) if cause.text.contains("reset")), "{outcome:?}");
         server.resume().expect("it can be resumed");
         wait_exists(&raw_client(server.address()).await, "/late").await;
     }
@@ -158,7 +158,7 @@ async fn a_write_is_applied_after_its_client_gave_up_a_silent_server() {
         .await;
         proxy.refuse().await;
         // Two fifths of the session timeout.
-        let silence = Outcome::Unknown("no response from connection in 800ms".to_owned());
+        let silence = Outcome::Unknown("no response from connection in 800ms".into());
         assert_eq!(rig.outcome(late).await, silence);
         server.resume().expect("it can be resumed");
         wait_exists(&raw_client(server.address()).await, "/late").await;

@@ -2,7 +2,7 @@
 
 use bequest_harness::{free_address, Close, ZooKeeperServer};
 use bequest_recovery::keeper::KeeperEvent;
-use bequest_recovery::zookeeper::{Config, Options, Security};
+use bequest_recovery::zookeeper::{Config, Security};
 use zookeeper_client::{Client, EnsembleUpdate};
 
 use crate::support::*;
@@ -47,10 +47,10 @@ async fn client(servers: &str) -> Rig {
     client_with(&format!("{servers}/prod"), |_| ()).await
 }
 
-async fn client_with(address: &str, configure: impl FnOnce(&mut Options)) -> Rig {
-    let mut options = Options::default();
-    configure(&mut options);
-    let rig = Rig::with_options(Config::new(format!("zk://{address}").parse().expect("a valid address")), options);
+async fn client_with(address: &str, configure: impl FnOnce(&mut Config)) -> Rig {
+    let mut config = Config::new(format!("zk://{address}").parse().expect("a valid address"));
+    configure(&mut config);
+    let rig = Rig::start(config);
     writes(&rig).await;
     rig
 }
@@ -65,8 +65,8 @@ async fn clients_outlive_every_configured_server_and_only_outdated_addresses_are
     let outdated = [old.address().to_string(), old_proxy.address().to_string()];
     let (direct, proxied) = (client(&outdated[0]).await, client(&outdated[1]).await);
 
-    let admin = client_with(&outdated[0], |options| options.cluster_path = Some("/prod".into())).await;
-    let switch_off = |options: &mut Options| options.security = Some(Security::new().follow_reconfig(false));
+    let admin = client_with(&outdated[0], |config| config.cluster_path = Some("/prod".into())).await;
+    let switch_off = |config: &mut Config| config.security = Security::new().follow_reconfig(false);
     let pinned = client_with(&format!("{}/prod", outdated[0]), switch_off).await;
 
     let mut second = start_server(&mut lines).await;
@@ -121,7 +121,8 @@ async fn clients_outlive_every_configured_server_and_only_outdated_addresses_are
     create_cluster(&foreign, b"theirs").await;
     for rig in [&direct, &admin] {
         let text = "does not show this cluster";
-        let is_refusal = |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(cause) if cause.contains(text));
+        let is_refusal =
+            |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(cause) if cause.text.contains(text));
         rig.wait_count(1, "a refusal", is_refusal).await;
         stays_disconnected(rig).await;
     }

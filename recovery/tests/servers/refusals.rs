@@ -84,7 +84,8 @@ async fn a_reply_that_cannot_be_parsed_is_named() {
         tokio::spawn(answer_with(listener, 0));
         let rig = Rig::connected(address).await;
         assert!(is_unknown(&rig.ask(request).await));
-        let is_named = |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(text) if text.contains("ClickHouse"));
+        let is_named =
+            |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(cause) if cause.text.contains("ClickHouse"));
         rig.wait_count(1, "the cause", is_named).await;
     }
 }

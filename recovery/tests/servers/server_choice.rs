@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bequest_harness::{Close, Proxy, ZooKeeperServer};
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Request};
-use bequest_recovery::zookeeper::{Config, Options};
+use bequest_recovery::zookeeper::Config;
 
 use crate::support::*;
 
@@ -27,9 +27,7 @@ impl World {
         let [first, second] = &self.proxies;
         second.silence();
         let address = format!("zk://{},{}", second.address(), first.address()).parse().expect("a valid address");
-        let mut options = Options::default();
-        options.prefers_fastest = prefers_fastest;
-        let rig = Rig::with_options(Config::new(address).session_timeout(SESSION), options);
+        let rig = Rig::start(Config { prefers_fastest, ..Config::new(address).session_timeout(SESSION) });
         rig.wait_connected(1).await;
         second.resume().await;
         rig
@@ -48,7 +46,7 @@ async fn a_silent_server_is_left_for_one_that_answers_and_its_request_is_unknown
     assert!(found(&rig.ask(Request::Get { path: "/a".to_owned(), watch: true }).await).is_some());
     world.proxies[0].silence();
     let outcome = rig.multi([set("/a", b"late", 0)]).await;
-    assert!(matches!(&outcome, Outcome::Unknown(cause) if cause.contains("stopped answering")), "{outcome:?}");
+    assert!(matches!(&outcome, Outcome::Unknown(cause) if cause.text.contains("stopped answering")), "{outcome:?}");
     rig.wait_changed("/a", 1).await;
     rig.wait_connected(2).await;
     assert_eq!(rig.multi([set("/a", b"again", 0)]).await, done());

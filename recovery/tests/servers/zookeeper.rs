@@ -89,7 +89,7 @@ async fn a_server_that_refuses_who_we_are_is_told_as_trouble_and_tried_again() {
         let rig = Rig::at(server.address());
         let outcome = rig.ask(get("/")).await;
         assert!(is_unknown(&outcome), "{outcome:?}");
-        let trouble = |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(text) if text.contains("enforce.auth requires credentials"));
+        let trouble = |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(cause) if cause.text.contains("enforce.auth requires credentials"));
         rig.wait_count(1, "trouble", trouble).await;
         let outcome = rig.ask(get("/")).await;
         assert!(is_unknown(&outcome), "{outcome:?}");
@@ -238,8 +238,8 @@ async fn a_session_that_finds_no_server_is_given_up_for_a_new_one() {
         // Its watches are reported, since they can no longer be trusted.
         rig.wait_changed("/a", 1).await;
         let without = rig.ask(get("/a")).await;
-        assert_eq!(without, Outcome::Unknown("there is no session".to_owned()));
-        let trouble = |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(text) if text.contains("no ZooKeeper server answers"));
+        assert_eq!(without, Outcome::Unknown("there is no session".into()));
+        let trouble = |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(cause) if cause.text.contains("no ZooKeeper server answers"));
         rig.wait_count(1, "trouble", trouble).await;
         server.restart().await.expect("it comes back");
         rig.wait_connected(2).await;
@@ -346,7 +346,7 @@ async fn a_deadline_is_kept_while_the_server_is_silent_and_the_late_answer_is_no
     rig.wait_connected(1).await;
     proxy.silence();
     let late = rig.submit(Request::Multi(vec![create("/late", b"")]));
-    assert_eq!(rig.outcome(late).await, Outcome::Unknown("no answer until the deadline".to_owned()));
+    assert_eq!(rig.outcome(late).await, Outcome::Unknown("no answer until the deadline".into()));
     proxy.resume().await;
     // The request was still sent, and its response precedes that of the next one.
     assert!(found(&rig.ask_until_known(get("/late")).await).is_some());
@@ -410,7 +410,7 @@ async fn too_many_requests_are_unknown_at_once_and_the_others_are_not_harmed() {
     rig.wait_connected(1).await;
     let many: Vec<_> = (0..100).map(|n| rig.submit(Request::Multi(vec![create(&format!("/n{n}"), b"")]))).collect();
     let outcomes = rig.outcomes(&many).await;
-    let too_many = Outcome::Unknown("too many requests are waiting".to_owned());
+    let too_many = Outcome::Unknown("too many requests are waiting".into());
     let kept = outcomes.iter().filter(|outcome| **outcome == done()).count();
     assert!(kept >= 20, "{kept} of the 20 that fit were carried");
     assert_eq!(outcomes.iter().filter(|outcome| **outcome == too_many).count(), 100 - kept, "{outcomes:?}");
@@ -431,7 +431,7 @@ async fn a_server_that_is_away_at_first_is_found_when_it_comes() {
         ZooKeeperServer::builder().installation(installation.clone()).prepare().expect("the folder can be written");
     let rig = Rig::at(server.address());
     let early = rig.ask(get("/")).await;
-    assert_eq!(early, Outcome::Unknown("there is no session".to_owned()));
+    assert_eq!(early, Outcome::Unknown("there is no session".into()));
     server.restart().await.expect("the server starts");
     rig.wait_connected(1).await;
     assert!(found(&rig.ask(get("/")).await).is_some());

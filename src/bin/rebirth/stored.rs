@@ -3,10 +3,9 @@
 use anyhow::{anyhow, Context, Result};
 use bequest_harness::DEFAULT_GROUP;
 use bequest_recovery::address::Address;
-use bequest_recovery::ballot::StoredBallot;
-use bequest_recovery::catalog::{open_manifest, Catalog};
+use bequest_recovery::catalog::Catalog;
 use bequest_recovery::path::{GroupPaths, WalName};
-use bequest_recovery::record::{self, Pointer, Uuid};
+use bequest_recovery::record::{self, Ballot, Manifest, Pointer, Uuid};
 use bequest_recovery::segment;
 use zookeeper_client::{Client, Error};
 
@@ -49,7 +48,7 @@ impl Stored {
     pub(crate) async fn read(address: &Address) -> Result<Self> {
         let (client, paths) = connect(address).await?;
         let (ballot, _) = client.get_data(&paths.ballot()).await?;
-        let ballot = StoredBallot::decode(&ballot.into(), None)?;
+        let ballot = record::open::<Ballot>(&ballot.into(), None)?;
         let uuid = Uuid::from_slice(&ballot.uuid).context("the ballot has no UUID")?;
         let wals = wals(&client, &paths, uuid).await?;
         let wal_first = wals.first().context("the WAL has no segments")?.first;
@@ -58,8 +57,8 @@ impl Stored {
             return Ok(without_snapshot);
         };
         let (manifest, _) = client.get_data(&paths.manifest(newest.index, newest.term)).await?;
-        let objects = match open_manifest(&manifest.into(), None)? {
-            (_, Some(catalog)) if children(&client, &paths.chunks()).await?.is_empty() => Some(Objects::of(&catalog)),
+        let objects = match record::open::<Manifest>(&manifest.into(), None)?.catalog() {
+            Some(catalog) if children(&client, &paths.chunks()).await?.is_empty() => Some(Objects::of(&catalog)),
             _ => None,
         };
         Ok(Self { snapshot: newest.index, objects, ..without_snapshot })

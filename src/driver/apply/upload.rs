@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use bequest_recovery::unstable::compress;
+use bequest_recovery::compression::compress;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use crate::driver::inbox::{Inbox, Input};
@@ -75,7 +75,7 @@ impl ChunkSender {
         let mut is_abandoned = false;
         let written = stream.write_to(&mut |chunk| {
             // Compress before the wait for credit, so that the work overlaps with the upload of earlier chunks.
-            let compressed = if self.compresses { compress(&chunk) } else { None };
+            let compressed = if self.compresses { compress(&chunk, None) } else { None };
             while credit == 0 {
                 match self.credits.recv() {
                     Ok(more) => credit += u64::from(more),

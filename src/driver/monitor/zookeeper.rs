@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bequest_recovery::compression::plain_len;
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Request, RequestId, SessionNumber};
-use bequest_recovery::unstable::plain_len;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 

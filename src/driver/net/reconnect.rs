@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use bequest_security::unstable::dial::{race, Failures};
+use bequest_security::dial::{race, Failures};
 use tokio::net::TcpStream;
 
 // Immediate retries after a reset. A killed process closes its listener last, so a connection may be queued and then

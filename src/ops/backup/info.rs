@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 
 use bequest_recovery::backup::{Marks, Metadata};
 use bequest_recovery::epoch::epoch_of;
+use bequest_recovery::kind::GroupKind;
 use bequest_recovery::record::{Limits, Uuid};
-use bequest_recovery::unstable::GroupKind;
 
 /// What a backup file contains.
 #[derive(Clone, Debug, PartialEq, Eq)]

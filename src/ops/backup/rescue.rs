@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use bequest_recovery::admin::check_limits_with_store;
 use bequest_recovery::backup::{Metadata, Survivor};
 use bequest_recovery::entry::Entry;
+use bequest_recovery::kind::GroupKind;
 use bequest_recovery::record::{Limits, Uuid};
-use bequest_recovery::unstable::GroupKind;
 use bytes::Bytes;
 
 use super::background::{self, Observer, Progress, Reporter, Stage};

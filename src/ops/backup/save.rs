@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use bequest_recovery::admin::{self, AdminError, Transport};
 use bequest_recovery::backup::{Marks, Metadata};
 use bequest_recovery::export::{export, salvage, ExportError, Part};
-use bequest_recovery::notes::Notes;
+use bequest_recovery::notes::{Doubt, Notes};
 use bequest_recovery::record::SnapshotName;
-use bequest_recovery::unstable::{Doubt, Trust};
 
 use super::background::{self, Observer, Progress, Reporter, Stage};
 use super::error::BackupError;

@@ -1,6 +1,5 @@
 //! Derives the leader from the ballot, its holder's `live` znode and its holder's registration.
 
-use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::path::{self, GroupPaths};
 use bequest_recovery::record::{self, Addresses, Ballot, RecordError, Registration};
 use bequest_recovery::replicas;
@@ -36,13 +35,12 @@ impl Lookup {
     pub(super) async fn leader(&mut self, session: &Session) -> Result<Option<DetectedLeader>, Failure> {
         let path = GroupPaths::new(&self.name).ballot();
         let data = session.get(&path).await?.ok_or_else(|| DetectError::NoSuchGroup { name: self.name.clone() })?;
-        let stored = StoredBallot::decode(&data, None).map_err(|error| unreadable(path, &error))?;
+        let ballot = record::open::<Ballot>(&data, None).map_err(|error| unreadable(path, &error))?;
         // Another UUID means that the name was reused before this detector saw the tombstone.
-        let is_name_reused = self.newest.as_ref().is_some_and(|newest| newest.uuid != stored.uuid);
-        if stored.is_deleted() || is_name_reused {
+        let is_name_reused = self.newest.as_ref().is_some_and(|newest| newest.uuid != ballot.uuid);
+        if ballot.is_deleted() || is_name_reused {
             return Err(DetectError::Deleted { name: self.name.clone() }.into());
         }
-        let ballot = stored.record;
         let is_newest = self.advance(&ballot);
         if !is_newest || ballot.vacant || !holder_is_running(session, &ballot, &self.name).await? {
             return Ok(None);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bequest_recovery::admin::{self, SnapshotInfo, WalUsage};
+use bequest_recovery::kind::GroupKind;
 use bequest_recovery::notes::Notes;
-use bequest_recovery::unstable::{GroupKind, Trust};
 
 use super::advice::holding_back;
 use crate::ops::admin::{Admin, AdminError, GroupInfo, MemberInfo};

@@ -254,7 +254,7 @@ impl Core {
                 }
             }
             KeeperEvent::Trouble(cause) => {
-                facts.connection_problem = Some(cause);
+                facts.connection_problem = Some(cause.text);
                 self.replicas.touch_all();
             }
             KeeperEvent::Outcome { id, session, outcome } => self.outcome(id, session, outcome),

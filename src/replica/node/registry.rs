@@ -10,8 +10,7 @@
 use std::collections::BTreeSet;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber, Stat, Urgency};
-use bequest_recovery::record::{self, Addresses, Cluster, Registration, Uuid, FORMAT};
-use bequest_recovery::unstable::encode_own_registration;
+use bequest_recovery::record::{self, Addresses, Cluster, Registration, Uuid};
 use bequest_recovery::{path, planted};
 use bytes::Bytes;
 
@@ -210,13 +209,12 @@ impl Registry {
         };
         let node = cx.config.node.0;
         let registration = Registration {
-            format: FORMAT,
-            uuid: cluster.to_bytes(),
             incarnation,
             nonce: cx.config.nonce,
             addresses: Some(cx.config.addresses.clone()),
+            ..Registration::new(cluster, cx.facts.store.has_client)
         };
-        let data = encode_own_registration(&registration, cx.facts.store.has_client);
+        let data = record::seal(&registration);
         let create = |path| Op::Create { path, data: Bytes::new(), ephemeral: false };
         let ops = match version {
             Some(version) => vec![Op::Set { path: path::node(node), data, version }],
@@ -337,7 +335,7 @@ impl Registry {
                 return Some(News::Stop(NodeError::Record { path, what: error.to_string() }));
             }
         };
-        if is_placeholder(&found) {
+        if !found.has_started() {
             self.register(cx, 1, Some(stat.version));
             return None;
         }
@@ -373,13 +371,8 @@ impl Registry {
             return None;
         };
         // A corrupt registration is the peer's problem. The next poll reads it again.
-        let found: Registration = record::open(&bytes, self.cluster).ok().filter(|found| !is_placeholder(found))?;
+        let found: Registration = record::open(&bytes, self.cluster).ok().filter(Registration::has_started)?;
         let incarnation = Incarnation(found.incarnation);
         Some(News::Peer { peer, incarnation, addresses: found.addresses.unwrap_or_default() })
     }
-}
-
-/// Whether an administrator has created this registration, for a node that has never been started.
-fn is_placeholder(registration: &Registration) -> bool {
-    registration.incarnation == 0
 }

@@ -4,7 +4,7 @@
 //! more selective, so the model has more runs than the product.
 
 use bequest::unstable::{CorruptionReports, RestorePurpose};
-use bequest_recovery::unstable::{Doubt, Trust};
+use bequest_recovery::notes::Doubt;
 
 use super::state::{Phase, Process, Request, World, MEMBERS};
 

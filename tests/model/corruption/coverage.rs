@@ -1,7 +1,6 @@
 //! The situations that the searches must reach for their result to be meaningful.
 
 use bequest::unstable::CorruptionReports;
-use bequest_recovery::unstable::Trust;
 use stateright::Property;
 
 use super::state::{Node, World, MEMBERS};

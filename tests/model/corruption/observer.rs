@@ -4,7 +4,6 @@
 //! installations, and what each replica says about its state.
 
 use bequest::unstable::CorruptionReports;
-use bequest_recovery::unstable::Trust;
 
 use super::action::Crash;
 use super::state::{Node, Process, Restore, Snapshot, World, MEMBERS};

@@ -1,7 +1,8 @@
 //! The configurations that a group's ballot has had, and the rules for changing them.
 
 use bequest_recovery::admin::Change;
-use bequest_recovery::ballot::{Configuration, StoredBallot};
+use bequest_recovery::ballot::Configuration;
+use bequest_recovery::record::Ballot;
 
 #[derive(Debug)]
 pub struct Configurations {
@@ -30,7 +31,7 @@ impl Configurations {
     }
 
     /// Checks a new ballot. Returns whether it changes the configuration.
-    pub fn ballot_written(&mut self, ballot: &StoredBallot) -> bool {
+    pub fn ballot_written(&mut self, ballot: &Ballot) -> bool {
         if ballot.config == self.stored {
             assert!(ballot.vacant || self.current().members.contains(&ballot.node), "a non-member sealed: {ballot:?}");
             return false;

@@ -13,7 +13,6 @@ use bequest::unstable::Safeguard;
 use bequest::ReasonCode;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::GroupPaths;
-use bequest_recovery::unstable::Trust;
 
 use crate::checkers::coverage::Counts;
 use crate::environment::bootstrap;

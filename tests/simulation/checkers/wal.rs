@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bequest::unstable::command::{Command, Part, Payload};
-use bequest_recovery::ballot::{Configuration, StoredBallot};
-use bequest_recovery::catalog::{self, Catalog};
+use bequest_recovery::ballot::Configuration;
+use bequest_recovery::catalog::Catalog;
+use bequest_recovery::compression::plain_record;
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bequest_recovery::keeper::Op;
 use bequest_recovery::model::{Change, Transaction, ZooModel};
 use bequest_recovery::path::{chunk_hash, number, GroupPaths, WalName, GROUPS, NODES};
 use bequest_recovery::record::{self, Ballot, Genesis, Manifest, Pointer, Registration, Segment, SnapshotName, Uuid};
 use bequest_recovery::segment::{decode, Body};
-use bequest_recovery::unstable::plain_record;
 use bytes::Bytes;
 
 use crate::checkers::configurations::Configurations;
@@ -84,14 +84,14 @@ impl Mirror {
     pub fn new(group: usize, zoo: &ZooModel) -> Self {
         let paths = GroupPaths::new(&bootstrap::name(group));
         let ballot = zoo.head().get(&paths.ballot()).expect("genesis made a ballot");
-        let stored = StoredBallot::decode(&ballot.data, None).expect("ballots are well-formed");
+        let stored = record::open::<Ballot>(&ballot.data, None).expect("ballots are well-formed");
         let genesis = zoo.head().get(paths.genesis()).expect("the group exists");
         let genesis: Genesis = record::open(&genesis.data, None).expect("genesis is well-formed");
         let initial = Configuration::new(&genesis.voters, genesis.limits.unwrap_or_default());
         let mut mirror = Self {
             uuid: Uuid::from_slice(&genesis.uuid).expect("genesis has a uuid"),
             followed: zoo.log().len(),
-            ballot: (stored.record, ballot.version),
+            ballot: (stored.clone(), ballot.version),
             paths,
             log: Vec::new(),
             segments: BTreeMap::new(),
@@ -251,7 +251,7 @@ impl Mirror {
     }
 
     /// Whether a ballot keeps the tombstone, and releases the store or ends the compression.
-    fn ends_deletion(&self, ballot: &StoredBallot) -> bool {
+    fn ends_deletion(&self, ballot: &Ballot) -> bool {
         let ends_compression = self.configurations.current().is_compressed && !ballot.is_compressed();
         ballot.is_deleted() && (ends_compression || ballot.config.as_ref().is_some_and(|it| it.is_store_released))
     }
@@ -266,7 +266,7 @@ impl Mirror {
         }
         for op in ops.iter().filter(|op| !matches!(op, Op::Check { .. }) && op.path().starts_with(genesis)) {
             assert!(!self.is_reused, "I2: the deleted group changed the new one: {op:?}");
-            let ends_deletion = matches!(op, Op::Set { data, .. } if StoredBallot::decode(data, Some(self.uuid))
+            let ends_deletion = matches!(op, Op::Set { data, .. } if record::open::<Ballot>(data, Some(self.uuid))
                 .is_ok_and(|ballot| self.ends_deletion(&ballot)));
             let is_harmless =
                 ends_deletion || matches!(op, Op::Delete { .. }) || op.path().starts_with(&self.paths.pins());
@@ -340,10 +340,9 @@ impl Mirror {
     }
 
     fn ballot_set(&mut self, data: &Bytes, counts: &mut Counts) {
-        let stored = StoredBallot::decode(data, Some(self.uuid)).expect("ballots are well-formed");
-        let is_change = self.configurations.ballot_written(&stored);
-        self.is_deleted = stored.is_deleted();
-        let ballot = stored.record;
+        let ballot = record::open::<Ballot>(data, Some(self.uuid)).expect("ballots are well-formed");
+        let is_change = self.configurations.ballot_written(&ballot);
+        self.is_deleted = ballot.is_deleted();
         let (before, version) = &self.ballot;
         if ballot.vacant {
             assert_eq!(
@@ -401,7 +400,8 @@ impl Mirror {
             self.chunks.insert(hash);
             counts.one("chunk uploaded");
         } else if let Some(name) = path.strip_prefix(&self.paths.manifests()).and_then(|rest| rest.strip_prefix('/')) {
-            let (manifest, catalog) = catalog::open_manifest(data, Some(self.uuid)).expect("manifests are well-formed");
+            let manifest = record::open::<Manifest>(data, Some(self.uuid)).expect("manifests are well-formed");
+            let catalog = manifest.catalog();
             let named = name.split_once('-').map(|(index, term)| (number(index, 20), number(term, 20)));
             assert_eq!(named, Some((Some(manifest.index), Some(manifest.term))), "a manifest lies under its name");
             let has_store = !self.configurations.current().snapshot_store.is_empty();
@@ -472,7 +472,8 @@ impl Mirror {
 
     /// I10: a rewrite only removes extents, and keeps what a rebirth reads.
     fn rewritten(&mut self, data: &Bytes, counts: &mut Counts) {
-        let (manifest, catalog) = catalog::open_manifest(data, Some(self.uuid)).expect("manifests are well-formed");
+        let manifest = record::open::<Manifest>(data, Some(self.uuid)).expect("manifests are well-formed");
+        let catalog = manifest.catalog();
         let catalog = catalog.expect("only a catalog is rewritten");
         let before = self.catalogs.insert((manifest.index, manifest.term), catalog.clone()).expect("it exists");
         let is_part = before.snapshots.ends_with(&catalog.snapshots) && before.logs.ends_with(&catalog.logs);

@@ -8,6 +8,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use bequest::unstable::replica::default_limits;
 use bequest::GroupError;
 use bequest_recovery::admin::{self, AdminError, Change};
+use bequest_recovery::genesis::NewGroup;
 use bequest_recovery::keeper::{Outcome, Request};
 use bequest_recovery::model::SessionId;
 use bequest_recovery::record::{Limits, Uuid};
@@ -56,7 +57,7 @@ async fn apply(zk: &Mailbox, change: Change, id: u64, has_store: bool) -> Result
             admin::release_store(zk, &name, bootstrap::uuid(0)).await?;
         }
         let view = admin::read(zk, &name).await?;
-        admin::reuse_name(zk, &view, NEW_UUID, &[NEW_MEMBER], default_limits(), None, None).await?;
+        admin::reuse_name(zk, &view, &NewGroup::new(NEW_UUID, &[NEW_MEMBER], default_limits())).await?;
     }
     Ok(changed)
 }
@@ -117,7 +118,7 @@ impl World {
     }
 
     fn admin_request(&mut self, rng: &mut SimRng, session: SessionId, request: Request) -> Outcome {
-        let unknown = Outcome::Unknown("connection lost".to_owned());
+        let unknown = Outcome::Unknown("connection lost".into());
         if self.ensemble.down || self.draw_fault(rng, "request-lost", 500) {
             return unknown;
         }

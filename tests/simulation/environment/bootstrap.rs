@@ -1,11 +1,9 @@
 //! Creates the cluster and the groups that every run starts with, by the same transactions as an operator.
 
-use bequest_recovery::ballot::Configuration;
-use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
+use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup};
 use bequest_recovery::keeper::{Op, Outcome, Request};
 use bequest_recovery::model::ZooModel;
 use bequest_recovery::record::{Limits, Uuid};
-use bequest_recovery::unstable::NewGroup;
 
 use crate::environment::store;
 use crate::faults::mix::{Administration, Mix};
@@ -38,15 +36,12 @@ pub fn create_as(zoo: &mut ZooModel, mix: &Mix, uuid: impl Fn(usize) -> Uuid) {
     let session = zoo.connect(0);
     // Administrators raise the level and turn compression on themselves.
     let needs_level_2 = mix.administration == Administration::Off && (!mix.is_legacy || mix.store.is_some());
-    let mut config = Configuration::new(&voters, limits.clone());
-    config.snapshot_store = mix.store.map(|_| store::location().to_string()).unwrap_or_default();
-    config.is_compressed = !mix.is_legacy;
-    let groups = (0..mix.groups).map(|group| {
-        if needs_level_2 {
-            Request::Multi(NewGroup { uuid: uuid(group), api: None, config: config.clone() }.transaction(&name(group)))
-        } else {
-            found_group(&name(group), uuid(group), &voters, limits.clone())
-        }
+    let groups = (0..mix.groups).map(|number| {
+        let mut group = NewGroup::new(uuid(number), &voters, limits.clone());
+        group.level = if needs_level_2 { 2 } else { 1 };
+        group.config.snapshot_store = mix.store.map(|_| store::location().to_string()).unwrap_or_default();
+        group.config.is_compressed = !mix.is_legacy;
+        Request::Multi(group.transaction(&name(number)))
     });
     for request in std::iter::once(Request::Multi(cluster)).chain(groups) {
         let outcome = zoo.execute(session, &request);

@@ -9,7 +9,7 @@ use bequest::unstable::command::{Command, SessionRequest};
 use bequest::unstable::replica::event::{Event, MachineEvent, Token};
 use bequest::unstable::replica::input::{GroupInput, MachineReport};
 use bequest::{ProposeError, ReadError};
-use bequest_recovery::unstable::compress_from;
+use bequest_recovery::compression::compress;
 use bytes::Bytes;
 use rand::Rng;
 
@@ -486,7 +486,7 @@ impl World {
     /// Compresses a chunk if the core has asked for that, as the thread of a snapshot does.
     fn send_chunk(&mut self, pid: Pid, group: usize, upload: u64, chunk: Bytes) {
         let is_wanted = self.processes.get(&pid).is_some_and(|it| it.replicas[group].details.compresses_chunks);
-        match is_wanted.then(|| compress_from(&chunk, Some(COMPRESSION_BYTES_MIN))).flatten() {
+        match is_wanted.then(|| compress(&chunk, Some(COMPRESSION_BYTES_MIN))).flatten() {
             Some(compressed) => {
                 self.report_machine(pid, group, MachineReport::CompressedChunk { upload, chunk, compressed });
             }

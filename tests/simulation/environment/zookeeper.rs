@@ -385,7 +385,7 @@ impl World {
 
     pub fn report_unknown(&mut self, pid: Pid, id: RequestId, why: &str) {
         let Some(client) = self.zk_client(pid) else { return };
-        let (session, outcome) = (SessionNumber(client.number), Outcome::Unknown(why.to_owned()));
+        let (session, outcome) = (SessionNumber(client.number), Outcome::Unknown(why.into()));
         let event = Event::Keeper(KeeperEvent::Outcome { id, session, outcome });
         // The report may be late: it can follow the end of the session, or the start of the next one.
         let Some(mut rng) = self.rng_of(pid, Component::Unknown) else { return };

@@ -19,7 +19,6 @@ use bequest::unstable::replica::status::Role;
 use bequest::ReasonCode;
 use bequest_recovery::admin::{accept_state, Change};
 use bequest_recovery::record::Pointer;
-use bequest_recovery::unstable::Trust;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

@@ -1,7 +1,8 @@
 //! Compression: a new group's default, `bequest group compress`, and the commands on a group with both forms.
 
-use bequest_recovery::level::{decode_registration, encode_registration_with};
-use bequest_recovery::unstable::plain_len;
+use bequest_recovery::compression::plain_len;
+use bequest_recovery::record;
+use bequest_recovery::record::Registration;
 use serde_json::Value;
 
 use crate::support::processes::{Operator, ProcessCluster};
@@ -125,8 +126,9 @@ async fn a_member_with_an_older_release_keeps_groups_plain_until_it_is_upgraded(
     assert_eq!(group(&zk).await["compressed"], true);
     cluster.nodes[1].kill().await;
     let path = format!("//nodes/{:020}", 2);
-    let (registration, _) = decode_registration(&operator.get(&path).await.into()).expect("a registration");
-    operator.set(&path, &encode_registration_with(&registration, true)).await;
+    let own: Registration = record::open(&operator.get(&path).await.into(), None).expect("a registration");
+    let older = Registration { has_store_client: true, reads_compressed: false, release: Default::default(), ..own };
+    operator.set(&path, &record::seal(&older)).await;
     check(command(&zk, "init --voters 1,2 --group second"), 0, "It is not compressed").await;
     check(command(&zk, "group compress --all-groups"), 1, "node=2; start it with release 0.1.6").await;
     cluster.nodes[1].start();

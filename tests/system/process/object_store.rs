@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 use bequest_harness::gateway::{self, Gateway};
 use bequest_harness::{StoreKind, TestStore};
-use bequest_recovery::catalog::{open_manifest, Catalog, Extent};
+use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::path::number;
-use bequest_recovery::record::{open, Pointer, Uuid};
+use bequest_recovery::record::{open, Manifest, Pointer, Uuid};
 use serde_json::{json, Value};
 
 use crate::support::http::send;
@@ -64,8 +64,11 @@ impl Stage {
         let mut znodes = self.operator.dump("/snapshots").await;
         znodes.sort();
         let decode = |(path, data): (String, Vec<u8>)| {
-            let (manifest, catalog) = open_manifest(&data.into(), None).expect(&path);
-            Published { group: Uuid::from_slice(&manifest.uuid).expect("a UUID"), catalog: catalog.expect("a catalog") }
+            let manifest = open::<Manifest>(&data.into(), None).expect(&path);
+            Published {
+                group: Uuid::from_slice(&manifest.uuid).expect("a UUID"),
+                catalog: manifest.catalog().expect("a catalog"),
+            }
         };
         // The first is their parent.
         znodes.into_iter().skip(1).map(decode).collect()

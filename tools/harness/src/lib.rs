@@ -66,17 +66,11 @@ pub use http::{HttpAnswer, HttpClient, HttpFailure};
 pub use hyper::{Method, StatusCode};
 pub use installation::Installation;
 pub use node::{free_address, Node, DEFAULT_GROUP};
+pub use password::redact;
 pub use port::free_port;
 pub use process::{Process, ProcessBuilder};
-pub use program::{data_folder, html_escaped, interruption};
+pub use program::{data_folder, html_escaped, interruption, repeat_command};
 pub use proxy::{Close, Framing, Proxy};
 pub use served::{init, node_program, serve, subcommand};
 pub use server::{four_letter_word, Mode, ServerInfo, ZooKeeperServer, ZooKeeperServerBuilder};
 pub use store::{StoreKind, StoredObject, TestStore};
-
-/// Items that only this workspace's programs use. They may change in any release.
-#[doc(hidden)]
-pub mod unstable {
-    pub use crate::password::redact;
-    pub use crate::program::repeat_command;
-}

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest_harness::unstable::repeat_command;
+use bequest_harness::repeat_command;
 use bequest_harness::{confine, data_folder, interruption, StoreKind};
 use clap::Parser;
 

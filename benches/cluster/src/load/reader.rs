@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bequest_harness::DEFAULT_GROUP;
-use bequest_recovery::catalog::{open_manifest, Catalog};
+use bequest_recovery::catalog::Catalog;
 use bequest_recovery::pack::ObjectName;
 use bequest_recovery::path::{number, GroupPaths, WalName};
-use bequest_recovery::record::{self, Pointer, Uuid};
+use bequest_recovery::record::{self, Manifest, Pointer, Uuid};
 use zookeeper_client::{Client, Error, MultiReadResult};
 
 use super::parallel;
@@ -46,8 +46,8 @@ pub(crate) async fn fetch(place: &str, together: usize) -> Result<Fetched> {
         let (bytes, _) = client.get_data(&paths.manifest(newest.index, newest.term)).await?;
         fetched.bytes += bytes.len() as u64;
         fetched.znodes += 1;
-        let (manifest, catalog) = open_manifest(&bytes.into(), None)?;
-        if let Some(catalog) = catalog {
+        let manifest = record::open::<Manifest>(&bytes.into(), None)?;
+        if let Some(catalog) = manifest.catalog() {
             let group = Uuid(manifest.uuid[..].try_into().context("the manifest has no UUID")?);
             let extents = [catalog.snapshot()].into_iter().chain(catalog.route(catalog.snapshot()));
             fetched.objects = extents.flat_map(|extent| extent.objects(group)).collect();
@@ -81,7 +81,7 @@ pub(crate) async fn catalog(place: &str) -> Result<Option<Catalog>> {
         }
     };
     let manifest = poll("the newest manifest", SETTLE_TIMEOUT, read).await?;
-    Ok(open_manifest(&manifest.into(), None)?.1)
+    Ok(record::open::<Manifest>(&manifest.into(), None)?.catalog())
 }
 
 async fn pointer(client: &Client, paths: &GroupPaths) -> Result<Pointer> {

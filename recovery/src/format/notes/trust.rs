@@ -59,75 +59,10 @@ pub(super) struct Corruption {
     taken_over: Option<Doubt>,
 }
 
-/// The doubts in a group's [`Notes`]. Every change is idempotent.
-pub trait Trust {
+/// The doubts about states and snapshots. Every change is idempotent.
+impl Notes {
     /// The doubt of the state of `node`.
-    fn state_doubt(&self, node: u64) -> Doubt;
-
-    /// The doubt of a stored snapshot.
-    fn snapshot_doubt(&self, snapshot: SnapshotName) -> Doubt;
-
-    /// The doubt of the last snapshot whose author is recorded.
-    fn newest_doubt(&self) -> Doubt;
-
-    /// The cause of the report against `node`, unless there is none or an operator has overruled it.
-    fn report(&self, node: u64) -> Option<&str>;
-
-    /// Whether that report stems from a snapshot, and not from the node's application.
-    fn has_taken_over(&self, node: u64) -> bool;
-
-    /// Whether `node` has taken a fault over, but its state at `applied` is still the earlier one: no installation has
-    /// begun since, or a crash has prevented or undone it. That state may be sound.
-    fn still_has_earlier_state(&self, node: u64, applied: u64) -> bool;
-
-    /// Whether an operator has overruled a report, and `node` has yet to remove it.
-    fn is_accepted(&self, node: u64) -> bool;
-
-    /// The highest index that a reported state is known to have reached, or 0.
-    fn reported_until(&self) -> u64;
-
-    /// Records that `node`, as leader of `term`, takes a snapshot at `index`. `newest` is the index of the last
-    /// published one.
-    fn add_author(&mut self, node: u64, term: u64, index: u64, newest: u64);
-
-    /// Adds the report of an application whose state is at `index`, unless that state counts as reported already.
-    fn add_report(&mut self, node: u64, cause: &str, index: u64);
-
-    /// Puts the snapshots of `node` in doubt, and those without a recorded author up to the index `until`.
-    fn report_snapshots(&mut self, node: u64, until: u64);
-
-    /// Removes the report against a state that has reached `index`.
-    fn remove_report(&mut self, node: u64, index: u64);
-
-    /// Records that `snapshot` may have replaced the state of `node`, which was at `applied`. That never lowers a
-    /// doubt.
-    ///
-    /// If the snapshot has more doubt than the state, the node gets a report with this `cause`. An empty replica gets
-    /// none: it has nothing to lose, and starting one is the operator's way out when no sound state is left.
-    fn take_over(&mut self, node: u64, snapshot: SnapshotName, applied: u64, cause: &str);
-
-    /// Records that `snapshot` has replaced the state of `node`, in case it has less doubt. Its index then becomes the
-    /// node's [`Notes::state_floor`], because a power loss can bring the old state back.
-    ///
-    /// A report from [`take_over`](Self::take_over) ends only if the snapshot has no doubt at all. That restore may
-    /// never have happened, so this snapshot may be the one that replaces the sound state.
-    fn relieve(&mut self, node: u64, snapshot: SnapshotName);
-
-    /// Records that `node` is about to install the snapshot at `index`.
-    fn add_installation(&mut self, node: u64, index: u64);
-
-    /// Records that `node` has started with a state at `applied`.
-    ///
-    /// If that state precedes the node's last installation, its application may have reported the installed one. The
-    /// report then gets this `cause`, and counts as one from [`take_over`](Self::take_over).
-    fn started_at(&mut self, node: u64, applied: u64, cause: &str);
-
-    /// Records that the state of `node` belongs to no known side of the divergence, if there is one.
-    fn forget_side(&mut self, node: u64);
-}
-
-impl Trust for Notes {
-    fn state_doubt(&self, node: u64) -> Doubt {
+    pub fn state_doubt(&self, node: u64) -> Doubt {
         let recovered_from = self.recovered_from.get(&node).copied().unwrap_or(0);
         match open_report(self, node) {
             Some(Corruption { taken_over: Some(doubt), .. }) => *doubt,
@@ -136,7 +71,8 @@ impl Trust for Notes {
         }
     }
 
-    fn snapshot_doubt(&self, snapshot: SnapshotName) -> Doubt {
+    /// The doubt of a stored snapshot.
+    pub fn snapshot_doubt(&self, snapshot: SnapshotName) -> Doubt {
         match self.authors.range(..=snapshot.index).next_back() {
             Some((_, author)) if snapshot.term <= author.term && !planted!(AuthorIsGuessed) => author.doubt,
             // An older release or a restore has written the snapshot, so it may be a copy of any state that got so far.
@@ -144,34 +80,43 @@ impl Trust for Notes {
         }
     }
 
-    fn newest_doubt(&self) -> Doubt {
+    /// The doubt of the last snapshot whose author is recorded.
+    pub fn newest_doubt(&self) -> Doubt {
         self.authors.last_key_value().map_or(Doubt::NONE, |(_, author)| author.doubt)
     }
 
-    fn report(&self, node: u64) -> Option<&str> {
+    /// The cause of the report against `node`, unless there is none or an operator has overruled it.
+    pub fn report(&self, node: u64) -> Option<&str> {
         open_report(self, node).map(|report| &*report.cause)
     }
 
-    fn has_taken_over(&self, node: u64) -> bool {
+    /// Whether that report stems from a snapshot, and not from the node's application.
+    pub fn has_taken_over(&self, node: u64) -> bool {
         open_report(self, node).is_some_and(|report| report.taken_over.is_some())
     }
 
-    fn still_has_earlier_state(&self, node: u64, applied: u64) -> bool {
+    /// Whether `node` has taken a fault over, but its state at `applied` is still the earlier one: no installation has
+    /// begun since, or a crash has prevented or undone it. That state may be sound.
+    pub fn still_has_earlier_state(&self, node: u64, applied: u64) -> bool {
         let Some(report @ Corruption { taken_over: Some(_), .. }) = open_report(self, node) else { return false };
         let installed = self.installations.get(&node).copied().unwrap_or(0);
         installed <= report.index || applied < installed
     }
 
-    fn is_accepted(&self, node: u64) -> bool {
+    /// Whether an operator has overruled a report, and `node` has yet to remove it.
+    pub fn is_accepted(&self, node: u64) -> bool {
         self.corruptions.get(&node).is_some_and(|report| report.is_accepted)
     }
 
-    fn reported_until(&self) -> u64 {
+    /// The highest index that a reported state is known to have reached, or 0.
+    pub fn reported_until(&self) -> u64 {
         // Release 0.1.5 stores only the reports.
         self.corruptions.values().map(|report| report.index).fold(self.reported_until, u64::max)
     }
 
-    fn add_author(&mut self, node: u64, term: u64, index: u64, newest: u64) {
+    /// Records that `node`, as leader of `term`, takes a snapshot at `index`. `newest` is the index of the last
+    /// published one.
+    pub fn add_author(&mut self, node: u64, term: u64, index: u64, newest: u64) {
         let author = Author { node, term, doubt: self.state_doubt(node) };
         // The change of a deposed leader can arrive after its successor's.
         if self.authors.last_key_value().is_some_and(|(_, last)| *last == author || last.term > term) {
@@ -185,7 +130,8 @@ impl Trust for Notes {
         }
     }
 
-    fn add_report(&mut self, node: u64, cause: &str, index: u64) {
+    /// Adds the report of an application whose state is at `index`, unless that state counts as reported already.
+    pub fn add_report(&mut self, node: u64, cause: &str, index: u64) {
         if self.corruptions.get(&node).is_some_and(|known| known.is_accepted) || self.state_doubt(node).is_reported {
             return;
         }
@@ -193,7 +139,8 @@ impl Trust for Notes {
         self.report_snapshots(node, 0);
     }
 
-    fn report_snapshots(&mut self, node: u64, until: u64) {
+    /// Puts the snapshots of `node` in doubt, and those without a recorded author up to the index `until`.
+    pub fn report_snapshots(&mut self, node: u64, until: u64) {
         self.reported_until = self.reported_until.max(until);
         // Nobody knows when the fault began, so the report concerns every snapshot of the node.
         for author in self.authors.values_mut().filter(|author| author.node == node) {
@@ -201,13 +148,19 @@ impl Trust for Notes {
         }
     }
 
-    fn remove_report(&mut self, node: u64, index: u64) {
+    /// Removes the report against a state that has reached `index`.
+    pub fn remove_report(&mut self, node: u64, index: u64) {
         if let Some(report) = self.corruptions.remove(&node) {
             self.reported_until = self.reported_until.max(report.index).max(index);
         }
     }
 
-    fn take_over(&mut self, node: u64, snapshot: SnapshotName, applied: u64, cause: &str) {
+    /// Records that `snapshot` may have replaced the state of `node`, which was at `applied`. That never lowers a
+    /// doubt.
+    ///
+    /// If the snapshot has more doubt than the state, the node gets a report with this `cause`. An empty replica gets
+    /// none: it has nothing to lose, and starting one is the operator's way out when no sound state is left.
+    pub fn take_over(&mut self, node: u64, snapshot: SnapshotName, applied: u64, cause: &str) {
         let doubt = self.snapshot_doubt(snapshot);
         if applied == 0 {
             let index = if doubt.is_reported { snapshot.index } else { doubt.recovered_from };
@@ -220,7 +173,12 @@ impl Trust for Notes {
         }
     }
 
-    fn relieve(&mut self, node: u64, snapshot: SnapshotName) {
+    /// Records that `snapshot` has replaced the state of `node`, in case it has less doubt. Its index then becomes the
+    /// node's [`Notes::state_floor`], because a power loss can bring the old state back.
+    ///
+    /// A report from [`take_over`](Self::take_over) ends only if the snapshot has no doubt at all. That restore may
+    /// never have happened, so this snapshot may be the one that replaces the sound state.
+    pub fn relieve(&mut self, node: u64, snapshot: SnapshotName) {
         let doubt = self.snapshot_doubt(snapshot);
         if !doubt.is_reported && doubt < self.state_doubt(node) {
             let old = open_report(self, node).cloned();
@@ -236,18 +194,24 @@ impl Trust for Notes {
         }
     }
 
-    fn forget_side(&mut self, node: u64) {
+    /// Records that the state of `node` belongs to no known side of the divergence, if there is one.
+    pub fn forget_side(&mut self, node: u64) {
         if !self.divergences.is_empty() {
             self.sides.insert(node, UNKNOWN);
         }
     }
 
-    fn add_installation(&mut self, node: u64, index: u64) {
+    /// Records that `node` is about to install the snapshot at `index`.
+    pub fn add_installation(&mut self, node: u64, index: u64) {
         let last = self.installations.entry(node).or_default();
         *last = index.max(*last);
     }
 
-    fn started_at(&mut self, node: u64, applied: u64, cause: &str) {
+    /// Records that `node` has started with a state at `applied`.
+    ///
+    /// If that state precedes the node's last installation, its application may have reported the installed one. The
+    /// report then gets this `cause`, and counts as one from [`take_over`](Self::take_over).
+    pub fn started_at(&mut self, node: u64, applied: u64, cause: &str) {
         let is_earlier_state = self.installations.get(&node).is_some_and(|index| applied < *index);
         let Some(report) = open_report(self, node) else { return };
         if is_earlier_state && report.taken_over.is_none() {

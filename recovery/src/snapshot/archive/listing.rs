@@ -6,9 +6,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{hashes, Archive, Kind, SeenPin};
-use crate::format::catalog::open_manifest;
 use crate::format::path::{self, WalName};
-use crate::format::record::{self, Pin, Pointer, SnapshotName};
+use crate::format::record::{self, Manifest, Pin, Pointer, SnapshotName};
 use crate::planted;
 use crate::wal::reader::Unlisted;
 use crate::zk::keeper::{Reply, Request, SessionNumber};
@@ -107,9 +106,9 @@ impl Archive {
                 self.count_listing_reply();
             }
             (Kind::Manifest(name), Reply::Data(data)) => {
-                match data.and_then(|(bytes, _)| open_manifest(&bytes, Some(self.uuid)).ok()) {
-                    Some((manifest, catalog)) => {
-                        if let Some(catalog) = catalog {
+                match data.and_then(|(bytes, _)| record::open::<Manifest>(&bytes, Some(self.uuid)).ok()) {
+                    Some(manifest) => {
+                        if let Some(catalog) = manifest.catalog() {
                             self.catalogs.insert(name, catalog);
                         }
                         if self.pointer.newest.is_some_and(|newest| (newest.index, newest.term) == name) {

@@ -5,8 +5,8 @@
 //! deletes too little, and never too much. The pointer's version orders rewrites and publications.
 
 use super::{Archive, ArchiveEvent, Kind};
-use crate::format::catalog::{seal_manifest, Catalog};
-use crate::format::record::{self, Pointer};
+use crate::format::catalog::Catalog;
+use crate::format::record::{self, Manifest, Pointer};
 use crate::planted;
 use crate::zk::ask::Ask;
 use crate::zk::keeper::Op;
@@ -55,7 +55,11 @@ impl Archive {
             let path = self.paths.manifest(catalog.end().index, catalog.end().term);
             // This needs no version of the manifest.
             ops.push(Op::Delete { path: path.clone(), version: None });
-            ops.push(Op::Create { path, data: seal_manifest(self.uuid, voters.to_vec(), catalog), ephemeral: false });
+            ops.push(Op::Create {
+                path,
+                data: record::seal(&Manifest::of_catalog(self.uuid, voters.to_vec(), catalog)),
+                ephemeral: false,
+            });
         }
         if planted!(HeldLogIsDeletedButNamed) {
             ops.truncate(1);

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{hashes, Archive, ArchiveEvent, Kind};
-use crate::format::catalog::{self, Catalog};
-use crate::format::compression::plain_chunk;
+use crate::format::catalog::Catalog;
+use crate::format::compression::Chunk;
 use crate::format::entry::Position;
 use crate::format::record::{self, ChunkName, Manifest, Pointer, SnapshotName, FORMAT};
 use crate::planted;
@@ -31,23 +31,6 @@ pub(super) struct Upload {
     ended: bool,
     /// Whether the request that creates the manifest has been sent.
     pub(super) is_manifest_sent: bool,
-}
-
-/// A chunk that has not been verified in ZooKeeper yet.
-#[derive(Clone, Debug)]
-struct Chunk {
-    plain: Bytes,
-    /// What this leader writes. It is either `plain` or shorter.
-    stored: Bytes,
-}
-
-impl Chunk {
-    /// Whether a znode with the data `found` holds this chunk, and can stay. A plain znode from before the group was
-    /// compressed does not stay if the compressed form is shorter.
-    fn accepts(&self, found: &Bytes) -> bool {
-        let could_shrink = found.len() == self.plain.len() && self.stored.len() < found.len();
-        !could_shrink && plain_chunk(found, self.plain.len()).is_some_and(|plain| plain == self.plain)
-    }
 }
 
 impl Archive {
@@ -83,17 +66,11 @@ impl Archive {
     }
 
     /// Adds the next chunk to the upload.
-    pub fn chunk(&mut self, chunk: Bytes) -> (Vec<Ask>, Vec<ArchiveEvent>) {
-        self.chunk_stored_as(chunk.clone(), chunk)
-    }
-
-    /// Like [`chunk`](Self::chunk). `stored` is the chunk, or its compressed form if the ballot allows that.
-    #[doc(hidden)]
-    pub fn chunk_stored_as(&mut self, chunk: Bytes, stored: Bytes) -> (Vec<Ask>, Vec<ArchiveEvent>) {
+    pub fn chunk(&mut self, chunk: Chunk) -> (Vec<Ask>, Vec<ArchiveEvent>) {
         let Some(upload) = &mut self.upload else { return self.flush() };
-        let hash = *blake3::hash(&chunk).as_bytes();
-        upload.names.push(ChunkName { hash: Bytes::copy_from_slice(&hash), length: chunk.len() as u32 });
-        upload.bytes += chunk.len() as u64;
+        let hash = *blake3::hash(&chunk.plain).as_bytes();
+        upload.names.push(ChunkName { hash: Bytes::copy_from_slice(&hash), length: chunk.plain.len() as u32 });
+        upload.bytes += chunk.plain.len() as u64;
         if upload.names.len() > CHUNKS_MAX {
             self.abort(format!("snapshot too large: chunks > {CHUNKS_MAX}; make the state smaller"));
             return self.flush();
@@ -106,13 +83,13 @@ impl Archive {
             }
             Entry::Vacant(place) if exists => {
                 // This leader has not verified the chunk, and a snapshot must not depend on it until it has.
-                place.insert(Chunk { plain: chunk, stored });
+                place.insert(chunk);
                 let path = self.paths.chunk(&hash);
                 self.get(Kind::ReadChunk(hash), path);
             }
             Entry::Vacant(place) => {
-                place.insert(Chunk { plain: chunk, stored: stored.clone() });
-                let create = Op::Create { path: self.paths.chunk(&hash), data: stored, ephemeral: false };
+                let data = place.insert(chunk).stored().clone();
+                let create = Op::Create { path: self.paths.chunk(&hash), data, ephemeral: false };
                 self.issue_fenced(Kind::CreateChunk(hash), vec![create]);
             }
         }
@@ -153,13 +130,14 @@ impl Archive {
             Some(_) => {
                 let path = self.paths.chunk(&hash);
                 let delete = Op::Delete { path: path.clone(), version: None };
-                let create = Op::Create { path, data: chunk.stored, ephemeral: false };
+                let create = Op::Create { path, data: chunk.stored().clone(), ephemeral: false };
                 self.issue_fenced(Kind::CreateChunk(hash), vec![delete, create]);
             }
             // Another client has deleted the chunk, or the read ran on a new session that lags. In both cases, try to
             // create it and then read it again.
             None => {
-                let create = Op::Create { path: self.paths.chunk(&hash), data: chunk.stored, ephemeral: false };
+                let create =
+                    Op::Create { path: self.paths.chunk(&hash), data: chunk.stored().clone(), ephemeral: false };
                 self.issue_fenced(Kind::CreateChunk(hash), vec![create]);
             }
         }
@@ -173,21 +151,13 @@ impl Archive {
             return;
         }
         upload.is_manifest_sent = true;
-        let manifest = Manifest {
-            format: FORMAT,
-            uuid: self.uuid.to_bytes(),
-            index: upload.base.index,
-            term: upload.base.term,
-            hash: upload.base.hash.to_bytes(),
-            voters: upload.voters.clone(),
-            chunks: upload.names.clone(),
-            bytes: upload.bytes,
+        let voters = upload.voters.clone();
+        let manifest = match &upload.catalog {
+            Some(catalog) => Manifest::of_catalog(self.uuid, voters, catalog),
+            None => Manifest::of_chunks(self.uuid, voters, upload.base, upload.names.clone()),
         };
         let path = self.paths.manifest(upload.base.index, upload.base.term);
-        let data = match &upload.catalog {
-            Some(catalog) => catalog::seal_manifest(self.uuid, manifest.voters, catalog),
-            None => record::seal(&manifest),
-        };
+        let data = record::seal(&manifest);
         self.issue_manifest(Kind::CreateManifest, vec![Op::Create { path, data, ephemeral: false }]);
     }
 

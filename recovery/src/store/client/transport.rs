@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bequest_security::unstable::read_file;
+use bequest_security::read_file;
 use bequest_security::{parse_authorities, Refusal};
 use bytes::Bytes;
 use futures::future::BoxFuture;

@@ -16,8 +16,8 @@ use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error, Permission}
 use super::config::Config;
 use super::search::Ensemble;
 use super::security::Security;
-use crate::format::level::decode_registration;
 use crate::format::path::{GROUPS, NODES};
+use crate::format::record::{self, Registration};
 use crate::zk::address::Address;
 use crate::zk::keeper::Op;
 
@@ -114,7 +114,7 @@ pub(super) async fn of_placeholder(client: &Client, ops: &[Op]) -> Result<Option
     let parent = ops.iter().find_map(|op| {
         let Op::Create { path, data, .. } = op else { return None };
         let parent = path.rsplit_once('/').map(|(parent, _)| parent).filter(|parent| parent.ends_with(NODES))?;
-        decode_registration(data).is_ok_and(|(found, _)| found.incarnation == 0).then_some(parent)
+        record::open::<Registration>(data, None).is_ok_and(|found| !found.has_started()).then_some(parent)
     });
     let Some(parent) = parent else { return Ok(None) };
     let acl = unless_refused(client.get_acl(parent).await)?.map(|(acl, _)| acl);
@@ -160,8 +160,8 @@ async fn with_session<T, F>(address: &Address, security: &Security, work: impl F
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let config = Config::new(Address { chroot: "/".to_owned(), ..address.clone() });
-    let ensemble = Ensemble::new(config, security.clone());
+    let root = Address { chroot: "/".to_owned(), ..address.clone() };
+    let ensemble = Ensemble::new(Config { security: security.clone(), ..Config::new(root) });
     loop {
         let mut search = ensemble.search();
         let client = loop {

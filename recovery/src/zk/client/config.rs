@@ -33,15 +33,8 @@ pub struct Config {
     /// The maximum size of all queued and in-flight requests; 64 MiB by default. Further requests are reported as
     /// unknown at once.
     pub queue_bytes_max: usize,
-}
-
-/// The settings that the exhaustive [`Config`] cannot hold.
-#[doc(hidden)]
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Options {
-    /// TLS and credentials. Without them, the [registered](Security::register) ones apply.
-    pub security: Option<Security>,
+    /// TLS and credentials; the [registered](Security::register) ones by default.
+    pub security: Security,
     /// Whether to keep measuring the servers, and to move to the fastest. That pays off only for a client that writes.
     pub prefers_fastest: bool,
     /// The client adds the transactions of its sessions and measurements to this.
@@ -55,6 +48,7 @@ impl Config {
     pub fn new(address: Address) -> Self {
         let session_timeout = Duration::from_secs(6);
         Self {
+            security: Security::of(&address.servers),
             address,
             session_timeout,
             window: 128,
@@ -64,6 +58,9 @@ impl Config {
             session_wait: Duration::from_millis(500),
             queue_requests_max: 4096,
             queue_bytes_max: 64 * 1024 * 1024,
+            prefers_fastest: false,
+            own_transactions: Arc::default(),
+            cluster_path: None,
         }
     }
 

@@ -1,6 +1,6 @@
 //! The task that owns the client. It serves one session after another, and reconnects until the client is dropped.
 
-use super::config::{Config, Options};
+use super::config::Config;
 use super::connect::{Expiry, Opened};
 use super::diagnostics::{Diagnostics, AUTH_FAILED};
 use super::log_limit::LogLimit;
@@ -9,7 +9,7 @@ use super::refusals::Refusals;
 use super::relay::STABLE_AFTER;
 use super::request::{chroot_bytes, empty_transaction, frame_bytes};
 use super::search::{Ensemble, Outage, Search};
-use super::security::{Changes, Security};
+use super::security::Changes;
 use super::session::{Outstanding, SessionEvent};
 use super::siblings::parent;
 use super::survey::Survey;
@@ -17,7 +17,7 @@ use super::ticket::{Dispatcher, Submission, Ticket};
 use super::transport::Target;
 use super::watchdog::Watchdog;
 use crate::backoff::Backoff;
-use crate::zk::keeper::{KeeperEvent, Request};
+use crate::zk::keeper::{Cause, Fault, KeeperEvent, Request};
 use crate::zk::queue::Queue;
 use std::future::{pending, Future};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ const BATCH: usize = 64;
 /// Why a session is no longer served.
 enum End {
     /// It has ended for this reason.
-    Over(String),
+    Over(Cause),
     /// Its server has failed, and this session on another one replaces it.
     Replaced(Box<Opened>),
     /// It has nothing in flight, and this session on a faster server replaces it.
@@ -53,12 +53,12 @@ enum End {
 }
 
 impl End {
-    fn cause(&self) -> &str {
+    fn cause(&self) -> Cause {
         match self {
-            Self::Over(cause) => cause,
-            Self::Replaced(_) => "the ZooKeeper server stopped answering, and another one answers",
-            Self::Moved(_) => "another ZooKeeper server is faster",
-            Self::Closed => "the ZooKeeper client was shut down",
+            Self::Over(cause) => cause.clone(),
+            Self::Replaced(_) => "the ZooKeeper server stopped answering, and another one answers".into(),
+            Self::Moved(_) => "another ZooKeeper server is faster".into(),
+            Self::Closed => "the ZooKeeper client was shut down".into(),
         }
     }
 }
@@ -88,7 +88,6 @@ struct Connectivity {
 
 pub(super) struct Connection {
     config: Config,
-    security: Security,
     ensemble: Ensemble,
     watchdog: Watchdog,
     survey: Option<Survey>,
@@ -103,19 +102,12 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(
-        config: Config,
-        security: Security,
-        options: Options,
-        dispatcher: Arc<Dispatcher>,
-        inbox: mpsc::UnboundedReceiver<Submission>,
-    ) -> Self {
-        let ensemble = Ensemble::new(config.clone(), security.clone()).with_options(options.clone());
+    pub(super) fn new(config: Config, dispatcher: Arc<Dispatcher>, inbox: mpsc::UnboundedReceiver<Submission>) -> Self {
+        let ensemble = Ensemble::new(config.clone());
         let watchdog = Watchdog::new(ensemble.clone());
-        let survey = options.prefers_fastest.then(|| Survey::new(ensemble.clone()));
+        let survey = config.prefers_fastest.then(|| Survey::new(ensemble.clone()));
         Self {
             config,
-            security,
             ensemble,
             watchdog,
             survey,
@@ -140,7 +132,7 @@ impl Connection {
                 wait_until_closed(state).await;
                 return;
             }
-            info!(session = self.dispatcher.session().0, cause = end.cause(), "ZooKeeper session ended");
+            info!(session = self.dispatcher.session().0, cause = end.cause().text, "ZooKeeper session ended");
             self.dispatcher.next_session();
             let search = self.watchdog.reset();
             if !matches!(end, End::Moved(_)) {
@@ -236,7 +228,7 @@ impl Connection {
     }
 
     async fn serve(&mut self, Opened { client, server, diagnostics, credentials, expiry }: Opened) -> End {
-        let is_private = self.security.has_credentials(&self.config.address);
+        let is_private = self.config.security.has_credentials(&self.config.address);
         let acls = if is_private { Acls::creator_all() } else { Acls::anyone_all() };
         let mut current = Current { client: Arc::new(client), server, diagnostics, credentials, expiry };
         let mut outstanding =
@@ -246,7 +238,7 @@ impl Connection {
         following.spawn(follow(self.ensemble.clone(), Arc::clone(&current.client)));
         let end = self.serve_requests(&mut current, &mut outstanding).await;
         let session = self.dispatcher.session();
-        let watched = outstanding.end(end.cause()).await;
+        let watched = outstanding.end(&end.cause()).await;
         if let End::Moved(_) = end {
             // No request was lost, so the queued ones can follow on the new session.
             spawns_core::spawn(async move {
@@ -337,7 +329,7 @@ impl Connection {
                 }
                 () = expiry.reached() => return self.abandon_session(diagnostics, false),
                 // A session cannot drop an identity.
-                () = credentials.next() => return End::Over("the credentials changed".to_owned()),
+                () = credentials.next() => return End::Over("the credentials changed".into()),
                 spare = self.watchdog.replacement(server) => return End::Replaced(Box::new(spare)),
                 found = faster_session(self.survey.as_mut(), server), if faster.is_none() => {
                     faster = Some(Box::new(found));
@@ -419,7 +411,7 @@ impl Connection {
     /// Ends a session that did not regain a stable connection in time.
     fn abandon_session(&self, diagnostics: &Diagnostics, unstable: bool) -> End {
         if !unstable {
-            return End::Over(diagnostics.with_timeout_warning("could not reconnect to ZooKeeper".to_owned()));
+            return End::Over(diagnostics.with_timeout_warning("could not reconnect to ZooKeeper".to_owned()).into());
         }
         let cause = diagnostics.instability();
         self.dispatcher.emit(KeeperEvent::Trouble(cause.clone()));
@@ -452,9 +444,9 @@ impl Connection {
             SessionState::Disconnected => None,
             SessionState::AuthFailed => {
                 self.report(Outage::auth_failed());
-                Some(End::Over(AUTH_FAILED.to_owned()))
+                Some(End::Over(Fault::Authentication.cause(&*AUTH_FAILED)))
             }
-            over => Some(End::Over(diagnostics.with_timeout_warning(format!("the session ended: {over}")))),
+            over => Some(End::Over(diagnostics.with_timeout_warning(format!("the session ended: {over}")).into())),
         }
     }
 
@@ -489,8 +481,9 @@ impl Connection {
             warn!("{text}");
         }
         if self.outage.as_ref() != Some(&outage) {
+            let cause = Cause { fault: outage.fault, text };
             self.outage = Some(outage);
-            self.dispatcher.emit(KeeperEvent::Trouble(text));
+            self.dispatcher.emit(KeeperEvent::Trouble(cause));
         }
     }
 }

@@ -7,8 +7,8 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::fault::Fault;
-use super::transport::is_rejection;
+use super::transport::rejection;
+use crate::zk::keeper::{Cause, Fault};
 
 /// The library reports rejected credentials and missing ones as the same error.
 pub(super) static AUTH_FAILED: LazyLock<String> = LazyLock::new(|| {
@@ -39,8 +39,8 @@ struct Observed {
     attempt: Option<String>,
     /// Whether that attempt ended with an error.
     has_failed: bool,
-    /// Whether the TLS or SASL handshake of that attempt failed.
-    is_rejected: bool,
+    /// Why the TLS or SASL handshake of that attempt failed, if it did.
+    rejection: Option<Cause>,
     /// The socket error that ended the last connection, unless the client closed it.
     closed_with: Option<ErrorKind>,
     /// The last request failure that a size limit would explain.
@@ -72,12 +72,17 @@ impl Diagnostics {
             _ => self.record_attempt(&error.to_string()),
         }
         self.observed().has_failed = true;
-        self.observed().is_rejected = is_rejection(error);
+        self.observed().rejection = rejection(error).cloned();
     }
 
     /// Whether TLS or SASL failed.
     pub(super) fn is_rejected(&self) -> bool {
-        self.observed().is_rejected
+        self.observed().rejection.is_some()
+    }
+
+    /// The fault for which TLS or SASL failed, if it is known.
+    pub(super) fn fault(&self) -> Option<Fault> {
+        self.observed().rejection.as_ref()?.fault
     }
 
     pub(super) fn connected(&self, granted_timeout: Duration) {
@@ -122,29 +127,32 @@ impl Diagnostics {
     }
 
     /// Why a request was lost with its connection. `request_bytes` is the size of the largest unanswered request.
-    pub(super) fn request_failure(&self, library_error: &str, request_bytes: usize) -> String {
+    pub(super) fn request_failure(&self, library_error: &str, request_bytes: usize) -> Cause {
         let server = self.server();
         let closed_with = self.observed().closed_with;
-        let cause = match closed_with {
+        let (fault, text) = match closed_with {
             // ZooKeeper rejects an oversized request by closing the connection, which looks the same as a crash.
             Some(error) if request_bytes >= LARGE_REQUEST_BYTES => {
-                let cause = format!(
+                let text = format!(
                     "ZooKeeper closed the connection ({error}): server={server} request_bytes={request_bytes}; {}",
                     Fault::RequestSize
                 );
-                self.observed().size_failure.insert(cause).clone()
+                (Some(Fault::RequestSize), self.observed().size_failure.insert(text).clone())
             }
-            Some(error) => format!("ZooKeeper closed the connection ({error}): server={server}"),
-            None => library_error.to_owned(),
+            Some(error) => (None, format!("ZooKeeper closed the connection ({error}): server={server}")),
+            None => (None, library_error.to_owned()),
         };
-        self.with_timeout_warning(cause)
+        Cause { fault, text: self.with_timeout_warning(text) }
     }
 
     /// Why the session was abandoned after several short-lived connections.
-    pub(super) fn instability(&self) -> String {
-        let detail = self.observed().size_failure.clone();
-        let detail = detail.unwrap_or_else(|| format!("server={}", self.server()));
-        self.with_timeout_warning(format!("connections to ZooKeeper keep failing: {detail}"))
+    pub(super) fn instability(&self) -> Cause {
+        let size_failure = self.observed().size_failure.clone();
+        let (fault, detail) = match size_failure {
+            Some(detail) => (Some(Fault::RequestSize), detail),
+            None => (None, format!("server={}", self.server())),
+        };
+        Cause { fault, text: self.with_timeout_warning(format!("connections to ZooKeeper keep failing: {detail}")) }
     }
 
     pub(super) fn with_timeout_warning(&self, cause: String) -> String {
@@ -167,7 +175,7 @@ impl Diagnostics {
         let mut observed = self.observed();
         observed.attempt = Some(result.to_owned());
         observed.has_failed = false;
-        observed.is_rejected = false;
+        observed.rejection = None;
     }
 
     fn observed(&self) -> MutexGuard<'_, Observed> {
@@ -177,6 +185,7 @@ impl Diagnostics {
 
 #[cfg(test)]
 mod tests {
+    use super::super::transport::rejected;
     use super::*;
 
     #[test]
@@ -188,5 +197,25 @@ mod tests {
         diagnostics.connected(Duration::ZERO);
         diagnostics.dialling();
         assert_eq!(diagnostics.connect_failure(), "mock: no response");
+    }
+
+    #[test]
+    fn a_fault_follows_from_the_error_and_never_from_its_text() {
+        let diagnostics = Diagnostics::new("mock", Duration::ZERO);
+        diagnostics.dial_failed(&rejected(Fault::Authentication.cause("wrong password")));
+        assert_eq!(diagnostics.fault(), Some(Fault::Authentication));
+        diagnostics.dial_failed(&rejected(Fault::Authentication.to_string()));
+        assert_eq!((diagnostics.is_rejected(), diagnostics.fault()), (true, None));
+        assert_eq!(diagnostics.request_failure(&Fault::RequestSize.to_string(), LARGE_REQUEST_BYTES).fault, None);
+    }
+
+    #[test]
+    fn only_a_large_request_that_the_server_cuts_off_is_blamed_on_its_size() {
+        let diagnostics = Diagnostics::new("mock", Duration::ZERO);
+        diagnostics.disconnected(Some(ErrorKind::ConnectionReset));
+        assert_eq!(diagnostics.request_failure("lost", LARGE_REQUEST_BYTES - 1).fault, None);
+        assert_eq!(diagnostics.instability().fault, None);
+        assert_eq!(diagnostics.request_failure("lost", LARGE_REQUEST_BYTES).fault, Some(Fault::RequestSize));
+        assert_eq!(diagnostics.instability().fault, Some(Fault::RequestSize));
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::log_limit::LogLimit;
-use super::request::{Answer, Cause};
+use super::request::{Answer, FailureKind};
 use crate::zk::keeper::{Op, Outcome, Reason, Request};
 
 /// A ZooKeeper election can cost two attempts.
@@ -19,26 +19,26 @@ const ATTEMPT: Duration = Duration::from_millis(250);
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
 /// Returns the likely cause of a failure and its remedy, or `None` for the answers that the protocol expects.
-fn advice(cause: Cause, operation: &str) -> Option<&'static str> {
+fn advice(cause: FailureKind, operation: &str) -> Option<&'static str> {
     Some(match cause {
-        Cause::Refused(Reason::QuotaExceeded) => "a hard quota is exhausted; raise or remove it",
-        Cause::Refused(Reason::NoAuth) => {
+        FailureKind::Refused(Reason::QuotaExceeded) => "a hard quota is exhausted; raise or remove it",
+        FailureKind::Refused(Reason::NoAuth) => {
             "the ACL of the znode or its parent denies access; correct it, and give every node and command the \
                  same credentials or Kerberos identity"
         }
-        Cause::Refused(Reason::InvalidAcl) => {
+        FailureKind::Refused(Reason::InvalidAcl) => {
             "the session has no identity for the ACL; check the credentials and the servers' authProvider"
         }
-        Cause::Refused(Reason::NotReadOnly) => "the server is read-only; restore its quorum",
-        Cause::Refused(Reason::NotEmpty) => "the znode has children; delete those of other applications",
-        Cause::Refused(Reason::NoChildrenForEphemerals) => "the parent is ephemeral; use a persistent path",
-        Cause::Refused(Reason::BadArguments) => "the path or size is invalid; check the path in the address",
-        Cause::Refused(Reason::NoNode) if operation == "create" => "the parent is missing; run `bequest doctor`",
-        Cause::Refused(Reason::NoNode | Reason::NodeExists | Reason::BadVersion) => return None,
-        Cause::Throttled => "the server is throttling; reduce its load, or raise its throttled_op_wait_time",
-        Cause::Unsupported => "the server cannot process it; check its log, and use ZooKeeper 3.6 or later",
-        Cause::Fault(fault) => fault.text(),
-        Cause::ConnectionLost => {
+        FailureKind::Refused(Reason::NotReadOnly) => "the server is read-only; restore its quorum",
+        FailureKind::Refused(Reason::NotEmpty) => "the znode has children; delete those of other applications",
+        FailureKind::Refused(Reason::NoChildrenForEphemerals) => "the parent is ephemeral; use a persistent path",
+        FailureKind::Refused(Reason::BadArguments) => "the path or size is invalid; check the path in the address",
+        FailureKind::Refused(Reason::NoNode) if operation == "create" => "the parent is missing; run `bequest doctor`",
+        FailureKind::Refused(Reason::NoNode | Reason::NodeExists | Reason::BadVersion) => return None,
+        FailureKind::Throttled => "the server is throttling; reduce its load, or raise its throttled_op_wait_time",
+        FailureKind::Unsupported => "the server cannot process it; check its log, and use ZooKeeper 3.6 or later",
+        FailureKind::Fault(fault) => fault.text(),
+        FailureKind::ConnectionLost => {
             "the connection ends before the answer; check the servers' jute.maxbuffer, largeRequestMaxBytes and \
                  request throttling, then the network and the session timeout"
         }
@@ -58,12 +58,12 @@ struct Streak {
 
 impl Streak {
     /// Counts a failure, and returns whether to log it.
-    fn failed(&mut self, cause: Cause, path: &str, bytes: usize, now: Instant) -> bool {
+    fn failed(&mut self, cause: FailureKind, path: &str, bytes: usize, now: Instant) -> bool {
         if self.at.is_some_and(|at| now < at + ATTEMPT) {
             return false;
         }
         // Ordinary races cause these two, but not repeatedly on one znode.
-        let is_race = matches!(cause, Cause::Refused(Reason::NoNode | Reason::NotEmpty)) && path != self.path;
+        let is_race = matches!(cause, FailureKind::Refused(Reason::NoNode | Reason::NotEmpty)) && path != self.path;
         let continues = !is_race && self.at.is_some_and(|at| now < at + FORGET_AFTER);
         self.attempts = if continues { self.attempts.saturating_add(1) } else { 1 };
         self.at = Some(now);
@@ -75,13 +75,13 @@ impl Streak {
 
 /// The failures of all sessions of one client. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Refusals(Arc<Mutex<BTreeMap<Cause, Streak>>>);
+pub(super) struct Refusals(Arc<Mutex<BTreeMap<FailureKind, Streak>>>);
 
 impl Refusals {
     /// Records the answer to a request below `root`. `bytes` is the size of a transaction, and zero for a read.
     pub(super) fn observe(&self, answer: &Answer, bytes: usize, server: &str, root: &str) {
         let mut streaks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(lost) = streaks.get_mut(&Cause::ConnectionLost) {
+        if let Some(lost) = streaks.get_mut(&FailureKind::ConnectionLost) {
             // A smaller request also succeeds under a size limit.
             if bytes >= lost.bytes && !matches!(answer.outcome, Outcome::Unknown(_)) {
                 lost.attempts = 0;
@@ -104,9 +104,9 @@ impl Refusals {
 
 /// Returns the cause of a failure, and the position of the operation that was refused or else of the largest one.
 /// Returns `None` if there is no failure to log.
-fn failure(answer: &Answer) -> Option<(Cause, usize)> {
+fn failure(answer: &Answer) -> Option<(FailureKind, usize)> {
     let refused = |(index, outcome): (usize, &Outcome)| match outcome {
-        Outcome::Refused(refusal) => Some((Cause::Refused(refusal.reason), index + refusal.op)),
+        Outcome::Refused(refusal) => Some((FailureKind::Refused(refusal.reason), index + refusal.op)),
         _ => None,
     };
     let Some(cause) = answer.failure else {
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     /// The times, in milliseconds, at which failures on distinct znodes are logged.
-    fn logged(cause: Cause, times: impl IntoIterator<Item = u64>) -> Vec<u64> {
+    fn logged(cause: FailureKind, times: impl IntoIterator<Item = u64>) -> Vec<u64> {
         let mut streak = Streak::default();
         let start = Instant::now();
         let fail = |time: &u64| streak.failed(cause, &format!("/{time}"), 0, start + Duration::from_millis(*time));
@@ -141,9 +141,9 @@ mod tests {
 
     #[test]
     fn only_lasting_refusals_are_logged_and_once_a_minute() {
-        assert_eq!(logged(Cause::Throttled, (0..130_000).step_by(10)), [500, 60_500, 120_500]);
-        assert!(logged(Cause::ConnectionLost, 0..128).is_empty(), "one broken connection");
-        assert!(logged(Cause::Throttled, [0, 700_000, 1_400_000]).is_empty(), "unrelated failures");
-        assert!(logged(Cause::Refused(Reason::NotEmpty), (0..9_000).step_by(500)).is_empty(), "races");
+        assert_eq!(logged(FailureKind::Throttled, (0..130_000).step_by(10)), [500, 60_500, 120_500]);
+        assert!(logged(FailureKind::ConnectionLost, 0..128).is_empty(), "one broken connection");
+        assert!(logged(FailureKind::Throttled, [0, 700_000, 1_400_000]).is_empty(), "unrelated failures");
+        assert!(logged(FailureKind::Refused(Reason::NotEmpty), (0..9_000).step_by(500)).is_empty(), "races");
     }
 }

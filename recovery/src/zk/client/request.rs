@@ -1,10 +1,11 @@
 //! Translates a request into calls of the client library, and the library's result into an outcome.
 
 use super::diagnostics::AUTH_FAILED;
-use super::fault::Fault;
 use super::watches::Watched;
 use crate::format::record::REQUEST_BYTES_MAX;
-use crate::zk::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, Stat, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
+use crate::zk::keeper::{
+    Fault, Op, Outcome, Reason, Refusal, Reply, Request, Stat, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX,
+};
 use std::sync::Arc;
 use zookeeper_client::{
     Acls, Client, CreateMode, Error, MultiReadResult, MultiWriteError, MultiWriteResult, MultiWriter, OneshotWatcher,
@@ -15,7 +16,7 @@ const EPHEMERAL_ON_LOCAL_SESSION: i32 = -120;
 
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Cause {
+pub(super) enum FailureKind {
     Refused(Reason),
     Throttled,
     Unsupported,
@@ -23,7 +24,7 @@ pub(super) enum Cause {
     Fault(Fault),
 }
 
-impl Cause {
+impl FailureKind {
     pub(super) fn of(error: &Error) -> Option<Self> {
         match error {
             Error::Throttled => Some(Self::Throttled),
@@ -51,7 +52,7 @@ pub(super) struct Answer {
     /// The read requests, returned for diagnostics.
     pub(super) reads: Vec<Request>,
     /// What to log if this unknown outcome repeats.
-    pub(super) failure: Option<Cause>,
+    pub(super) failure: Option<FailureKind>,
     /// The outcome of each read, if several znodes were read together.
     pub(super) each: Vec<Outcome>,
 }
@@ -80,20 +81,23 @@ impl Answer {
             return Self { broken: true, ..Self::fault(error, Fault::MalformedReply) };
         }
         let connection_lost = matches!(error, Error::ConnectionLoss | Error::Custom(_));
-        let failure = if connection_lost { Some(Cause::ConnectionLost) } else { Cause::of(error) };
+        let failure = if connection_lost { Some(FailureKind::ConnectionLost) } else { FailureKind::of(error) };
         let cause = match error {
-            Error::AuthFailed => AUTH_FAILED.to_owned(),
-            error => error.to_string(),
+            Error::AuthFailed => Fault::Authentication.cause(&*AUTH_FAILED),
+            error => error.to_string().into(),
         };
         Self { connection_lost, failure, ..Self::of(Outcome::Unknown(cause)) }
     }
 
     fn fault(error: impl std::fmt::Display, fault: Fault) -> Self {
-        Self { failure: Some(Cause::Fault(fault)), ..Self::of(Outcome::Unknown(format!("{error}: {fault}"))) }
+        Self {
+            failure: Some(FailureKind::Fault(fault)),
+            ..Self::of(Outcome::Unknown(fault.cause(format!("{error}: {fault}"))))
+        }
     }
 
     fn panicked() -> Self {
-        Self { broken: true, ..Self::of(Outcome::Unknown("the client library panicked".to_owned())) }
+        Self { broken: true, ..Self::of(Outcome::Unknown("the client library panicked".into())) }
     }
 }
 

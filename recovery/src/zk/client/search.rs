@@ -3,9 +3,10 @@
 //! A silent server then delays nobody. Opening a session is a transaction, so the first to succeed is on a server that
 //! has a quorum, and usually on the fastest one.
 
+use crate::zk::keeper::Fault;
 use std::collections::BTreeMap;
 use std::future::{pending, Future};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,12 +17,11 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout, Instant};
 use zookeeper_client::{Client, Error};
 
-use super::config::{Config, Options};
+use super::config::Config;
 use super::connect::{connect, ConnectError, Failure, Opened};
 use super::diagnostics::{Diagnostics, AUTH_FAILED, AUTH_REMEDY};
 use super::learned::{ClusterId, Learned};
 use super::names::Names;
-use super::security::Security;
 use super::transport::{rejected, Target};
 use crate::backoff::Backoff;
 use crate::zk::address::Address;
@@ -36,33 +36,19 @@ const LOOKUP: Backoff = Backoff::new(Duration::from_millis(100), RETRY_MAX);
 #[derive(Clone)]
 pub(super) struct Ensemble {
     config: Arc<Config>,
-    security: Security,
     names: Arc<Mutex<Names>>,
     learned: Arc<std::sync::Mutex<Learned>>,
-    own_transactions: Arc<AtomicU64>,
-    cluster_path: Option<String>,
 }
 
 impl Ensemble {
-    pub(super) fn new(config: Config, security: Security) -> Self {
+    pub(super) fn new(config: Config) -> Self {
         let names = Arc::new(Mutex::new(Names::new(config.address.servers.clone())));
-        Self {
-            config: Arc::new(config),
-            security,
-            names,
-            learned: Arc::default(),
-            own_transactions: Arc::default(),
-            cluster_path: None,
-        }
-    }
-
-    pub(super) fn with_options(self, Options { own_transactions, cluster_path, .. }: Options) -> Self {
-        Self { own_transactions, cluster_path, ..self }
+        Self { config: Arc::new(config), names, learned: Arc::default() }
     }
 
     /// Records transactions that nobody has submitted.
     pub(super) fn count(&self, transactions: u64) {
-        self.own_transactions.fetch_add(transactions, Ordering::Relaxed);
+        self.config.own_transactions.fetch_add(transactions, Ordering::Relaxed);
     }
 
     pub(super) fn address(&self) -> &Address {
@@ -70,7 +56,7 @@ impl Ensemble {
     }
 
     pub(super) fn uses_tls(&self) -> bool {
-        self.security.tls().is_some()
+        self.config.security.tls().is_some()
     }
 
     pub(super) fn learned(&self) -> MutexGuard<'_, Learned> {
@@ -79,7 +65,7 @@ impl Ensemble {
 
     /// The servers to try once all configured ones have failed.
     pub(super) fn fallback(&self) -> Vec<Target> {
-        if self.security.follows_reconfig {
+        if self.config.security.follows_reconfig {
             self.learned().fallback(&self.address().servers)
         } else {
             Vec::new()
@@ -88,7 +74,7 @@ impl Ensemble {
 
     /// Reads the identity of the cluster that a session sees. Returns `None` if it sees none, or the read fails.
     pub(super) async fn read_cluster(&self, client: &Client) -> Option<ClusterId> {
-        let read = client.get_data(self.cluster_path.as_deref().unwrap_or("/"));
+        let read = client.get_data(self.config.cluster_path.as_deref().unwrap_or("/"));
         let (data, stat) = timeout(self.config.session_timeout, read).await.ok()?.ok()?;
         (!data.is_empty()).then_some((data, stat.czxid))
     }
@@ -119,7 +105,7 @@ impl Ensemble {
     pub(super) fn open(&self, server: Target) -> impl Future<Output = Result<Opened, Failure>> + Send + 'static {
         let this = self.clone();
         async move {
-            let opened = Box::pin(connect(&this.config, &this.security, server)).await?;
+            let opened = Box::pin(connect(&this.config, &this.config.security, server)).await?;
             // One transaction opens the session, and one closes it.
             this.count(2);
             let is_configured = this.address().servers.iter().any(|server| opened.server.belongs_to(server));
@@ -160,6 +146,7 @@ pub(super) struct Outage {
     pub(super) details: String,
     /// Whether the outage needs an operator, whereas other outages may end at any moment.
     pub(super) is_rejection: bool,
+    pub(super) fault: Option<Fault>,
 }
 
 /// Tries each server until it has a session. Dropping it cancels the attempts.
@@ -283,12 +270,22 @@ impl Search {
             }
             (None, None) => ("no ZooKeeper server answers", each(), false),
         };
-        Some(Outage { problem, details, is_rejection })
+        let fault = match library {
+            Some(Error::AuthFailed) => Some(Fault::Authentication),
+            Some(_) if !is_rejection => None,
+            _ => failures.iter().find_map(|failure| failure.diagnostics.fault()),
+        };
+        Some(Outage { problem, details, is_rejection, fault })
     }
 }
 
 impl Outage {
     pub(super) fn auth_failed() -> Self {
-        Self { problem: &AUTH_FAILED, details: AUTH_REMEDY.to_owned(), is_rejection: true }
+        Self {
+            problem: &AUTH_FAILED,
+            details: AUTH_REMEDY.to_owned(),
+            is_rejection: true,
+            fault: Some(Fault::Authentication),
+        }
     }
 }

@@ -132,7 +132,7 @@ pub async fn secure_with(
 }
 
 async fn open(address: &Address, security: &Security) -> Result<Client, SecureError> {
-    let mut search = Ensemble::new(Config::new(address.clone()), security.clone()).search();
+    let mut search = Ensemble::new(Config { security: security.clone(), ..Config::new(address.clone()) }).search();
     let mut cause = "no response".to_owned();
     let attempts = async {
         loop {

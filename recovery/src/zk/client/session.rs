@@ -7,7 +7,7 @@ use super::siblings::Siblings;
 use super::ticket::Ticket;
 use super::watches::Watches;
 use crate::zk::bundle::Bundle;
-use crate::zk::keeper::{Op, Outcome, Reply, Request};
+use crate::zk::keeper::{Cause, Op, Outcome, Reply, Request};
 use crate::zk::queue::Parcel;
 use std::collections::VecDeque;
 use std::future::{poll_fn, Future};
@@ -70,7 +70,7 @@ pub(super) enum SessionEvent {
     /// effect, and must be resent.
     Answered(Vec<(Ticket, Vec<Op>)>),
     /// A request's outcome was reported, but the library has failed for this reason, and the client must be replaced.
-    Broken(String),
+    Broken(Cause),
     /// The watch on this path fired.
     Fired(String),
 }
@@ -210,7 +210,7 @@ impl Outstanding {
         let mut largest = bytes;
         if let Answer { connection_lost: true, outcome: Outcome::Unknown(cause), .. } = answer {
             largest = self.flights.iter().filter_map(|flight| flight.transaction_bytes).fold(bytes, Ord::max);
-            *cause = self.diagnostics.request_failure(cause, largest);
+            *cause = self.diagnostics.request_failure(&cause.text, largest);
         }
         // A lost connection is attributed to its largest request.
         if bytes == largest {
@@ -272,7 +272,7 @@ impl Outstanding {
 
     /// Ends the session's requests: reports the answers that have arrived, and all others as unknown. Returns the paths
     /// of the lost watches.
-    pub(super) async fn end(mut self, cause: &str) -> Vec<String> {
+    pub(super) async fn end(mut self, cause: &Cause) -> Vec<String> {
         for mut flight in std::mem::take(&mut self.flights) {
             poll_fn(|context| {
                 let _ = flight.poll(context);
@@ -284,10 +284,10 @@ impl Outstanding {
                 State::Ready(answer) => {
                     let again = self.settle(tickets, bundle, answer);
                     for (ticket, _) in again {
-                        ticket.unknown(cause);
+                        ticket.unknown(cause.clone());
                     }
                 }
-                State::Pending(_) => report(tickets, &Outcome::Unknown(cause.to_owned())),
+                State::Pending(_) => report(tickets, &Outcome::Unknown(cause.clone())),
             }
         }
         self.watches.give_up()

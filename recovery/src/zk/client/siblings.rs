@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn large_segments_are_read_alone_however_well_they_compress() {
-        let stored = compress(&vec![b'a'; 256 * 1024]).expect("compressible");
+        let stored = compress(&vec![b'a'; 256 * 1024], None).expect("compressible");
         assert!(stored.len() * TOGETHER_MAX < TOGETHER_BYTES, "by its stored size, it would be read with others");
         let mut siblings = Siblings::default();
         for _ in 0..32 {

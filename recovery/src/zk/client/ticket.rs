@@ -1,7 +1,7 @@
 //! Ensures that every request gets exactly one outcome.
 
 use super::config::Config;
-use crate::zk::keeper::{KeeperEvent, Op, Outcome, Request, RequestId, SessionNumber, Urgency};
+use crate::zk::keeper::{Cause, KeeperEvent, Op, Outcome, Request, RequestId, SessionNumber, Urgency};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -99,7 +99,7 @@ impl Ticket {
         self.close(outcome);
     }
 
-    pub(super) fn unknown(self, cause: impl Into<String>) {
+    pub(super) fn unknown(self, cause: impl Into<Cause>) {
         self.report(Outcome::Unknown(cause.into()));
     }
 
@@ -113,7 +113,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.close(Outcome::Unknown("the ZooKeeper client was shut down".to_owned()));
+        self.close(Outcome::Unknown("the ZooKeeper client was shut down".into()));
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 
 use async_net::TcpStream;
-use bequest_security::unstable::dial::race;
+use bequest_security::dial::race;
 use bequest_security::{ClientTls, Refusal};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use futures_rustls::pki_types::ServerName;
@@ -11,6 +11,7 @@ use futures_rustls::TlsConnector;
 
 use super::security::Security;
 use crate::zk::address::Server;
+use crate::zk::keeper::Cause;
 
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
@@ -69,13 +70,13 @@ pub(super) fn explain(error: io::Error) -> io::Error {
 }
 
 /// An error that needs an operator.
-pub(super) fn rejected(cause: impl Into<String>) -> io::Error {
-    io::Error::new(ErrorKind::PermissionDenied, cause.into())
+pub(super) fn rejected(cause: impl Into<Cause>) -> io::Error {
+    io::Error::new::<Cause>(ErrorKind::PermissionDenied, cause.into())
 }
 
-/// Whether [`rejected`] made this error. The operating system reports a firewall's denial with the same kind.
-pub(super) fn is_rejection(error: &io::Error) -> bool {
-    error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none()
+/// Returns the cause of an error that [`rejected`] has made.
+pub(super) fn rejection(error: &io::Error) -> Option<&Cause> {
+    error.get_ref()?.downcast_ref()
 }
 
 /// Sends a four-letter word such as `srvr`, over TLS if that is [registered](Security), and returns the answer.

@@ -381,7 +381,7 @@ fn a_request_larger_than_the_servers_buffer_ends_the_connection() {
         Request::Multi(vec![Op::Create { path: "/a/b".to_owned(), data, ephemeral: false }])
     };
     let outcome = zoo.execute(session, &fitting(JUTE_MAX_BUFFER + 1));
-    assert_eq!(outcome, Outcome::Unknown("connection lost".to_owned()));
+    assert_eq!(outcome, Outcome::Unknown("connection lost".into()));
     assert_eq!(zoo.attached(session), None);
     assert_eq!(zoo.execute(session, &fitting(JUTE_MAX_BUFFER)), DONE);
 }

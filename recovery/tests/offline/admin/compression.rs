@@ -1,13 +1,12 @@
 //! The formats of a compressed group, who may get one, and its two sizes.
 
-use bequest_recovery::ballot::seal_stored;
+use bequest_recovery::admin::members_read_compressed;
+use bequest_recovery::ballot::seal;
+use bequest_recovery::compression::{compress, open_chunk, plain_record};
 use bequest_recovery::entry::Entry;
 use bequest_recovery::reader::Place;
 use bequest_recovery::record::ChunkName;
 use bequest_recovery::segment::{self, Body};
-use bequest_recovery::unstable::{
-    compress, encode_own_registration, encode_registration_of, members_read_compressed, open_chunk, plain_record,
-};
 use bequest_recovery::writer::Writer;
 
 use super::*;
@@ -27,12 +26,11 @@ fn with_segments(commands: impl IntoIterator<Item = Bytes>) -> (Zoo, Vec<String>
     let (zoo, paths) = (Zoo::at_level(2), GroupPaths::new("g"));
     assert_eq!(zoo.change(Change::Compress), Ok(true));
     let view = zoo.view();
-    let record = Ballot { term: WAL.term, node: WAL.node, vacant: false, ..view.ballot.record.clone() };
-    let ballot = StoredBallot::new(record, view.ballot.config.clone());
-    zoo.write(seal_stored(&paths, &ballot, view.version, 0));
+    let ballot = Ballot { term: WAL.term, node: WAL.node, vacant: false, ..view.ballot.clone() };
+    zoo.write(seal(&paths, &ballot, view.version, 0));
     let previous = Place { wal: WalName::ROOT, ordinal: 0, index: 1 };
-    let writer = Writer::new(paths.clone(), UUID, WAL, view.version + 1, previous, Position::START);
-    let (mut writer, mut segments) = (writer.under(&ballot, None), Vec::new());
+    let mut writer = Writer::new(paths.clone(), UUID, &ballot, view.version + 1, previous, Position::START, None);
+    let mut segments = Vec::new();
     for (index, data) in (1..).zip(commands) {
         let entry = entry(index, data);
         let ask = writer.append(vec![entry.clone()], writer.end().next(&entry));
@@ -57,19 +55,16 @@ fn stored(zoo: &Zoo, path: &str) -> Bytes {
 #[test]
 fn ballots_and_registrations_match_their_fixtures() {
     for (name, store) in [("compressed ballot", ""), ("compressed store ballot", STORE)] {
-        let StoredBallot { record, config, .. } = ballot(&[3, 4], &[OTHER]);
-        let mut config = config.expect("level 2");
+        let plain = ballot(&[3, 4], &[OTHER]);
+        let mut config = plain.config.clone().expect("level 2");
         (config.is_compressed, config.snapshot_store) = (true, store.to_owned());
-        let mut ballot = StoredBallot::new(record, Some(config));
-        assert_eq!((ballot.format, ballot.level(), ballot.encode()), (4, 2, fixture(name)));
-        assert_eq!(StoredBallot::decode(&fixture(name), Some(UUID)).as_ref(), Ok(&ballot));
-        ballot.record.format = 3;
+        let ballot = plain.configured(config);
+        assert_eq!((ballot.format, ballot.level()), (4, 2));
+        assert_matches_fixture(ballot.clone(), name);
         let refusal = RecordError::Field { kind: "ballot", field: "is_compressed" };
-        assert_eq!(StoredBallot::decode(&ballot.encode(), None), Err(refusal));
+        assert_eq!(record::open::<Ballot>(&record::seal(&Ballot { format: 3, ..ballot }), None), Err(refusal));
     }
-    assert_eq!(encode_registration_of(&registration(), true, ""), fixture("compression registration"));
-    assert_eq!(decode_registration(&fixture("compression registration")), Ok((registration(), 2)));
-    assert!(has_store_client(&fixture("compression registration")));
+    assert_matches_fixture(Registration { reads_compressed: true, ..registration(true) }, "compression registration");
 }
 
 /// Another version of zstd may write other frames, so only the plain bytes are compared.
@@ -79,7 +74,7 @@ fn a_segment_and_a_chunk_open_from_their_fixtures() {
     assert!(matches!(&segment.body, Body::Entries(entries) if entries.len() == 1 && entries[0].0 == entry(2, text(2))));
     assert_eq!(segment.prev, Position::START.next(&entry(1, text(1))));
     let name = ChunkName { hash: blake3::hash(&text(1)).as_bytes().to_vec().into(), length: text(1).len() as u32 };
-    for chunk in [fixture("compressed chunk"), compress(&text(1)).expect("text compresses"), text(1)] {
+    for chunk in [fixture("compressed chunk"), compress(&text(1), None).expect("text compresses"), text(1)] {
         assert_eq!(open_chunk(&chunk, &name), Some(text(1)));
     }
     let (zoo, segments) = with_segments([text(1), text(2)]);
@@ -134,13 +129,13 @@ fn an_older_release_blocks_compression_and_its_addition_even_if_it_registers_mea
     for (change, node) in [(Change::Compress, 2), (Change::Add(3), 3)] {
         let version = zoo.view().version;
         let refused = zoo.change_with(change.clone(), |request| {
-            zoo.put(path::node(node), encode_registration_with(&registration(), true));
+            zoo.put(path::node(node), record::seal(&registration(true)));
             zoo.execute(request)
         });
         assert!(matches!(refused, Err(AdminError::NoCompression { node: found, .. }) if found == node), "{refused:?}");
         assert_eq!(zoo.view().version, version);
         assert_eq!(ready(members_read_compressed(&zoo, &[1, node])), Ok(false));
-        zoo.put(path::node(node), encode_own_registration(&registration(), true));
+        zoo.put(path::node(node), record::seal(&own_registration(true)));
         assert_eq!(ready(members_read_compressed(&zoo, &[1, node, 9])), Ok(true));
         assert_eq!([zoo.change(change.clone()), zoo.change(change)], [Ok(true), Ok(false)]);
         assert_eq!((zoo.view().ballot.format, zoo.view().snapshot_store()), (4, Some(STORE)));
@@ -172,7 +167,7 @@ fn a_deleted_groups_ballot_is_plain_once_no_compressed_znode_is_left() {
         assert!(view.ballot.format == 2 && view.ballot.is_deleted() && is_purged(), "crash_at={crash_at} {view:?}");
         assert_eq!(view.ballot.term, ballot.term);
 
-        assert_eq!(ready(admin::reuse_name(&zoo, &view, OTHER, &[5], DEFAULT_LIMITS, None, None)), Ok(true));
+        assert_eq!(ready(admin::reuse_name(&zoo, &view, &NewGroup::new(OTHER, &[5], DEFAULT_LIMITS))), Ok(true));
         assert_eq!(zoo.change(Change::Compress), Ok(true));
         sent.take().iter().for_each(|late| drop(zoo.execute(late)));
         assert_eq!(zoo.change(Change::Delete(UUID)), Ok(false));
@@ -188,11 +183,11 @@ fn a_deleted_groups_ballot_is_plain_once_no_compressed_znode_is_left() {
 fn a_deleted_groups_plain_ballot_still_holds_its_store() {
     let zoo = Zoo::with_store();
     for node in [1, 2] {
-        zoo.put(path::node(node), encode_own_registration(&registration(), true));
+        zoo.put(path::node(node), record::seal(&own_registration(true)));
     }
     assert_eq!([zoo.change(Change::Compress), zoo.change(Change::Delete(UUID))], [Ok(true), Ok(true)]);
     let view = zoo.view();
     assert_eq!((view.ballot.format, view.snapshot_store()), (3, Some(STORE)));
-    let refused = ready(admin::reuse_name(&zoo, &view, OTHER, &[5], DEFAULT_LIMITS, None, None));
+    let refused = ready(admin::reuse_name(&zoo, &view, &NewGroup::new(OTHER, &[5], DEFAULT_LIMITS)));
     assert!(matches!(refused, Err(AdminError::ObjectsRemain { .. })), "{refused:?}");
 }

@@ -1,21 +1,18 @@
 //! The release in a node's registration.
 
-use bequest_recovery::unstable::{encode_own_registration, encode_registration_of};
-
 use super::*;
 
 #[test]
 fn a_member_shows_the_release_of_its_last_start_if_it_recorded_one() {
-    let recorded = fixture("release registration");
-    assert_eq!(encode_registration_of(&registration(), true, "0.1.8"), recorded);
-    assert_eq!(record::open::<Registration>(&recorded, None), Ok(registration()), "as the first release reads it");
+    let of_release = |release: &str| Registration { release: release.to_owned().into(), ..own_registration(true) };
+    assert_matches_fixture(of_release("0.1.8"), "release registration");
     let zoo = Zoo::at_level(2);
     for (stored, expected) in [
-        (recorded, Some("0.1.8")),
+        (fixture("release registration"), Some("0.1.8")),
         (fixture("compression registration"), None),
-        (encode_own_registration(&registration(), true), Some(env!("CARGO_PKG_VERSION"))),
-        (encode_registration_of(&registration(), true, "0.1.8\n"), None),
-        (encode_registration_of(&registration(), true, &"1".repeat(65)), None),
+        (record::seal(&own_registration(true)), Some(env!("CARGO_PKG_VERSION"))),
+        (record::seal(&of_release("0.1.8\n")), None),
+        (record::seal(&of_release(&"1".repeat(65))), None),
     ] {
         zoo.put(path::node(1), stored);
         let members = ready(admin::members(&zoo, "g")).expect("the members");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
+use bequest_recovery::compression::Chunk;
 use bequest_recovery::entry::Position;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber};
 use bequest_recovery::path::WalName;
@@ -13,7 +14,7 @@ use bequest_recovery::record::{self, Pin, SnapshotName, FORMAT};
 use bequest_recovery::writer::Writer;
 use bytes::Bytes;
 
-use super::world::{create, cut, done, World, SESSION, UUID};
+use super::world::{ballot_of, create, cut, done, World, SESSION, UUID};
 
 /// A leader with its WAL writer and its archive.
 pub(crate) struct Keeping {
@@ -43,7 +44,7 @@ impl World {
         let ballot = self.seal(node);
         let tail = done(self.read(true, committed));
         let wal = WalName { term: ballot.term, node };
-        let writer = Writer::new(self.paths.clone(), UUID, wal, self.version, tail.last, tail.end);
+        let writer = Writer::new(self.paths.clone(), UUID, &ballot_of(wal), self.version, tail.last, tail.end, None);
         let archive = Archive::new(self.paths.clone(), UUID, self.version, wal, wal_header(&ballot), &tail);
         Keeping { wal, writer, archive, marked: false, clock: Duration::ZERO }
     }
@@ -112,7 +113,7 @@ impl World {
         let mut events = self.settle_archive(keeping, answering);
         keeping.archive.begin(base, vec![1, 2]);
         for chunk in chunks {
-            let step = keeping.archive.chunk(Bytes::from_static(chunk));
+            let step = keeping.archive.chunk(Chunk::plain(Bytes::from_static(chunk)));
             events.extend(self.run(keeping, step, answering));
         }
         let step = keeping.archive.end();
@@ -181,7 +182,7 @@ fn chunks_of_an_upload_that_was_given_up_are_collected_unless_the_pointer_may_na
     for part in [b"aaaa", b"bbbb"] {
         world.append_kept(&mut keeping);
         keeping.archive.begin(keeping.writer.end(), vec![1, 2]);
-        let step = keeping.archive.chunk(Bytes::from_static(part));
+        let step = keeping.archive.chunk(Chunk::plain(Bytes::from_static(part)));
         world.run(&mut keeping, step, &mut well);
         assert_eq!(world.count(&chunks), 2, "one more is there");
         let step = keeping.archive.abandon("the state cannot be read".to_owned());
@@ -191,7 +192,7 @@ fn chunks_of_an_upload_that_was_given_up_are_collected_unless_the_pointer_may_na
     // This upload is abandoned while the move of the pointer has an unknown outcome.
     world.append_kept(&mut keeping);
     keeping.archive.begin(keeping.writer.end(), vec![1, 2]);
-    let step = keeping.archive.chunk(Bytes::from_static(b"cccc"));
+    let step = keeping.archive.chunk(Chunk::plain(Bytes::from_static(b"cccc")));
     world.run(&mut keeping, step, &mut well);
     let pointer = world.paths.pointer();
     let mut late = None;

@@ -9,14 +9,14 @@ use bequest_recovery::admin::{self, AdminError, Change, GroupView};
 use bequest_recovery::backup::{
     verify, FileError, FileReader, FileWriter, Item, Metadata, Plan, Random, RestoreError, Restored, Survivor,
 };
-use bequest_recovery::ballot::seal_stored;
+use bequest_recovery::ballot::seal;
 use bequest_recovery::entry::Entry;
 use bequest_recovery::epoch::{first_index, EPOCH_MAX};
 use bequest_recovery::export::{ObjectStore, StoreError};
 use bequest_recovery::genesis::DEFAULT_LIMITS;
 use bequest_recovery::keeper::{Outcome, Reply, Request};
-use bequest_recovery::level::{StoredBallot, STATE_BYTES_MAX};
-use bequest_recovery::record::{Ballot, Limits, Uuid};
+use bequest_recovery::level::STATE_BYTES_MAX;
+use bequest_recovery::record::{self, Ballot, Limits, Uuid};
 use bequest_recovery::replay::{ReplayChunk, ReplayHeader};
 use bequest_recovery::store::{self, Location};
 use bytes::Bytes;
@@ -381,9 +381,8 @@ fn a_restore_never_overwrites_a_group_or_another_restore() {
     target.assert_restored(3);
 
     let view = target.view().expect("a group");
-    let ballot = Ballot { term: view.ballot.term + 1, node: 1, vacant: false, ..view.ballot.record.clone() };
-    let seal =
-        seal_stored(&target.world.borrow().paths, &StoredBallot::new(ballot, view.ballot.config), view.version, 0);
+    let ballot = Ballot { term: view.ballot.term + 1, node: 1, vacant: false, ..view.ballot.clone() };
+    let seal = seal(&target.world.borrow().paths, &ballot, view.version, 0);
     assert_eq!(target.execute(&seal), Outcome::Ok(Reply::Done));
     let before = target.znodes();
     assert!(target.restore(3).expect("repeated in use").was_complete);
@@ -494,9 +493,9 @@ fn a_restoring_ballot_matches_its_fixture() {
     let target = Target::new(false);
     let is_chunk = |request: &Request| matches!(request, Request::Get { path, .. } if path.contains("chunks"));
     drop(target.restore_via(1, |request| if is_chunk(&request) { Err(crash()) } else { Ok(target.execute(&request)) }));
-    let stored = target.view().expect("claimed").ballot.encode();
+    let stored = record::seal(&target.view().expect("claimed").ballot);
     let hex: String = stored.iter().map(|byte| format!("{byte:02x}")).collect();
     // This also fixes the restore's id, so that a later release can finish a restore that this one began.
     assert!(include_str!("../../golden/level2.txt").lines().any(|line| line == format!("restoring: {hex}")), "{hex}");
-    assert!(StoredBallot::decode(&stored, None).expect("a ballot").is_restoring());
+    assert!(record::open::<Ballot>(&stored, None).expect("a ballot").is_restoring());
 }

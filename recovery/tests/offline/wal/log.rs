@@ -8,7 +8,7 @@ use bequest_recovery::segment;
 use bequest_recovery::writer::{Writer, WriterEvent};
 use bytes::Bytes;
 
-use super::world::{acknowledged, create, cut, done, entries, unknown, World, UUID};
+use super::world::{acknowledged, ballot_of, create, cut, done, entries, unknown, World, UUID};
 
 #[test]
 fn what_was_appended_is_what_the_successor_reads() {
@@ -119,7 +119,7 @@ fn a_leadership_that_read_short_collides_at_the_mark_before_anything_is_acknowle
     world.seal(2);
     // As if a lagging server had hidden the first leader's segment.
     let wal = WalName { term: 2, node: 2 };
-    let mut short = Writer::new(world.paths.clone(), UUID, wal, world.version, tail.last, tail.end);
+    let mut short = Writer::new(world.paths.clone(), UUID, &ballot_of(wal), world.version, tail.last, tail.end, None);
     let events = world.append(&mut short, 1);
     assert!(matches!(&events[..], [WriterEvent::ReadShort { .. }]), "{events:?}");
     assert_eq!(world.tail().end, first.end(), "the short leadership left a segment");

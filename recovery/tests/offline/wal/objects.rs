@@ -1,6 +1,6 @@
 //! The formats of objects in a snapshot store, and of the manifests that name them.
 
-use bequest_recovery::catalog::{open_manifest, seal_manifest, Catalog, Extent, LOGS_MAX};
+use bequest_recovery::catalog::{Catalog, Extent, LOGS_MAX};
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::pack::{self, LogPack, ObjectName, Pack, PackError, UploadId};
 use bequest_recovery::record::{self, Manifest, RecordError, Uuid};
@@ -51,7 +51,7 @@ fn encoded() -> [(&'static str, Bytes); 3] {
     [
         ("pack-1-chunks.bin", pack::encode(name(0), &chunks())),
         ("pack-1-log.bin", pack::encode(name(0), &Pack::Log(log_pack(2, 5)))),
-        ("manifest-2.bin", seal_manifest(UUID, vec![1, 2], &catalog())),
+        ("manifest-2.bin", record::seal(&Manifest::of_catalog(UUID, vec![1, 2], &catalog()))),
     ]
 }
 
@@ -72,11 +72,12 @@ fn the_fixtures_open_and_are_still_written_alike() {
     });
     assert_eq!(pack::decode(name(0), chunk_pack), Ok(chunks()));
     assert_eq!(pack::decode(name(0), log), Ok(Pack::Log(log_pack(2, 5))));
-    let (record, found) = open_manifest(&manifest, Some(UUID)).expect("a manifest");
-    assert_eq!((record.index, record.bytes, found), (40, 1_020, Some(catalog())));
+    let record = record::open::<Manifest>(&manifest, Some(UUID)).expect("a manifest");
+    assert_eq!((record.index, record.bytes, record.catalog()), (40, 1_020, Some(catalog())));
     // A reader that knows only chunks must not take it for an empty snapshot.
-    let unsupported = RecordError::UnsupportedFormat { kind: "manifest", found: 2, max: 1 };
-    assert_eq!(record::open::<Manifest>(&manifest, Some(UUID)), Err(unsupported));
+    assert_eq!(record.format, 2);
+    let unsupported = RecordError::UnsupportedFormat { kind: "manifest", found: 3, max: 2 };
+    assert_eq!(record::open::<Manifest>(&record::seal(&Manifest { format: 3, ..record }), None), Err(unsupported));
 }
 
 #[test]
@@ -131,7 +132,7 @@ fn a_new_snapshot_keeps_the_newest_readable_one_as_its_fallback() {
     let with_unreadable = |bad: Option<Extent>| {
         let mut catalog = catalog();
         catalog.add_snapshot(snapshot(40), |extent| Some(*extent) != bad);
-        assert!(open_manifest(&seal_manifest(UUID, vec![1], &catalog), None).is_ok());
+        assert!(record::open::<Manifest>(&record::seal(&Manifest::of_catalog(UUID, vec![1], &catalog)), None).is_ok());
         (catalog.snapshots.iter().map(|snapshot| snapshot.end.index).collect::<Vec<_>>(), catalog.logs.len())
     };
     assert_eq!(with_unreadable(None), (vec![25, 40], 2));
@@ -144,7 +145,7 @@ fn a_catalog_with_a_gap_is_refused() {
     for missing in 0..2 {
         let mut catalog = catalog();
         catalog.logs.remove(missing);
-        let opened = open_manifest(&seal_manifest(UUID, vec![1], &catalog), None);
+        let opened = record::open::<Manifest>(&record::seal(&Manifest::of_catalog(UUID, vec![1], &catalog)), None);
         assert_eq!(opened, Err(RecordError::Field { kind: "manifest", field: "catalog" }));
     }
 }
@@ -161,5 +162,5 @@ fn the_longest_catalog_fits_a_znode() {
     };
     let mut catalog = Catalog::new(extent(0, first));
     catalog.logs = (first..).take(LOGS_MAX + 1).map(|after| extent(after, after + 1)).collect();
-    assert!(seal_manifest(UUID, vec![1], &catalog).len() < 512 << 10);
+    assert!(record::seal(&Manifest::of_catalog(UUID, vec![1], &catalog)).len() < 512 << 10);
 }

@@ -4,21 +4,21 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use bequest_recovery::admin::{self, AdminError, Transport};
-use bequest_recovery::catalog::{seal_manifest, Catalog, Extent};
+use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::entry::Position;
 use bequest_recovery::export::{ExportError, ObjectStore, Session, StoreError, Summary};
 use bequest_recovery::genesis::DEFAULT_LIMITS;
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request, SessionNumber};
-use bequest_recovery::level::{Configuration, StoredBallot};
+use bequest_recovery::level::Configuration;
 use bequest_recovery::pack::{self, LogPack, ObjectName, Pack, UploadId};
 use bequest_recovery::path::WalName;
-use bequest_recovery::record::{self, Pin, Pointer, SnapshotName, FORMAT};
+use bequest_recovery::record::{self, Manifest, Pin, Pointer, SnapshotName, FORMAT};
 use bequest_recovery::store;
 use bequest_recovery::writer::Writer;
 use bytes::Bytes;
 
 use super::export::{collect_from, ready, via, Exported};
-use super::world::{create, entries, unknown, World, UUID};
+use super::world::{ballot_of, create, entries, unknown, World, UUID};
 
 pub(crate) const URL: &str = "file:///store";
 
@@ -87,11 +87,11 @@ impl Leader {
         let mut world = World::new();
         let mut config = Configuration::new(&[1, 2], DEFAULT_LIMITS);
         config.snapshot_store = URL.to_owned();
-        let data = StoredBallot::new(world.seal(1), Some(config)).encode();
+        let data = record::seal(&world.seal(1).configured(config));
         world.execute(&Request::Multi(vec![Op::Set { path: world.paths.ballot(), data, version: world.version }]));
         world.version += 1;
         let (tail, wal) = (world.tail(), WalName { term: 1, node: 1 });
-        let writer = Writer::new(world.paths.clone(), UUID, wal, world.version, tail.last, tail.end);
+        let writer = Writer::new(world.paths.clone(), UUID, &ballot_of(wal), world.version, tail.last, tail.end, None);
         let mut leader = Self { world, writer, objects: Objects::default(), manifests: BTreeMap::new(), uploads: 0 };
         leader.append(2);
         let first = leader.upload_snapshot(2);
@@ -148,7 +148,7 @@ impl Leader {
             [Some(index), previous].map(|index| index.map(|index| SnapshotName { index, term: 1 }));
         let data = record::seal(&Pointer { format: FORMAT, uuid: UUID.to_bytes(), newest, previous });
         let ops = vec![
-            create(&paths.manifest(index, 1), seal_manifest(UUID, vec![1, 2], &catalog)),
+            create(&paths.manifest(index, 1), record::seal(&Manifest::of_catalog(UUID, vec![1, 2], &catalog))),
             Op::Set { path: paths.pointer(), data, version: self.pointer_version() },
         ];
         assert_eq!(self.world.execute(&Request::Multi(ops)), Outcome::Ok(Reply::Done));

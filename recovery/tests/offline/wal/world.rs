@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bequest_recovery::ballot::seal;
 use bequest_recovery::entry::{Entry, Position};
-use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
+use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request, SessionNumber};
 use bequest_recovery::model::{SessionId, ZooModel};
 use bequest_recovery::path::{self, GroupPaths, WalName};
@@ -36,7 +36,8 @@ impl World {
         let mut cluster = vec![create("/", cluster_record(UUID))];
         cluster.extend(cluster_parents());
         let limits = Limits { wal_bytes: 1 << 20, wal_segments: 1000, state_bytes: 1 << 20 };
-        for request in [Request::Multi(cluster), found_group("g", UUID, &[1, 2], limits)] {
+        let group = NewGroup { level: 1, ..NewGroup::new(UUID, &[1, 2], limits) };
+        for request in [cluster, group.transaction("g")].map(Request::Multi) {
             assert_eq!(zoo.execute(session, &request), Outcome::Ok(Reply::Done));
         }
         for node in [1, 2] {
@@ -114,7 +115,7 @@ impl World {
         let ballot = self.seal(node);
         let tail = self.tail();
         let wal = WalName { term: ballot.term, node };
-        (Writer::new(self.paths.clone(), UUID, wal, self.version, tail.last, tail.end), tail)
+        (Writer::new(self.paths.clone(), UUID, &ballot_of(wal), self.version, tail.last, tail.end, None), tail)
     }
 
     pub(crate) fn append(&mut self, writer: &mut Writer, count: u64) -> Vec<WriterEvent> {
@@ -166,4 +167,9 @@ pub(crate) fn done(end: End) -> Tail {
         End::Done(tail) => *tail,
         other => panic!("not read: {other:?}"),
     }
+}
+
+/// A plain group's ballot whose holder writes `wal`.
+pub(crate) fn ballot_of(wal: WalName) -> Ballot {
+    Ballot { term: wal.term, node: wal.node, ..Ballot::default() }
 }

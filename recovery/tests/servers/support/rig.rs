@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bequest_recovery::keeper::{Keeper, KeeperEvent, Op, Outcome, Request, RequestId, Urgency};
-use bequest_recovery::zookeeper::{Config, Options, ZooKeeper};
+use bequest_recovery::zookeeper::{Config, ZooKeeper};
 use tokio::sync::watch;
 
 use super::requests::is_unknown;
@@ -29,10 +29,6 @@ struct Events {
 
 impl Rig {
     pub(crate) fn start(config: Config) -> Self {
-        Self::with_options(config, Options::default())
-    }
-
-    pub(crate) fn with_options(config: Config, options: Options) -> Self {
         let events = Arc::new(Events { list: Mutex::new(Vec::new()), count: watch::Sender::new(0) });
         let heard = Arc::clone(&events);
         let sink = move |event| {
@@ -40,7 +36,7 @@ impl Rig {
             list.push(event);
             heard.count.send_replace(list.len());
         };
-        let (keeper, work) = ZooKeeper::with_options(config, options, sink);
+        let (keeper, work) = ZooKeeper::new(config, sink);
         tokio::spawn(work);
         Self { keeper: Some(keeper), events, next: AtomicU64::new(1) }
     }

@@ -26,7 +26,7 @@ mod versions;
 
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, GroupView};
-use bequest_recovery::unstable::uses_sasl_password;
+use bequest_recovery::zookeeper::uses_sasl_password;
 use tokio::sync::oneshot;
 
 use crate::driver::runtime;

@@ -8,10 +8,9 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use bequest_recovery::address::{Address, Server};
-use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
+use bequest_recovery::keeper::{Fault, Op, Outcome, Reply, Request};
 use bequest_recovery::segment::ENTRY_BYTES_MAX;
-use bequest_recovery::unstable::accepts_request;
-use bequest_recovery::zookeeper::{four_letter_word_with, Fault, Security, FRAME_BYTES_MAX};
+use bequest_recovery::zookeeper::{accepts_request, four_letter_word_with, Security, FRAME_BYTES_MAX};
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -207,7 +206,7 @@ impl Reached {
         let create = Op::Create { path: path.clone(), data: Bytes::new(), ephemeral: true };
         let probe = Request::Multi(vec![create, Op::Check { path, version: i32::MIN }]);
         let Outcome::Unknown(cause) = self.connection.send(probe).await else { return None };
-        Some(match Fault::of(&cause) {
+        Some(match cause.fault {
             Some(fault @ Fault::LocalSession) => check.failed(fault),
             _ => check.unchecked(format!("cannot try an ephemeral znode: {cause}"), "run this again"),
         })

@@ -1,7 +1,6 @@
 //! Checks a group's state: whether its replicas agree, why they have failed, and whether it fits its limit.
 
 use bequest_recovery::admin::{self, AdminError, GroupView, MemberInfo};
-use bequest_recovery::unstable::Trust;
 
 use super::report::{Check, Finding};
 use super::server::Reached;

@@ -8,11 +8,11 @@
 
 use std::time::Duration;
 
-use bequest_recovery::catalog::{open_manifest, Catalog};
+use bequest_recovery::catalog::Catalog;
 use bequest_recovery::keeper::{self, Op, Outcome, Urgency};
 use bequest_recovery::pack::ObjectName;
 use bequest_recovery::planted;
-use bequest_recovery::record::{SnapshotName, Uuid};
+use bequest_recovery::record::{self, Manifest, SnapshotName, Uuid};
 use bequest_recovery::store::{Reply, Request};
 
 use super::store_probe::retry_delay;
@@ -87,9 +87,10 @@ impl PublishedProbe {
     pub(crate) fn outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: Outcome) {
         match (std::mem::replace(&mut self.step, retry(cx)), outcome) {
             (Step::ReadingManifest, Outcome::Ok(keeper::Reply::Data(Some((bytes, _))))) => {
-                let Ok((_, catalog)) = open_manifest(&bytes, Some(shared.info.uuid())) else { return };
+                let Ok(manifest) = record::open::<Manifest>(&bytes, Some(shared.info.uuid())) else { return };
                 // A snapshot from before the move to the store has no catalog.
-                self.sample = catalog.map(|catalog| sample(&catalog, shared.info.uuid())).unwrap_or_default();
+                self.sample =
+                    manifest.catalog().map(|catalog| sample(&catalog, shared.info.uuid())).unwrap_or_default();
                 self.open(shared, cx, 0);
             }
             (Step::Confirming(problem), Outcome::Ok(_)) => self.problem = Some(problem),

@@ -5,10 +5,9 @@
 
 use std::ops::ControlFlow::Break;
 
-use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber, Urgency};
 use bequest_recovery::planted;
-use bequest_recovery::record::Uuid;
+use bequest_recovery::record::{self, Ballot, Uuid};
 
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, RETRY};
@@ -66,7 +65,7 @@ impl CheckingDeletion {
     /// The error to stop with: `Deleted` if the ballot has the group's tombstone, and the original error otherwise.
     fn cause(&self, shared: &Shared, ballot: &Outcome) -> GroupError {
         let Outcome::Ok(Reply::Data(Some((bytes, _)))) = ballot else { return self.error.clone() };
-        if StoredBallot::decode(bytes, None).is_ok_and(|ballot| ballot.has_tombstone(self.uuid)) {
+        if record::open::<Ballot>(bytes, None).is_ok_and(|ballot| ballot.has_tombstone(self.uuid)) {
             return GroupError::Deleted { name: shared.info.name().to_owned(), uuid: self.uuid };
         }
         self.error.clone()

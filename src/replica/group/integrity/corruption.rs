@@ -20,9 +20,9 @@
 //! [`CorruptionReports`] knows no role, time or I/O, so `tests/model/corruption` checks this very type. `trust.rs`
 //! connects it to a replica, and [`Trust`] is the stored form of its decisions.
 
+use bequest_recovery::notes::Doubt;
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
-use bequest_recovery::unstable::{Doubt, Trust};
 
 use super::notes::{Change, NotesView, Replacement};
 use crate::replica::event::NodeId;

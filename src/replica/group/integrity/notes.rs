@@ -5,10 +5,9 @@
 //! The view does no I/O: `notes_calls.rs` sends its requests.
 
 use bequest_recovery::backup::Marks;
-use bequest_recovery::notes::{Failure, Notes};
+use bequest_recovery::notes::{Doubt, Failure, Notes};
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
-use bequest_recovery::unstable::{Doubt, Trust};
 
 use crate::replica::event::NodeId;
 use crate::replica::status::{Divergence, Unready};

@@ -54,7 +54,7 @@ impl Record for RepairRequest {
         (self.format, &self.uuid)
     }
 
-    fn beyond(&self) -> Option<&'static str> {
+    fn invalid_field(&self) -> Option<&'static str> {
         None
     }
 }

@@ -6,7 +6,6 @@
 
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
-use bequest_recovery::unstable::Trust;
 
 use super::corruption::{CorruptionReports, LocalState, Verdict};
 use super::notes::Change;

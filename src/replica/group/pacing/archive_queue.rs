@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use bequest_recovery::compression::plain_len;
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request, Urgency};
 use bequest_recovery::reader::Ask;
-use bequest_recovery::unstable::plain_len;
 
 use super::background_rate::{BackgroundRate, Demand, WalSize};
 use crate::replica::context::{Context, Lane, RoleCall};

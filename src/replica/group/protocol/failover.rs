@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use bequest_recovery::ballot::{self, StoredBallot};
+use bequest_recovery::ballot;
 use bequest_recovery::keeper::{Request, SessionNumber, Urgency};
 use bequest_recovery::planted;
 use bequest_recovery::reader::{Reader, Tail};
-use bequest_recovery::record::{Ballot, FORMAT};
+use bequest_recovery::record::Ballot;
 
 use super::catch_up::{self, Authority, CatchUp};
 use super::detector::{Cause, Decision};
@@ -68,8 +68,6 @@ impl Failover {
         let old = shared.ballot.current();
         let cause = shared.placement.refine(cx, cause, old.version);
         let new = Ballot {
-            format: FORMAT,
-            uuid: shared.info.uuid().to_bytes(),
             term: old.term.max(shared.log.term()) + 1,
             node: cx.config.node.0,
             incarnation: own.incarnation.0,
@@ -77,9 +75,9 @@ impl Failover {
             addresses: Some(cx.config.addresses.clone()),
             vacant: false,
             served: false,
+            ..old.record.clone()
         };
-        let new = StoredBallot::new(new, old.config.clone());
-        let seal = ballot::seal_stored(shared.info.paths(), &new, old.version, own.version);
+        let seal = ballot::seal(shared.info.paths(), &new, old.version, own.version);
         let ballot = VersionedBallot { version: old.version + 1, record: new };
         let report = SuccessionReport { detect: shared.detector.silent_for(cx), ..SuccessionReport::default() };
         if matches!(cause, Cause::Silent | Cause::MissingSinceElection | Cause::Denied) {

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow::Break;
 
-use bequest_recovery::ballot::vacate_stored;
+use bequest_recovery::ballot::vacate;
 use bequest_recovery::keeper::{Outcome, Reason, Refusal, Request, SessionNumber, Urgency};
 
 use super::invariants::{self, CHECKS_ALL};
@@ -29,7 +29,7 @@ pub(crate) struct Resigning {
 impl Resigning {
     /// `served` says whether anything was committed under the ballot.
     pub(crate) fn new(shared: &Shared, ballot: &VersionedBallot, served: bool, then: Option<Transition>) -> Self {
-        let request = vacate_stored(shared.info.paths(), ballot, ballot.version, served);
+        let request = vacate(shared.info.paths(), ballot, ballot.version, served);
         Self { version: ballot.version, request, in_flight: false, retry_at: None, then }
     }
 

@@ -13,9 +13,9 @@ use bequest_recovery::admin::{AdminError, Transport};
 use bequest_recovery::export::{export, ObjectStore, Part, Session, StoreError, Summary};
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::model::{SessionId, ZooModel};
+use bequest_recovery::notes::Doubt;
 use bequest_recovery::record::SnapshotName;
 use bequest_recovery::store;
-use bequest_recovery::unstable::{Doubt, Trust};
 use rand::Rng;
 
 use super::{is_ok, play, Action, Operator, ACTIONS, SETTLES_WITHIN};

@@ -1,8 +1,8 @@
 //! Scenarios in which ZooKeeper is rolled back or wiped.
 
-use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::model::Backup;
 use bequest_recovery::path::{self, NODES};
+use bequest_recovery::record::{self, Ballot};
 
 use super::*;
 use crate::faults::mix::Machines;
@@ -142,7 +142,7 @@ fn pause_follower_while_a_term_is_reused(mix: &'static Mix, written: Micros) -> 
     };
     let term_of = |world: &World| {
         let ballot = world.zoo.head().get(&GroupPaths::new(&bootstrap::name(0)).ballot()).expect("a ballot is there");
-        StoredBallot::decode(&ballot.data, None).expect("a ballot").record.term
+        record::open::<Ballot>(&ballot.data, None).expect("a ballot").term
     };
     let (backup, reached) = (world.zoo.backup(), world.groups[0].mirror.end().index);
     leads_again(&mut world, false);

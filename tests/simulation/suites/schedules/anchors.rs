@@ -2,7 +2,7 @@
 
 use bequest::unstable::replica::status::Role;
 use bequest::GroupError;
-use bequest_recovery::genesis::found_group;
+use bequest_recovery::genesis::NewGroup;
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
 use bequest_recovery::model::Change;
 use bequest_recovery::path::GroupPaths;
@@ -43,9 +43,8 @@ impl Stage {
     fn recreate_group(&mut self) {
         let paths = paths();
         let limits = bequest::unstable::replica::default_limits();
-        let Request::Multi(mut ops) = found_group(&bootstrap::name(0), NEW_UUID, &[1, 2], limits) else {
-            panic!("a group is created by one transaction")
-        };
+        let group = NewGroup { level: 1, ..NewGroup::new(NEW_UUID, &[1, 2], limits) };
+        let mut ops = group.transaction(&bootstrap::name(0));
         for (path, _, version) in self.znodes() {
             if path == paths.ballot() {
                 ops.extend((0..version).map(|version| Op::Set { path: path.clone(), data: Bytes::new(), version }));

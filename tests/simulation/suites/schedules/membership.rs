@@ -3,9 +3,10 @@
 use bequest::unstable::replica::default_limits;
 use bequest_recovery::admin::{self, AdminError, Change, GroupView};
 use bequest_recovery::ballot;
+use bequest_recovery::genesis::NewGroup;
 use bequest_recovery::keeper::Request;
 use bequest_recovery::path::GroupPaths;
-use bequest_recovery::record::{self, Ballot};
+use bequest_recovery::record::{self, Ballot, FORMAT};
 
 use super::{stage, Stage};
 use crate::environment::admin::call::Call;
@@ -89,7 +90,7 @@ pub fn a_delayed_vacate_does_not_change_a_group_that_reuses_the_name() {
         // The injected bug must be found by the harm that it does.
         stage.0.zoo.allow_reused_paths();
         if matches!(stage.0.reconfigure(Change::Delete(old.uuid)), Err(AdminError::NoSuchGroup { .. })) {
-            stage.execute(&admin::found_group(&old.name, NEW_UUID, &[3], default_limits()));
+            stage.execute(&Request::Multi(NewGroup::new(NEW_UUID, &[3], default_limits()).transaction(&old.name)));
         }
         (0..old.version).for_each(|count| stage.change(Change::Add(10 + count as u64)));
         let before = stage.znodes();
@@ -133,15 +134,16 @@ pub fn a_starting_node_stops_when_the_name_is_reused() {
     }
 }
 
-/// Release 0.1.0 seals any ballot that it can decode, and drops the fields that it does not know.
+/// Release 0.1.0 seals any ballot of format 1, and drops the fields that it does not know.
 pub fn an_older_release_cannot_erase_the_configuration() {
     stage(&FOUR, |stage| {
         stage.start_at_level_2();
         stage.change(Change::Remove(2));
         let paths = GroupPaths::new(&bootstrap::name(0));
         let znode = stage.0.zoo.head().get(&paths.ballot()).expect("the group has a ballot");
-        if let Ok(old) = record::open::<Ballot>(&znode.data, None) {
-            let new = Ballot { term: old.term + 1, node: 2, vacant: false, ..old };
+        let old: Ballot = record::open(&znode.data, None).expect("a ballot");
+        if old.format == FORMAT {
+            let new = Ballot { term: old.term + 1, node: 2, vacant: false, config: None, ..old };
             let registration = stage.0.zoo.head().get(&bequest_recovery::path::node(2)).expect("node 2 has run");
             let seal = ballot::seal(&paths, &new, znode.version, registration.version);
             stage.execute(&seal);

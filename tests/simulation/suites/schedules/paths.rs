@@ -9,17 +9,16 @@ use std::task::{Context, Poll, Waker};
 use bequest::unstable::replica::default_limits;
 use bequest_recovery::admin::{self, AdminError, Change, GroupView, Transport};
 use bequest_recovery::backup::{verify, Plan, Random};
-use bequest_recovery::ballot::{seal_stored, StoredBallot};
+use bequest_recovery::ballot::seal;
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::epoch::epoch_of;
 use bequest_recovery::export::{ObjectStore, StoreError};
-use bequest_recovery::genesis::{cluster_parents, cluster_record};
+use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request, SessionNumber};
-use bequest_recovery::level::encode_registration;
 use bequest_recovery::model::{SessionId, ZooModel};
 use bequest_recovery::path::{self, GroupPaths, WalName};
 use bequest_recovery::reader::{End, Pass, Reader, Tail};
-use bequest_recovery::record::{Ballot, Registration, Uuid, FORMAT};
+use bequest_recovery::record::{self, Ballot, Registration, Uuid};
 use bequest_recovery::store;
 use bequest_recovery::writer::Writer;
 use bytes::Bytes;
@@ -54,7 +53,7 @@ impl Transport for Name {
         }
         self.requests_left.set(self.requests_left.get() - 1);
         let outcome = self.execute(&request);
-        Ok(if self.below(20) == 0 { Outcome::Unknown("reply lost".to_owned()) } else { outcome })
+        Ok(if self.below(20) == 0 { Outcome::Unknown("reply lost".into()) } else { outcome })
     }
 }
 
@@ -117,11 +116,12 @@ impl Name {
             }
             (1, _) => (self.restore(uuid), "restored", "not restored"),
             (_, None) => {
-                self.write(admin::found_group(NAME, uuid, &[1, 2], default_limits()));
+                self.write(Request::Multi(NewGroup::new(uuid, &[1, 2], default_limits()).transaction(NAME)));
                 return "created";
             }
             (2 | 3, Some(view)) if view.ballot.is_deleted() => {
-                let reused = complete(admin::reuse_name(&*self, &view, uuid, &[1, 2], default_limits(), None, None));
+                let reused =
+                    complete(admin::reuse_name(&*self, &view, &NewGroup::new(uuid, &[1, 2], default_limits())));
                 (reused == Ok(true), "name reused", "name not reused")
             }
             (4, Some(view)) => (change(Change::Delete(view.uuid)), "deleted", "not deleted"),
@@ -145,8 +145,10 @@ impl Name {
 
     /// Returns the version of the node's new registration.
     fn register(&self, node: u64) -> i32 {
-        let (path, uuid) = (path::node(node), CLUSTER.to_bytes());
-        let data = encode_registration(&Registration { format: FORMAT, uuid, incarnation: 1, ..Default::default() });
+        let path = path::node(node);
+        let registration =
+            Registration { incarnation: 1, reads_compressed: false, ..Registration::new(CLUSTER, false) };
+        let data = record::seal(&registration);
         let version = self.zoo.borrow().head().get(&path).map(|znode| znode.version);
         self.write(Request::Multi(match version {
             Some(version) => vec![Op::Set { path, data, version }],
@@ -159,9 +161,8 @@ impl Name {
     fn lead(&mut self, view: &GroupView) -> &'static str {
         let node = view.members()[self.below(view.members().len() as u64) as usize];
         let (paths, wal) = (GroupPaths::new(NAME), WalName { term: view.ballot.term + 1, node });
-        let record = Ballot { term: wal.term, node, vacant: false, ..view.ballot.record.clone() };
-        let ballot = StoredBallot::new(record, view.ballot.config.clone());
-        self.write(seal_stored(&paths, &ballot, view.version, self.register(node)));
+        let ballot = Ballot { term: wal.term, node, vacant: false, ..view.ballot.clone() };
+        self.write(seal(&paths, &ballot, view.version, self.register(node)));
         let tail = self.read(view, wal.term);
         match self.ends.get(&view.uuid.0) {
             Some(end) => assert_eq!(tail.end, *end, "I1: the log ends elsewhere"),
@@ -172,7 +173,7 @@ impl Name {
         }
         let entry = Entry { index: tail.end.index + 1, term: wal.term, data: "write".into(), ..Entry::default() };
         let end = tail.end.next(&entry);
-        let mut writer = Writer::new(paths, view.uuid, wal, view.version + 1, tail.last, tail.end);
+        let mut writer = Writer::new(paths, view.uuid, &ballot, view.version + 1, tail.last, tail.end, None);
         self.write(writer.append(vec![entry], end).request);
         self.ends.insert(view.uuid.0, end);
         if epoch_of(end.index) > 0 {

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 
 use bequest_harness::{ProcessBuilder, TestStore, ZooKeeperServer};
-use bequest_recovery::catalog::{open_manifest, Catalog, Extent};
+use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::path::GroupPaths;
-use bequest_recovery::record::{self, Pointer, SnapshotName, Uuid};
+use bequest_recovery::record::{self, Manifest, Pointer, SnapshotName, Uuid};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -72,8 +72,8 @@ impl Stored {
         let paths = GroupPaths::new("kv");
         let name = choose(record::open(&get(paths.pointer()).await?, None).expect("a pointer"))?;
         let manifest = get(paths.manifest(name.index, name.term)).await?;
-        let (manifest, catalog) = open_manifest(&manifest, None).expect("a manifest");
-        Uuid::from_slice(&manifest.uuid).zip(catalog)
+        let manifest = record::open::<Manifest>(&manifest, None).expect("a manifest");
+        Uuid::from_slice(&manifest.uuid).zip(manifest.catalog())
     }
 
     fn path(&self, name: &str) -> PathBuf {

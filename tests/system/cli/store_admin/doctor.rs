@@ -3,9 +3,9 @@
 use std::fs;
 use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
 
-use bequest_recovery::catalog::{open_manifest, Catalog, Extent};
+use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::path::GroupPaths;
-use bequest_recovery::record::{self, Pointer, Uuid};
+use bequest_recovery::record::{self, Manifest, Pointer, Uuid};
 
 use super::{uuid_of, Store};
 use crate::cli::monitoring::doctor::Findings;
@@ -20,8 +20,8 @@ async fn catalog(single: &ProcessCluster) -> Option<(Uuid, Catalog)> {
     let get = async |path| client.get_data(&format!("{root}{path}")).await.ok().map(|(data, _)| data.into());
     let paths = GroupPaths::new("kv");
     let name = record::open::<Pointer>(&get(paths.pointer()).await?, None).ok()?.newest?;
-    let (manifest, catalog) = open_manifest(&get(paths.manifest(name.index, name.term)).await?, None).ok()?;
-    Uuid::from_slice(&manifest.uuid).zip(catalog)
+    let manifest = record::open::<Manifest>(&get(paths.manifest(name.index, name.term)).await?, None).ok()?;
+    Uuid::from_slice(&manifest.uuid).zip(manifest.catalog())
 }
 
 async fn wait_until_doctor_finds_nothing(zk: &str) {

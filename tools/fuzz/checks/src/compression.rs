@@ -1,7 +1,7 @@
 //! The compressed form of segments and chunks.
 
+use bequest_recovery::compression::{compress, open_chunk, plain_len, plain_record};
 use bequest_recovery::record::ChunkName;
-use bequest_recovery::unstable::{compress_from, open_chunk, plain_len, plain_record};
 use bytes::Bytes;
 
 /// ZooKeeper's default limit on a request.
@@ -10,7 +10,7 @@ const PLAIN_BYTES_MAX: usize = 1 << 20;
 /// Returns whether the data expands. As a chunk's plain form, any data must come back unchanged.
 pub fn compression(data: &[u8]) -> bool {
     let data = Bytes::copy_from_slice(data);
-    for stored in compress_from(&data, Some(0)).iter().chain([&data]) {
+    for stored in compress(&data, Some(0)).iter().chain([&data]) {
         assert_eq!(open_chunk(stored, &name(&data)).as_ref(), Some(&data));
     }
     let Some(plain) = plain_record(&data).filter(|plain| *plain != data) else { return false };
@@ -27,6 +27,6 @@ fn name(chunk: &[u8]) -> ChunkName {
 pub fn compression_seeds() -> Vec<Vec<u8>> {
     let text: Vec<u8> =
         (0..200).flat_map(|line| format!("key {line} has the value {}\n", line * line).into_bytes()).collect();
-    let compressed = |plain: &[u8]| compress_from(plain, None).expect("it compresses").into();
+    let compressed = |plain: &[u8]| compress(plain, None).expect("it compresses").into();
     vec![compressed(&text), compressed(&vec![0; PLAIN_BYTES_MAX - 1]), text]
 }

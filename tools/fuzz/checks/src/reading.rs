@@ -98,7 +98,7 @@ pub fn passes(data: &[u8]) -> bool {
         asked += 1;
         assert!(asked < ASKS_MAX, "a pass that never ends");
         let outcome = match source.byte() {
-            255 => Outcome::Unknown("lost".to_owned()),
+            255 => Outcome::Unknown("lost".into()),
             254 => Outcome::Refused(Refusal { op: 0, reason: Reason::NoNode }),
             _ => shown.answer(&request),
         };
@@ -141,7 +141,7 @@ fn list(source: &mut Source<'_>, shown: &Shown, paths: GroupPaths, tail: &Tail) 
         for _ in 0..256 {
             let Some(Ask { tag, request }) = asks.pop_front() else { break };
             let outcome = match source.byte() {
-                255 => Outcome::Unknown("lost".to_owned()),
+                255 => Outcome::Unknown("lost".into()),
                 254 => Outcome::Refused(Refusal { op: usize::from(source.pick(4)), reason: Reason::NoNode }),
                 _ => shown.answer(&request),
             };
@@ -188,6 +188,7 @@ fn shown(source: &mut Source<'_>, paths: &GroupPaths) -> Shown {
                     voters,
                     chunks,
                     bytes,
+                    ..Manifest::default()
                 };
                 shown.put(paths.manifest(index, term), record::seal(&manifest));
             }
@@ -241,6 +242,7 @@ fn segment(prev: Position, term: u64, ordinal: u64, entries: Vec<Entry>, closed_
         hash: end.hash.to_bytes(),
         entries,
         closed_by,
+        ..Segment::default()
     })
 }
 

@@ -1,10 +1,10 @@
 //! Everything that lies in ZooKeeper: records, segments, names, and the address where it is.
 
 use bequest_recovery::address::{Address, AddressError, Members, Server};
-use bequest_recovery::api::decode_genesis;
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::genesis::cluster_record;
-use bequest_recovery::level::{decode_registration, encode_registration, Configuration, StoredBallot};
+use bequest_recovery::kind::KindRecord;
+use bequest_recovery::level::Configuration;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::{self, WalName};
 use bequest_recovery::record::{
@@ -13,7 +13,6 @@ use bequest_recovery::record::{
 };
 use bequest_recovery::replicas::{self, ReplicaReport};
 use bequest_recovery::segment::{self, Body};
-use bequest_recovery::unstable::KindRecord;
 use bytes::Bytes;
 
 use crate::source::Source;
@@ -33,11 +32,11 @@ pub fn records(data: &[u8]) -> bool {
     let sealed = Bytes::from(sealed);
     match kind {
         0 => opens::<Cluster>(&sealed, &body),
-        1 => (opens::<Registration>(&sealed, &body) && decode_registration(&sealed).is_ok()) | report_decodes(&sealed),
+        1 => opens::<Registration>(&sealed, &body) | report_decodes(&sealed),
         2 => opens::<Challenge>(&sealed, &body),
         3 => opens::<Answer>(&sealed, &body),
-        4 => opens::<Genesis>(&sealed, &body) && decode_genesis(&sealed).is_ok(),
-        5 => opens::<Ballot>(&sealed, &body) | ballot_decodes(&sealed),
+        4 => opens::<Genesis>(&sealed, &body),
+        5 => opens::<Ballot>(&sealed, &body) && has_format_of_level(&sealed),
         6 => opens::<WalHeader>(&sealed, &body),
         7 => opens::<Segment>(&sealed, &body) && decodes(&sealed),
         8 => opens::<Manifest>(&sealed, &body),
@@ -84,11 +83,10 @@ fn opens<R: Record + PartialEq + std::fmt::Debug>(sealed: &Bytes, raw: &Bytes) -
     true
 }
 
-/// A ballot of any format. An older release must refuse exactly those that have a configuration.
-fn ballot_decodes(sealed: &Bytes) -> bool {
-    let Ok(found) = StoredBallot::decode(sealed, None) else { return false };
-    assert_eq!(record::open::<Ballot>(sealed, None).is_err(), found.config.is_some());
-    assert_eq!(StoredBallot::decode(&found.encode(), None), Ok(found));
+/// Exactly the ballots without a configuration have format 1.
+fn has_format_of_level(sealed: &Bytes) -> bool {
+    let Ok(found) = record::open::<Ballot>(sealed, None) else { return false };
+    assert_eq!(found.format == FORMAT, found.config.is_none());
     true
 }
 
@@ -181,11 +179,15 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
                 incarnation: 7,
                 nonce: 42,
                 addresses: addresses.clone(),
+                ..Registration::default()
             }),
         ),
         (2, record::seal(&Challenge { format, uuid: uuid.clone(), nonce: 5, incarnation: 7, doubts })),
         (3, record::seal(&Answer { format, uuid: uuid.clone(), nonce: 5, testimonies })),
-        (4, record::seal(&Genesis { format, uuid: uuid.clone(), voters: voters.clone(), limits })),
+        (
+            4,
+            record::seal(&Genesis { format, uuid: uuid.clone(), voters: voters.clone(), limits, ..Genesis::default() }),
+        ),
         (5, record::seal(&Ballot { addresses, ..ballot.clone() })),
         (5, record::seal(&Ballot { vacant: true, served: true, ..ballot })),
         (6, record::seal(&WalHeader { format, uuid: uuid.clone(), term: 3, node: 1, nonce: 8 })),
@@ -204,6 +206,7 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
                 voters,
                 chunks,
                 bytes: 4096,
+                ..Manifest::default()
             }),
         ),
         (9, record::seal(&Pointer { format, uuid: uuid.clone(), newest: name(20), previous: name(10) })),
@@ -226,9 +229,8 @@ fn report_seed() -> Vec<u8> {
 fn level_seeds() -> [Vec<u8>; 2] {
     let mut config = Configuration::new(&[1, 2], Limits { wal_bytes: 1, wal_segments: 2, state_bytes: 3 });
     config.tombstones.push(UUID.to_bytes());
-    let ballot = StoredBallot::new(Ballot { uuid: UUID.to_bytes(), ..Ballot::default() }, Some(config));
-    let registration = Registration { format: FORMAT, uuid: UUID.to_bytes(), ..Registration::default() };
-    let records = [(5, ballot.encode()), (1, encode_registration(&registration))];
+    let ballot = Ballot { uuid: UUID.to_bytes(), ..Ballot::default() }.configured(config);
+    let records = [(5, record::seal(&ballot)), (1, record::seal(&Registration::new(UUID, true)))];
     records.map(|(kind, bytes)| [&[kind][..], &bytes[..bytes.len() - 5]].concat())
 }
 

@@ -1,9 +1,9 @@
 //! Snapshot stores: URLs, object names, packs, and the manifests that name packs.
 
-use bequest_recovery::catalog::{open_manifest, seal_manifest, Catalog, Extent};
+use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::pack::{self, LogPack, ObjectName, Pack, UploadId};
-use bequest_recovery::record::Uuid;
+use bequest_recovery::record::{self, Manifest, Uuid};
 use bequest_recovery::store::{Location, LocationError, URL_BYTES_MAX};
 use bytes::Bytes;
 use twox_hash::XxHash3_128;
@@ -58,7 +58,8 @@ fn object(body: &[u8]) -> bool {
 fn manifest(body: &[u8]) -> bool {
     // Field 15, fixed 32 bits: where a record keeps its checksum.
     let sealed = Bytes::from([body, &[0x7d], &crc32c::crc32c(body).to_le_bytes()].concat());
-    let Ok((manifest, Some(catalog))) = open_manifest(&sealed, None) else { return false };
+    let Ok(manifest) = record::open::<Manifest>(&sealed, None) else { return false };
+    let Some(catalog) = manifest.catalog() else { return false };
     for snapshot in &catalog.snapshots {
         let reached = catalog.route(snapshot).iter().fold(snapshot.end.index, |reached, log| {
             assert!(log.after <= reached && reached < log.end.index, "a gap passed: {catalog:?}");
@@ -67,8 +68,10 @@ fn manifest(body: &[u8]) -> bool {
         assert_eq!(reached, manifest.index, "{catalog:?}");
     }
     assert!(catalog.bytes() >= catalog.log_bytes());
-    if let Ok((_, again)) = open_manifest(&seal_manifest(NAME.group, manifest.voters, &catalog), None) {
-        assert_eq!(again, Some(catalog));
+    if let Ok(again) =
+        record::open::<Manifest>(&record::seal(&Manifest::of_catalog(NAME.group, manifest.voters, &catalog)), None)
+    {
+        assert_eq!(again.catalog(), Some(catalog));
     }
     true
 }
@@ -89,7 +92,7 @@ pub fn store_seeds() -> Vec<Vec<u8>> {
         (1, NAME.to_string().into_bytes()),
         (2, without_last(pack::encode(NAME, &Pack::Chunks(vec![Bytes::from_static(b"chunk")])), 16)),
         (2, without_last(pack::encode(NAME, &Pack::Log(log)), 16)),
-        (3, without_last(seal_manifest(NAME.group, vec![1, 2], &catalog), 5)),
+        (3, without_last(record::seal(&Manifest::of_catalog(NAME.group, vec![1, 2], &catalog)), 5)),
     ];
     let valid = valid.map(|(kind, body)| [vec![kind], body].concat());
     assert!(valid.iter().all(|seed| stores(seed)), "a seed is refused");

@@ -13,11 +13,11 @@ use libgssapi::oid::{OidSet, GSS_MECH_KRB5};
 use tokio::sync::Semaphore;
 
 use super::super::diagnostics::Diagnostics;
-use super::super::fault::Fault;
-use super::super::transport::{is_rejection, rejected, Reader, Target, Writer};
+use super::super::transport::{self, rejected, Reader, Target, Writer};
 use super::greeted::Greeted;
 use super::principal::{on_host, Principal};
 use super::sasl::exchange;
+use crate::zk::keeper::Fault;
 
 /// A call outlives a cancelled attempt. This bounds the threads that a silent KDC can occupy.
 static CALLS: Semaphore = Semaphore::const_new(32);
@@ -51,7 +51,7 @@ pub(super) async fn connect<F: Future<Output = io::Result<Greeted>>>(
             return Ok(greeted);
         }
         let error = match handshake.finish(&target, &mut greeted.reader, &mut greeted.writer).await {
-            Err(error) if is_rejection(&error) => error,
+            Err(error) if transport::rejection(&error).is_some() => error,
             result => return result.map(|()| greeted),
         };
         principal.forget();
@@ -122,5 +122,6 @@ async fn call<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send 
 }
 
 pub(super) fn failed(target: &str, cause: &str, remedy: &str) -> io::Error {
-    rejected(format!("Kerberos {}: service={target}: {cause}; {remedy}", Fault::Authentication))
+    let fault = Fault::Authentication;
+    rejected(fault.cause(format!("Kerberos {fault}: service={target}: {cause}; {remedy}")))
 }

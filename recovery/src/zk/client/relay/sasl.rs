@@ -9,10 +9,10 @@ use rsasl::callback::{Context, Request, SessionCallback, SessionData};
 use rsasl::prelude::{Mechname, SASLClient, SASLConfig, SessionError, State};
 use rsasl::property::{AuthId, Password};
 
-use super::super::fault::Fault;
 use super::super::transport::{rejected, send, Reader, Writer};
 use super::frame::{self, PREFIX};
 use crate::zk::address::Credentials;
+use crate::zk::keeper::Fault;
 
 const OPCODE: i32 = 102;
 /// Negative, so that it collides with no request of the library.
@@ -36,8 +36,10 @@ impl SessionCallback for Secrets {
 /// Authenticates the connection. Succeeds only once the server has proved that it knows the password too.
 pub(super) async fn authenticate(reader: &mut Reader, writer: &mut Writer, credentials: Credentials) -> io::Result<()> {
     let user = credentials.user.clone();
-    let failed =
-        |cause: &dyn std::fmt::Display| rejected(format!("SASL {}: user={user}: {cause}", Fault::Authentication));
+    let failed = |cause: &dyn std::fmt::Display| {
+        let fault = Fault::Authentication;
+        rejected(fault.cause(format!("SASL {fault}: user={user}: {cause}")))
+    };
     let config =
         SASLConfig::builder().with_defaults().with_callback(Secrets(credentials)).map_err(|error| failed(&error))?;
     let mechanism = Mechname::parse(b"DIGEST-MD5").expect("a valid name");

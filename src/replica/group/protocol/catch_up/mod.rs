@@ -18,7 +18,7 @@ use bequest_recovery::catalog::Catalog;
 use bequest_recovery::entry::Position;
 use bequest_recovery::keeper::{Outcome, SessionNumber};
 use bequest_recovery::reader::{Reader, Tail};
-use bequest_recovery::record::SnapshotName;
+use bequest_recovery::record::{Manifest, SnapshotName};
 use bequest_recovery::{planted, store};
 
 use super::stored::snapshots::BadObject;
@@ -97,7 +97,7 @@ impl CatchUp {
         cx: &mut Context<'_>,
         tail: Box<Tail>,
     ) -> Result<Option<Box<Tail>>, GroupError> {
-        let catalog = self.read.take_catalog();
+        let catalog = tail.snapshot.as_ref().and_then(Manifest::catalog);
         if shared.rebuild.floor().is_some_and(|floor| !has_fresh_snapshot(shared, &tail, catalog.as_ref(), floor)) {
             self.give_up_rebuild(shared, cx, "the leader's snapshot is unreadable");
             return Ok(None);

@@ -1,6 +1,5 @@
 //! Runs read passes over the WAL until one gives a result that can be trusted.
 
-use bequest_recovery::catalog::Catalog;
 use bequest_recovery::keeper::{Outcome, SessionNumber};
 use bequest_recovery::planted;
 use bequest_recovery::reader::{Ask, End, Pass, Reader, Tail};
@@ -52,8 +51,6 @@ pub(super) struct WalRead {
     passes: Passes,
     defects: WalDefects,
     snapshot_tries: SnapshotTries,
-    /// The catalog of the manifest that the last pass chose.
-    catalog: Option<Catalog>,
     throttle: Throttle,
 }
 
@@ -79,7 +76,6 @@ impl WalRead {
             passes: Default::default(),
             defects: Default::default(),
             snapshot_tries: Default::default(),
-            catalog: None,
             throttle: Default::default(),
         }
     }
@@ -151,13 +147,8 @@ impl WalRead {
             self.send(shared, cx, asks);
             return Ok(Progress::Pending);
         };
-        self.catalog = reader.catalog().cloned();
         self.throttle = Throttle::default();
         self.pass_ended(shared, cx, end)
-    }
-
-    pub(super) fn take_catalog(&mut self) -> Option<Catalog> {
-        self.catalog.take()
     }
 
     /// I6: something missing or corrupt leads to another pass or to an error. It never counts as the end of the log.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use bequest_recovery::compression::open_chunk;
 use bequest_recovery::keeper::{Outcome, Reply, Request, Urgency};
 use bequest_recovery::reader::Tail;
 use bequest_recovery::record::Manifest;
-use bequest_recovery::unstable::open_chunk;
 use bytes::Bytes;
 
 use super::pin::Pin;

@@ -52,11 +52,12 @@ impl Appender {
     pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
         let info = &shared.info;
         let version = ballot.version;
-        let writer = Writer::new(info.paths().clone(), info.uuid(), ballot.wal(), version, tail.last, tail.end);
+        let bytes_min = cx.facts.compression_bytes_min;
+        let writer = Writer::new(info.paths().clone(), info.uuid(), ballot, version, tail.last, tail.end, bytes_min);
         Self {
             group: info.number(),
             version,
-            writer: writer.under(ballot, cx.facts.compression_bytes_min),
+            writer,
             confirmed: 0,
             retry_at: None,
             progressed_at: cx.now,
@@ -112,7 +113,7 @@ impl Appender {
     ) -> Result<(), Exit> {
         if let Outcome::Unknown(cause) = &outcome {
             let bytes = self.writer.bytes_in_flight();
-            let retry_at = shared.append_failures.unanswered(cx.now, cause, bytes, cx.facts.session_timeout);
+            let retry_at = shared.append_failures.unanswered(cx.now, &cause.text, bytes, cx.facts.session_timeout);
             self.retry_at = self.retry_at.max(Some(retry_at));
         }
         let (asks, events) = self.writer.take(tag, outcome);

@@ -38,6 +38,7 @@ use std::time::Duration;
 use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
 use bequest_recovery::catalog::{total_bytes, Extent};
+use bequest_recovery::compression::Chunk;
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::reader::{Ask, Tail};
 use bequest_recovery::record::SnapshotName;
@@ -592,12 +593,9 @@ impl Snapshotter {
                 match self.size.add(shared, archive, chunk.len()) {
                     Ok(()) if self.size.is_dry_run() => (Vec::new(), vec![ArchiveEvent::Credit(1)]),
                     Ok(()) => {
-                        let stored = match compressed {
-                            Some(compressed) if self.is_compressed => compressed,
-                            _ => chunk.clone(),
-                        };
+                        let compressed = if self.is_compressed { compressed } else { None };
                         let bytes = chunk.len() as u64;
-                        let (asks, events) = archive.chunk_stored_as(chunk, stored);
+                        let (asks, events) = archive.chunk(Chunk { plain: chunk, compressed });
                         // A new chunk is written and read back. A chunk that exists needs at most a read.
                         let moves = match asks.first().map(|ask| &ask.request) {
                             Some(Request::Multi(_)) => 2,

@@ -4,9 +4,8 @@ use std::cmp::Ordering;
 use std::ops::Deref;
 use std::time::Duration;
 
-use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
-use bequest_recovery::path::WalName;
+use bequest_recovery::record::{self, Ballot};
 
 use super::info::{bad_record, check_czxid, GroupInfo};
 use crate::error::{GroupError, Leader};
@@ -21,7 +20,7 @@ const CLAIM_LIFETIME: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub(crate) struct VersionedBallot {
     pub(crate) version: i32,
-    pub(crate) record: StoredBallot,
+    pub(crate) record: Ballot,
 }
 
 impl VersionedBallot {
@@ -29,17 +28,12 @@ impl VersionedBallot {
     pub(crate) fn logged_state_limit(&self) -> Option<u64> {
         self.config.as_ref().filter(|config| config.logs_state_limit).map(|config| config.limits.state_bytes)
     }
-
-    /// The WAL that the holder writes.
-    pub(crate) fn wal(&self) -> WalName {
-        WalName { term: self.term, node: self.node }
-    }
 }
 
 impl Deref for VersionedBallot {
-    type Target = StoredBallot;
+    type Target = Ballot;
 
-    fn deref(&self) -> &StoredBallot {
+    fn deref(&self) -> &Ballot {
         &self.record
     }
 }
@@ -207,7 +201,7 @@ impl BallotView {
         };
         // One transaction creates both the group and its ballot.
         check_czxid("ballot", info.czxid(), stat.czxid)?;
-        let record = StoredBallot::decode(&bytes, None).map_err(|error| bad_record(info.paths().ballot(), error))?;
+        let record = record::open::<Ballot>(&bytes, None).map_err(|error| bad_record(info.paths().ballot(), error))?;
         let version = stat.version;
         // A tool that copies znodes may create both in one transaction too. Such a copy shows in its version: a real
         // ballot of version 0 is at term 0.

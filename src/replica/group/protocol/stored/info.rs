@@ -1,9 +1,8 @@
 //! A group's name and identity, and the ZooKeeper requests made on its behalf.
 
-use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::keeper::{Request, Urgency};
 use bequest_recovery::path::GroupPaths;
-use bequest_recovery::record::{self, Genesis, Limits, RecordError, Uuid};
+use bequest_recovery::record::{self, Ballot, Genesis, Limits, RecordError, Uuid};
 use bytes::Bytes;
 
 use crate::error::GroupError;
@@ -94,7 +93,7 @@ impl GroupInfo {
     }
 
     /// Takes the level, members and limits from the newest ballot.
-    pub(crate) fn configure(&mut self, ballot: &StoredBallot) {
+    pub(crate) fn configure(&mut self, ballot: &Ballot) {
         self.expected_uuid = Some(self.uuid());
         let (Some(identity), Some(config)) = (&mut self.identity, &ballot.config) else { return };
         let voters: Vec<_> = config.members.iter().copied().map(NodeId).collect();

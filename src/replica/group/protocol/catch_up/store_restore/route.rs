@@ -1,9 +1,9 @@
 //! Chooses what a restore reads from a catalog.
 
 use bequest_recovery::catalog::{total_bytes, Catalog, Extent};
+use bequest_recovery::notes::Doubt;
 use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
-use bequest_recovery::unstable::{Doubt, Trust};
 
 use super::own_state::OwnState;
 use crate::replica::context::Context;

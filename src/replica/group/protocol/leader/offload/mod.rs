@@ -53,11 +53,11 @@ use std::time::Duration;
 use bequest_recovery::archive::{Archive, Reduction};
 use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::keeper::Outcome;
+use bequest_recovery::notes::Doubt;
 use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 use bequest_recovery::store::Reply;
-use bequest_recovery::unstable::{Doubt, Trust};
 
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, Now};

@@ -1,13 +1,31 @@
-//! The causes of failures that callers act on.
-//!
-//! `KeeperEvent::Trouble` and `Outcome::Unknown` are released and carry only text. This is the one conversion to and
-//! from that text.
+//! Why a request has an unknown outcome, or ZooKeeper is unusable.
 
 use std::fmt;
 
+/// The cause of a failure. It never says whether a request was applied.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct Cause {
+    /// What callers may act on. It is `None` for a failure that a retry may overcome, or whose reason is unknown.
+    pub fault: Option<Fault>,
+    /// The explanation for operators.
+    pub text: String,
+}
+
+impl From<String> for Cause {
+    fn from(text: String) -> Self {
+        Self { fault: None, text }
+    }
+}
+
+impl From<&str> for Cause {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
 /// A cause that needs an operator if it repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Fault {
     /// The credentials are wrong or missing.
     Authentication,
@@ -20,10 +38,9 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns the fault that the client has described in `cause`.
-    pub fn of(cause: &str) -> Option<Self> {
-        let all = [Self::Authentication, Self::RequestSize, Self::LocalSession, Self::MalformedReply];
-        all.into_iter().find(|fault| cause.contains(fault.text()))
+    /// Returns a cause with this fault.
+    pub fn cause(self, text: impl Into<String>) -> Cause {
+        Cause { fault: Some(self), text: text.into() }
     }
 
     pub(super) fn text(self) -> &'static str {

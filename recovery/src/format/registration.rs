@@ -1,0 +1,47 @@
+//! What a node's registration says about its process: its release, and the formats that it supports.
+
+use bytes::Bytes;
+
+use super::level::LEVEL_MAX;
+use super::record::{Registration, Uuid, FORMAT};
+
+const RELEASE_BYTES_MAX: usize = 64;
+
+impl Registration {
+    /// Returns the registration of a process of this release. The caller adds its incarnation, nonce and addresses.
+    pub fn new(cluster: Uuid, has_store_client: bool) -> Self {
+        Self {
+            format: FORMAT,
+            uuid: cluster.to_bytes(),
+            level: LEVEL_MAX,
+            has_store_client,
+            reads_compressed: true,
+            release: Bytes::from_static(env!("CARGO_PKG_VERSION").as_bytes()),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the registration that an administrator creates for a node that has never been started.
+    pub(crate) fn placeholder(cluster: Bytes) -> Self {
+        Self { format: FORMAT, uuid: cluster, level: LEVEL_MAX, has_store_client: true, ..Self::default() }
+    }
+
+    /// Whether the node has ever been started. Until then, its registration is a placeholder.
+    pub fn has_started(&self) -> bool {
+        self.incarnation > 0
+    }
+
+    /// The highest level that the process supports.
+    pub fn level_max(&self) -> u32 {
+        self.level.max(1)
+    }
+
+    /// Returns the release, or `None` if the registration has none, or its text cannot be a version.
+    pub fn release_name(&self) -> Option<String> {
+        let is_version = self.release.iter().all(|byte| byte.is_ascii_alphanumeric() || b".+-".contains(byte));
+        if !is_version || !(1..=RELEASE_BYTES_MAX).contains(&self.release.len()) {
+            return None;
+        }
+        String::from_utf8(self.release.to_vec()).ok()
+    }
+}
