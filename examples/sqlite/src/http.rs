@@ -17,7 +17,7 @@ use crate::{verify, Database, Error, Readers};
 /// A node's replica. Requests wait until it is set.
 pub type Replica = Arc<SetOnce<(DurableClient<Database>, Arc<Readers>)>>;
 
-pub(crate) type Reply = (StatusCode, Json<Value>);
+type Reply = (StatusCode, Json<Value>);
 
 /// Returns the routes for SQL. The readers must read that replica's file.
 pub fn sql_routes(replica: Replica) -> Router {
@@ -57,10 +57,6 @@ fn failed(error: impl Into<HttpError>) -> Reply {
 
 fn bad_request(error: impl ToString) -> Reply {
     failure(StatusCode::BAD_REQUEST, error)
-}
-
-pub(crate) fn unavailable(error: impl ToString) -> Reply {
-    failure(StatusCode::SERVICE_UNAVAILABLE, error)
 }
 
 fn failure(status: StatusCode, error: impl ToString) -> Reply {

@@ -1,7 +1,6 @@
 //! A replicated SQLite database over HTTP. `adapter.rs` makes [`Database`] a state machine, and [`sql_routes`] serves it.
 
 mod adapter;
-mod compat;
 mod database;
 mod digest;
 mod foreign_keys;
@@ -18,7 +17,6 @@ mod transaction;
 mod verify;
 mod wal;
 
-pub use compat::{routes, with_earlier_forms};
 pub use database::{Database, Settings};
 pub use http::{sql_routes, Replica};
 pub use import::import;

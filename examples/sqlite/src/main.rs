@@ -10,7 +10,7 @@ use bequest::admin::{create_from, GroupBuilder};
 use bequest::config::HttpPort;
 use bequest::security::{ClientPort, Credentials, ServerTls, Tokens, ZooKeeperSecurity};
 use bequest::{durable, limits, Admin, Node};
-use bequest_sqlite::{import, sql_routes, with_earlier_forms, Database, Readers, Replica, Settings};
+use bequest_sqlite::{import, sql_routes, Database, Readers, Replica, Settings};
 use clap::{value_parser, ArgAction, Args, Parser};
 use tokio::signal::unix::{signal, SignalKind};
 use tracing_subscriber::EnvFilter;
@@ -136,7 +136,6 @@ async fn init(options: Init) -> Result<()> {
 }
 
 fn http_port(options: &Serve, replica: Replica) -> Result<HttpPort> {
-    let id = options.id;
     let mut security = ClientPort::default();
     if let Some((certificate, key)) = options.http_cert.as_ref().zip(options.http_key.as_ref()) {
         security = security.with_tls(ServerTls::load(certificate, key, None)?);
@@ -145,8 +144,7 @@ fn http_port(options: &Serve, replica: Replica) -> Result<HttpPort> {
         security = security.with_tokens(Tokens::load(path)?);
     }
     let port = HttpPort::new(&options.http).security(security);
-    Ok(port
-        .routes(move |operator| with_earlier_forms(operator, id, replica.clone()).merge(sql_routes(replica.clone()))))
+    Ok(port.routes(move |operator| operator.merge(sql_routes(replica.clone()))))
 }
 
 async fn serve(options: Serve) -> Result<()> {

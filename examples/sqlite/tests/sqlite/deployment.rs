@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bequest_harness::{
@@ -24,7 +24,7 @@ pub(crate) struct Api {
 impl Api {
     /// Returns the status and the body, or the status 0 if there was no response.
     pub(crate) async fn call(&self, node: usize, path: &str, body: Value) -> (u16, Value) {
-        let method = if path == "/health" { Method::GET } else { Method::POST };
+        let method = if path == "/status" { Method::GET } else { Method::POST };
         let body = if body.is_null() { String::new() } else { body.to_string() };
         match self.client.exchange(method, self.addresses[node], path, body).await {
             Ok(answer) => (answer.status.as_u16(), serde_json::from_slice(&answer.body).unwrap_or_default()),
@@ -58,8 +58,8 @@ impl Api {
         body["rows"].take()
     }
 
-    pub(crate) async fn health(&self, node: usize) -> Value {
-        self.call(node, "/health", Value::Null).await.1
+    pub(crate) async fn status(&self, node: usize) -> Value {
+        self.call(node, "/status", Value::Null).await.1
     }
 }
 
@@ -141,21 +141,34 @@ impl Deployment {
         self.processes[node] = Some(command.log(self.data_dir(node).with_extension("log")).spawn().unwrap());
     }
 
+    /// Runs the program `bequest` on the group, and returns its output.
+    pub(crate) async fn bequest(&self, line: &str) -> Result<String, String> {
+        let program = Path::new(env!("CARGO_BIN_EXE_bequest-sqlite")).with_file_name("bequest");
+        assert!(program.exists(), "{} is missing: run `scripts/cargo build --workspace` first", program.display());
+        let command = Process::builder(program).args(line.split(' ')).args(["--zk", &self.zk()]);
+        let (status, output) = command.env("BEQUEST_GROUP", "sql").run(TIMEOUT).await.unwrap();
+        if status.success() {
+            Ok(output)
+        } else {
+            Err(output)
+        }
+    }
+
     /// Waits until one node leads and the other follows, and returns the leader.
     pub(crate) async fn leader(&self) -> usize {
         until("a leader and a follower", || async {
             (0..2).for_each(|node| self.process(node).check_running().unwrap());
-            let health = [self.api.health(0).await, self.api.health(1).await];
-            let is = |node: usize, role: &str| health[node]["healthy"] == true && health[node]["role"] == role;
-            (0..2).find(|&node| is(node, "leader") && is(1 - node, "follower")).ok_or_else(|| json!(health))
+            let status = [self.api.status(0).await, self.api.status(1).await];
+            let is = |node: usize, role: &str| status[node]["healthy"] == true && status[node]["role"] == role;
+            (0..2).find(|&node| is(node, "leader") && is(1 - node, "follower")).ok_or_else(|| json!(status))
         })
         .await
     }
 
     /// Fails if the node reports a divergence, and records its peak memory.
     pub(crate) async fn inspect(&mut self, node: usize) {
-        let health = self.api.health(node).await;
-        assert_eq!(health.get("diverged_at"), Some(&Value::Null), "node {node}: {health}");
+        let reported = self.api.status(node).await;
+        assert_eq!(reported.get("divergence"), Some(&Value::Null), "node {node}: {reported}");
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process(node).pid())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
         let kib: u64 = line.trim_end_matches("kB").trim().parse().unwrap();

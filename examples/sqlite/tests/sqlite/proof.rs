@@ -138,8 +138,8 @@ async fn upgrade(deployment: &mut Deployment, load: &Load) {
     }
     for node in 0..2 {
         until("version 3", || async {
-            let health = api.health(node).await;
-            (health["version"] == 3).then_some(()).ok_or(health)
+            let status = api.status(node).await;
+            (status["version"] == 3).then_some(()).ok_or(status)
         })
         .await;
         api.execute(node, "SELECT uuid()").await.unwrap();

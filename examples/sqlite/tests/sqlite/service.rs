@@ -201,19 +201,20 @@ async fn a_rebuild_repairs_a_divergence(deployment: &Deployment) {
     assert_eq!(api.query(follower, select, json!([])).await, json!([["edited"]]));
     until("a divergence", || async {
         api.execute(follower, select).await.unwrap();
-        let health = api.health(follower).await;
-        health["diverged_at"].as_u64().ok_or(health)
+        let status = api.status(follower).await;
+        status["divergence"]["index"].is_string().then_some(()).ok_or(status)
     })
     .await;
 
-    assert_eq!(api.settled(follower, "/rebuild", Value::Null).await.0, 200);
+    let rebuild = format!("rebuild {}", follower + 1);
+    until("the rebuild", || async { deployment.bequest(&rebuild).await.map_err(Into::into) }).await;
     // This reader's connection was opened before the restore.
     assert_eq!(api.query(follower, select, json!([])).await, right);
     for node in 0..2 {
         until("the end of the divergence", || async {
             assert_eq!(api.execute(node, select).await.unwrap(), right);
-            let health = api.health(node).await;
-            (health.get("diverged_at") == Some(&Value::Null)).then_some(()).ok_or(health)
+            let status = api.status(node).await;
+            (status.get("divergence") == Some(&Value::Null)).then_some(()).ok_or(status)
         })
         .await;
     }

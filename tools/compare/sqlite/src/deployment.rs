@@ -78,11 +78,12 @@ impl Deployment {
     async fn settled_leader(&self) -> Result<usize> {
         let mut reports = Vec::new();
         for node in &self.nodes {
-            reports.push(node.endpoint.health().await?);
+            reports.push(node.endpoint.status().await?);
         }
         let leaders: Vec<_> = (0..reports.len()).filter(|node| reports[*node]["role"] == "leader").collect();
+        let are_healthy = reports.iter().all(|report| report["healthy"] == true);
         let are_level = reports.iter().all(|report| report["applied"] == reports[0]["applied"]);
-        ensure!(leaders.len() == 1 && are_level, "health: {reports:?}");
+        ensure!(leaders.len() == 1 && are_healthy && are_level, "status: {reports:?}");
         Ok(leaders[0])
     }
 }

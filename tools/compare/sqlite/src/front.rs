@@ -74,7 +74,7 @@ pub async fn serve(options: Options) -> Result<()> {
     let client = Box::pin(hiqlite::start_node(config)).await?;
     let router = Router::new().route("/execute", post(execute)).route("/query", post(query));
     let listener = TcpListener::bind(options.http).await?.tap_io(|stream| drop(stream.set_nodelay(true)));
-    Ok(axum::serve(listener, router.route("/health", get(health)).with_state(client)).await?)
+    Ok(axum::serve(listener, router.route("/status", get(status)).with_state(client)).await?)
 }
 
 /// Takes one statement, for which `execute` is hiqlite's cheapest call.
@@ -92,14 +92,14 @@ async fn query(State(client): State<Client>, Json(statement): Json<Statement>) -
     Ok(Json(json!({ "rows": rows.map_err(unavailable)? })))
 }
 
-async fn health(State(client): State<Client>) -> Response {
+async fn status(State(client): State<Client>) -> Response {
     client.is_healthy_db().await.map_err(unavailable)?;
     let metrics = client.metrics_db().await.map_err(unavailable)?;
     if metrics.membership_config.voter_ids().count() < 3 {
         return Err(unavailable("a node does not vote yet"));
     }
     let role = if metrics.state.is_leader() { "leader" } else { "follower" };
-    Ok(Json(json!({ "role": role, "applied": metrics.last_applied.map(|last| last.index) })))
+    Ok(Json(json!({ "healthy": true, "role": role, "applied": metrics.last_applied.map(|last| last.index) })))
 }
 
 fn unavailable(error: impl ToString) -> (StatusCode, String) {

@@ -39,8 +39,8 @@ impl Endpoint {
         answer["rows"][0][0].as_u64().with_context(|| format!("no integer in the answer {answer}"))
     }
 
-    pub async fn health(&self) -> Result<Value> {
-        Ok(serde_json::from_slice(&self.send("GET", "/health", String::new()).await?)?)
+    pub async fn status(&self) -> Result<Value> {
+        Ok(serde_json::from_slice(&self.send("GET", "/status", String::new()).await?)?)
     }
 
     async fn send(&self, method: &str, path: &str, body: String) -> Result<Bytes> {
