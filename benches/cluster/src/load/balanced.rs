@@ -51,7 +51,7 @@ impl Proxy {
 #[group(id = "balanced")]
 pub(crate) struct Options {
     /// Leaves out the downtime of clients behind the gateway and HAProxy.
-    #[arg(long, alias = "no-haproxy")]
+    #[arg(long)]
     no_proxies: bool,
     /// The request timeout of the clients behind a proxy, after which they reconnect.
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
