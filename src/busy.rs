@@ -1,6 +1,6 @@
 //! Why a call is refused as busy.
 //!
-//! Every refusal is a [`Busy`]. The released errors can hold only a text, so one table converts in both directions.
+//! Every refusal is a [`Busy`]. The public errors hold only a text, so one table converts in both directions.
 
 /// Why a call was refused as busy. See [`ProposeError::busy_cause`](crate::ProposeError::busy_cause) and
 /// [`ReadError::busy_cause`](crate::ReadError::busy_cause).
@@ -88,7 +88,7 @@ pub(crate) enum Busy {
     OpenRequests = 24,
 }
 
-/// The released text and the cause of each [`Busy`], by its number.
+/// The text and the cause of each [`Busy`], by its number.
 const TABLE: [(&str, BusyCause); 25] = [
     ("no room at the leader before the deadline", BusyCause::Overloaded),
     ("proposals in flight", BusyCause::Overloaded),

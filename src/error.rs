@@ -163,7 +163,7 @@ impl From<Busy> for ReadError {
     }
 }
 
-/// Ends the `found` text of [`GroupError::recreated`]. The released variant has no field for the cause.
+/// Ends the `found` text of [`GroupError::recreated`]. The variant has no field for the cause.
 const RECREATED: &str = "(created again)";
 
 impl GroupError {

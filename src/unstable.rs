@@ -3,12 +3,18 @@
 // The program `bequest`.
 #[cfg(feature = "node-lite")]
 pub use crate::{
+    client::group::count_overload,
     node::listen,
+    node::running::wait_for_standbys,
     node::settings::endpoint,
     node::standby::transfer_before_stop,
+    ops::admin::quota_report,
+    ops::backup::{rescue::with_likely_limits, restore::check_restore},
+    ops::group_builder::with_limits_between,
     ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, NO_ROUTES_REMEDY},
     ops::monitor::doctor::gateway::{add_foreign_node, add_gateway, Destination},
     ops::monitor::doctor::members::add_missing_links,
+    ops::monitor::doctor::nodes::{add_node_latencies, add_nodes_without_routes, add_store_report},
     ops::monitor::doctor::quorum::{ClientEndpoint, Ensemble},
     ops::monitor::drill::transfer_obstacle,
 };

@@ -254,12 +254,6 @@ impl Group {
         Ok((waiting.map_err(|refusal| self.leader_only_refusal(refusal))?, answered))
     }
 
-    /// Counts a call that one of this crate's servers refused at its own limit, so that the status shows the overload.
-    #[doc(hidden)]
-    pub fn count_overload(&self) {
-        self.shared.status.borrow().statistics.count_busy(Some(BusyCause::Overloaded));
-    }
-
     pub(super) fn write_failed(&self, error: &ProposeError) {
         self.shared.status.borrow().statistics.write_failed(error);
     }
@@ -328,4 +322,9 @@ impl Group {
     pub(super) fn stopped(&self) -> Option<GroupError> {
         self.shared.status.borrow().status().stopped
     }
+}
+
+/// Counts a call that one of this crate's servers refused at its own limit, so that the status shows the overload.
+pub fn count_overload(group: &Group) {
+    group.shared.status.borrow().statistics.count_busy(Some(BusyCause::Overloaded));
 }

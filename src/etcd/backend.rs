@@ -11,6 +11,7 @@ use prost::Message;
 
 use crate::busy::BusyCause;
 use crate::client::admission::{Flow, Lane};
+use crate::client::group::count_overload;
 use crate::election::{ElectionError, Member};
 use crate::{Client, Group, ProposeError, ReadError, Uuid};
 
@@ -64,7 +65,7 @@ impl Backend for GroupBackend {
     }
 
     fn count_overload(&self) {
-        self.client.group().count_overload();
+        count_overload(self.client.group());
     }
 
     fn barrier(&self) -> Call<'_, ()> {

@@ -558,12 +558,6 @@ impl Node {
         }
     }
 
-    /// The first step of [`shutdown`](Self::shutdown), for a server that must close its port after it.
-    #[doc(hidden)]
-    pub async fn wait_for_standbys(&self) {
-        standby::wait_for_all(self.replicas.statuses(None), *self.stopping_since.get_or_init(Instant::now)).await;
-    }
-
     /// Shuts down gracefully: rejects new proposals, drains those in flight and transfers every leadership.
     ///
     /// A follower waits up to 3 s for the writes that it has forwarded, unless the leader is unreachable or has been silent
@@ -580,7 +574,7 @@ impl Node {
         if let Some(server) = &self.http {
             server.stopping();
         }
-        self.wait_for_standbys().await;
+        wait_for_standbys(&self).await;
         #[cfg(feature = "http")]
         if let Some(server) = &self.http {
             server.drain().await;
@@ -613,6 +607,11 @@ impl Node {
     fn take_threads(&self) -> Threads {
         Threads { machines: self.replicas.close(), ..std::mem::take(&mut *lock(&self.threads)) }
     }
+}
+
+/// The first step of [`Node::shutdown`], for a server that must close its port after it.
+pub async fn wait_for_standbys(node: &Node) {
+    standby::wait_for_all(node.replicas.statuses(None), *node.stopping_since.get_or_init(Instant::now)).await;
 }
 
 impl Drop for Node {

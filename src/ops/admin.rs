@@ -172,28 +172,6 @@ impl Admin {
         }
     }
 
-    /// Compares a group with its hard quota, in a line for each finding. There is none without a quota.
-    #[doc(hidden)]
-    pub async fn quota_report(&self, name: &str) -> Result<Vec<String>, AdminError> {
-        let zk = &*self.connection;
-        let group = self.footprint(name).await?;
-        let mut lines = Vec::new();
-        let unreadable = match Quota::find(zk, name).await {
-            Ok(Some(quota)) => {
-                let budget = Box::pin(Budget::read(zk, quota, name, &Box::pin(Census::read(zk)).await)).await;
-                lines.push(budget.report(&group));
-                budget.unreadable
-            }
-            Ok(None) => None,
-            Err(cause) => Some(cause),
-        };
-        if let Some(cause) = unreadable {
-            let (message, remedy) = quota::unchecked(&group, &cause);
-            lines.push(format!("{message}; {remedy}"));
-        }
-        Ok(lines)
-    }
-
     /// Returns a group's members, sorted by id.
     ///
     /// # Errors
@@ -408,4 +386,25 @@ impl Admin {
     async fn change(&self, name: &str, change: Change) -> Result<bool, AdminError> {
         admin::change(&self.connection.operation(), name, &change, rand::random()).await
     }
+}
+
+/// Compares a group with its hard quota, in a line for each finding. There is none without a quota.
+pub async fn quota_report(admin: &Admin, name: &str) -> Result<Vec<String>, AdminError> {
+    let zk = &*admin.connection;
+    let group = admin.footprint(name).await?;
+    let mut lines = Vec::new();
+    let unreadable = match Quota::find(zk, name).await {
+        Ok(Some(quota)) => {
+            let budget = Box::pin(Budget::read(zk, quota, name, &Box::pin(Census::read(zk)).await)).await;
+            lines.push(budget.report(&group));
+            budget.unreadable
+        }
+        Ok(None) => None,
+        Err(cause) => Some(cause),
+    };
+    if let Some(cause) = unreadable {
+        let (message, remedy) = quota::unchecked(&group, &cause);
+        lines.push(format!("{message}; {remedy}"));
+    }
+    Ok(lines)
 }

@@ -54,13 +54,7 @@ impl GroupBuilder {
     /// [`default_limits_with_store`](crate::limits::default_limits_with_store), lowered to fit a hard quota in
     /// ZooKeeper. Limits that are set here are never lowered.
     pub fn limits(self, limits: Limits) -> Self {
-        self.limits_between(limits.clone(), limits)
-    }
-
-    /// Sets limits that are lowered, at most to `min`, to suit a small state or a hard quota.
-    #[doc(hidden)]
-    pub fn limits_between(self, min: Limits, max: Limits) -> Self {
-        Self { limits: Some(max), limits_min: min, ..self }
+        with_limits_between(self, limits.clone(), limits)
     }
 
     /// Sets the [level](crate::admin) of a new group. The default is 2. Choose 1 only if nodes of release 0.1.0 must join.
@@ -106,4 +100,9 @@ impl GroupBuilder {
     pub fn snapshot_store(self, url: &str) -> Self {
         Self { store: Some(Location::parse(url)), ..self }
     }
+}
+
+/// Sets limits that are lowered, at most to `min`, to suit a small state or a hard quota.
+pub fn with_limits_between(group: GroupBuilder, min: Limits, max: Limits) -> GroupBuilder {
+    GroupBuilder { limits: Some(max), limits_min: min, ..group }
 }

@@ -174,7 +174,6 @@ impl Applier {
     }
 
     /// The index that the state has reached. It exceeds [`applied`](Self::applied) after the restore of a late copy.
-    #[doc(hidden)]
     pub fn state_index(&self) -> u64 {
         self.applied.max(self.copied)
     }
@@ -205,7 +204,6 @@ impl Applier {
     }
 
     /// Takes the index below which the group's snapshots have become outdated since the last call.
-    #[doc(hidden)]
     pub fn take_snapshot_floor(&mut self) -> Option<u64> {
         self.snapshot_floor.take()
     }

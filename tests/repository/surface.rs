@@ -1,5 +1,4 @@
-//! Checks the sources for the size of the documented API, for uses of superseded calls, and for folded statements and
-//! branches.
+//! Checks the sources for the size of the documented API, for hidden items, and for folded statements and branches.
 
 use std::path::{Path, PathBuf};
 
@@ -30,6 +29,12 @@ fn documented_names(source: &str) -> usize {
     names
 }
 
+/// Returns the first line of each item that is hidden from the documentation.
+fn hidden_items(source: &str) -> Vec<&str> {
+    let is_code = |line: &&str| !line.starts_with("#[") && !line.starts_with("//");
+    source.split("doc(hidden)").skip(1).filter_map(|rest| rest.lines().skip(1).map(str::trim).find(is_code)).collect()
+}
+
 fn sources(path: &Path) -> Vec<PathBuf> {
     match path.read_dir() {
         Ok(entries) => entries.flat_map(|entry| sources(&entry.expect("an entry").path())).collect(),
@@ -47,6 +52,29 @@ fn the_crate_root_documents_at_most_fifty_names() {
     let names = documented_names(include_str!("../../src/lib.rs"));
     println!("the crate root documents {names} names");
     assert!((30..=ROOT_NAMES_MAX).contains(&names), "{names} names; put new ones in a module");
+}
+
+#[test]
+fn each_documented_crate_hides_only_its_module_unstable() {
+    let sample =
+        "pub mod a;\n#[doc(hidden)]\n#[cfg(b)]\npub use c;\nimpl D {\n    #[doc(hidden)]\n    pub fn e() {}\n}";
+    assert_eq!(hidden_items(sample), ["pub use c;", "pub fn e() {}"]);
+    assert_eq!(hidden_items(include_str!("../../src/lib.rs")), ["pub mod unstable;"]);
+    assert_eq!(hidden_items(include_str!("../../storage/src/lib.rs")), ["pub mod unstable {"]);
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let files = ["src", "storage/src"].map(|folder| sources(&root.join(folder))).concat();
+    assert!(files.len() > 50, "only {} files were found", files.len());
+    // Only `unstable` leads to the core.
+    let is_checked = |file: &&PathBuf| !file.ends_with("src/lib.rs") && !file.starts_with(root.join("src/replica"));
+    let mut found = Vec::new();
+    for file in files.iter().filter(is_checked) {
+        let source = std::fs::read_to_string(file).expect("a readable file");
+        // A trait's method cannot be less visible than the trait. It is the only hidden item that has no `pub`.
+        let items = hidden_items(&source).into_iter().filter(|item| !item.starts_with("fn "));
+        found.extend(items.map(|item| format!("{}: {item}", file.display())));
+    }
+    assert!(found.is_empty(), "document these, make them private, or move them to `unstable`:\n{}", found.join("\n"));
 }
 
 /// Whether a line begins a statement like `let (a, b) = (x, y);`.

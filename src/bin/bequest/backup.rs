@@ -15,6 +15,7 @@ use bequest::backup::{
     self, format_indexes, BackupError, BackupInfo, BackupJob, Dropped, ImportJob, Imported, Progress, RescueJob,
     Rescued, RestoreError, RestoreJob, Restored, Stage,
 };
+use bequest::unstable::{check_restore, with_likely_limits};
 use serde_json::Value;
 
 use crate::group::api_name;
@@ -92,7 +93,7 @@ async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions)
     tracing::info!(dir = %dir.display(), "copying the data directory");
     let job = RescueJob::open(dir, group, output).await?.on_progress(log_progress());
     // The group may have had a lower state limit than its heap allowed.
-    let job = if limits.state_bytes.is_some() { job.limits(given) } else { job.likely_limits(given) };
+    let job = if limits.state_bytes.is_some() { job.limits(given) } else { with_likely_limits(job, given) };
     Ok(match job.api() {
         None => job.run_key_value().await?,
         Some(bequest::etcd::API) => bequest::etcd::rescue(job).await?,
@@ -163,7 +164,7 @@ async fn restore_all(options: &Restore) -> Result<()> {
     let mut obstacle = None;
     for name in &names {
         use RestoreError::{Admin, Epoch, TooLarge};
-        let checked = restore_job(options, &directory::file(dir, name), None).check(&admin).await;
+        let checked = check_restore(restore_job(options, &directory::file(dir, name), None), &admin).await;
         if let Err(BackupError::Restore(error @ (Epoch { .. } | TooLarge { .. } | Admin(_)))) = checked {
             obstacle = Some(format!("not attempted, because of group {name}: {error}"));
             break;

@@ -8,7 +8,10 @@ use anyhow::Result;
 use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::{self, Diagnosis, Finding, Severity};
 use bequest::security::Credentials;
-use bequest::unstable::Destination;
+use bequest::unstable::{
+    add_foreign_node, add_gateway, add_missing_links, add_node_latencies, add_nodes_without_routes, add_store_report,
+    Destination,
+};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde_json::{json, Value};
@@ -84,7 +87,7 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
             let found = status.as_ref().ok().and_then(group_uuid);
             if let (Some(found), Some(expected)) = (&found, &uuid) {
                 if found != expected {
-                    bequest::unstable::add_foreign_node(diagnosis, &group, member, found);
+                    add_foreign_node(diagnosis, &group, member, found);
                     continue;
                 }
             }
@@ -93,16 +96,16 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
                 unlinked.extend(unlinked_peers(status).map(|peer| [member.node, peer]));
             }
             if with_store.contains(&group) {
-                diagnosis.add_store_report(&group, member.node, status.clone().and_then(store_problem));
+                add_store_report(diagnosis, &group, member.node, status.clone().and_then(store_problem));
             }
             if member.is_live {
                 latencies.push((member.node, status.and_then(zookeeper_latency)));
             }
         }
-        diagnosis.add_node_latencies(&group, leader, &latencies);
-        bequest::unstable::add_missing_links(diagnosis, &group, &all, &unlinked);
+        add_node_latencies(diagnosis, &group, leader, &latencies);
+        add_missing_links(diagnosis, &group, &all, &unlinked);
     }
-    diagnosis.add_nodes_without_routes(&without_routes);
+    add_nodes_without_routes(diagnosis, &without_routes);
     Ok(())
 }
 
@@ -132,7 +135,7 @@ async fn ask_gateway(
     let asked = addresses.into_iter().map(async |address| (address, destination(&nodes, address).await));
     let found = futures::future::join_all(asked).await;
     let (through, behind) = found.split_at(gateway_count);
-    bequest::unstable::add_gateway(diagnosis, &info, through.first(), behind);
+    add_gateway(diagnosis, &info, through.first(), behind);
     Ok(())
 }
 

@@ -35,7 +35,7 @@ use axum::Router;
 use bequest::etcd::Etcd;
 use bequest::limits::{BusyCause, PROPOSAL_BYTES_MAX};
 use bequest::security::Access;
-use bequest::unstable::{operator_routes, Operator, SoleGroup};
+use bequest::unstable::{count_overload, operator_routes, Operator, SoleGroup};
 use bequest::Group;
 use tokio::sync::SetOnce;
 
@@ -183,7 +183,7 @@ async fn bounded(State(service): State<Arc<Service>>, request: Request, next: Ne
     let permits = if is_read_only { &service.read_only_permits } else { &service.permits };
     let Some(_permit) = permits.try_acquire(&request) else {
         if let Some(group) = service.group.get() {
-            group.count_overload();
+            count_overload(group);
         }
         return Refusal::Busy { reason: "requests in flight", cause: Some(BusyCause::Overloaded) }.into_response();
     };

@@ -2,6 +2,7 @@
 
 use anyhow::{bail, Result};
 use bequest::admin::{Admin, BootstrapError, Bootstrapped, GroupBuilder, GroupInfo};
+use bequest::unstable::with_limits_between;
 use bequest::Limits;
 
 use crate::limits::{self, as_flags, Snapshots};
@@ -89,9 +90,8 @@ fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
     if let Some(url) = &options.snapshot_store {
         builder = builder.snapshot_store(url);
     }
-    Ok(builder
-        .compression(options.compression)
-        .limits_between(limits::given_or(&options.limits, &Limits::default()), limits))
+    let min = limits::given_or(&options.limits, &Limits::default());
+    Ok(with_limits_between(builder.compression(options.compression), min, limits))
 }
 
 /// Returns where an existing group keeps its snapshots. It may have moved to a store that the options do not name.

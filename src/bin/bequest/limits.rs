@@ -4,6 +4,7 @@ use anyhow::{ensure, Result};
 use bequest::admin::Admin;
 use bequest::etcd::WAL_BYTES_MIN;
 use bequest::limits::HeapTooSmall;
+use bequest::unstable::quota_report;
 use bequest::Limits;
 
 use crate::logging::print;
@@ -133,7 +134,7 @@ pub(crate) async fn report_cluster(admin: &Admin, group: &str, group_mib: u64, o
             ));
         }
     }
-    for line in admin.quota_report(group).await.unwrap_or_else(|error| vec![format!("not checked: {error}")]) {
+    for line in quota_report(admin, group).await.unwrap_or_else(|error| vec![format!("not checked: {error}")]) {
         print(&format!("ZooKeeper quota: {line}"));
     }
     total

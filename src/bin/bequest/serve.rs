@@ -10,7 +10,9 @@ use anyhow::{anyhow, ensure, Context, Result};
 use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
-use bequest::unstable::{announce_shutdown, follow_leadership, listen, transfer_before_stop, Operator, PortServer};
+use bequest::unstable::{
+    announce_shutdown, follow_leadership, listen, transfer_before_stop, wait_for_standbys, Operator, PortServer,
+};
 use bequest::{Group, GroupError, JoinError, Node, ReplicaRole};
 use tokio::net::TcpListener;
 use tokio::time::{timeout_at, Instant};
@@ -216,7 +218,7 @@ async fn direct_clients(service: &Service, port: &PortServer, group: &Group) -> 
 async fn shut_down(node: Node, group: &Group, service: &Service, operator: &Operator, port: &PortServer) -> Result<()> {
     tracing::info!("shutting down");
     operator.stopping();
-    node.wait_for_standbys().await;
+    wait_for_standbys(&node).await;
     service.stopping();
     transfer_before_stop(group).await;
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;

@@ -90,12 +90,6 @@ impl RescueJob {
         Self { limits, is_state_limit_given: true, ..self }
     }
 
-    /// Like [`limits`](Self::limits), if the state limit is only a guess that no replay may depend on.
-    #[doc(hidden)]
-    pub fn likely_limits(self, limits: Limits) -> Self {
-        Self { limits, is_state_limit_given: false, ..self }
-    }
-
     /// Calls `observe` frequently, on the job's thread.
     pub fn on_progress(self, observe: impl FnMut(Progress) + Send + 'static) -> Self {
         Self { observer: Observer::new(observe), ..self }
@@ -174,6 +168,11 @@ impl RescueJob {
         })
         .await
     }
+}
+
+/// Like [`RescueJob::limits`], if the state limit is only a guess that no replay may depend on.
+pub fn with_likely_limits(job: RescueJob, limits: Limits) -> RescueJob {
+    RescueJob { limits, is_state_limit_given: false, ..job }
 }
 
 fn refuse_inside(data_dir: &Path, directory: &Path) -> io::Result<()> {

@@ -137,17 +137,6 @@ impl RestoreJob {
         Self { observer: Observer::new(observe), ..self }
     }
 
-    /// Checks that the epoch and the lack of a store suit the file and any deleted group of its name. Changes nothing.
-    #[doc(hidden)]
-    pub async fn check(self, admin: &Admin) -> Result<(), BackupError> {
-        let store = self.store.transpose().map_err(BootstrapError::StoreUrl)?;
-        let Input { summary, info, .. } =
-            background::run(self.observer, move |mut reporter| Input::open(&self.input, &mut reporter)).await?;
-        let plan = Plan::new(summary, &self.name.unwrap_or(info.name), &info.members, self.epoch, store.as_ref());
-        let plan = plan.map_err(BackupError::Restore)?;
-        plan.check(&admin.connection.operation()).await.map_err(BackupError::Restore)
-    }
-
     /// Restores into the cluster of `admin`. Returns the new group, and the description of the file.
     ///
     /// # Errors
@@ -202,6 +191,16 @@ impl RestoreJob {
         })
         .await
     }
+}
+
+/// Checks that the epoch and the lack of a store suit the file and any deleted group of its name. Changes nothing.
+pub async fn check_restore(job: RestoreJob, admin: &Admin) -> Result<(), BackupError> {
+    let store = job.store.transpose().map_err(BootstrapError::StoreUrl)?;
+    let Input { summary, info, .. } =
+        background::run(job.observer, move |mut reporter| Input::open(&job.input, &mut reporter)).await?;
+    let plan = Plan::new(summary, &job.name.unwrap_or(info.name), &info.members, job.epoch, store.as_ref());
+    let plan = plan.map_err(BackupError::Restore)?;
+    plan.check(&admin.connection.operation()).await.map_err(BackupError::Restore)
 }
 
 /// Tests the store before its URL is bound to the name. Nothing is uploaded if the group is in use.

@@ -234,8 +234,8 @@ impl Monitor {
     }
 
     /// Whether a peer of an earlier release has recently refused a link that only it may open.
-    #[doc(hidden)]
-    pub fn awaits_older_peer(&self) -> bool {
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the probes ask"))]
+    pub(crate) fn awaits_older_peer(&self) -> bool {
         self.peers.awaits_older_peer()
     }
 

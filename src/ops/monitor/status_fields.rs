@@ -126,7 +126,7 @@ pub(crate) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Two of the roles keep their released names.
+/// The role's name in `GET /status`, which differs from that in the metrics for two roles.
 pub(crate) fn role(role: ReplicaRole) -> &'static str {
     match role {
         ReplicaRole::Starting => "birth",

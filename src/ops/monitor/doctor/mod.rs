@@ -10,6 +10,7 @@ mod facts;
 pub(crate) mod gateway;
 pub(crate) mod members;
 mod names;
+pub(crate) mod nodes;
 mod owner;
 mod peers;
 mod placement;

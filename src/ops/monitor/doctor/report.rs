@@ -1,9 +1,6 @@
 //! The doctor's findings.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
-
-use crate::ops::monitor::advice::NO_ROUTES_REMEDY;
 
 /// The remedy for a node that could not be asked.
 pub(super) const ASK_AGAIN: &str =
@@ -65,35 +62,6 @@ impl Diagnosis {
     /// Returns the number of findings of this severity.
     pub fn count(&self, severity: Severity) -> usize {
         self.findings.iter().filter(|finding| finding.severity == severity).count()
-    }
-
-    /// Adds the problem that a node has with its snapshot store, if any, or why the node could not be asked.
-    #[doc(hidden)]
-    pub fn add_store_report(&mut self, group: &str, node: u64, problem: Result<Option<String>, String>) {
-        let check = Check::new("store").group(group);
-        self.findings.push(match problem {
-            Ok(None) => check.ok(format!("node {node} reports no problem with the store")),
-            Ok(Some(problem)) => {
-                let (cause, remedy) = problem.split_once("; ").unwrap_or((&problem, "restore its access to the store"));
-                check.error(format!("node {node} reports: {cause}"), remedy)
-            }
-            Err(cause) => check.unchecked(
-                format!("node {node} may have other access to the store than this process: {cause}"),
-                ASK_AGAIN,
-            ),
-        });
-        self.sort();
-    }
-
-    /// Adds one finding for all nodes that could not be asked about any group, each with its cause.
-    #[doc(hidden)]
-    pub fn add_nodes_without_routes(&mut self, causes: &BTreeMap<u64, String>) {
-        let causes: Vec<_> = causes.iter().map(|(node, cause)| format!("node {node} ({cause})")).collect();
-        if !causes.is_empty() {
-            let message = format!("cannot see the ZooKeeper latency or the store access of {}", causes.join(", "));
-            self.findings.push(Check::new("node_latency").unchecked(message, NO_ROUTES_REMEDY));
-            self.sort();
-        }
     }
 
     pub(super) fn sort(&mut self) {
