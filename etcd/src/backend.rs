@@ -46,7 +46,6 @@ pub trait Backend: Send + Sync + 'static {
 
 /// For whom a command is proposed.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Proposer {
     /// Differs between open [connections](crate::Connection).
     pub connection: u64,
@@ -60,9 +59,8 @@ pub struct Proposer {
     pub timeout: Duration,
 }
 
-/// One node's view of its group. Start from [`Default`] and set the fields.
+/// One node's view of its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BackendStatus {
     /// Identifies the group. It is the same on all nodes, and not 0.
     pub cluster_id: u64,
@@ -82,7 +80,6 @@ pub struct BackendStatus {
 
 /// Why a [`Backend`] call failed. Only after [`Unknown`](Self::Unknown) may a command have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum BackendError {
     /// No leader was found in time.
     #[error("no leader")]
@@ -114,7 +111,6 @@ pub enum BackendError {
 // Callers may cast `BackendError` to an integer, so its variants cannot carry data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{kind}")]
-#[non_exhaustive]
 pub struct ProposalError {
     /// The kind of failure.
     pub kind: BackendError,

@@ -1,4 +1,6 @@
 //! etcd's v3 API on a replicated state machine.
+//!
+//! **This crate is internal to `bequest`.** Apart from what that crate re-exports, it may change in any release.
 #![forbid(unsafe_code)]
 
 mod backend;

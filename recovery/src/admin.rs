@@ -26,7 +26,6 @@ pub use deletion::{release_store, reuse_name};
 pub use error::{limit_remedy, AdminError};
 pub use kind::{replace_kind, stored_kind, StoredKind};
 pub use migration::{move_progress, MoveProgress};
-#[doc(hidden)]
 pub use notes::{accept_state, hold_version, notes};
 pub use reconfigure::change;
 pub use rules::{check_limits, check_limits_with_store, BadLimit, Change};
@@ -34,5 +33,4 @@ pub use sample::{walk_snapshot, walk_wal, Walk};
 pub use transport::Transport;
 pub use usage::{catalog, last_listed_index, pointer, snapshots, wal_usage, SnapshotInfo, StoredObjects, WalUsage};
 pub use view::{group_names, members, read, GroupView, MemberInfo};
-#[doc(hidden)]
 pub use view::{list_groups, GroupNames};

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 /// A delay that doubles from `min` up to `max`.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Backoff {
+    /// The first delay.
     pub min: Duration,
+    /// The longest delay.
     pub max: Duration,
 }
 
 impl Backoff {
+    /// Creates a back-off between these delays.
     pub const fn new(min: Duration, max: Duration) -> Self {
         Self { min, max }
     }

@@ -55,7 +55,6 @@ pub trait Session: Transport {
 
     /// Sends a request that the export can do without. If it is not answered, that must not shorten the time limit of
     /// the other requests.
-    #[doc(hidden)]
     fn optional_request(&self, request: Request) -> impl Future<Output = Result<Outcome, AdminError>> {
         self.request(request)
     }
@@ -85,7 +84,6 @@ pub enum Part<'a> {
 
 /// What a complete export has read.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Summary {
     /// The group, as last read.
     pub view: GroupView,
@@ -184,17 +182,6 @@ pub async fn salvage(
 }
 
 /// Reads what an [`export`] falls back to: the previous snapshot or manifest, and the log after it.
-#[doc(hidden)]
-pub async fn verify_fallback(
-    zk: &impl Session,
-    store: Option<&impl ObjectStore>,
-    name: &str,
-) -> Result<Summary, ExportError> {
-    export_fallback(zk, store, name, &mut |_| Ok(())).await
-}
-
-/// Like [`verify_fallback`], with a sink.
-#[doc(hidden)]
 pub async fn export_fallback(
     zk: &impl Session,
     store: Option<&impl ObjectStore>,

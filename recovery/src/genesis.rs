@@ -13,11 +13,9 @@ use crate::planted;
 use crate::zk::keeper::Op;
 
 /// The limits of a group whose genesis has none, and the default for new groups.
-#[doc(hidden)]
 pub const DEFAULT_LIMITS: Limits = Limits { wal_bytes: 256 << 20, wal_segments: 100_000, state_bytes: 512 << 20 };
 
 /// The default for new groups with a snapshot store.
-#[doc(hidden)]
 pub const DEFAULT_LIMITS_WITH_STORE: Limits = Limits { state_bytes: 100 << 30, ..DEFAULT_LIMITS };
 
 fn create(path: impl Into<String>, data: Bytes) -> Op {
@@ -118,7 +116,6 @@ pub(crate) fn create_first_wal(paths: &GroupPaths, uuid: Uuid, ballot: &Ballot, 
 }
 
 /// The operations that create a group's [anchor](GroupPaths::anchor).
-#[doc(hidden)]
 pub fn create_anchor(paths: &GroupPaths, uuid: Uuid) -> [Op; 2] {
     [create(paths.anchor_parent(), Bytes::new()), create(paths.anchor(uuid), Bytes::new())]
 }

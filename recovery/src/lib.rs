@@ -1,7 +1,9 @@
 //! The part of `bequest` that lives in ZooKeeper: fencing, the write-ahead log (WAL) and snapshots.
 //!
+//! **This crate is internal to `bequest`.** Apart from what that crate re-exports, it may change in any release.
+//!
 //! A leader stores every entry in ZooKeeper before it commits. Any node can therefore take over, or rebuild a group
-//! after all local disks are lost. Applications use the `bequest` crate, which drives this one.
+//! after all local disks are lost.
 //!
 //! # A group in ZooKeeper
 //!
@@ -24,37 +26,31 @@
 //!
 //! | Layer | Modules | Purpose |
 //! |---|---|---|
-//! | `backup/` | `backup` | The backup file, and restoring a group from it |
-//! | `export/` | `export` | Reading a whole group without a node |
-//! | `admin/` | `admin` | Membership, limits, upgrade and deletion |
+//! | `backup/` | [`backup`] | The backup file, and restoring a group from it |
+//! | `export/` | [`export`] | Reading a whole group without a node |
+//! | `admin/` | [`admin`] | Membership, limits, upgrade and deletion |
 //! | `snapshot/` | [`archive`] | Snapshot upload and WAL trimming |
 //! | `wal/` | [`writer`], [`reader`] | Appending and recovery |
 //! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
-//! | `store/` | `store` | Access to an object store |
+//! | `store/` | [`store`] | Access to an object store |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
-//! | `format/` | [`path`], [`record`], `level`, `kind`, [`segment`], [`entry`], `compression`, `catalog`, `pack`, `replicas`, `notes` | Names and contents of znodes and objects |
-//! | top level | `backoff` | Retry delays |
+//! | `format/` | [`path`], [`record`], [`level`], [`kind`], [`segment`], [`entry`], [`compression`], [`catalog`], [`pack`], [`replicas`], [`notes`] | Names and contents of znodes and objects |
+//! | top level | [`backoff`] | Retry delays |
 //!
 //! # Features
 //!
 //! `zookeeper` enables the module of that name, the client for a real ensemble. `object-store` enables the client for
 //! S3 and shared directories. `kerberos` adds Kerberos authentication to `zookeeper`.
 
-#[doc(hidden)]
 pub mod admin;
-#[doc(hidden)]
 pub mod backoff;
-#[doc(hidden)]
 pub mod backup;
 pub mod ballot;
-#[doc(hidden)]
 pub mod export;
 mod format;
 pub mod genesis;
-#[doc(hidden)]
 pub mod planted;
 mod snapshot;
-#[doc(hidden)]
 pub mod store;
 mod wal;
 mod zk;

@@ -4,7 +4,6 @@
 //! the constant `false`.
 
 /// Whether any of the given bugs is injected. It is always `false` outside `tools/planted/`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! planted {
     ($($bug:ident)|+) => {{

@@ -20,7 +20,6 @@ pub const DELETE_NAMES_MAX: usize = 1_000;
 
 /// A request to a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Request {
     /// Writes an object durably, reads it back and verifies it. It may be repeated with the same contents.
     Put(ObjectName, Pack),
@@ -36,7 +35,6 @@ pub enum Request {
 
 /// The result of a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reply {
     /// A `Put`, `Peek` or `Delete` has succeeded.
     Done,

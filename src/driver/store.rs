@@ -56,7 +56,7 @@ impl Stores {
                 Request::Get(name) => ("get", Some(*name)),
                 Request::Peek(_) => ("get", None),
                 Request::List(_) => ("list", None),
-                _ => ("delete", None),
+                Request::Delete(_) => ("delete", None),
             };
             let reply = match client {
                 Ok(client) => client.execute(request).await,

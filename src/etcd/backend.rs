@@ -74,18 +74,19 @@ impl Backend for GroupBackend {
 
     fn status(&self) -> BackendStatus {
         let group = self.client.status();
-        let mut status = BackendStatus::default();
-        status.cluster_id = self.cluster_id;
-        status.member_id = self.node;
-        status.term = group.term;
-        status.commit_index = group.commit_index;
-        status.applied_index = group.applied_index;
-        status.leader = group.serving_leader().map(|leader| leader.node.0);
+        let leader = group.serving_leader().map(|leader| leader.node.0);
         // A short pause of a follower's disk moves new clients away, but must not end the calls and watches of the others.
         let service = self.client.group().shared.status.borrow().service();
         let is_briefly_stuck = service.is_ok_and(|service| service.is_briefly_stuck);
-        status.is_stalled = status.leader.is_some() && !group.is_healthy() && !is_briefly_stuck;
-        status
+        BackendStatus {
+            cluster_id: self.cluster_id,
+            member_id: self.node,
+            leader,
+            term: group.term,
+            commit_index: group.commit_index,
+            applied_index: group.applied_index,
+            is_stalled: leader.is_some() && !group.is_healthy() && !is_briefly_stuck,
+        }
     }
 
     fn members(&self) -> Call<'_, Vec<proto::Member>> {

@@ -58,8 +58,7 @@ pub(crate) async fn warn_if_unprotected(address: Address, credentials: Credentia
     if !security.has_credentials(&address) {
         return;
     }
-    match runtime::timeout(ACL_CHECK_LIMIT, runtime::within(Box::pin(acl::find_unprotected_with(&address, &security))))
-        .await
+    match runtime::timeout(ACL_CHECK_LIMIT, runtime::within(Box::pin(acl::find_unprotected(&address, &security)))).await
     {
         Ok(None) => {}
         Ok(Some(path)) => tracing::warn!(
@@ -341,7 +340,7 @@ impl NewCluster<'_> {
     async fn create_parents(&self) -> Result<(), BootstrapError> {
         let security = self.zk.credentials().for_zookeeper(self.address);
         if security.has_credentials(self.address) {
-            Box::pin(acl::prepare_root_with(self.address, &security)).await;
+            Box::pin(acl::prepare_root(self.address, &security)).await;
         }
         // After `prepare_root` the parents exist, unless ZooKeeper refuses them; the reason is then reported here.
         for (end, _) in self.zk.root().match_indices('/').skip(1) {

@@ -43,6 +43,9 @@ impl Credentials {
 
     #[cfg(feature = "object-store")]
     pub(crate) fn open_store(&self, location: &Location) -> Result<Client, ClientError> {
-        self.store.as_ref().map_or_else(|| Client::open(location), |settings| Client::open_with(location, settings))
+        match &self.store {
+            Some(settings) => Client::open(location, settings),
+            None => Client::open(location, &StoreSettings::of(location)),
+        }
     }
 }

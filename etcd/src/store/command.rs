@@ -27,7 +27,6 @@ const ALARM: u8 = 8;
 
 /// A request that changes the store.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Command {
     /// Writes a key.
     Put(PutRequest),
@@ -49,7 +48,6 @@ pub enum Command {
 
 /// The result of the [`Command`] with the same name. Its header has only the revision.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the variants mirror those of Command")]
 pub enum Answer {
     Put(PutResponse),

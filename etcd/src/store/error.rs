@@ -6,7 +6,6 @@ use super::limits::ANSWER_BYTES_MAX;
 
 /// Why a request was refused. Clients compare the texts, so they are etcd's wherever etcd has the same error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum StoreError {
     /// The key is empty.
     #[error("etcdserver: key is not provided")]
@@ -121,7 +120,6 @@ impl StoreError {
 
 /// A failure of this replica's store. The replica must stop; the replicated data is not affected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Fault {
     /// The database or a snapshot is corrupt. Opening the store again replaces a corrupt database.
     #[error("etcd store is corrupt: {0}")]

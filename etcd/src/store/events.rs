@@ -23,7 +23,6 @@ pub enum Interest {
 
 /// The events of consecutive, whole revisions.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Events {
     /// In the order of their revisions, then of the operations within a revision.
     pub events: Vec<Event>,

@@ -31,7 +31,6 @@ const COUNTER_MAX: i64 = 1 << 61;
 
 /// The keys and leases in a saved snapshot, at its revision. The keys and values stay in the file.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct SavedState {
     /// The revision.
     pub revision: i64,

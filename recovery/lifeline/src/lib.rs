@@ -1,5 +1,7 @@
 //! A port whose connections close as soon as the process is killed, however much memory it has.
 //!
+//! **This crate is internal to `bequest`,** and may change in any release.
+//!
 //! Linux frees a killed process's memory before it closes its files. That takes about 0.1 ms per resident megabyte,
 //! during which its peers notice nothing. Only the last thread to exit frees the memory, though, and a thread with its
 //! own file descriptor table closes its files as soon as it exits. [`Lifeline`] is such a thread.

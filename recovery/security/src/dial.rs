@@ -16,7 +16,6 @@ const HEAD_START: Duration = Duration::from_millis(100);
 
 /// The error of each address, in the order of the addresses.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Failures(pub Vec<io::Error>);
 
 /// Keeps the first error. The resolver sorts addresses last if this host has no route to them.

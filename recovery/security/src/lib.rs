@@ -1,4 +1,6 @@
-//! TLS, bearer tokens and reloadable secrets for `bequest`, which exports this crate's types as `bequest::security`.
+//! TLS, bearer tokens and reloadable secrets for `bequest`, whose module `security` has the public types.
+//!
+//! **This crate is internal to `bequest`.** Apart from what that crate re-exports, it may change in any release.
 //!
 //! | Connection | Type |
 //! |---|---|

@@ -18,7 +18,6 @@ const TOMBSTONES_MAX: usize = 16;
 
 /// A change of a group's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Change {
     /// Raises the group to level 2, which all other changes require.
     Upgrade,
@@ -130,7 +129,6 @@ impl Change {
 
 /// A limit that is out of range.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct BadLimit {
     /// The name of the limit.
     pub what: &'static str,

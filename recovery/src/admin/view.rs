@@ -18,7 +18,6 @@ const BALLOTS_IN_FLIGHT: usize = 1024;
 
 /// A group's metadata and ballot, as a transaction has confirmed them.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct GroupView {
     /// The group's name.
     pub name: String,
@@ -178,7 +177,6 @@ pub async fn group_names(zk: &impl Transport) -> Result<Vec<String>, AdminError>
 
 /// The names of a cluster's groups, ascending.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct GroupNames {
     /// The groups that are not known to be deleted. This includes those that cannot be read.
     pub existing: Vec<String>,

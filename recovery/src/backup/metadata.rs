@@ -50,7 +50,6 @@ pub struct Metadata {
 
 /// The part of a group's notes that stays with its data. It is encoded as further fields of the [`Metadata`].
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct Marks {
     /// The version above which an operator has forbidden a rise.
     #[prost(uint32, optional, tag = "11")]

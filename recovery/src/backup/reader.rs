@@ -47,7 +47,6 @@ pub enum FileError {
 
 /// What a verified backup contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FileSummary {
     /// The group.
     pub metadata: Metadata,

@@ -236,14 +236,12 @@ impl Plan {
 
     /// Marks the file as one that cannot be written again with the same bytes. The run deletes an unfinished restore
     /// of this kind, and accepts a finished one with this hash of the state as its own. The hash must resist collisions.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_state(self, state: Bytes) -> Self {
         Self { state, ..self }
     }
 
     /// Makes the group a compressed one, if this run creates it and its members allow that.
-    #[doc(hidden)]
     #[must_use]
     pub fn compression(self, wants_compression: bool) -> Self {
         Self { wants_compression: Some(wants_compression), ..self }
@@ -262,7 +260,6 @@ impl Plan {
     }
 
     /// Checks the epoch against a deleted group of this name, as a run would.
-    #[doc(hidden)]
     pub async fn check(&self, zk: &impl Transport) -> Result<(), RestoreError> {
         match admin::read(zk, &self.name).await {
             Ok(view) if view.ballot.is_deleted() => check_epoch(self.epoch, view.ballot.term),

@@ -39,7 +39,6 @@ impl Extent {
 
 /// The objects from which a manifest's state can be rebuilt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Catalog {
     /// One or two snapshots, oldest first.
     pub snapshots: Vec<Extent>,

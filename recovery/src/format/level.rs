@@ -44,7 +44,6 @@ pub(crate) fn are_limits(limits: &Limits) -> bool {
 
 /// The part of a ballot that only an administrator changes. Seals and vacates copy it.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct Configuration {
     /// The nodes that may seal, ascending.
     #[prost(uint64, repeated, tag = "1")]

@@ -28,7 +28,6 @@ const TERMS_MAX: usize = 32;
 
 /// The contents of the znode. A group without it has the default.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct Notes {
     #[prost(uint32, tag = "1")]
     format: u32,
@@ -80,7 +79,6 @@ pub struct Notes {
 
 /// An entry after which two replicas differ.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct Difference {
     /// The entry's index.
     #[prost(uint64, tag = "1")]
@@ -111,7 +109,6 @@ impl Difference {
 
 /// The failure of a replica.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct Failure {
     /// The error, without control characters.
     #[prost(string, tag = "1")]
@@ -195,7 +192,6 @@ impl Notes {
 
     /// Whether `node` has the chosen side, or a snapshot may bring it there. During a divergence, this is `false` until
     /// an operator has chosen a side.
-    #[doc(hidden)]
     pub fn may_reach_chosen_side(&self, node: u64) -> bool {
         self.is_trusted(node) || self.terms.values().any(|side| self.is_chosen(*side))
     }
@@ -259,7 +255,6 @@ impl Notes {
     }
 
     /// Records that `node` has applied the first differing entry again, perhaps with another result than its side had.
-    #[doc(hidden)]
     pub fn replayed(&mut self, node: u64) {
         if self.side(node) == node {
             self.split(node);

@@ -125,7 +125,6 @@ impl LogPack {
 
 /// Why bytes are not the object that they should be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum PackError {
     /// The checksum does not match.
     #[error("object does not match its checksum: bytes={bytes}")]

@@ -184,13 +184,11 @@ impl GroupPaths {
     }
 
     /// The group's notes. They are beside the pins, where every release ignores them and deletes them with the group.
-    #[doc(hidden)]
     pub fn notes(&self) -> String {
         format!("{}/pins/notes", self.root)
     }
 
     /// The record of the group's kind. It is beside the pins for the same reason as the notes.
-    #[doc(hidden)]
     pub fn kind(&self) -> String {
         format!("{}/pins/kind", self.root)
     }

@@ -217,32 +217,27 @@ impl Archive {
     }
 
     /// The catalog of the newest readable manifest, if it has one and has been listed.
-    #[doc(hidden)]
     pub fn catalog(&self) -> Option<&Catalog> {
         self.newest_readable().and_then(|name| self.catalogs.get(&(name.index, name.term)))
     }
 
     /// The catalog of the previous manifest, if it has one and has been listed.
-    #[doc(hidden)]
     pub fn previous_catalog(&self) -> Option<&Catalog> {
         self.pointer.previous.and_then(|name| self.catalogs.get(&(name.index, name.term)))
     }
 
     /// Makes the next upload read back every chunk that it reuses, and rewrite the corrupt ones.
-    #[doc(hidden)]
     pub fn verify_chunks_again(&mut self) {
         self.verified_chunks.clear();
     }
 
     /// Whether the previous snapshot is not known to be in an object store.
-    #[doc(hidden)]
     pub fn keeps_chunks(&self) -> bool {
         self.pointer.previous.is_some_and(|name| !self.catalogs.contains_key(&(name.index, name.term)))
     }
 
     /// The uploads of all named and pinned manifests, each with the number of its packs that they name. Returns `None`
     /// if one of those manifests has not been read.
-    #[doc(hidden)]
     pub fn needed_uploads(&self) -> Option<BTreeMap<UploadId, u32>> {
         // Pins are read only before a sweep. Whatever that sweep kept therefore stays until the next one, even if its
         // pin seems to have expired.
@@ -283,14 +278,12 @@ impl Archive {
     }
 
     /// The index of the manifest that the last sweep has kept for a pin of `node`.
-    #[doc(hidden)]
     pub fn pinned_index(&self, node: u64) -> Option<u64> {
         let name = self.pins.get(&node)?.snapshot;
         self.contents.contains_key(&(name.index, name.term)).then_some(name.index)
     }
 
     /// A transaction that succeeds only if the ballot and the pointer are as this leader knows them.
-    #[doc(hidden)]
     pub fn confirmation(&self) -> Request {
         let checks = [(self.paths.ballot(), self.version), (self.paths.pointer(), self.pointer_version)];
         Request::Multi(checks.map(|(path, version)| Op::Check { path, version }).into())

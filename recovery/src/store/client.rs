@@ -90,19 +90,11 @@ enum Backend {
 }
 
 impl Client {
-    /// Creates a client with the [settings that apply](Settings::of) to `location`. Contacts nothing and reads no file.
+    /// Creates a client of `location`. Contacts nothing and reads no file.
     ///
     /// # Errors
     /// If the settings are invalid, or S3 has no credentials.
-    pub fn open(location: &Location) -> Result<Self, ClientError> {
-        Self::open_with(location, &Settings::of(location))
-    }
-
-    /// Like [`open`](Self::open), with these settings.
-    ///
-    /// # Errors
-    /// If the settings are invalid, or S3 has no credentials.
-    pub fn open_with(location: &Location, settings: &Settings) -> Result<Self, ClientError> {
+    pub fn open(location: &Location, settings: &Settings) -> Result<Self, ClientError> {
         let activity = Arc::new(Activity::new(settings.timeout()));
         let mut ignored = Vec::new();
         let backend = match location.bucket() {
@@ -166,7 +158,6 @@ impl Client {
     }
 
     /// Like [`Request::List`], but lists only the objects without contents.
-    #[doc(hidden)]
     pub async fn list_empty(&self, group: Uuid) -> Reply {
         let reply = self.retry(move |shared| async move { shared.backend.list(group, Listed::Empty).await }).await;
         reply.unwrap_or_else(|fault| Reply::Failed(fault.to_string()))

@@ -14,9 +14,7 @@ mod text;
 use std::fmt;
 use std::str::FromStr;
 
-#[doc(hidden)]
 pub use members::Members;
-#[doc(hidden)]
 pub use text::clean;
 
 const SCHEME: &str = "zk://";

@@ -15,7 +15,6 @@
 // 3. `session` tracks it while in flight, and `request` translates it for the library.
 // 4. `relay` sends its creates as plain `Create`, which every server version applies.
 
-#[doc(hidden)]
 pub mod acl;
 mod config;
 mod connect;
@@ -50,14 +49,13 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 pub use config::Config;
-#[doc(hidden)]
 pub use credentials::Identities;
 pub use kerberos::KerberosError;
 pub use relay::accepts_request;
 pub use request::{frame_bytes, FRAME_BYTES_MAX};
 pub use secure::{secure, secure_with, SecureError, Secured};
 pub use security::{uses_sasl_password, Security};
-pub use transport::{four_letter_word, four_letter_word_with};
+pub use transport::four_letter_word;
 
 /// A client of a ZooKeeper ensemble. Send requests with [`Keeper::submit`].
 ///

@@ -10,10 +10,8 @@ pub use super::cause::{Cause, Fault};
 /// The client follows a larger transaction with [`PADDING_TRANSACTIONS`] empty ones.
 ///
 /// Three arrays of this length fit a 1 MiB G1 region. Segments of the default size stay below it.
-#[doc(hidden)]
 pub const UNPADDED_BYTES_MAX: usize = 320 << 10;
 /// See [`UNPADDED_BYTES_MAX`].
-#[doc(hidden)]
 pub const PADDING_TRANSACTIONS: u64 = 2;
 
 /// One operation of a [`Request::Multi`].
@@ -266,6 +264,5 @@ pub trait Keeper: Send + Sync {
 
     /// Allows the watches on a path and below it to be removed. Each removed one is reported as
     /// [`KeeperEvent::Changed`].
-    #[doc(hidden)]
     fn unwatch(&self, _path: String) {}
 }

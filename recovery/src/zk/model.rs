@@ -178,7 +178,6 @@ impl ZooModel {
     }
 
     /// Stops checking that no parent's path is reused.
-    #[doc(hidden)]
     pub fn allow_reused_paths(&mut self) {
         self.paths = None;
     }

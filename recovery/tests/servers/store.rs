@@ -87,7 +87,7 @@ async fn a_real_store_keeps_the_contract_and_its_faults_are_told_apart() {
     let environment = store.environment().into_iter();
     let settings = environment.fold(Settings::new(), |settings, (name, value)| settings.with_variable(name, value));
     let open = |url: &str, settings: &Settings| {
-        Client::open_with(&Location::parse(url).expect("a URL"), settings).expect("valid settings")
+        Client::open(&Location::parse(url).expect("a URL"), settings).expect("valid settings")
     };
     keeps_the_contract(&open(&format!("{}/a b+c/100%25/é=%23", store.url()), &settings)).await;
 

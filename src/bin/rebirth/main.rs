@@ -26,8 +26,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use bequest_harness::{data_folder, interruption};
-use bequest_harness::{redact, repeat_command};
+use bequest_harness::{data_folder, interruption, redact, repeat_command};
 use clap::{CommandFactory, Parser};
 
 use clock::Clock;

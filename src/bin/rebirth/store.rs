@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{bail, Context, Result};
 use bequest_harness::{StoreKind, TestStore};
 use bequest_recovery::record::Uuid;
-use bequest_recovery::store::{Client, Location, Reply, Request, DELETE_NAMES_MAX};
+use bequest_recovery::store::{Client, Location, Reply, Request, Settings, DELETE_NAMES_MAX};
 
 /// The value of `--snapshot-store`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl Store {
         if let Some(dir) = location.directory() {
             return Ok(std::fs::remove_dir_all(dir)?);
         }
-        let client = Client::open(location)?;
+        let client = Client::open(location, &Settings::of(location))?;
         let names = match client.execute(Request::List(group)).await {
             Reply::Names(names) => names,
             other => bail!("cannot list them: {other:?}"),

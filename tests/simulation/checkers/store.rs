@@ -35,7 +35,6 @@ impl World {
             Request::Put(name, _) | Request::Get(name) | Request::Peek(name) => name.group,
             Request::Delete(names) => names.first().expect("a deletion names an object").group,
             Request::List(uuid) => *uuid,
-            other => panic!("unknown request: {other:?}"),
         };
         let group = self.groups.iter().position(|group| group.mirror.uuid == uuid).expect("the group exists");
         match request {

@@ -21,7 +21,6 @@ pub struct Authority {
 
 /// The files of a certificate.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Issued {
     /// `NAME.pem`
     pub certificate: PathBuf,

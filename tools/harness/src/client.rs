@@ -16,7 +16,6 @@ pub use response::{Item, Listing, Status, Succession, Wal};
 
 /// Why a request failed, and whether it may have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RequestError {
     /// Not executed. Retry at this leader.
     #[error("redirected: leader={0}")]

@@ -26,7 +26,6 @@ const POLL: Duration = Duration::from_millis(10);
 /// # }
 /// ```
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Cluster {
     /// Nodes 1 and 2.
     pub nodes: [Node; 2],

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 /// An error from the harness. Its message names the remedy, if there is one.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// No Java runtime: ZooKeeper cannot be started here.
     #[error(

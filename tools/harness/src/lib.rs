@@ -1,5 +1,7 @@
 //! Shared infrastructure for the demo, the nemesis, the benchmarks and the process tests.
 //!
+//! **This crate is internal to `bequest`,** and may change in any release.
+//!
 //! - Processes: [`Cluster`] and [`Node`] for bequest, [`ZooKeeperServer`], [`Ensemble`], [`Etcd`] and [`Process`].
 //! - Object stores: a [`TestStore`] on SeaweedFS or in a directory.
 //! - Faults: a TCP [`Proxy`], [`network`] namespaces and a [`ControlGroup`].

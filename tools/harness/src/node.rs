@@ -15,7 +15,6 @@ pub const DEFAULT_GROUP: &str = "kv";
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A node that can be started any number of times. Changed fields apply at the next start. Dropping it kills it.
-#[non_exhaustive]
 pub struct Node {
     /// The node id.
     pub id: u64,

@@ -4,7 +4,6 @@ use serde::Serialize;
 
 /// The median and range of a sample.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-#[non_exhaustive]
 pub struct Spread {
     /// The middle value, or the mean of the two middle values.
     pub median: f64,

@@ -28,7 +28,6 @@ const KIND_VARIABLE: &str = "BEQUEST_TEST_STORE";
 
 /// What backs a [`TestStore`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StoreKind {
     /// SeaweedFS's S3 server, on loopback.
     S3,

@@ -32,8 +32,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest_harness::repeat_command;
-use bequest_harness::{confine, data_folder, interruption, StoreKind};
+use bequest_harness::{confine, data_folder, interruption, repeat_command, StoreKind};
 use clap::Parser;
 
 use fault::Kind;

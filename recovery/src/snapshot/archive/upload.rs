@@ -56,7 +56,6 @@ impl Archive {
     ///
     /// # Panics
     /// Unless the archive is idle.
-    #[doc(hidden)]
     pub fn publish(&mut self, catalog: Catalog, voters: Vec<u64>) -> (Vec<Ask>, Vec<ArchiveEvent>) {
         self.begin(catalog.end(), voters);
         if let Some(upload) = &mut self.upload {

@@ -10,7 +10,6 @@ use super::error::Fault;
 
 /// The bytes that a client has transferred, including retries and the reads that verify writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Traffic {
     /// Bytes sent to the store.
     pub sent_bytes: u64,

@@ -27,7 +27,6 @@ const TRANSIENT_CODES: [&str; 13] = [
 
 /// Why a store cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ClientError {
     /// The settings are invalid or incomplete. The store was not contacted.
     #[error("cannot open snapshot store {url}: {reason}")]

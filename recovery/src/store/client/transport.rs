@@ -13,8 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bequest_security::read_file;
-use bequest_security::{parse_authorities, Refusal};
+use bequest_security::{parse_authorities, read_file, Refusal};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream;
@@ -193,11 +192,10 @@ impl Transport {
         if error.is_timeout() {
             self.connector.activity.report_stall();
         }
+        if let Some(refusal) = refused_certificate(&error) {
+            return Fault::Other(format!("cannot connect: {refusal}; check AWS_CA_BUNDLE"));
+        }
         match error.is_connect() {
-            true if cause.contains("certificate") => {
-                let cause = tls_refusal(&error).map_or(cause, |refusal| refusal.to_string());
-                Fault::Other(format!("cannot connect: {cause}; check AWS_CA_BUNDLE"))
-            }
             true => Fault::Unreachable(format!("cannot connect: {cause}; check the server and AWS_ENDPOINT_URL")),
             false => Fault::Transient(format!("connection failed: {cause}")),
         }
@@ -248,11 +246,16 @@ fn read_authorities(path: &Path) -> Result<Vec<Certificate>, Fault> {
     authorities.iter().map(|der| Certificate::from_der(der).map_err(|error| invalid(error.to_string()))).collect()
 }
 
-/// Finds a TLS error among the causes. The sources of an I/O error leave out the error that it wraps, so this function
-/// unwraps I/O errors itself.
-fn tls_refusal(error: &reqwest::Error) -> Option<Refusal> {
+/// Returns why the server's certificate was refused, or `None` if the error has another cause.
+fn refused_certificate(error: &reqwest::Error) -> Option<Refusal> {
+    use rustls::Error::{InvalidCertificate, NoCertificatesPresented};
+    let is_about_certificate = |error: &&io::Error| {
+        let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
+        matches!(inner, Some(InvalidCertificate(_) | NoCertificatesPresented))
+    };
+    // The sources of an I/O error leave out the error that it wraps, so I/O errors are unwrapped here.
     let outer = causes(error).find_map(|cause| cause.downcast_ref::<io::Error>());
-    successors(outer, |error| error.get_ref()?.downcast_ref()).find_map(Refusal::of_io)
+    successors(outer, |error| error.get_ref()?.downcast_ref()).find(is_about_certificate).and_then(Refusal::of_io)
 }
 
 /// Returns whether a proxy would reach another machine under this name.

@@ -8,7 +8,6 @@ use super::Server;
 
 /// The servers of an ensemble. A standalone server lists none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Members {
     /// Each server's address for clients, if it has a usable one. The key is the low byte of its ID, which is also the
     /// first byte of the sessions that it opens.

@@ -30,12 +30,7 @@ const INSPECTED_MAX: usize = 256;
 /// Missing parents get the ACL of the znode above them, so whoever could use that znode can use them too. An existing
 /// root without data or children is closed to anonymous writers. A step that ZooKeeper denies is skipped: creating the
 /// cluster then fails, or [`find_unprotected`] reports the root.
-pub async fn prepare_root(address: &Address) {
-    prepare_root_with(address, &Security::of(&address.servers)).await;
-}
-
-/// Like [`prepare_root`], with these settings instead of the registered ones.
-pub async fn prepare_root_with(address: &Address, security: &Security) {
+pub async fn prepare_root(address: &Address, security: &Security) {
     let root = address.chroot.as_str();
     with_session(address, security, |client| async move {
         let mut above = "/";
@@ -49,16 +44,11 @@ pub async fn prepare_root_with(address: &Address, security: &Security) {
 }
 
 /// Returns a znode of the cluster that anyone may modify. Searches a bounded number of znodes, breadth first.
-pub async fn find_unprotected(address: &Address) -> Option<String> {
-    find_unprotected_with(address, &Security::of(&address.servers)).await
-}
-
-/// Like [`find_unprotected`], with these settings instead of the registered ones.
-pub async fn find_unprotected_with(address: &Address, security: &Security) -> Option<String> {
+pub async fn find_unprotected(address: &Address, security: &Security) -> Option<String> {
     inspect(address, security).await.ok().flatten()
 }
 
-/// Like [`find_unprotected_with`], but does not take an unreadable ACL for a safe one.
+/// Like [`find_unprotected`], but does not take an unreadable ACL for a safe one.
 ///
 /// # Errors
 /// The path of a znode whose ACL cannot be read, unless another is unprotected.

@@ -79,21 +79,13 @@ pub(super) fn rejection(error: &io::Error) -> Option<&Cause> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Sends a four-letter word such as `srvr`, over TLS if that is [registered](Security), and returns the answer.
+/// Sends a four-letter word such as `srvr`, over TLS if `security` says so, and returns the answer.
 ///
 /// The caller sets the time limit.
 ///
 /// # Errors
 /// If the connection or the TLS handshake fails.
-pub async fn four_letter_word(server: &Server, word: &str) -> io::Result<String> {
-    four_letter_word_with(server, word, &Security::of(std::slice::from_ref(server))).await
-}
-
-/// Like [`four_letter_word`], with these settings instead of the registered ones.
-///
-/// # Errors
-/// As for [`four_letter_word`].
-pub async fn four_letter_word_with(server: &Server, word: &str, security: &Security) -> io::Result<String> {
+pub async fn four_letter_word(server: &Server, word: &str, security: &Security) -> io::Result<String> {
     let (reader, mut writer) = dial(&server.into(), security.tls()).await?;
     send(&mut writer, word.as_bytes()).await?;
     let mut answer = Vec::new();

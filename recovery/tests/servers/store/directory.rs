@@ -12,7 +12,7 @@ use super::*;
 
 fn open(root: &Path, settings: &Settings) -> Client {
     let location = Location::parse(&format!("file://{}", root.display().to_string().replace('%', "%25")));
-    Client::open_with(&location.expect("a URL"), settings).expect("a client")
+    Client::open(&location.expect("a URL"), settings).expect("a client")
 }
 
 async fn new_store() -> (TempDir, PathBuf, Client) {

@@ -88,7 +88,7 @@ impl Mock {
 }
 
 pub(super) fn client(settings: &Settings) -> Client {
-    Client::open_with(&Location::parse("s3://bucket/prefix").expect("a URL"), settings).expect("valid settings")
+    Client::open(&Location::parse("s3://bucket/prefix").expect("a URL"), settings).expect("valid settings")
 }
 
 /// An error document that quotes the request, as S3's do.

@@ -62,7 +62,7 @@ async fn a_retry_time_outlasts_an_outage_but_not_a_wrong_setting() {
     assert_eq!(refusing.requests(), 1);
     let dir = tempfile::tempdir().expect("a directory");
     let unmounted = Location::parse(&format!("file://{}", dir.path().display())).expect("a URL");
-    let client = Client::open_with(&unmounted, &Settings::new()).expect("a client").with_retry_time(FOREVER);
+    let client = Client::open(&unmounted, &Settings::new()).expect("a client").with_retry_time(FOREVER);
     assert_failed(&client.execute(Request::List(GROUP)).await, "marker file is missing");
 }
 

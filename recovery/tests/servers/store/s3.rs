@@ -76,7 +76,7 @@ async fn a_failure_inside_a_successful_delete_response_is_a_failure() {
 async fn every_request_with_a_body_states_its_length() {
     let server = Mock::start(|_, _| error(403, "AccessDenied"));
     let location = Location::parse(&format!("s3://bucket/{}", "p".repeat(700))).expect("a URL");
-    let client = Client::open_with(&location, &server.settings()).expect("valid settings");
+    let client = Client::open(&location, &server.settings()).expect("valid settings");
     let puts = [0, 128 << 10, 1 << 20].map(|bytes| Request::Put(name(1, 0), chunks(bytes)));
     let deletes = [1, 1_000, 2_500].map(|count| Request::Delete((0..count).map(|pack| name(1, pack)).collect()));
     for request in puts.into_iter().chain(deletes) {

@@ -11,7 +11,7 @@ fn with(variables: &[(&str, &str)]) -> Settings {
 
 fn open(settings: &Settings) -> Result<(), String> {
     let location = Location::parse("s3://bucket").expect("a URL");
-    Client::open_with(&location, settings).map(drop).map_err(|error| error.to_string())
+    Client::open(&location, settings).map(drop).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn the_closest_registered_settings_apply() {
         ("s3://registered/empty", false),
         ("s3://registered/empty/a", false),
     ] {
-        assert_eq!(Client::open(&location(url)).is_ok(), opens, "{url}");
+        assert_eq!(Client::open(&location(url), &Settings::of(&location(url))).is_ok(), opens, "{url}");
     }
 }
 
@@ -185,7 +185,7 @@ fn a_setting_without_effect_is_refused_or_reported() {
         assert!(error.contains(expected), "{error}");
     }
     let ignored = |url, variables: &[(&str, &str)]| {
-        let client = Client::open_with(&Location::parse(url).expect("a URL"), &settings(variables)).expect("a client");
+        let client = Client::open(&Location::parse(url).expect("a URL"), &settings(variables)).expect("a client");
         client.ignored_settings().join("\n")
     };
     for (name, value) in [

@@ -1,7 +1,7 @@
 //! Verifies that a group can be recovered through every server, by reading it as a node without a disk would.
 
 use bequest_recovery::admin::{self, GroupView};
-use bequest_recovery::export::{export, verify_fallback, ExportError, Summary};
+use bequest_recovery::export::{export, export_fallback, ExportError, Summary};
 
 use super::report::{Check, Finding};
 use super::server::Reached;
@@ -56,7 +56,7 @@ async fn check_fallback(server: &Reached, view: &GroupView) -> Option<Finding> {
     if admin::snapshots(&zk, view).await.is_ok_and(|snapshots| snapshots.len() < 2) {
         return None;
     }
-    Some(match verify_fallback(&zk, None::<&StoreAccess>, &view.name).await {
+    Some(match export_fallback(&zk, None::<&StoreAccess>, &view.name, &mut |_| Ok(())).await {
         Ok(Summary { catalog: Some(_), .. }) => check.ok("verified the previous manifest and the WAL after it"),
         Ok(read) => {
             check.ok(format!("verified the previous snapshot at index {} and the WAL after it", read.base.index))

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bequest_recovery::address::{Address, Server};
 use bequest_recovery::keeper::{Fault, Op, Outcome, Reply, Request};
 use bequest_recovery::segment::ENTRY_BYTES_MAX;
-use bequest_recovery::zookeeper::{accepts_request, four_letter_word_with, Security, FRAME_BYTES_MAX};
+use bequest_recovery::zookeeper::{accepts_request, four_letter_word, Security, FRAME_BYTES_MAX};
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -147,7 +147,7 @@ impl Reached {
         let answered = tokio::select! {
             answered = &mut transaction => answered,
             // Even the refusal of a disabled command shows that the server runs.
-            probe = four_letter_word_with(&self.server, "srvr", security) => match probe {
+            probe = four_letter_word(&self.server, "srvr", security) => match probe {
                 Err(error) if DOWN.contains(&error.kind()) => return Err(error.to_string()),
                 _ => transaction.await,
             },
@@ -257,6 +257,6 @@ impl Reached {
 }
 
 async fn ask(server: &Server, command: &'static str, security: &Security) -> Facts {
-    let reply = timeout(TIMEOUT, four_letter_word_with(server, command, security)).await;
+    let reply = timeout(TIMEOUT, four_letter_word(server, command, security)).await;
     reply.ok().and_then(Result::ok).map(|text| Facts::parse(&text)).unwrap_or_default()
 }

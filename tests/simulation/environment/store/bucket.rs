@@ -66,7 +66,6 @@ impl Bucket {
                 }
                 Reply::Done
             }
-            other => panic!("unknown request: {other:?}"),
         }
     }
 

@@ -154,7 +154,12 @@ async fn tls_and_sasl(installation: Installation) {
     for _ in 0..20 {
         assert_eq!(Admin::connect(&zk).await.expect("valid").groups().await.expect("access").len(), 2);
     }
-    assert_has(&four_letter_word(&address.servers[0], "srvr").await.expect("an answer"), &["Mode: standalone"]);
+    assert_has(
+        &four_letter_word(&address.servers[0], "srvr", &ZooKeeperSecurity::of(&address.servers))
+            .await
+            .expect("an answer"),
+        &["Mode: standalone"],
+    );
     ZooKeeperSecurity::new().register(&address);
 
     let wrong_password = cluster.file("wrong", "sasl bequest:wrong-s3cr3t\n");

@@ -7,7 +7,6 @@ type Point = (f64, f64);
 
 /// Which part of a label is placed at its position.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Anchor {
     /// The left edge.
     Start,

@@ -7,7 +7,6 @@ pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-'
 
 /// An object in a [`TestStore`](crate::TestStore).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct StoredObject {
     /// Its name below the store's URL.
     pub name: String,

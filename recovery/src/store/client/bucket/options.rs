@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use bequest_security::read_file;
-use bequest_security::SecurityError;
+use bequest_security::{read_file, SecurityError};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use reqwest::Url;
 
