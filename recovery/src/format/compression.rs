@@ -1,6 +1,6 @@
 //! The compressed form of segments and chunks.
 //!
-//! That form is [`MAGIC`], the plain length as a little-endian `u32`, and a zstd frame. Checksums, hashes and names are
+//! That form is `MAGIC`, the plain length as a little-endian `u32`, and a zstd frame. Checksums, hashes and names are
 //! of the plain bytes, so nothing depends on the version of zstd that has written a znode. Readers accept both forms in
 //! any group. Only a writer whose ballot [says so](super::record::Ballot::is_compressed) uses the compressed form.
 

@@ -1,4 +1,4 @@
-//! The record of which kind of state machine a group without an [API label](super::api) runs.
+//! The record of which kind of state machine a group without an [API label](super::record::Genesis) runs.
 //!
 //! It has its own znode. Older releases rewrite the metadata and the notes without the fields that they do not know.
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use bequest_harness::{Ensemble, ZooKeeperServer};
-use bequest_recovery::keeper::{KeeperEvent, Op, Request};
+use bequest_recovery::keeper::{Fault, KeeperEvent, Op, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use zookeeper_client::{Acl, Acls, AuthId, Permission};
@@ -84,8 +84,10 @@ async fn a_reply_that_cannot_be_parsed_is_named() {
         tokio::spawn(answer_with(listener, 0));
         let rig = Rig::connected(address).await;
         assert!(is_unknown(&rig.ask(request).await));
-        let is_named =
-            |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(cause) if cause.text.contains("ClickHouse"));
+        let is_named = |event: &KeeperEvent| {
+            let KeeperEvent::Trouble(cause) = event else { return false };
+            cause.fault == Some(Fault::MalformedReply) && cause.text.contains("ClickHouse")
+        };
         rig.wait_count(1, "the cause", is_named).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use bequest_harness::{Close, ZooKeeperServer};
 use bequest_recovery::address::Address;
-use bequest_recovery::keeper::{KeeperEvent, Outcome, Reason, Reply, Request, Urgency};
+use bequest_recovery::keeper::{Fault, KeeperEvent, Outcome, Reason, Reply, Request, Urgency};
 use bequest_recovery::zookeeper::{frame_bytes, Config, FRAME_BYTES_MAX};
 use bytes::Bytes;
 use std::time::Duration;
@@ -89,7 +89,10 @@ async fn a_server_that_refuses_who_we_are_is_told_as_trouble_and_tried_again() {
         let rig = Rig::at(server.address());
         let outcome = rig.ask(get("/")).await;
         assert!(is_unknown(&outcome), "{outcome:?}");
-        let trouble = |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(cause) if cause.text.contains("enforce.auth requires credentials"));
+        let trouble = |event: &KeeperEvent| {
+            let KeeperEvent::Trouble(cause) = event else { return false };
+            cause.fault == Some(Fault::Authentication) && cause.text.contains("enforce.auth requires credentials")
+        };
         rig.wait_count(1, "trouble", trouble).await;
         let outcome = rig.ask(get("/")).await;
         assert!(is_unknown(&outcome), "{outcome:?}");
