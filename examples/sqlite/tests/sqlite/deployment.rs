@@ -24,7 +24,7 @@ pub(crate) struct Api {
 impl Api {
     /// Returns the status and the body, or the status 0 if there was no response.
     pub(crate) async fn call(&self, node: usize, path: &str, body: Value) -> (u16, Value) {
-        let method = if path == "/status" { Method::GET } else { Method::POST };
+        let method = if path.starts_with("/status") { Method::GET } else { Method::POST };
         let body = if body.is_null() { String::new() } else { body.to_string() };
         match self.client.exchange(method, self.addresses[node], path, body).await {
             Ok(answer) => (answer.status.as_u16(), serde_json::from_slice(&answer.body).unwrap_or_default()),
@@ -59,7 +59,7 @@ impl Api {
     }
 
     pub(crate) async fn status(&self, node: usize) -> Value {
-        self.call(node, "/status", Value::Null).await.1
+        self.call(node, "/status?group=sql", Value::Null).await.1
     }
 }
 

@@ -40,7 +40,7 @@ impl Endpoint {
     }
 
     pub async fn status(&self) -> Result<Value> {
-        Ok(serde_json::from_slice(&self.send("GET", "/status", String::new()).await?)?)
+        Ok(serde_json::from_slice(&self.send("GET", "/status?group=sql", String::new()).await?)?)
     }
 
     async fn send(&self, method: &str, path: &str, body: String) -> Result<Bytes> {
