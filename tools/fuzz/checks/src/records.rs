@@ -230,7 +230,8 @@ fn level_seeds() -> [Vec<u8>; 2] {
     let mut config = Configuration::new(&[1, 2], Limits { wal_bytes: 1, wal_segments: 2, state_bytes: 3 });
     config.tombstones.push(UUID.to_bytes());
     let ballot = Ballot { uuid: UUID.to_bytes(), ..Ballot::default() }.configured(config);
-    let records = [(5, record::seal(&ballot)), (1, record::seal(&Registration::new(UUID, true)))];
+    let registration = Registration { format: FORMAT, uuid: UUID.to_bytes(), level: 2, ..Registration::default() };
+    let records = [(5, record::seal(&ballot)), (1, record::seal(&registration))];
     records.map(|(kind, bytes)| [&[kind][..], &bytes[..bytes.len() - 5]].concat())
 }
 
