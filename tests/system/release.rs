@@ -1,5 +1,6 @@
-//! Compatibility with the released commit e0cc4cf: its stored data opens whole, and its nodes run beside current ones.
+//! Compatibility with the releases: the stored data of each opens whole, and nodes of the last run beside current ones.
 
-mod fixture;
+mod archive;
+mod embedded;
+mod served;
 mod upgrade;
-mod workload;

@@ -1,32 +1,71 @@
-//! Reads `e0cc4cf.tar.gz`, which that commit wrote with ZooKeeper 3.8.0 (see `workload.rs`). Never rewrite it.
+//! Reads `e0cc4cf.tar.gz`, which embedded nodes of that commit wrote with ZooKeeper 3.8.0. Never rewrite it.
+//!
+//! Its one group has [`changes`] and [`SESSIONS`]. Each session's file has its ID, and the response to its request.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::time::Duration;
 use std::{fs, io};
 
+use bequest::session::SessionRequest;
 use bequest::storage::{kv_answer, KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, Opened, Options, Store};
+use bequest::{Client, ReplicaRole};
 use bequest_harness::{Installation, ZooKeeperServer};
 use bytes::{Buf, Bytes};
 use prost::Message;
 
-use crate::release::workload::{
-    changes, cluster_on, run, send_in_session, settled_leader, with_nodes, SESSIONS, ZOOKEEPER_DIRS,
-};
-use crate::support::embedded::{Cluster, GROUP};
+use super::archive::{self, Addresses};
+use crate::support::embedded::{Cluster, Replica, GROUP};
 use crate::support::wait::eventually;
 use crate::support::TestResult;
 
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/release/e0cc4cf.tar.gz");
+const HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 41, 1);
+/// Two client sessions, named after the place that stores them. Each has one request, which creates the key of that name.
+const SESSIONS: [&str; 2] = ["session-in-snapshot", "session-in-wal"];
+
+/// Puts, overwrites and deletes (`None`) of more than twice the WAL limit, so that the WAL is trimmed.
+fn changes() -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+    (0..=255_u8).map(|number| {
+        let value = [number, !number].repeat(usize::from(number % 8) * 100);
+        (vec![b'k', number % 200].into(), (number % 11 != 10).then(|| value.into()))
+    })
+}
+
+/// A session's only request. Applied twice, it would return a conflict.
+async fn send_in_session(client: &Client, session: u64, name: &'static str) -> TestResult<Bytes> {
+    let command = KvCommand::compare_and_set(name, None, Some(name.into())).encode_to_vec();
+    Ok(client.propose_in_session(SessionRequest { session, sequence: 1, lowest_open: 1 }, command).await?.answer)
+}
+
+/// Runs `test` with nodes 1 and 2 on the fixture's addresses, then shuts them down.
+async fn with_nodes(cluster: &Cluster, test: impl AsyncFnOnce([&Client; 2]) -> TestResult) -> TestResult {
+    let addresses = Addresses::reserve(HOST).await;
+    let start = |id: u16| {
+        let node = cluster.builder(id.into()).listen(addresses.peer(id).to_string());
+        Box::pin(Replica::key_value(node.election_timeout(Duration::from_secs(3))))
+    };
+    let (one, two) = tokio::try_join!(start(1), start(2))?;
+    test([&one.client, &two.client]).await?;
+    one.node.shutdown().await?;
+    Ok(two.node.shutdown().await?)
+}
+
+/// Returns the leader, once both nodes have applied its whole log.
+async fn settled_leader(clients: [&Client; 2]) -> &Client {
+    let at = eventually("a leader and a follower that has caught up", async || {
+        let all = clients.map(Client::status);
+        let settled = |at: &usize| all.iter().all(|it| it.is_fully_linked() && it.applied_index == all[*at].last_index);
+        all.iter().position(|it| it.role == ReplicaRole::Leader).filter(settled).ok_or_else(|| format!("{all:#?}"))
+    });
+    clients[at.await]
+}
+
 /// Returns the nodes' data directories.
 fn unpack(dir: &Path) -> TestResult<[PathBuf; 2]> {
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/release/e0cc4cf.tar.gz");
-    run(Command::new("tar").args(["-xzf", archive]).current_dir(dir))?;
-    let nodes = ["node-1", "node-2"].map(|name| dir.join(name));
-    // An older RocksDB can read this fixture, but is refused while the file names a newer one.
-    for node in nodes.iter().filter(|node| bequest_storage::unstable::newer_rocksdb(&node.join("rocksdb")).is_some()) {
-        fs::remove_file(node.join("rocksdb/OPTIONS-000007"))?;
-    }
-    Ok(nodes)
+    archive::unpack(Path::new(ARCHIVE), dir)?;
+    Ok(["node-1", "node-2"].map(|name| dir.join(name)))
 }
 
 fn scan() -> Vec<u8> {
@@ -49,13 +88,10 @@ fn assert_complete(scanned: Bytes, sessions: &[&'static str]) -> TestResult {
 /// Each node must serve every key and session, and a new write.
 async fn assert_served(installation: Installation, damage: fn(&Path) -> io::Result<()>) -> TestResult<Cluster> {
     let mut server = ZooKeeperServer::builder().installation(installation).prepare()?;
-    let cluster = cluster_on(&server);
+    let cluster = Cluster::at(archive::url(&server));
     let dir = cluster.scratch.path();
     unpack(dir)?.iter().try_for_each(|node| damage(node))?;
-    for (to, name) in server.data_dirs().into_iter().zip(ZOOKEEPER_DIRS) {
-        run(Command::new("cp").arg("-R").arg(dir.join(name).join(".")).arg(to))?;
-    }
-    server.restart().await?;
+    archive::start_zookeeper(&mut server, dir).await?;
     with_nodes(&cluster, async |[one, two]| {
         for (client, other) in [(one, two), (two, one)] {
             let scanned = eventually("leadership", async || {
