@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # The steps `upgrade` and `api` build the released commits.
+          # The steps `upgrade` and `api` build the released commit.
           fetch-depth: 0
       # The container runs as root, but the runner's user owns the checkout.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -1,6 +1,5 @@
 //! Membership, limits, upgrade and deletion.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use bequest::admin::{AdminError, Bootstrapped, Reason};
@@ -10,7 +9,7 @@ use bequest::{Admin, Client, GroupError, JoinError, KvClient, KvClientError, Lim
 use tokio::sync::watch;
 
 use crate::support::embedded::{await_status, group_of, leads, Cluster, GROUP};
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{eventually, require};
 use crate::support::TestResult;
 
 /// A WAL this small is trimmed within a test.
@@ -193,38 +192,5 @@ async fn a_private_group_is_administered_only_with_its_credentials() -> TestResu
         assert!(tokio::spawn(async move { spawned.add_member(GROUP, 2).await }).await??);
         assert!(owner.delete_group(GROUP, owner.group(GROUP).await?.uuid).await?);
     }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the released program in BEQUEST_RELEASED_BIN"]
-async fn the_released_program_blocks_an_upgrade_and_stops_after_one() -> TestResult {
-    let released = std::env::var("BEQUEST_RELEASED_BIN").or(Err("set BEQUEST_RELEASED_BIN to e0cc4cf's `bequest`"))?;
-    let cluster = Cluster::empty().await;
-    let admin = cluster.admin().await?;
-    let mut processes = bequest_harness::Cluster::new(Path::new(&released), &cluster.url, cluster.scratch.path())?;
-    let name = processes.nodes[0].group.clone();
-    let older = |node| Err(AdminError::OlderRelease { node, level: 1, required: 2 });
-    processes.init(&[]).await?;
-    processes.start()?;
-    for at in 0..2 {
-        processes.wait_until_settled(TIMEOUT).await?;
-        let node = &mut processes.nodes[at];
-        assert_eq!(admin.upgrade(&name).await, older(node.id));
-        node.shut_down().await?;
-        node.program = env!("CARGO_BIN_EXE_bequest").into();
-        node.start()?;
-    }
-    processes.wait_until_settled(TIMEOUT).await?;
-    assert!(admin.upgrade(&name).await?);
-
-    let node = &mut processes.nodes[1];
-    node.shut_down().await?;
-    node.program = released.into();
-    node.start()?;
-    let refusal = "ballot found=2 max=1; run a newer release here";
-    eventually("the refusal", async || require(node.log_tail(), |log| log.contains(refusal))).await;
-    assert!(admin.remove_member(&name, node.id).await?);
-    assert_eq!(admin.add_member(&name, node.id).await, older(node.id));
     Ok(())
 }

@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bequest_harness::client::Client;
-use bequest_harness::{Cluster, Node, Process};
+use bequest_harness::{Cluster, Node};
 use tokio::task::JoinSet;
 
+use crate::support::program::{check, command};
 use crate::support::wait::{eventually, TIMEOUT};
 use crate::support::zookeeper::ZooKeeper;
 use crate::support::TestResult;
@@ -83,11 +84,8 @@ impl Load {
     }
 }
 
-/// Runs `bequest rebuild` for an upgraded node. Returns whether it succeeded, and its output.
-async fn rebuild(node: &Node) -> TestResult<(bool, String)> {
-    let command = Process::builder(&node.program).args(["rebuild", &node.id.to_string(), "--zk", &node.zk]);
-    let (status, output) = command.run(TIMEOUT).await?;
-    Ok((status.success(), output))
+async fn rebuild(node: &Node) {
+    check(command(&node.zk, &format!("rebuild {}", node.id)), 0, "").await;
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -133,16 +131,12 @@ async fn rolling_upgrade_under_load_loses_no_acknowledged_write() -> TestResult 
         cluster.wait_until_settled(TIMEOUT).await?;
         load.verify(&cluster, step).await?;
         if step == "upgrade the follower" {
-            let (is_rebuilt, output) = rebuild(&cluster.nodes[at]).await?;
-            let knows_rebuild = std::process::Command::new(old).args(["help", "rebuild"]).output()?.status.success();
-            assert_eq!(is_rebuilt, knows_rebuild, "{output}");
-            assert!(is_rebuilt || output.contains("runs an older release"), "{output}");
+            rebuild(&cluster.nodes[at]).await;
             load.verify(&cluster, "rebuild from the old leader").await?;
         }
     }
 
-    let (is_rebuilt, output) = rebuild(&cluster.nodes[second]).await?;
-    assert!(is_rebuilt, "{output}");
+    rebuild(&cluster.nodes[second]).await;
     load.verify(&cluster, "rebuild after the upgrade").await?;
 
     cluster.kill().await?;
