@@ -8,10 +8,13 @@
 use std::hint::black_box;
 use std::time::Duration;
 
+use bequest::limits::default_limits;
 use bequest::unstable::command::Command;
-use bequest::unstable::replica::event::{Apply, Config, Effect, Event, GroupNumber, MachineEvent, NodeId, Now, Token};
-use bequest::unstable::replica::status::Role;
-use bequest::unstable::replica::{Core, Options};
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::{
+    Answer, Apply, Config, Core, DiskEffect, DiskEvent, Effect, GroupEffect, GroupInput, GroupNumber, Input, Join,
+    KeeperEffect, MachineEffect, MachineEvent, NodeEffect, NodeId, Now, PeerEffect, Token,
+};
 use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, SessionNumber};
 use bequest_recovery::model::{SessionId, ZooModel};
@@ -54,53 +57,68 @@ impl Rig {
             let outcome = zoo.execute(session, &request);
             assert!(matches!(outcome, Outcome::Ok(_)), "founding was refused: {outcome:?}");
         }
-        let core = Core::with_options(config(), &Options::standard());
+        let addresses = Addresses { peer: "localhost:7001".to_owned(), client: String::new() };
+        let core = Core::new(Config { addresses, nonce: 7, seed: 7, ..Config::new(NodeId(1)) });
         let mut rig = Self { core, zoo, session, now: Now::default(), leads: false, tokens: 0, applied: 0 };
-        rig.turn(vec![Event::Keeper(KeeperEvent::Connected { session: SESSION, timeout_ms: 6000 })]);
-        rig.turn(vec![Event::Join { group: GROUP, name: NAME.to_owned(), local: None, applied: 0 }]);
+        rig.turn(vec![Input::Keeper(KeeperEvent::Connected { session: SESSION, timeout_ms: 6000 })]);
+        rig.turn(vec![Input::Join(Box::new(Join {
+            group: GROUP,
+            name: NAME.to_owned(),
+            uuid: Uuid([7; 16]),
+            limits: default_limits(),
+            local: None,
+            applied: 0,
+            versions: 1..=1,
+            uses_time: false,
+            is_candidate: true,
+            report: None,
+        }))]);
         let mut steps = 0;
         while !rig.leads {
             steps += 1;
             assert!(steps < STEPS_MAX, "nobody leads after {:?}", rig.now);
             rig.now = rig.now + STEP;
-            rig.turn(vec![Event::Tick]);
+            rig.turn(vec![Input::Tick]);
         }
         rig
     }
 
     /// Gives events, and what they bring about, until nothing is left to be done.
-    fn turn(&mut self, mut events: Vec<Event>) {
+    fn turn(&mut self, mut events: Vec<Input>) {
         while !events.is_empty() {
-            let output = self.core.handle(self.now, events.drain(..).map(Into::into));
+            let output = self.core.step(self.now, events.drain(..));
             for effect in output.effects {
                 events.extend(self.carry_out(effect));
             }
         }
     }
 
-    fn carry_out(&mut self, effect: Effect) -> Option<Event> {
+    fn carry_out(&mut self, effect: Effect) -> Option<Input> {
         match effect {
-            Effect::Keeper { id, urgency: _, request } => {
+            Effect::Keeper(KeeperEffect::Submit { id, urgency: _, request }) => {
                 let outcome = match &request {
                     Request::Multi(_) if self.leads => Outcome::Ok(Reply::Done),
                     _ => self.zoo.execute(self.session, &request),
                 };
-                Some(Event::Keeper(KeeperEvent::Outcome { id, session: SESSION, outcome }))
+                Some(Input::Keeper(KeeperEvent::Outcome { id, session: SESSION, outcome }))
             }
-            Effect::Persist(group, persist) => Some(Event::Persisted { group, number: persist.number }),
-            Effect::Apply(group, entries) => {
+            Effect::Disk(DiskEffect::Persist(group, persist)) => {
+                Some(Input::Disk(group, DiskEvent::Persisted(persist.number)))
+            }
+            Effect::Machine(group, MachineEffect::Apply(entries)) => {
                 self.applied += entries.iter().filter(|apply| apply.token.is_some()).count();
                 let index = entries.last().map(|Apply { entry, .. }| entry.index)?;
-                Some(Event::Machine(group, MachineEvent::Applied { index, ready_to_lead: true }))
+                Some(Input::Machine(group, MachineEvent::Applied { index, ready_to_lead: true }))
             }
-            Effect::Probe { .. } => Some(Event::Probed { nonce: None }),
-            Effect::Status(_, status) => {
-                self.leads = status.role == Role::Leader;
+            Effect::Peer(PeerEffect::Probe { .. }) => Some(Input::Probed { nonce: None }),
+            Effect::Group(_, GroupEffect::Status(update)) => {
+                let status = update.status;
+                self.leads = status.role == ReplicaRole::Leader;
                 assert!(status.stopped.is_none(), "stopped: {status:?}");
                 None
             }
-            Effect::StopNode(error) => panic!("stopped: {error}"),
-            Effect::RefuseProposal(_, error) => panic!("refused: {error}"),
+            Effect::Node(NodeEffect::Stop(error)) => panic!("stopped: {error}"),
+            Effect::Answer(_, Answer::ProposalFailed(error)) => panic!("refused: {error}"),
             _ => None,
         }
     }
@@ -110,31 +128,11 @@ impl Rig {
         let wanted = self.applied + count;
         let proposals = (0..count).map(|_| {
             self.tokens += 1;
-            Event::Propose { group: GROUP, token: Token(self.tokens), data: data.clone() }
+            Input::Group(GROUP, GroupInput::Propose { token: Token(self.tokens), data: data.clone() })
         });
         let proposals = proposals.collect();
         self.turn(proposals);
         assert_eq!(self.applied, wanted, "not everything was committed");
-    }
-}
-
-fn config() -> Config {
-    Config {
-        node: NodeId(1),
-        addresses: Addresses { peer: "localhost:7001".to_owned(), client: String::new() },
-        nonce: 7,
-        seed: 7,
-        cluster: None,
-        beat: Duration::from_millis(30),
-        election_timeout: Duration::from_millis(150),
-        poll: Duration::from_secs(2),
-        segment_bytes: 256 * 1024,
-        segments_in_flight: 8,
-        proposal_bytes_in_flight: 64 << 20,
-        proposals_in_flight: 8192,
-        reads_in_flight: 8192,
-        log_cache_bytes: 8 << 20,
-        appends_in_flight: 64,
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bequest::unstable::apply::Applier;
 use bequest::unstable::command::Command;
-use bequest::unstable::replica::event::Apply;
+use bequest::unstable::replica::Apply;
 use bequest::{MachineError, Restore, RowChange, Snapshot, StateMachine};
 use bequest_recovery::entry::Entry;
 use bequest_storage::{GroupMeta, GroupUuid, KvCommand, KvMachine, KvOptions, LogBatch, LogEntry, Options, Store};

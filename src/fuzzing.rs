@@ -10,7 +10,7 @@ pub(crate) mod source;
 use bequest_recovery::record::Uuid;
 use bytes::{Bytes, BytesMut};
 
-use crate::replica::event::{Incarnation, NodeId};
+use crate::replica::{Incarnation, NodeId};
 use crate::wire::frame::{put_frame, Header, FRAME_BYTES_MAX, HEADER_BYTES};
 use crate::wire::handshake::{Hello, Identity, Welcome, HANDSHAKE_BYTES_MAX};
 

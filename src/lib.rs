@@ -160,7 +160,7 @@ pub use bytes::Bytes;
 #[cfg(feature = "node")]
 pub use client::kv_client::{KvClient, KvClientError};
 pub use error::{GroupError, Leader, NodeError, ProposeError, ReadError};
-pub use replica::event::NodeId;
+pub use node_id::NodeId;
 pub use replica::status::ReasonCode;
 pub use state_machine::stamp::Stamp;
 pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
@@ -170,10 +170,10 @@ pub use {
     bequest_recovery::record::Limits,
     client::{changes, forward::Committed, group::Group, handle::Client, session},
     client::{messages::TypedError, typed_client::TypedClient},
-    driver::monitor::status::{ReplicaRole, Status},
     node::error::{JoinError, OpenError},
     node::{builder::NodeBuilder, running::Node},
     ops::{admin::Admin, backup},
+    replica::status::{ReplicaRole, Status},
     state_machine::join_context::JoinContext,
     state_machine::typed::{codec::CodecError, Typed, TypedStateMachine},
 };

@@ -10,8 +10,6 @@ pub(crate) mod usage;
 pub use crate::busy::BusyCause;
 #[doc(inline)]
 pub use crate::command::LARGE_PROPOSAL_BYTES_MAX;
-#[doc(inline)]
-pub use crate::replica::event::default_limits;
 pub use crate::state_machine::traits::CHUNK_BYTES_MAX;
 #[cfg(feature = "node-lite")]
 pub use heap::{
@@ -26,6 +24,11 @@ pub const PROPOSAL_BYTES_MAX: usize = crate::replica::PROPOSAL_BYTES_MAX - crate
 ///
 /// With seven witnesses beside them, one node and ZooKeeper are a majority.
 pub const VOTERS_MAX: usize = bequest_recovery::level::MEMBERS_MAX;
+
+/// Returns the limits that a new group gets by default.
+pub fn default_limits() -> bequest_recovery::record::Limits {
+    bequest_recovery::genesis::DEFAULT_LIMITS
+}
 
 /// Returns the default limits of a group with a snapshot store. They differ from [`default_limits`] only in the state
 /// limit, which is 100 GiB.

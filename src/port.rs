@@ -49,8 +49,8 @@ use self::admission::Admission;
 use self::label::Label;
 use self::overload::{Overload, Overloads};
 use crate::client::group::Group;
-use crate::driver::monitor::status::{ReplicaRole, Status};
 use crate::driver::sync::lock;
+use crate::replica::status::{ReplicaRole, Status};
 use crate::security::{guard, ClientPort};
 
 /// Time after which a silent connection is closed. The outcome of a request in flight is then unknown.

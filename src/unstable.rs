@@ -29,9 +29,6 @@ pub use crate::{
 pub use crate::replica::group::{
     Consequences, CorruptionReports, LocalState, NotesRequest, NotesView, RestorePurpose, RestoreVerdict,
 };
-pub use crate::replica::link_setup::LinkProgress;
-pub use crate::replica::report_custody::{FiledReport, ReportCustody};
-pub use crate::replica::safeguard::Safeguard;
 pub use crate::replica::status::service::{BalancerCheck, Service};
 pub use crate::state_machine::traits::CopyIndex;
 pub use crate::state_machine::{applier as apply, sessions};
@@ -44,16 +41,6 @@ pub mod replica {
 /// The encoding of commands in log entries.
 pub mod command {
     pub use crate::command::*;
-}
-
-/// The state machines to flush, behind the effects of this output.
-pub fn flushes(output: &replica::output::Output) -> Vec<replica::event::GroupNumber> {
-    output.flushes.clone()
-}
-
-/// The copy that must precede a restore that begins in the step of these details.
-pub fn safeguard(details: &replica::output::GroupDetails) -> Option<Safeguard> {
-    details.safeguard
 }
 
 // The fuzzers.

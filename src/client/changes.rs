@@ -8,8 +8,8 @@ use tokio::sync::watch;
 use super::group::Group;
 use super::messages::Messages;
 use crate::driver::apply::{ChangeLog, Page};
-use crate::driver::monitor::status::ReplicaRole;
 use crate::error::GroupError;
+use crate::replica::status::ReplicaRole;
 use crate::state_machine::typed::codec::{self, CodecError};
 
 /// A command that the state machine has applied.

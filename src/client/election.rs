@@ -10,13 +10,11 @@ use super::group::Group;
 use super::peer_wait::{POLL_INTERVAL, READY_TIMEOUT, REPORT_TIMEOUT};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::{Observations, Tenure};
-use crate::driver::monitor::status::{ReplicaRole, Status};
 use crate::driver::runtime;
 use crate::error::{GroupError, Leader};
-use crate::replica::event::NodeId;
-use crate::replica::input::GroupInput;
 use crate::replica::status::{Need, Unready};
-use crate::replica::MemberLink;
+use crate::replica::status::{ReplicaRole, Status};
+use crate::replica::{GroupInput, MemberLink, NodeId};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A member counts as alive for at least this long after its last message.
@@ -251,7 +249,8 @@ impl Election {
             !is_withdrawn(link) && before.leader.as_ref().is_none_or(|own| own.node != link.node)
         })
         .await?;
-        if !self.group.shared.calls.send(Call::HandOver { group: self.group.shared.number }) {
+        if !self.group.shared.calls.send(Call::Control { group: self.group.shared.number, input: GroupInput::HandOver })
+        {
             return Err(self.why_stopped());
         }
         with_timeout(self.wait_for(|seen| (seen.role() != ReplicaRole::Leader).then_some(()))).await

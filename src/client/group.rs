@@ -20,11 +20,11 @@ use crate::command::{Command, Control, COMMAND_OVERHEAD_BYTES_MAX};
 use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::Observations;
-use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::runtime;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
-use crate::replica::event::GroupNumber;
+use crate::replica::status::ReplicaRole;
+use crate::replica::GroupNumber;
 use crate::state_machine::stamp::Stamp;
 use crate::state_machine::version::FIRST_VERSION;
 

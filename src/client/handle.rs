@@ -13,8 +13,8 @@ use super::session::Session;
 use crate::busy::Busy;
 use crate::command::{Command, SessionRequest};
 use crate::driver::apply::{Machine, MachineJob};
-use crate::driver::monitor::status::Status;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
+use crate::replica::status::Status;
 
 /// A handle to a group for writes, reads and status, on the leader or on a follower. Created by [`Group::client`].
 ///

@@ -11,8 +11,7 @@ use super::replica_calls::ReplicaCalls;
 use crate::driver::event_loop::call::Call;
 use crate::driver::report_file::ReportFile;
 use crate::driver::sync::lock;
-use crate::replica::event::GroupNumber;
-use crate::replica::report_custody::FiledReport;
+use crate::replica::{FiledReport, GroupNumber};
 
 /// The reporters of this process, by the path of their file. Each lives as long as some handle of its group does.
 static REPORTERS: Mutex<BTreeMap<PathBuf, Weak<Reporter>>> = Mutex::new(BTreeMap::new());

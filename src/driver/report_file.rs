@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use super::sync::lock;
-use crate::replica::report_custody::FiledReport;
+use crate::replica::FiledReport;
 
 /// The path of a group's file in the `diverged` directory of a node.
 pub(crate) fn diverged_path(data_dir: &Path, group: &str, uuid: &[u8], suffix: &str) -> PathBuf {

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use bequest_recovery::store::{Client, Location, Reply, Request, Traffic};
 use tokio::runtime::Handle;
 
-use super::inbox::{Inbox, Input};
+use super::inbox::Inbox;
 use super::monitor::store::StoreStatistics;
-use crate::replica::input::StoreCall;
+use crate::replica::{Input, StoreCall};
 use crate::security::Credentials;
 
 /// A client that has had no request for this long is closed. No request takes as long.
@@ -73,7 +73,7 @@ impl Stores {
                 _ => {}
             }
             statistics.count(operation, outcome(&reply));
-            inbox.put(Input::Store { id, reply });
+            inbox.input(Input::Store { id, reply });
         });
     }
 

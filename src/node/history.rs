@@ -23,7 +23,7 @@ use crate::driver::requester::Requester;
 use crate::driver::runtime;
 use crate::error::GroupError;
 use crate::ops::store_access::StoreAccess;
-use crate::replica::event::LocalGroup;
+use crate::replica::LocalGroup;
 use crate::security::Credentials;
 use crate::state_machine::audit::SessionAudit;
 use crate::state_machine::preamble::Preamble;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::sync::{watch, Mutex, OwnedSemaphorePermit, Semaphore};
 
 use crate::driver::monitor::health::Observations;
-use crate::driver::monitor::status::Status;
 use crate::driver::runtime;
-use crate::replica::event::LocalGroup;
+use crate::replica::status::Status;
+use crate::replica::LocalGroup;
 
 /// Bytes per semaphore permit.
 const UNIT_BYTES: u64 = 1024;

@@ -10,7 +10,7 @@ use super::settings::Settings;
 use crate::driver::disk::local_group;
 use crate::driver::runtime;
 use crate::error::GroupError;
-use crate::replica::event::LocalGroup;
+use crate::replica::LocalGroup;
 
 /// Opens the store and reads every log, so that corruption is found while it can still be repaired from ZooKeeper.
 /// Returns the groups that have a log.

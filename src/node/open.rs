@@ -7,7 +7,7 @@ use std::time::Duration;
 use bequest_lifeline::Lifeline;
 use bequest_recovery::address::Address;
 use bequest_recovery::keeper::Keeper;
-use bequest_recovery::record::{Addresses, Uuid};
+use bequest_recovery::record::Addresses;
 use bequest_recovery::zookeeper::{Config as ZooKeeperConfig, ZooKeeper};
 use bequest_storage::{GroupUuid, Store};
 use tokio::net::TcpListener;
@@ -24,7 +24,7 @@ use crate::driver::event_loop::inputs::{channels, Calls};
 use crate::driver::event_loop::raft::{CloseSession, Driver};
 use crate::driver::event_loop::state::NodeState;
 use crate::driver::event_loop::thread::RaftThread;
-use crate::driver::inbox::{Inbox, Input};
+use crate::driver::inbox::{Delivery, Inbox};
 use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::watchdog::Watchdog;
 use crate::driver::monitor::zookeeper::{ZooKeeperMeter, ZooKeeperStatistics};
@@ -37,12 +37,7 @@ use crate::error::NodeError;
 use crate::ops::bootstrap::{check_legacy_path, warn_if_unprotected};
 use crate::ops::monitor::data_disk::DataDisk;
 use crate::ops::monitor::handle::Monitor;
-use crate::replica::event::{Config, Event, NodeId};
-use crate::replica::{Options as CoreOptions, RateCap};
-
-/// Maximum segments in flight across all groups. More would not speed ZooKeeper up, and groups that wait form larger
-/// batches.
-const APPENDS_IN_FLIGHT: usize = 64;
+use crate::replica::{Config, Input, NodeId, RateCap};
 
 /// Handles to the started parts of a node.
 pub(super) struct Components {
@@ -120,8 +115,13 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     let monitor =
         Monitor::new(settings.id, &address, statistics.clone(), counters.clone(), store_statistics.clone(), data_disk);
     let driver = Driver {
-        config: core_config(settings, peer_address.clone(), nonce, cluster),
-        options: core_options(settings, &address, disk.sync),
+        config: Config {
+            addresses: Addresses { peer: peer_address.clone(), client: settings.client_address.clone() },
+            nonce,
+            seed: rand::random(),
+            cluster,
+            ..core_config(settings, &address, disk.sync)
+        },
         compare_digests: settings.compare_digests,
         inbox: receiver,
         keeper,
@@ -155,7 +155,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
 fn event_sink(inbox: Inbox, waiting: Arc<Waiting>) -> Sink {
     Box::new(move |event| {
         if let Some(event) = waiting.intercept(event) {
-            inbox.event(Event::Keeper(event));
+            inbox.input(Input::Keeper(event));
         }
     })
 }
@@ -191,7 +191,7 @@ impl Drop for StopNodeOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let message = "the zookeeper client panicked, see standard error".to_owned();
-            self.0.put(Input::Fatal(NodeError::Internal { message }));
+            self.0.put(Delivery::Fatal(NodeError::Internal { message }));
         }
     }
 }
@@ -234,38 +234,27 @@ fn close_session(zookeeper: Arc<ZooKeeper>) -> CloseSession {
     })
 }
 
-fn core_config(settings: &Settings, peer: String, nonce: u64, cluster: Option<Uuid>) -> Config {
+fn core_config(settings: &Settings, address: &Address, sync: DiskSync) -> Config {
+    let defaults = Config::new(NodeId(settings.id));
     Config {
-        node: NodeId(settings.id),
-        addresses: Addresses { peer, client: settings.client_address.clone() },
-        nonce,
-        seed: rand::random(),
-        cluster,
         beat: settings.beat,
         election_timeout: settings.election_timeout,
+        fast_timeout: settings.fast_failover,
         poll: settings.poll,
+        lead_near_zookeeper: settings.lead_near_zookeeper,
+        spread_leaders: settings.spread_leaders,
+        applies_ahead_of_disk: sync == DiskSync::Background,
+        takeover_bound: settings.takeover_bound,
+        early_snapshot_interval: if settings.early_snapshots { defaults.early_snapshot_interval } else { None },
+        replay_limit: settings.replay_limit,
         segment_bytes: settings.segment_bytes,
         segments_in_flight: settings.segments_in_flight,
-        appends_in_flight: APPENDS_IN_FLIGHT,
         proposal_bytes_in_flight: settings.proposal_bytes_in_flight,
         proposals_in_flight: settings.proposals_in_flight,
         reads_in_flight: settings.reads_in_flight,
         log_cache_bytes: settings.log_cache_bytes,
-    }
-}
-
-fn core_options(settings: &Settings, address: &Address, sync: DiskSync) -> CoreOptions {
-    let standard = CoreOptions::standard();
-    CoreOptions {
-        fast_timeout: settings.fast_failover,
-        lead_near_zookeeper: settings.lead_near_zookeeper,
-        spread_leaders: settings.spread_leaders,
-        takeover_bound: settings.takeover_bound,
-        replay_limit: settings.replay_limit,
-        applies_ahead_of_disk: sync == DiskSync::Background,
-        early_snapshot_interval: if settings.early_snapshots { standard.early_snapshot_interval } else { None },
         log_memory: Some(settings.log_memory()),
         rate_cap: RateCap { chroot_bytes: address.chroot.len(), ..settings.rate_cap },
-        ..standard
+        ..defaults
     }
 }

@@ -12,12 +12,11 @@ use crate::driver::apply::Ended;
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
-use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::runtime;
 use crate::driver::sync::lock;
 use crate::error::GroupError;
-use crate::replica::event::GroupNumber;
-use crate::replica::input::GroupInput;
+use crate::replica::status::ReplicaRole;
+use crate::replica::{GroupInput, GroupNumber};
 
 /// Time allowed for a leadership transfer. After it the replica stops as in a crash.
 const LEAVE_LIMIT: Duration = Duration::from_secs(5);

@@ -31,6 +31,7 @@ use crate::client::typed_client::TypedClient;
 use crate::driver::monitor::health::Observations;
 use crate::driver::runtime;
 use crate::ops::monitor::handle::Monitor;
+use crate::replica::{GroupNumber, Join, LocalGroup};
 use crate::state_machine::join_context::JoinContext;
 use crate::state_machine::kind::Joiner;
 #[cfg(feature = "node")]
@@ -39,17 +40,17 @@ use crate::state_machine::kv::KeyValue;
 use crate::client::reporter::Reporter;
 use crate::command::LARGE_PROPOSAL_BYTES_MAX;
 use crate::driver::apply::{Machine, Machines, Recovery, Safekeeping, Started};
-use crate::driver::event_loop::call::{Call, Join};
+use crate::driver::event_loop::call::{Call, NewReplica};
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::event_loop::state::NodeState;
 use crate::driver::inbox::Inbox;
 use crate::driver::monitor::publisher::Publisher;
-use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::report_file::ReportFile;
 use crate::driver::requester::Requester;
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
-use crate::replica::event::{default_limits, GroupNumber, LocalGroup};
+use crate::limits::default_limits;
+use crate::replica::status::ReplicaRole;
 use crate::state_machine::audit::SessionAudit;
 use crate::state_machine::traits::{MachineError, StateMachine};
 use crate::state_machine::typed::{Typed, TypedStateMachine};
@@ -316,14 +317,14 @@ impl Node {
             prepared.inspect_err(|error| self.monitor.remove_group(&name, error.to_string()))?;
         let Recovery { applied, audit, uses_time } = recovery;
         let limits = genesis.limits.unwrap_or_else(default_limits);
-        let publisher = Publisher::new(&name, uuid, limits.state_bytes);
+        let publisher = Publisher::new(&name, uuid, limits.clone());
         let description = backup::Metadata {
             name: name.clone(),
             uuid: uuid.to_bytes(),
             api: runs.api().map(str::to_owned),
             members: genesis.voters,
             initial_limits: limits.clone(),
-            limits,
+            limits: limits.clone(),
             ..backup::Metadata::default()
         };
         let status = publisher.subscribe();
@@ -336,23 +337,29 @@ impl Node {
         self.monitor.add_group(&name, status.clone());
         let safekeeping = Safekeeping::new(&self.settings.data_dir, self.id(), description.with_kind(runs.kind()));
         let reporter = Reporter::of(ReportFile::new(&self.settings.data_dir, &name, &uuid.0));
-        let join = |report_file, report| Join {
+        let join = Join {
             group: number,
-            uuid,
             name: name.clone(),
-            local,
+            uuid,
+            limits,
+            local: local.map(|local| *local),
             applied,
+            versions: machine.declared().versions.clone(),
+            uses_time,
+            is_candidate: self.settings.is_candidate,
+            report: None,
+        };
+        let new_replica = |report_file, report| NewReplica {
+            join,
             audit,
             machine: machine.clone(),
             status: publisher,
             safekeeping,
             report_file,
             report,
-            is_candidate: self.settings.is_candidate,
-            uses_time,
         };
         let replica = (ReplicaCalls::new(self.calls.clone(), status.clone()), number);
-        let send = |file, report| self.calls.send(Call::Join(Box::new(join(file, report))));
+        let send = |file, report| self.calls.send(Call::Join(Box::new(new_replica(file, report))));
         let is_queued = reporter.join(replica, send);
         if !is_queued {
             return Err(self.why_ended().await);

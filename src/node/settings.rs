@@ -16,8 +16,7 @@ use bequest_storage::Options;
 pub use self::error::ConfigError;
 use crate::driver::disk::DiskSync;
 use crate::driver::sandbox::Sandbox;
-use crate::replica::event::{NodeId, ENTRY_MEMORY};
-use crate::replica::RateCap;
+use crate::replica::{Config, NodeId, RateCap, ENTRY_MEMORY};
 use crate::security::Credentials;
 
 const ELECTION_TIMEOUT_HEARTBEATS_MIN: u32 = 3;
@@ -28,7 +27,6 @@ const CALLS_MAX: usize = 1 << 20;
 const PROPOSAL_BYTES: RangeInclusive<usize> = 1 << 20..=4 << 30;
 /// Three heartbeats at the shortest interval.
 const FAST_FAILOVER_MIN: Duration = Duration::from_millis(15);
-const LOG_MEMORY: u64 = crate::replica::Options::LOG_MEMORY;
 const REPLAY_LIMIT_RANGE: RangeInclusive<u64> = 1 << 20..=1 << 40;
 const LOG_MEMORY_RANGE: RangeInclusive<u64> = 16 << 20..=1 << 40;
 const HISTORY_BYTES: usize = 4 << 20;
@@ -85,6 +83,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// Returns the defaults. They are invalid until `zookeeper`, `listen` and `data_dir` are set.
     pub(crate) fn new(id: u64) -> Self {
+        let core = Config::new(NodeId(id));
         Self {
             id,
             zookeeper: RawAddress::default(),
@@ -97,10 +96,10 @@ impl Settings {
             storage: Options::default(),
             disk_sync: DiskSync::Background,
             session_timeout: Duration::from_secs(6),
-            beat: Duration::from_millis(30),
-            election_timeout: Duration::from_millis(150),
+            beat: core.beat,
+            election_timeout: core.election_timeout,
             fast_failover: None,
-            poll: Duration::from_secs(2),
+            poll: core.poll,
             is_candidate: true,
             lead_near_zookeeper: false,
             spread_leaders: false,
@@ -108,12 +107,12 @@ impl Settings {
             takeover_bound: None,
             early_snapshots: true,
             replay_limit: None,
-            segment_bytes: 256 * 1024,
-            segments_in_flight: 8,
-            proposals_in_flight: 8192,
-            proposal_bytes_in_flight: 16 * 1024 * 1024,
-            reads_in_flight: 8192,
-            log_cache_bytes: 8 * 1024 * 1024,
+            segment_bytes: core.segment_bytes,
+            segments_in_flight: core.segments_in_flight,
+            proposals_in_flight: core.proposals_in_flight,
+            proposal_bytes_in_flight: core.proposal_bytes_in_flight,
+            reads_in_flight: core.reads_in_flight,
+            log_cache_bytes: core.log_cache_bytes,
             log_memory: None,
             rate_cap: RateCap::default(),
             change_history_bytes: None,
@@ -212,7 +211,7 @@ impl Settings {
     pub(super) fn log_memory(&self) -> u64 {
         let proposals = self.proposal_bytes_in_flight as u64 + self.proposals_in_flight as u64 * ENTRY_MEMORY;
         let one_group = proposals.saturating_add(self.log_cache_bytes).saturating_mul(4);
-        self.log_memory.unwrap_or(LOG_MEMORY.max(one_group).max(self.log_cache_bytes.saturating_mul(8)))
+        self.log_memory.unwrap_or(Config::LOG_MEMORY.max(one_group).max(self.log_cache_bytes.saturating_mul(8)))
     }
 }
 

@@ -6,9 +6,9 @@ use tokio::sync::watch;
 
 use crate::client::group::Group;
 use crate::driver::monitor::health::Observations;
-use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::runtime;
 use crate::ops::monitor::printable::Printable;
+use crate::replica::status::ReplicaRole;
 use crate::replica::status::{Need, Readiness};
 use crate::replica::MemberLink;
 

@@ -8,14 +8,13 @@
 
 use std::time::Duration;
 
-use super::event::Now;
+use crate::replica::Now;
 
 /// The time in which the next step, or the first heartbeat, must follow.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the driver has found out about a peer to which it has no link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LinkProgress {
     /// Its host has accepted a connection.
     Accepted,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bequest_recovery::record::{ProbeAnswer, ProbeQuestion, Uuid};
 
-use super::event::NodeId;
+use crate::replica::NodeId;
 
 /// A candidate's progress counter is at least this high while it restores a snapshot or replays log from a store, and
 /// lower while it reads the WAL. Every release stores it so in its answers to challenges.

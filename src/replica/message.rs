@@ -5,7 +5,7 @@ use bequest_recovery::reader::Place;
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::event::Incarnation;
+use crate::replica::Incarnation;
 
 /// The feature bit for [`Body::Forward`].
 pub(crate) const FORWARDING: u64 = 1;

@@ -1,8 +1,8 @@
 //! The deterministic core: Raft, with ZooKeeper as a member of every quorum.
 //!
-//! A [`Core`] is created from a [`Config`](event::Config) and [`Options`]. Its one call, [`Core::handle`], takes
-//! [inputs](input::Input) and returns an [output](output::Output). It uses no clock, thread, source of randomness or I/O,
-//! so the simulator and the real driver run the same code, and a seed replays a run exactly.
+//! A [`Core`] is created from a [`Config`]. Its one call, [`Core::step`], takes [inputs](Input) and returns
+//! [effects](Effect). It uses no clock, thread, source of randomness or I/O, so the simulator and the real driver run
+//! the same code, and a seed replays a run exactly.
 //!
 //! ZooKeeper holds two things for each group. The *ballot* is one znode that names the node allowed to write; its
 //! version is the fence. The *WAL* holds the log, in znodes called segments. raft-rs sees ZooKeeper as seven virtual
@@ -26,11 +26,11 @@
 //! 3. In parallel, they go to ZooKeeper as a segment, in a transaction that also checks the ballot's version
 //!    (`group/protocol/leader/append.rs`). A deposed leader fails that check (I2).
 //! 4. When ZooKeeper confirms the transaction, the witnesses acknowledge the entries (W1), and raft-rs commits them.
-//! 5. `Effect::Apply` passes them to the state machine. Followers receive them only now
+//! 5. `MachineEffect::Apply` passes them to the state machine. Followers receive them only now
 //!    (`group/protocol/leader/replication.rs`). The origin finds its tag in the entry, and its state machine answers
 //!    the caller.
 //!
-//! `Event::Propose` is the leader-only path. It gives the command directly to the leader's batch or backlog, without a
+//! `GroupInput::Propose` is the leader-only path. It gives the command directly to the leader's batch or backlog, without a
 //! tag or a retry.
 //!
 //! # One failover
@@ -84,30 +84,41 @@
 //! | `context` | what every handler can use in a step: time, node-wide facts, ZooKeeper requests |
 //! | `message`, `liveness` | what nodes send each other, directly and through ZooKeeper |
 //! | `report_custody` | when the driver may remove the file of a corruption report |
-//! | [`Options`], [`input`], [`output`], [`event`], [`status`], `notice`, `safeguard`, `link_setup` | the interface to the driver |
+//! | `config`, `input`, `effect`, `ids`, `disk`, [`status`], `notice`, `safeguard`, `link_setup` | the interface to the driver |
 
+mod config;
 mod context;
-pub mod event;
+mod disk;
+mod effect;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 pub(crate) mod group;
-pub mod input;
-pub(crate) mod link_setup;
+mod ids;
+mod input;
+mod link_setup;
 mod liveness;
 mod message;
 mod node;
 pub(crate) mod notice;
-mod options;
-pub mod output;
 mod raft;
-pub(crate) mod report_custody;
-pub(crate) mod safeguard;
+mod report_custody;
+mod safeguard;
 pub mod status;
 
 pub use self::raft::engine::NODES_MAX;
+pub use config::{Config, RateCap};
 pub use context::sizes::PROPOSAL_BYTES_MAX;
-pub use event::default_limits;
+pub use disk::{Birth, Entries, Known, LocalGroup, Persist, Slot};
+pub(crate) use disk::{ENTRY_MEMORY, ENTRY_OVERHEAD};
+pub use effect::{
+    Answer, Apply, DiskEffect, Effect, GroupEffect, KeeperEffect, MachineEffect, NodeEffect, Output, PeerEffect, Phase,
+    RebuildError, SafekeepingFacts, StoreCall,
+};
 pub use group::proposal_bytes_max;
+pub use ids::{GroupNumber, Incarnation, NodeId, Now, Token};
+pub use input::{Digests, DiskEvent, GroupInput, Input, Join, LinkEvent, MachineEvent, TICK_INTERVAL};
+pub use link_setup::LinkProgress;
 pub use node::Core;
-pub use options::{Options, RateCap};
-pub use output::MemberLink;
+pub use report_custody::{FiledReport, ReportCustody};
+pub use safeguard::Safeguard;
+pub use status::MemberLink;

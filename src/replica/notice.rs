@@ -1,10 +1,11 @@
 //! What a leader has done and why, for the driver to count and log.
+#![allow(missing_docs, reason = "the reference of metrics defines each cause")]
 #![cfg_attr(not(feature = "node-lite"), allow(dead_code, reason = "only the driver reads notices"))]
 
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Notice {
+pub enum Notice {
     /// A snapshot of the state has been published.
     Snapshot { cause: SnapshotCause, index: u64, bytes: u64, took: Duration },
     /// The snapshot store is full, and the leader has given this up to make room.
@@ -15,7 +16,7 @@ pub(crate) enum Notice {
 
 /// What a leader gives up to make room in a full snapshot store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Relief {
+pub enum Relief {
     /// What it keeps for restores and backups.
     Readers,
     /// The upload of the WAL. A snapshot replaces it.
@@ -38,7 +39,7 @@ impl Relief {
 macro_rules! causes {
     ($name:ident { $($variant:ident => $label:literal,)* }) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum $name { $($variant,)* }
+        pub enum $name { $($variant,)* }
 
         impl $name {
             pub(crate) const LABELS: &[&str] = &[$($label,)*];

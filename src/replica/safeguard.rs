@@ -2,7 +2,6 @@
 
 /// Why a state is saved. Each index names one file, which is never overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Safeguard {
     /// The state may be the last right one, so the restore fails without the copy.
     Required(u64),

@@ -30,7 +30,7 @@ use super::traits::{FlushJob, MachineError, StateMachine};
 use super::version::{GroupVersion, FIRST_VERSION};
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::{GroupError, ProposeError, ReadError};
-use crate::replica::event::{Apply, Token};
+use crate::replica::{Apply, Token};
 
 const POISON_REMEDY: &str =
     "if every replica stops here, run a corrected build, or see \"poison command\" in the runbook";

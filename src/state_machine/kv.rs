@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use crate::command::{Command, Control};
     use crate::error::ReadError;
-    use crate::replica::event::{Apply, Token};
+    use crate::replica::{Apply, Token};
     use crate::state_machine::applier::Applier;
 
     fn applier() -> (tempfile::TempDir, Store, Applier) {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::applier::{Applier, Restoring};
 use super::traits::MachineError;
-use crate::replica::event::Apply;
+use crate::replica::Apply;
 
 /// The next part of a snapshot.
 pub(crate) enum Piece {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::frame::FrameError;
-use crate::replica::event::{Incarnation, NodeId};
+use crate::replica::{Incarnation, NodeId};
 
 /// The version of the peer protocol. Nodes with different versions do not link.
 pub(crate) const PEER_PROTOCOL: u32 = 2;

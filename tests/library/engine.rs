@@ -18,7 +18,7 @@ use bequest::limits::default_limits;
 use bequest::testkit::{check_state_machine, Cluster, Rule};
 use bequest::unstable::apply::Applier;
 use bequest::unstable::command::Command;
-use bequest::unstable::replica::event::Apply;
+use bequest::unstable::replica::Apply;
 use bequest::{Bytes, Limits, ReasonCode, RowChange, Stamp, StateMachine};
 use bequest_recovery::entry::Entry;
 use serde::{Deserialize, Serialize};

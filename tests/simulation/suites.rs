@@ -1,6 +1,5 @@
 //! The tests. Each suite drives the same environment and checkers, with its own way of choosing faults.
 
-pub mod compat;
 pub mod golden;
 mod misconfigured;
 mod model_replay;

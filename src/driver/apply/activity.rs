@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::replica::input::MachineReport;
+use crate::replica::MachineEvent;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The core estimates the cost of entries up to this from their number and size.
@@ -26,10 +26,10 @@ impl Activity {
 
     /// Takes the time that the unreported batches needed beyond that of ordinary entries. Returns `None` without any
     /// batch.
-    pub(super) fn take_work(&mut self, state_bytes: Option<u64>) -> Option<MachineReport> {
+    pub(super) fn take_work(&mut self, state_bytes: Option<u64>) -> Option<MachineEvent> {
         self.since.take()?;
         let time = std::mem::take(&mut self.time);
         let entries = std::mem::take(&mut self.entries);
-        Some(MachineReport::Worked(time.saturating_sub(ORDINARY_ENTRY * entries), state_bytes))
+        Some(MachineEvent::Worked(time.saturating_sub(ORDINARY_ENTRY * entries), state_bytes))
     }
 }

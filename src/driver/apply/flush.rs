@@ -2,10 +2,9 @@
 
 use std::thread::{self, JoinHandle};
 
-use crate::driver::inbox::{Inbox, Input};
+use crate::driver::inbox::Inbox;
 use crate::error::GroupError;
-use crate::replica::event::GroupNumber;
-use crate::replica::input::MachineReport;
+use crate::replica::{GroupNumber, MachineEvent};
 use crate::state_machine::applier::{guard, Applier};
 use crate::state_machine::files::describe;
 
@@ -68,8 +67,8 @@ impl Flusher {
 fn report(inbox: &Inbox, group: GroupNumber, flushed: Result<u64, GroupError>) {
     match flushed {
         Ok(index) => {
-            inbox.put(Input::Machine(group, MachineReport::Flushed(index)));
+            inbox.machine(group, MachineEvent::Flushed(index));
         }
-        Err(error) => inbox.machine_failed(group, error),
+        Err(error) => inbox.machine(group, MachineEvent::Failed(error)),
     }
 }

@@ -19,7 +19,7 @@ use crate::busy::Busy;
 use crate::driver::inbox::Inbox;
 use crate::driver::sync::lock;
 use crate::error::GroupError;
-use crate::replica::event::{Event, GroupNumber, MachineEvent};
+use crate::replica::{GroupNumber, MachineEvent};
 use crate::state_machine::applier::Applier;
 use crate::state_machine::audit::SessionAudit;
 use crate::state_machine::traits::StateMachine;
@@ -304,7 +304,7 @@ impl Work for Hosted {
             self.missed.store(0, Ordering::Relaxed);
             self.submit(MachineJob::Poll);
         } else if self.missed.fetch_add(1, Ordering::Relaxed) % POLLS_MISSED == POLLS_MISSED - 1 {
-            self.inbox.event(Event::Machine(self.group, MachineEvent::Silent));
+            self.inbox.machine(self.group, MachineEvent::Silent);
             self.shared.was_silent.store(true, Ordering::Release);
         }
     }
@@ -333,7 +333,7 @@ impl Body {
     /// Stops the state machine after a failed assertion.
     fn fail(self) {
         let message = "an assertion failed while applying, see standard error".to_owned();
-        self.worker.report(MachineEvent::Failed { message });
+        self.worker.report(MachineEvent::Failed(GroupError::Failed { message }));
         self.end();
     }
 }

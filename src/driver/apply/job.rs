@@ -6,7 +6,7 @@ use tokio::sync::{oneshot, OwnedSemaphorePermit};
 use super::safekeeping::StateCopy;
 use crate::driver::ticket::{Served, Ticket};
 use crate::error::{ProposeError, ReadError};
-use crate::replica::event::Apply;
+use crate::replica::Apply;
 use crate::state_machine::applier::Answer;
 
 /// The index of a proposal's entry, and its answer.

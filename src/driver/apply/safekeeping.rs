@@ -13,9 +13,7 @@ use prost::Message;
 use crate::driver::disk::{DiskJob, GroupLimits};
 use crate::driver::report_file::diverged_path;
 use crate::ops::monitor::printable::Printable;
-use crate::replica::event::GroupNumber;
-use crate::replica::output::GroupDetails;
-use crate::replica::safeguard::Safeguard;
+use crate::replica::{GroupNumber, Safeguard, SafekeepingFacts};
 use crate::state_machine::applier::{Applier, SnapshotStream};
 use crate::state_machine::traits::MachineError;
 
@@ -27,7 +25,7 @@ pub(crate) enum Occasion {
     /// The replica stops, which discards a state in memory.
     Stopped,
     /// A snapshot is about to replace the state.
-    Restore,
+    Restore(Safeguard),
 }
 
 /// Where a replica's copies go, and the group that they describe.
@@ -39,7 +37,6 @@ pub(crate) struct Safekeeping {
     diverged_at: Option<u64>,
     marks: Option<Marks>,
     has_stored_limits: bool,
-    safeguard: Option<Safeguard>,
     saves_at_stop: Option<u64>,
 }
 
@@ -52,7 +49,6 @@ impl Safekeeping {
             diverged_at: None,
             marks: None,
             has_stored_limits: false,
-            safeguard: None,
             saves_at_stop: None,
         }
     }
@@ -61,22 +57,21 @@ impl Safekeeping {
         diverged_path(&self.data_dir, &self.metadata.name, &self.metadata.uuid, suffix)
     }
 
-    /// Returns whether the details show a new divergence.
-    pub(crate) fn observe(&mut self, details: &GroupDetails) -> bool {
-        if let Some(members) = details.members.as_ref().filter(|members| !members.is_empty()) {
-            self.metadata.members = members.iter().map(|member| member.node.0).collect();
+    /// Returns whether the facts show a new divergence.
+    pub(crate) fn observe(&mut self, facts: &SafekeepingFacts) -> bool {
+        if !facts.members.is_empty() {
+            self.metadata.members = facts.members.iter().map(|member| member.0).collect();
         }
-        self.safeguard = details.safeguard;
-        self.saves_at_stop = details.saves_at_stop;
-        let index = details.divergence.map(|divergence| divergence.index);
+        self.saves_at_stop = facts.saves_at_stop;
+        let index = facts.diverged_at;
         let is_new = index.is_some() && index != self.diverged_at;
         self.diverged_at = index;
         is_new
     }
 
     /// Returns the job that stores the group's marks for a rescue, if they have changed.
-    pub(crate) fn store_marks(&mut self, details: &GroupDetails) -> Option<DiskJob> {
-        let marks = details.marks?;
+    pub(crate) fn store_marks(&mut self, facts: &SafekeepingFacts) -> Option<DiskJob> {
+        let marks = facts.marks?;
         if self.marks == Some(marks) {
             return None;
         }
@@ -85,8 +80,8 @@ impl Safekeeping {
     }
 
     /// Returns the job that stores the group's limits for a rescue, once they are known and whenever they change.
-    pub(crate) fn store_limits(&mut self, group: GroupNumber, details: &GroupDetails) -> Option<DiskJob> {
-        let (_, current) = details.level_and_limits.as_ref()?;
+    pub(crate) fn store_limits(&mut self, group: GroupNumber, facts: &SafekeepingFacts) -> Option<DiskJob> {
+        let current = facts.limits.as_ref()?;
         if self.has_stored_limits && self.metadata.limits == *current {
             return None;
         }
@@ -102,15 +97,12 @@ impl Safekeeping {
 
     /// Describes a copy, if this occasion needs one.
     pub(crate) fn copy(&self, occasion: Occasion) -> Option<Box<StateCopy>> {
-        let safeguard = if occasion == Occasion::Restore { self.safeguard } else { None };
         let name = match occasion {
             Occasion::Found => format!("{}.found", self.diverged_at?),
             Occasion::Stopped => format!("{}.stopped", self.saves_at_stop?),
-            Occasion::Restore => match safeguard? {
-                Safeguard::Required(index) => format!("{index}.replaced"),
-                Safeguard::Precaution(index) => format!("{index}.earlier"),
-                Safeguard::Discarded => "reported".to_owned(),
-            },
+            Occasion::Restore(Safeguard::Required(index)) => format!("{index}.replaced"),
+            Occasion::Restore(Safeguard::Precaution(index)) => format!("{index}.earlier"),
+            Occasion::Restore(Safeguard::Discarded) => "reported".to_owned(),
         };
         let path = self.path(&format!("{name}.backup"));
         let metadata = self.metadata.clone();
@@ -119,12 +111,12 @@ impl Safekeeping {
         marks.divergence = None;
         // A copy that is required without a divergence saves a state from a snapshot that is in doubt. The notes
         // already record that doubt for this replica, but it belongs to the snapshot and not to the copy.
-        if let Some(Safeguard::Required(index)) = safeguard {
+        if let Occasion::Restore(Safeguard::Required(index)) = occasion {
             if self.diverged_at != Some(index) {
                 marks.is_in_doubt = false;
             }
         }
-        Some(Box::new(StateCopy { path, node: self.node, metadata, marks, occasion, safeguard }))
+        Some(Box::new(StateCopy { path, node: self.node, metadata, marks, occasion }))
     }
 }
 
@@ -135,14 +127,13 @@ pub(crate) struct StateCopy {
     metadata: Metadata,
     marks: Marks,
     pub(super) occasion: Occasion,
-    safeguard: Option<Safeguard>,
 }
 
 impl StateCopy {
     /// Takes a view of the state, and returns the job that saves it. Returns `None` if the state is empty, or its copy
     /// exists and must not be repeated.
     pub(super) fn begin(mut self, applier: &mut Applier) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
-        if applier.applied() == 0 || (self.path.exists() && self.safeguard != Some(Safeguard::Discarded)) {
+        if applier.applied() == 0 || (self.path.exists() && self.occasion != Occasion::Restore(Safeguard::Discarded)) {
             return None;
         }
         // Repeated reports must not fill the disk, so only the first and the latest copy are kept.
@@ -165,7 +156,7 @@ impl StateCopy {
             tracing::error!(group, %path, error = %Printable(&error), "cannot save a copy of the state");
             // The restore may go on without the copy: its snapshot has no more doubt than this state, which may be too
             // corrupt to copy.
-            if matches!(self.safeguard, Some(Safeguard::Precaution(_) | Safeguard::Discarded)) {
+            if matches!(self.occasion, Occasion::Restore(Safeguard::Precaution(_) | Safeguard::Discarded)) {
                 return Ok(());
             }
             Err(format!(

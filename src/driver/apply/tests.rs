@@ -13,10 +13,9 @@ use super::worker::*;
 use super::*;
 use crate::command::Command;
 use crate::driver::inbox::tests::{inbox, Waiting};
-use crate::driver::inbox::Input;
+use crate::driver::inbox::Delivery;
 use crate::error::ReadError;
-use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent, Token};
-use crate::replica::input::MachineReport;
+use crate::replica::{Apply, GroupNumber, Input, MachineEvent, Token};
 use crate::state_machine::applier::Answer;
 use crate::state_machine::traits::{MachineError, ProgressProbe, Restore, Snapshot, StateMachine};
 
@@ -163,12 +162,8 @@ impl Bench {
     }
 
     fn next_within(&self, wait: Duration) -> Option<String> {
-        let event = match self.inputs.recv_timeout(wait)? {
-            Input::Event(Event::Machine(GROUP, event)) => event,
-            Input::MachineFailed(GROUP, error) => return Some(format!("stop: {error}")),
-            Input::Machine(GROUP, MachineReport::Worked(..)) => return self.next_within(wait),
-            Input::Machine(GROUP, MachineReport::SnapshotProgress) => return Some("progress".to_owned()),
-            _ => panic!("a machine tells nothing else"),
+        let Delivery::Core(Input::Machine(GROUP, event)) = self.inputs.recv_timeout(wait)? else {
+            panic!("a state machine reports nothing else")
         };
         Some(match event {
             MachineEvent::Silent => "silent".to_owned(),
@@ -180,7 +175,10 @@ impl Bench {
             MachineEvent::RestoreTook { restore } => format!("took {restore}"),
             MachineEvent::Restored { restore } => format!("restored {restore}"),
             MachineEvent::RestoreFailed { restore, message } => format!("not restored {restore}: {message}"),
-            MachineEvent::Failed { message } => format!("failed: {message}"),
+            MachineEvent::Failed(error) => format!("stop: {error}"),
+            MachineEvent::SnapshotProgress => "progress".to_owned(),
+            MachineEvent::Worked(..) => return self.next_within(wait),
+            other => panic!("unexpected event: {other:?}"),
         })
     }
 
@@ -204,8 +202,10 @@ impl Bench {
         let mut chunks = Vec::new();
         loop {
             match self.inputs.recv_timeout(LIMIT).expect("an event") {
-                Input::Event(Event::Machine(_, MachineEvent::SnapshotChunk { chunk, .. })) => chunks.push(chunk),
-                Input::Event(Event::Machine(_, MachineEvent::SnapshotEnd { .. })) => return chunks,
+                Delivery::Core(Input::Machine(_, MachineEvent::SnapshotChunk { chunk, .. })) => {
+                    chunks.push(chunk.plain)
+                }
+                Delivery::Core(Input::Machine(_, MachineEvent::SnapshotEnd { .. })) => return chunks,
                 _ => {}
             }
         }
@@ -321,7 +321,7 @@ fn a_state_that_gives_no_view_because_it_is_unreadable_is_reported_as_corrupt() 
     drop(bench.apply(1, b"rotten"));
     bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1, compresses: false });
     let mut inputs = std::iter::from_fn(|| bench.inputs.recv_timeout(LIMIT));
-    assert!(inputs.any(|input| matches!(input, Input::Machine(_, MachineReport::Corrupt(_)))));
+    assert!(inputs.any(|input| matches!(input, Delivery::Core(Input::Machine(_, MachineEvent::Corrupt(_))))));
 }
 
 #[test]
@@ -351,7 +351,10 @@ fn the_size_of_the_state_is_reported_before_its_snapshot() {
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
     bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1, compresses: false });
-    assert!(matches!(bench.inputs.recv_timeout(LIMIT), Some(Input::Machine(GROUP, MachineReport::Worked(..)))));
+    assert!(matches!(
+        bench.inputs.recv_timeout(LIMIT),
+        Some(Delivery::Core(Input::Machine(GROUP, MachineEvent::Worked(..))))
+    ));
     assert_eq!(bench.next(), "taken 7 at 1");
 }
 

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use bequest_recovery::compression::compress;
+use bequest_recovery::compression::{compress, Chunk};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use crate::driver::inbox::{Inbox, Input};
-use crate::replica::event::{Event, GroupNumber, MachineEvent};
-use crate::replica::input::MachineReport;
+use crate::driver::inbox::Inbox;
+use crate::replica::{GroupNumber, MachineEvent};
 use crate::state_machine::applier::SnapshotStream;
 use crate::state_machine::traits::{MachineError, ProgressProbe};
 
@@ -57,7 +56,7 @@ impl ChunkSender {
             while ended.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let Some(value) = probe() else { return };
                 if value != before {
-                    inbox.put(Input::Machine(group, MachineReport::SnapshotProgress));
+                    inbox.machine(group, MachineEvent::SnapshotProgress);
                 }
                 before = value;
             }
@@ -70,7 +69,6 @@ impl ChunkSender {
 
     /// Returns `None` if the snapshot was abandoned.
     fn send_chunks(&self, stream: SnapshotStream) -> Option<Result<(), MachineError>> {
-        let Self { group, upload, .. } = *self;
         let mut credit = 0u64;
         let mut is_abandoned = false;
         let written = stream.write_to(&mut |chunk| {
@@ -86,10 +84,7 @@ impl ChunkSender {
                 }
             }
             credit -= 1;
-            self.inbox.put(match compressed {
-                Some(compressed) => Input::Machine(group, MachineReport::CompressedChunk { upload, chunk, compressed }),
-                None => Input::Event(Event::Machine(group, MachineEvent::SnapshotChunk { upload, chunk })),
-            });
+            self.report(MachineEvent::SnapshotChunk { upload: self.upload, chunk: Chunk { plain: chunk, compressed } });
             Ok(())
         });
         match written {
@@ -99,13 +94,13 @@ impl ChunkSender {
     }
 
     fn report(&self, event: MachineEvent) {
-        self.inbox.event(Event::Machine(self.group, event));
+        self.inbox.machine(self.group, event);
     }
 }
 
 pub(super) fn report_failure(inbox: &Inbox, group: GroupNumber, upload: u64, error: &MachineError) {
     if error.is_unreadable() {
-        inbox.put(Input::Machine(group, MachineReport::Corrupt(error.to_string())));
+        inbox.machine(group, MachineEvent::Corrupt(error.to_string()));
     }
-    inbox.event(Event::Machine(group, MachineEvent::SnapshotFailed { upload, message: error.to_string() }));
+    inbox.machine(group, MachineEvent::SnapshotFailed { upload, message: error.to_string() });
 }

@@ -23,12 +23,11 @@ use super::job::{MachineJob, ProposeAnswer};
 use super::safekeeping::{Occasion, StateCopy};
 use super::upload::{report_failure, ChunkSender};
 use crate::busy::Busy;
-use crate::driver::inbox::{Inbox, Input};
+use crate::driver::inbox::{Delivery, Inbox};
 use crate::driver::sync::lock;
 use crate::driver::ticket::{Applied, Batch, Served};
 use crate::error::{GroupError, ReadError};
-use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent};
-use crate::replica::input::{MachineReport, TICK_INTERVAL};
+use crate::replica::{Apply, GroupNumber, MachineEvent, TICK_INTERVAL};
 use crate::state_machine::applier::Applier;
 use crate::state_machine::replay::{self, Interruption, Piece};
 use crate::state_machine::version::FIRST_VERSION;
@@ -259,7 +258,7 @@ impl Worker {
             MachineJob::RestoreChunk { .. } | MachineJob::RestoreFinish { .. } | MachineJob::RestoreAbandon { .. } => {}
             MachineJob::Leadership(leads) => self.notify_leadership(applier, leads),
             MachineJob::CaughtUp { term, first_index } => {
-                self.inbox.put(Input::CaughtUp { group: self.group, term, first_index });
+                self.inbox.put(Delivery::CaughtUp { group: self.group, term, first_index });
             }
             MachineJob::RestoreBegin { .. } | MachineJob::Save(_) | MachineJob::Poll | MachineJob::Stop => {
                 unreachable!("`run` handles these jobs itself")
@@ -554,16 +553,16 @@ impl Worker {
             Ok(remaining) if remaining == self.time_to_deadline => {}
             Ok(remaining) => {
                 self.time_to_deadline = remaining;
-                self.inbox.put(Input::Deadline(self.group, remaining));
+                self.inbox.machine(self.group, MachineEvent::Deadline(remaining));
             }
             Err(error) => self.fail(error),
         }
         if self.version != applier.version() {
             self.version = applier.version();
-            self.inbox.put(Input::Machine(self.group, MachineReport::Version(self.version)));
+            self.inbox.machine(self.group, MachineEvent::Version(self.version));
         }
         if let Some(index) = applier.take_snapshot_floor() {
-            self.inbox.put(Input::Machine(self.group, MachineReport::SnapshotFloor(index)));
+            self.inbox.machine(self.group, MachineEvent::SnapshotFloor(index));
         }
         let ready_to_lead = applier.ready_to_lead();
         self.ready = Some(ready_to_lead);
@@ -572,7 +571,7 @@ impl Worker {
 
     fn report_digests(&self, applier: &mut Applier, count: usize) {
         if let Some(digests) = applier.take_digests(count) {
-            self.inbox.put(Input::Machine(self.group, MachineReport::Digests(digests)));
+            self.inbox.machine(self.group, MachineEvent::Digests(digests));
         }
     }
 
@@ -584,7 +583,7 @@ impl Worker {
     fn report_work(&mut self) {
         let work = self.activity.take_work(*lock(&self.shared.state_bytes));
         if let Some(report) = work {
-            self.inbox.put(Input::Machine(self.group, report));
+            self.inbox.machine(self.group, report);
         }
     }
 
@@ -596,11 +595,11 @@ impl Worker {
     }
 
     fn fail(&self, error: GroupError) {
-        self.inbox.machine_failed(self.group, error);
+        self.inbox.machine(self.group, MachineEvent::Failed(error));
     }
 
     pub(super) fn report(&self, event: MachineEvent) {
-        self.inbox.event(Event::Machine(self.group, event));
+        self.inbox.machine(self.group, event);
     }
 }
 

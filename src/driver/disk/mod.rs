@@ -20,11 +20,11 @@ use bequest_storage::{
 use prost::Message;
 use tokio::sync::oneshot;
 
-use crate::driver::inbox::{Inbox, Input};
+use crate::driver::inbox::{Delivery, Inbox};
 use crate::driver::monitor::log_relay;
 use crate::driver::queue::{queue, Receiver, Sender};
 use crate::error::NodeError;
-use crate::replica::event::{self, Entries, Event, GroupNumber, LocalGroup, Persist, Slot};
+use crate::replica::{self, DiskEffect, DiskEvent, Entries, GroupNumber, Input, LocalGroup, Persist, Slot};
 pub(crate) use limits::GroupLimits;
 
 // The limits of one batch, which bound the latency of its first write.
@@ -70,7 +70,17 @@ pub(crate) enum DiskJob {
     Stop,
 }
 
-/// The disk thread. The core bounds its queue: it acknowledges nothing before [`Event::Persisted`], so a slow disk
+impl From<DiskEffect> for DiskJob {
+    fn from(effect: DiskEffect) -> Self {
+        match effect {
+            DiskEffect::Identity(cluster) => Self::Identity(cluster),
+            DiskEffect::Persist(group, persist) => Self::Persist(group, persist),
+            DiskEffect::Fetch { group, low, high } => Self::Fetch { group, low, high },
+        }
+    }
+}
+
+/// The disk thread. The core bounds its queue: it acknowledges nothing before [`DiskEvent::Persisted`], so a slow disk
 /// fills its windows.
 pub(crate) struct Disk {
     pub(crate) jobs: Sender<DiskJob>,
@@ -116,7 +126,7 @@ fn fail_node_on_panic(inbox: &Inbox, work: impl FnOnce()) {
     log_relay::install();
     if catch_unwind(AssertUnwindSafe(work)).is_err() {
         let message = "an assertion failed at the local disk, see standard error".to_owned();
-        inbox.put(Input::Fatal(NodeError::Internal { message }));
+        inbox.put(Delivery::Fatal(NodeError::Internal { message }));
     }
 }
 
@@ -135,7 +145,7 @@ impl Writer {
     fn run(mut self, jobs: &Receiver<DiskJob>) {
         if let Err(error) = self.serve(jobs) {
             tracing::error!(%error, "local disk failed");
-            self.inbox.put(Input::Fatal(NodeError::Disk { message: error.to_string() }));
+            self.inbox.put(Delivery::Fatal(NodeError::Disk { message: error.to_string() }));
         }
     }
 
@@ -206,7 +216,7 @@ impl Writer {
             let _ = self.dirty.try_send(());
         }
         for (group, number) in done {
-            self.inbox.event(Event::Persisted { group, number });
+            self.inbox.input(Input::Disk(group, DiskEvent::Persisted(number)));
         }
         Ok(next)
     }
@@ -238,7 +248,7 @@ impl Writer {
 
     fn fetch(&self, group: GroupNumber, low: u64, high: u64) -> Result<(), StorageError> {
         let entries = self.store.entries(self.uuid(group), low, high, FETCH_BYTES_MAX)?;
-        self.inbox.event(Event::LogFetched { group, entries: entries.into_iter().map(core_entry).collect() });
+        self.inbox.input(Input::Disk(group, DiskEvent::Fetched(entries.into_iter().map(core_entry).collect())));
         Ok(())
     }
 
@@ -273,7 +283,7 @@ pub(crate) fn local_group(log: LocalLog) -> LocalGroup {
         term: hard_state.term,
         commit: hard_state.commit,
         entries: Entries::from_parts(base, slots.collect(), entries.into_iter().map(core_entry).collect()),
-        known: event::Known {
+        known: replica::Known {
             term: known.term,
             position: Position { index: known.index, term: known.entry_term, hash: EntryHash(known.hash) },
         },
@@ -301,7 +311,7 @@ impl Syncer {
             // store.
             if let Err(error) = synced.and_then(|()| self.store.check()) {
                 tracing::error!(%error, "local disk failed");
-                self.inbox.put(Input::Fatal(NodeError::Disk { message: error.to_string() }));
+                self.inbox.put(Delivery::Fatal(NodeError::Disk { message: error.to_string() }));
                 return;
             }
             // The writes during this pause share the next sync.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::driver::inbox::tests::{inbox, Waiting};
-use crate::replica::event::Birth;
+use crate::replica::{Birth, GroupNumber, Input};
 
 #[cfg(feature = "node")]
 mod power;
@@ -42,7 +42,7 @@ fn many_effects_of_many_groups_are_written_and_answered() {
     let mut done = HashMap::new();
     while groups.iter().any(|group| done.get(group) != Some(&20)) {
         match inputs.recv_timeout(LIMIT).expect("an answer") {
-            Input::Event(Event::Persisted { group, number }) => {
+            Delivery::Core(Input::Disk(group, DiskEvent::Persisted(number))) => {
                 assert!(done.insert(group, number).is_none_or(|before| before < number), "numbers ascend");
             }
             _ => panic!("nothing else was asked for"),
@@ -50,7 +50,7 @@ fn many_effects_of_many_groups_are_written_and_answered() {
     }
     disk.jobs.send(DiskJob::Fetch { group: groups[1], low: 3, high: 20 }).expect("runs");
     match inputs.recv_timeout(LIMIT).expect("an answer") {
-        Input::Event(Event::LogFetched { group, entries }) => {
+        Delivery::Core(Input::Disk(group, DiskEvent::Fetched(entries))) => {
             let indexes: Vec<u64> = entries.iter().map(|entry| entry.index).collect();
             assert_eq!((group, indexes), (groups[1], vec![3, 4, 5]), "as many as fit in a MiB");
         }
@@ -69,7 +69,9 @@ fn a_disk_failure_stops_the_node_even_without_writes() {
     let (_disk, store, inputs) = start(dir.path());
     store.condemn("a block cannot be read");
     match inputs.recv_timeout(LIMIT).expect("it is told") {
-        Input::Fatal(NodeError::Disk { message }) => assert!(message.contains("a block cannot be read"), "{message}"),
+        Delivery::Fatal(NodeError::Disk { message }) => {
+            assert!(message.contains("a block cannot be read"), "{message}")
+        }
         _ => panic!("nothing was asked for"),
     }
 }
@@ -82,7 +84,7 @@ fn a_large_write_is_split_into_parts_that_are_each_crash_consistent() {
     let whole = Persist {
         birth: birth(1),
         hard_state: Some((7, entries)),
-        known: Some(event::Known { term: 7, position }),
+        known: Some(replica::Known { term: 7, position }),
         ..*persist(3, 1, entries)
     };
     let parts = whole.clone().parts(BATCH_BYTES_MAX);
@@ -90,7 +92,7 @@ fn a_large_write_is_split_into_parts_that_are_each_crash_consistent() {
     let (disk, store, inputs) = start(dir.path());
     for (place, part) in (1..).zip(parts.clone()) {
         disk.jobs.send(DiskJob::Persist(GroupNumber(1), Box::new(part))).expect("runs");
-        assert!(matches!(inputs.recv_timeout(LIMIT), Some(Input::Event(Event::Persisted { number: 3, .. }))));
+        assert!(matches!(inputs.recv_timeout(LIMIT), Some(Delivery::Core(Input::Disk(_, DiskEvent::Persisted(3))))));
         let log = store.load([1; 16], u64::MAX).expect("readable").expect("there");
         let last = log.slots.len() as u64;
         assert_eq!((log.hard_state.term, log.hard_state.commit), (7, last), "after part {place}");
@@ -100,7 +102,7 @@ fn a_large_write_is_split_into_parts_that_are_each_crash_consistent() {
     // Submitted whole, the write has the same result, and is acknowledged once.
     let whole = Persist { birth: birth(2), ..whole };
     disk.jobs.send(DiskJob::Persist(GroupNumber(2), Box::new(whole))).expect("runs");
-    assert!(matches!(inputs.recv_timeout(LIMIT), Some(Input::Event(Event::Persisted { number: 3, .. }))));
+    assert!(matches!(inputs.recv_timeout(LIMIT), Some(Delivery::Core(Input::Disk(_, DiskEvent::Persisted(3))))));
     let [one, two] = [1, 2].map(|uuid| store.load([uuid; 16], 0).expect("readable").expect("there"));
     assert_eq!((one.entries, one.hard_state, one.known), (two.entries, two.hard_state, two.known));
     drop(disk);
@@ -112,7 +114,7 @@ fn the_known_zookeeper_position_survives_a_reload() {
     let dir = tempfile::tempdir().expect("a directory");
     let (disk, store, _inputs) = start(dir.path());
     let position = Position { index: 1, term: 1, hash: EntryHash([1; 16]) };
-    let known = Some(event::Known { term: 9, position });
+    let known = Some(replica::Known { term: 9, position });
     let first = Persist { birth: birth(1), known, hard_state: Some((9, 1)), ..*persist(1, 1, 1) };
     disk.jobs.send(DiskJob::Persist(GroupNumber(1), Box::new(first))).expect("runs");
     drop(disk);
@@ -127,13 +129,15 @@ fn a_write_that_fails_ends_the_node_and_is_not_tried_again() {
     let (disk, store, inputs) = start(dir.path());
     let first = Persist { birth: birth(1), ..*persist(1, 1, 1) };
     disk.jobs.send(DiskJob::Persist(GroupNumber(1), Box::new(first))).expect("runs");
-    assert!(matches!(inputs.recv_timeout(LIMIT), Some(Input::Event(Event::Persisted { number: 1, .. }))));
+    assert!(matches!(inputs.recv_timeout(LIMIT), Some(Delivery::Core(Input::Disk(_, DiskEvent::Persisted(1))))));
     store.condemn("the test says so");
     disk.jobs.send(DiskJob::Persist(GroupNumber(1), persist(2, 2, 1))).expect("queued");
     // The error comes from the writer, or from the sync thread if that noticed first.
     match inputs.recv_timeout(LIMIT).expect("an end") {
-        Input::Fatal(NodeError::Disk { message }) => assert!(message.contains("the test says so"), "{message}"),
-        Input::Event(Event::Persisted { number, .. }) => panic!("acknowledged {number} after the disk failed"),
+        Delivery::Fatal(NodeError::Disk { message }) => assert!(message.contains("the test says so"), "{message}"),
+        Delivery::Core(Input::Disk(_, DiskEvent::Persisted(number))) => {
+            panic!("acknowledged {number} after the disk failed")
+        }
         _ => panic!("nothing else was asked for"),
     }
 }

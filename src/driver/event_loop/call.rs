@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
@@ -11,10 +10,7 @@ use crate::driver::apply::{Machine, ProposeAnswer, ReadAnswer, Safekeeping};
 use crate::driver::monitor::publisher::Publisher;
 use crate::driver::report_file::ReportFile;
 use crate::error::RebuildError;
-use crate::replica::event::{GroupNumber, LocalGroup};
-use crate::replica::input::GroupInput;
-use crate::replica::report_custody::FiledReport;
-use crate::replica::MemberLink;
+use crate::replica::{FiledReport, GroupInput, GroupNumber, Join, MemberLink};
 use crate::state_machine::audit::SessionAudit;
 
 /// A call of the API.
@@ -63,14 +59,11 @@ pub(crate) enum Call {
         group: GroupNumber,
         report: FiledReport,
     },
-    Join(Box<Join>),
+    Join(Box<NewReplica>),
     /// Forgets a stopped replica. Answered once the local log has all its writes.
     Release {
         group: GroupNumber,
         answer: oneshot::Sender<()>,
-    },
-    HandOver {
-        group: GroupNumber,
     },
     ShutDown,
     /// Stops immediately: the node was dropped, or its shutdown timed out.
@@ -83,13 +76,10 @@ pub(crate) type MembersAnswer = oneshot::Sender<Vec<MemberLink>>;
 /// Admission permits that a call holds until the core has processed it.
 pub(crate) type Permits = [OwnedSemaphorePermit; 2];
 
-/// A group to be hosted.
-pub(crate) struct Join {
-    pub(crate) group: GroupNumber,
-    pub(crate) uuid: Uuid,
-    pub(crate) name: String,
-    pub(crate) local: Option<Box<LocalGroup>>,
-    pub(crate) applied: u64,
+/// A replica to be hosted.
+pub(crate) struct NewReplica {
+    /// Its `report` is set from the field of the same name here.
+    pub(crate) join: Join,
     pub(crate) audit: Option<SessionAudit>,
     pub(crate) machine: Machine,
     pub(crate) status: Publisher,
@@ -97,6 +87,4 @@ pub(crate) struct Join {
     pub(crate) report_file: Arc<ReportFile>,
     /// A corruption report from before this join.
     pub(crate) report: Option<FiledReport>,
-    pub(crate) is_candidate: bool,
-    pub(crate) uses_time: bool,
 }

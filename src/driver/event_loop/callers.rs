@@ -1,14 +1,13 @@
 //! The callers that wait for the core. The core knows each of them only by a token.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use bytes::Bytes;
 
 use super::call::{MembersAnswer, RebuildAnswer};
 use crate::driver::apply::{ProposeAnswer, ReadAnswer};
-use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
-use crate::replica::event::{GroupNumber, Now, Token};
-use crate::replica::output::GroupDetails;
+use crate::error::{GroupError, ProposeError, ReadError};
+use crate::replica::{Answer, GroupNumber, MemberLink, Now, Token};
 
 /// Dropping this closes the channels of all callers that are still waiting.
 #[derive(Default)]
@@ -64,29 +63,31 @@ impl Callers {
         Some((query, answer))
     }
 
-    pub(super) fn refuse_proposal(&mut self, token: Token, error: ProposeError) {
-        if let Some((answer, _)) = self.take_proposal(token) {
-            answer.fail(error);
+    /// Answers a caller, unless it has been cancelled.
+    pub(super) fn answer(&mut self, token: Token, answer: Answer) {
+        match answer {
+            Answer::ProposalFailed(error) => {
+                if let Some((caller, _)) = self.take_proposal(token) {
+                    caller.fail(error);
+                }
+            }
+            Answer::ReadFailed(error) => {
+                if let Some((_, caller)) = self.take_read(token) {
+                    drop(caller.send(Err(error)));
+                }
+            }
+            Answer::Rebuilt(result) => {
+                if let Some(caller) = self.rebuilds.remove(&token) {
+                    drop(caller.send(result));
+                }
+            }
         }
     }
 
-    pub(super) fn refuse_read(&mut self, token: Token, error: ReadError) {
-        if let Some((_, answer)) = self.take_read(token) {
-            // The caller may have been cancelled.
-            let _ = answer.send(Err(error));
-        }
-    }
-
-    pub(super) fn answer_rebuild(&mut self, token: Token, result: Result<u64, RebuildError>) {
-        if let Some(answer) = self.rebuilds.remove(&token) {
-            let _ = answer.send(result);
-        }
-    }
-
-    pub(super) fn answer_member_requests(&mut self, details: &BTreeMap<GroupNumber, GroupDetails>) {
+    /// Answers the requests of this turn. `members_of` has the latest status of a hosted group.
+    pub(super) fn answer_member_requests(&mut self, members_of: impl Fn(GroupNumber) -> Vec<MemberLink>) {
         for (group, answer) in self.member_requests.drain(..) {
-            let members = details.get(&group).and_then(|details| details.members.clone());
-            drop(answer.send(members.unwrap_or_default()));
+            drop(answer.send(members_of(group)));
         }
     }
 

@@ -1,8 +1,8 @@
 //! Finds the point in a state machine's queue at which a new leader has caught up.
 
 use crate::driver::apply::MachineJob;
-use crate::replica::event::Apply;
-use crate::replica::status::{GroupStatus, Role};
+use crate::replica::status::{ReplicaRole, Status};
+use crate::replica::Apply;
 
 /// A leader has caught up once it has applied the first entry of its term. The core may report the role before or after
 /// it queues that entry.
@@ -23,8 +23,8 @@ impl CatchUp {
         }
     }
 
-    pub(super) fn status_changed(&mut self, status: &GroupStatus) {
-        self.leading_term = (status.role == Role::Leader).then_some(status.term);
+    pub(super) fn status_changed(&mut self, status: &Status) {
+        self.leading_term = (status.role == ReplicaRole::Leader).then_some(status.term);
     }
 
     /// Returns the marker to queue now, once for each term that this node leads.

@@ -1,11 +1,11 @@
 //! The groups that the event loop hosts: it feeds their state machines and publishes their statuses.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::call::Join;
+use super::call::NewReplica;
 use super::callers::Callers;
 use super::catch_up::CatchUp;
 use crate::driver::apply::{Machine, MachineJob, Occasion, ReadAnswer, Safekeeping, QUERIES_MAX};
@@ -13,13 +13,12 @@ use crate::driver::disk::DiskJob;
 use crate::driver::monitor::notice_log::NoticeLog;
 use crate::driver::monitor::publisher::Publisher;
 use crate::driver::report_file::ReportFile;
-use crate::error::{GroupError, NodeError};
-use crate::replica::event::{Effect, Event, GroupNumber, MachineEvent, Now, Persist};
-use crate::replica::input::{GroupInput, Input, MachineReport};
-use crate::replica::notice::Notice;
-use crate::replica::output::GroupDetails;
-use crate::replica::report_custody::{FiledReport, ReportCustody};
-use crate::replica::status::{GroupStatus, ReasonCode};
+use crate::error::NodeError;
+use crate::replica::status::StatusUpdate;
+use crate::replica::{
+    FiledReport, GroupEffect, GroupInput, GroupNumber, Input, MachineEffect, MachineEvent, MemberLink, Now, Persist,
+    ReportCustody, SafekeepingFacts,
+};
 use crate::state_machine::audit::SessionAudit;
 
 /// A group may be released while messages about it are still queued, so every method ignores an unknown group.
@@ -35,8 +34,8 @@ pub(super) struct Groups {
 struct Group {
     machine: Machine,
     status: Arc<Publisher>,
-    /// The typed cause of a state machine failure. The core has only its text.
-    failure: Option<GroupError>,
+    /// The state machine has failed. The core stops the replica only after further steps.
+    has_failed: bool,
     /// Checks entries that the state machine has applied but the local log lacked at the join.
     audit: Option<SessionAudit>,
     catch_up: CatchUp,
@@ -45,7 +44,6 @@ struct Group {
     reports: ReportCustody,
     /// The state was empty at the join, so it may exist in memory only.
     may_be_volatile: bool,
-    compresses_chunks: bool,
 }
 
 impl Groups {
@@ -63,58 +61,30 @@ impl Groups {
         self.groups.keys().copied()
     }
 
-    /// Hosts a group, and adds the inputs that introduce it to the core. Returns the publisher of its status.
-    pub(super) fn join(&mut self, join: Join, inputs: &mut Vec<Input>) -> Arc<Publisher> {
-        let Join {
-            group,
-            uuid,
-            name,
-            local,
-            applied,
-            audit,
-            machine,
-            status,
-            safekeeping,
-            report_file,
-            report,
-            is_candidate,
-            uses_time,
-        } = join;
-        // The state machine reports only after `Joined`, so the core learns of the group first.
-        inputs.push(Event::Join { group, name, local, applied }.into());
-        inputs.push(Input::Group(group, GroupInput::Expect(uuid)));
-        inputs.push(Input::Machine(group, MachineReport::Supports(machine.declared().versions.clone())));
-        inputs.push(Input::Machine(group, MachineReport::Flushed(applied)));
+    /// Hosts a replica. Returns the input that introduces it to the core, and the publisher of its status.
+    pub(super) fn join(&mut self, replica: NewReplica) -> (Input, Arc<Publisher>) {
+        let NewReplica { mut join, audit, machine, status, safekeeping, report_file, report } = replica;
         let mut reports = ReportCustody::default();
-        if let Some(report) = report {
-            inputs.push(Input::Machine(group, reports.found(report)));
-        }
-        if uses_time {
-            inputs.push(Input::Group(group, GroupInput::UseTime));
-        }
-        if !is_candidate {
-            // In the same step as the join, so that the replica cannot campaign in between.
-            inputs.push(Input::Group(group, GroupInput::SetCandidate(false)));
-        }
+        join.report = report.map(|report| reports.take(report));
+        // The state machine reports only after `Joined`, so the core learns of the group first.
         machine.submit(MachineJob::Joined);
         if self.compare_digests {
             machine.submit(MachineJob::RecordDigests);
         }
         let status = Arc::new(status);
-        let entry = Group {
+        let group = Group {
             machine,
             status: status.clone(),
-            failure: None,
+            has_failed: false,
             audit,
             catch_up: CatchUp::default(),
             safekeeping,
             report_file,
             reports,
-            may_be_volatile: applied == 0,
-            compresses_chunks: false,
+            may_be_volatile: join.applied == 0,
         };
-        self.groups.insert(group, entry);
-        status
+        self.groups.insert(join.group, group);
+        (Input::Join(Box::new(join)), status)
     }
 
     pub(super) fn release(&mut self, number: GroupNumber) {
@@ -125,77 +95,64 @@ impl Groups {
     /// the next join then finds the report's file.
     pub(super) fn take_report(&mut self, number: GroupNumber, report: FiledReport) -> Option<Input> {
         let group = self.groups.get_mut(&number)?;
-        Some(Input::Machine(number, group.reports.made(report)))
+        Some(Input::Group(number, GroupInput::ReportCorruption(group.reports.take(report))))
     }
 
-    pub(super) fn machine_failed(&mut self, number: GroupNumber, error: GroupError) {
+    pub(super) fn machine_failed(&mut self, number: GroupNumber) {
         if let Some(group) = self.groups.get_mut(&number) {
-            group.failure.get_or_insert(error);
+            group.has_failed = true;
         }
     }
 
     pub(super) fn caught_up(&self, number: GroupNumber, term: u64, first_index: u64) {
-        if let Some(group) = self.groups.get(&number).filter(|group| group.failure.is_none()) {
+        if let Some(group) = self.groups.get(&number).filter(|group| !group.has_failed) {
             group.status.caught_up(term, first_index);
         }
     }
 
-    pub(super) fn record_notice(&mut self, number: GroupNumber, now: Now, notice: Notice) {
-        if let Some(group) = self.groups.get(&number) {
-            group.status.record_notice(&mut self.notice_log, now, notice);
-        }
+    pub(super) fn members(&self, number: GroupNumber) -> Vec<MemberLink> {
+        self.groups.get(&number).map(|group| group.status.members()).unwrap_or_default()
     }
 
-    /// Publishes the details, and adds to `writes` what must be stored of them.
-    pub(super) fn set_details(&mut self, details: &BTreeMap<GroupNumber, GroupDetails>, writes: &mut Vec<DiskJob>) {
-        for (number, details) in details {
-            let Some(group) = self.groups.get_mut(number) else { continue };
-            writes.extend(group.safekeeping.store_marks(details));
-            writes.extend(group.safekeeping.store_limits(*number, details));
-            if let Some(ended) = group.reports.release(details) {
-                writes.push(DiskJob::EndReport(group.report_file.clone(), ended));
+    /// Executes an effect, and adds to `writes` what the disk must store.
+    pub(super) fn execute(
+        &mut self,
+        number: GroupNumber,
+        effect: GroupEffect,
+        callers: &mut Callers,
+        writes: &mut Vec<DiskJob>,
+        now: Now,
+    ) {
+        let Some(group) = self.groups.get_mut(&number) else { return };
+        match effect {
+            GroupEffect::Safekeeping(facts) => group.keep_safe(number, &facts, writes),
+            GroupEffect::Status(update) => group.publish(*update),
+            GroupEffect::Notice(notice) => group.status.record_notice(&mut self.notice_log, now, notice),
+            GroupEffect::Stop(error) => {
+                // The status goes first: readers whose queries are dropped look there for the cause.
+                group.status.group_stopped(&error);
+                group.stop_machine();
+                callers.group_stopped(number, &error);
             }
-            if group.safekeeping.observe(details) {
-                group.save(Occasion::Found);
-            }
-            group.compresses_chunks = details.compresses_chunks;
-            group.status.set_details(details);
         }
     }
 
-    pub(super) fn set_status(&mut self, number: GroupNumber, mut status: GroupStatus, details: Option<&GroupDetails>) {
-        let (Some(group), Some(details)) = (self.groups.get_mut(&number), details) else { return };
-        match (&status.stopped, &group.failure) {
-            (Some(_), Some(failure)) => status.stopped = Some(failure.clone()),
-            // The core has not learned of the failure yet. This status must not complete a join.
-            (None, Some(_)) => return,
-            (_, None) => {}
-        }
-        group.safekeeping.saw_term(status.term);
-        group.catch_up.status_changed(&status);
-        group.mark_if_caught_up();
-        group.status.set_state_bytes(group.machine.state_bytes());
-        group.status.record(&status, details.failover_cause);
-        group.status.set_status(status, details.reason_code.unwrap_or(ReasonCode::Stopped));
-    }
-
-    /// Stops the state machine if replayed entries show that it has lost session rows, and returns the event that
+    /// Stops the state machine if replayed entries show that it has lost session rows, and returns the input that
     /// reports this to the core.
-    pub(super) fn audit(&mut self, number: GroupNumber, persist: &Persist) -> Option<Event> {
+    pub(super) fn audit(&mut self, number: GroupNumber, persist: &Persist) -> Option<Input> {
         let group = self.groups.get_mut(&number)?;
         let audit = group.audit.as_ref()?;
         let mut entries = persist.entries.iter().map(|(entry, _)| entry);
         let error = entries.try_for_each(|entry| audit.check_entry(entry.index, entry.kind, &entry.data)).err()?;
         // The core learns of the failure only in the next turn, and no later entry may be applied in this one.
         group.machine.submit(MachineJob::Stop);
-        let failed = Event::Machine(number, MachineEvent::Failed { message: error.to_string() });
         group.audit = None;
-        group.failure = Some(error);
-        Some(failed)
+        group.has_failed = true;
+        Some(Input::Machine(number, MachineEvent::Failed(error)))
     }
 
     /// Adds a read to the current batch of queries.
-    pub(super) fn queue_query(&mut self, group: GroupNumber, read: (Bytes, ReadAnswer)) {
+    fn queue_query(&mut self, group: GroupNumber, read: (Bytes, ReadAnswer)) {
         if self.query_group != group || self.queries.len() == QUERIES_MAX {
             self.flush_queries();
         }
@@ -213,63 +170,50 @@ impl Groups {
         }
     }
 
-    /// Executes an effect that is a job for a state machine.
-    pub(super) fn submit_to_machine(&mut self, effect: Effect, callers: &mut Callers, now: Now) {
-        let (group, job) = match effect {
-            Effect::Apply(number, entries) => {
-                let group = self.groups.get(&number);
+    /// Queues a job for a state machine. Queries are collected until [`Self::flush_queries`].
+    pub(super) fn submit(&mut self, number: GroupNumber, effect: MachineEffect, callers: &mut Callers, now: Now) {
+        let group = self.groups.get(&number);
+        let job = match effect {
+            MachineEffect::Query(token) => {
+                if let Some(read) = callers.take_read(token) {
+                    self.queue_query(number, read);
+                }
+                return;
+            }
+            MachineEffect::Apply(entries) => {
                 let take_caller = |token| {
                     let (answer, since) = callers.take_proposal(token)?;
                     group?.status.record_commit(now.since(since));
                     Some(answer)
                 };
                 let answers = entries.iter().filter_map(|apply| apply.token).map(take_caller).collect();
-                (number, MachineJob::Apply { entries, answers })
+                MachineJob::Apply { entries, answers }
             }
-            Effect::SnapshotTake { group, upload, credit } => {
-                let compresses = self.groups.get(&group).is_some_and(|group| group.compresses_chunks);
-                (group, MachineJob::SnapshotTake { upload, credit, compresses })
+            MachineEffect::Leadership(leading) => MachineJob::Leadership(leading),
+            MachineEffect::Flush => MachineJob::Flush,
+            MachineEffect::SnapshotTake { upload, credit, compresses } => {
+                MachineJob::SnapshotTake { upload, credit, compresses }
             }
-            Effect::SnapshotCredit { group, upload, credit } => {
-                if let Some(group) = self.groups.get(&group) {
+            MachineEffect::SnapshotCredit { upload, credit } => {
+                if let Some(group) = group {
                     group.machine.grant(upload, credit);
                 }
                 return;
             }
-            Effect::SnapshotAbandon { group, upload } => (group, MachineJob::SnapshotAbandon { upload }),
-            Effect::RestoreBegin { group, restore } => {
-                if let Some(group) = self.groups.get(&group) {
-                    group.save(Occasion::Restore);
+            MachineEffect::SnapshotAbandon { upload } => MachineJob::SnapshotAbandon { upload },
+            MachineEffect::RestoreBegin { restore, save_first } => {
+                if let Some((group, safeguard)) = group.zip(save_first) {
+                    group.save(Occasion::Restore(safeguard));
                 }
-                (group, MachineJob::RestoreBegin { restore })
+                MachineJob::RestoreBegin { restore }
             }
-            Effect::RestoreChunk { group, restore, chunk } => (group, MachineJob::RestoreChunk { restore, chunk }),
-            Effect::RestoreFinish { group, restore, applied } => {
-                (group, MachineJob::RestoreFinish { restore, applied })
-            }
-            Effect::RestoreAbandon { group, restore } => (group, MachineJob::RestoreAbandon { restore }),
-            Effect::Leadership(group, leading) => (group, MachineJob::Leadership(leading)),
-            other => unreachable!("carried out before it comes here: {other:?}"),
+            MachineEffect::RestoreChunk { restore, chunk } => MachineJob::RestoreChunk { restore, chunk },
+            MachineEffect::RestoreFinish { restore, applied } => MachineJob::RestoreFinish { restore, applied },
+            MachineEffect::RestoreAbandon { restore } => MachineJob::RestoreAbandon { restore },
         };
-        if let Some(group) = self.groups.get_mut(&group) {
+        if let Some(group) = self.groups.get_mut(&number) {
             group.submit(job);
         }
-    }
-
-    pub(super) fn flush(&self, number: GroupNumber) {
-        if let Some(group) = self.groups.get(&number) {
-            group.machine.submit(MachineJob::Flush);
-        }
-    }
-
-    /// Stops a group's state machine, and fails its callers.
-    pub(super) fn stop(&self, number: GroupNumber, error: GroupError, callers: &mut Callers) {
-        let Some(group) = self.groups.get(&number) else { return };
-        let error = group.failure.clone().unwrap_or(error);
-        // The status goes first: readers whose queries are dropped look there for the cause.
-        group.status.group_stopped(&error);
-        group.stop_machine();
-        callers.group_stopped(number, &error);
     }
 
     /// Publishes the final statuses and stops all state machines, because the node ends.
@@ -282,6 +226,31 @@ impl Groups {
 }
 
 impl Group {
+    fn keep_safe(&mut self, number: GroupNumber, facts: &SafekeepingFacts, writes: &mut Vec<DiskJob>) {
+        writes.extend(self.safekeeping.store_marks(facts));
+        writes.extend(self.safekeeping.store_limits(number, facts));
+        if let Some(ended) = self.reports.release_unless(facts.needs_report_file) {
+            writes.push(DiskJob::EndReport(self.report_file.clone(), ended));
+        }
+        if self.safekeeping.observe(facts) {
+            self.save(Occasion::Found);
+        }
+    }
+
+    fn publish(&mut self, update: StatusUpdate) {
+        // Such a status must not complete a join.
+        if self.has_failed && update.status.stopped.is_none() {
+            return;
+        }
+        if update.is_news {
+            self.safekeeping.saw_term(update.status.term);
+            self.catch_up.status_changed(&update.status);
+            self.mark_if_caught_up();
+            self.status.set_state_bytes(self.machine.state_bytes());
+        }
+        self.status.update(update);
+    }
+
     fn submit(&mut self, job: MachineJob) {
         if let MachineJob::Apply { entries, .. } = &job {
             self.catch_up.entries_queued(entries);
@@ -298,7 +267,7 @@ impl Group {
     }
 
     fn stop_machine(&self) {
-        if self.may_be_volatile && self.failure.is_none() {
+        if self.may_be_volatile && !self.has_failed {
             self.save(Occasion::Stopped);
         }
         self.machine.submit(MachineJob::Stop);

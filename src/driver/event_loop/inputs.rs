@@ -6,7 +6,7 @@
 use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 
 use super::call::Call;
-use crate::driver::inbox::{inbox, Inbox, Input};
+use crate::driver::inbox::{inbox, Delivery, Inbox};
 use crate::error::ProposeError;
 
 /// Maximum inputs per turn, so that the effects of the first do not wait long for the last.
@@ -16,7 +16,7 @@ const INBOX_FIRST: usize = TURN_MAX / 2;
 
 /// An item from either queue.
 pub(super) enum Received {
-    Input(Input),
+    Delivery(Delivery),
     Call(Call),
 }
 
@@ -26,7 +26,7 @@ pub(crate) struct Calls(UnboundedSender<Call>);
 
 /// The receiving side of both queues.
 pub(crate) struct Inputs {
-    inbox: UnboundedReceiver<Input>,
+    inbox: UnboundedReceiver<Delivery>,
     calls: UnboundedReceiver<Call>,
 }
 
@@ -53,7 +53,7 @@ impl Inputs {
     pub(super) async fn recv(&mut self) -> Option<Received> {
         tokio::select! {
             biased;
-            Some(input) = self.inbox.recv() => Some(Received::Input(input)),
+            Some(input) = self.inbox.recv() => Some(Received::Delivery(input)),
             Some(call) = self.calls.recv() => Some(Received::Call(call)),
             else => None,
         }
@@ -61,7 +61,7 @@ impl Inputs {
 
     /// Returns the next queued item for a turn that already has `taken` events.
     pub(super) fn next(&mut self, taken: usize) -> Option<Received> {
-        let mut input = || self.inbox.try_recv().ok().map(Received::Input);
+        let mut input = || self.inbox.try_recv().ok().map(Received::Delivery);
         let mut call = || self.calls.try_recv().ok().map(Received::Call);
         match taken {
             TURN_MAX.. => None,
@@ -99,18 +99,18 @@ mod tests {
 
     use super::*;
     use crate::driver::apply::ProposeAnswer;
-    use crate::replica::event::{Event, GroupNumber, NodeId};
+    use crate::replica::{GroupInput, GroupNumber, Input, NodeId};
 
     #[test]
     fn events_are_received_before_calls() {
         let (inbox, calls, mut inputs) = channels();
-        let is_call = |input, expected| matches!(input, Some(Received::Call(Call::HandOver { group })) if group == GroupNumber(expected));
-        let is_event = |input| matches!(input, Some(Received::Input(Input::Event(Event::Tick))));
+        let is_call = |input, expected| matches!(input, Some(Received::Call(Call::Control { group, .. })) if group == GroupNumber(expected));
+        let is_event = |input| matches!(input, Some(Received::Delivery(Delivery::Core(Input::Tick))));
         for group in 0..3 {
-            assert!(calls.send(Call::HandOver { group: GroupNumber(group) }));
+            assert!(calls.send(Call::Control { group: GroupNumber(group), input: GroupInput::HandOver }));
         }
         for _ in 0..3 {
-            inbox.event(Event::Tick);
+            inbox.input(Input::Tick);
         }
         assert!(is_event(async_io::block_on(inputs.recv())) && is_event(inputs.next(1)));
         assert!(is_call(inputs.next(INBOX_FIRST), 0), "calls have their part");
@@ -137,7 +137,7 @@ mod tests {
         for _ in 0..ROUNDS {
             let (inbox, calls, mut inputs) = channels();
             let permit = || waiting.clone().try_acquire_owned().expect("there are enough");
-            let tell = || inbox.put(Input::Message { peer: NodeId(1), message: Bytes::new(), permit: permit() });
+            let tell = || inbox.put(Delivery::Message { peer: NodeId(1), message: Bytes::new(), permit: permit() });
             let ask = || {
                 let group = GroupNumber(1);
                 let answer = oneshot::channel().0;

@@ -4,7 +4,6 @@
 //! [thread](super::thread) runs the ZooKeeper client. [`Callers`] holds who waits for an answer, and [`Groups`] holds
 //! each group's state machine and status.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::pin::Pin;
@@ -23,7 +22,7 @@ use super::inputs::{Inputs, Received};
 use super::state::NodeState;
 use crate::busy::Busy;
 use crate::driver::disk::{Disk, DiskJob};
-use crate::driver::inbox::Input;
+use crate::driver::inbox::Delivery;
 use crate::driver::monitor::log_relay;
 use crate::driver::monitor::watchdog::{Watchdog, RESET_INTERVAL};
 use crate::driver::monitor::zookeeper::ZooKeeperMeter;
@@ -33,10 +32,10 @@ use crate::driver::sandbox::Sandbox;
 #[cfg(feature = "object-store")]
 use crate::driver::store::Stores;
 use crate::error::NodeError;
-use crate::replica::event::{Config, Effect, Event, GroupNumber, LinkEvent, NodeId, Now};
-use crate::replica::input::{GroupInput, Input as CoreInput};
-use crate::replica::output::GroupDetails;
-use crate::replica::{Core, Options};
+use crate::replica::{
+    Config, Core, DiskEffect, Effect, GroupInput, Input, KeeperEffect, LinkEvent, MachineEffect, MachineEvent,
+    NodeEffect, NodeId, Now, PeerEffect,
+};
 use crate::wire::handshake::Identity;
 
 /// How often the members' links and lag, and the stores' progress, are sampled for metrics.
@@ -45,7 +44,6 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The resources of the event loop, which are released when it exits.
 pub(crate) struct Driver {
     pub(crate) config: Config,
-    pub(crate) options: Options,
     pub(crate) compare_digests: bool,
     pub(crate) inbox: Inputs,
     pub(crate) keeper: Arc<dyn Keeper>,
@@ -72,7 +70,6 @@ pub(crate) type CloseSession = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub(super) async fn run(driver: Driver) {
     let Driver {
         config,
-        options,
         compare_digests,
         inbox,
         keeper,
@@ -90,7 +87,7 @@ pub(super) async fn run(driver: Driver) {
     } = driver;
     let node = config.node;
     let mut raft = EventLoop {
-        core: Core::with_options(config, &options),
+        core: Core::new(config),
         inbox,
         alarm: Alarm::default(),
         keeper,
@@ -151,7 +148,7 @@ struct EventLoop<'a> {
     turn_began: Now,
     sample_at: Now,
     // Buffers of the current turn.
-    inputs: Vec<CoreInput>,
+    inputs: Vec<Input>,
     permits: Vec<OwnedSemaphorePermit>,
     call_permits: Option<Permits>,
     /// The jobs that go to the disk thread after this turn.
@@ -206,49 +203,24 @@ impl EventLoop<'_> {
         }
         let now = self.now();
         if self.wake_at.is_some_and(|wake_at| wake_at <= now) {
-            self.push(Event::Tick);
+            self.inputs.push(Input::Tick);
         }
         if now >= self.sample_at {
             self.sample_at = now + SAMPLE_INTERVAL;
-            self.inputs.extend(self.groups.numbers().map(CoreInput::Inspect));
-            self.inputs.push(CoreInput::ForgetPeers);
-            self.inputs.push(CoreInput::ClientTransactions(self.meter.take_client_transactions()));
+            self.inputs.extend(self.groups.numbers().map(|group| Input::Group(group, GroupInput::Inspect)));
+            self.inputs.push(Input::ForgetPeers);
+            self.inputs.push(Input::ClientTransactions(self.meter.take_client_transactions()));
             #[cfg(feature = "object-store")]
             self.stores.sample();
         }
-        let output = self.core.handle(now, self.inputs.drain(..));
+        let output = self.core.step(now, self.inputs.drain(..));
         self.permits.clear();
         self.call_permits = None;
         self.wake_at = output.wake_at;
         self.meter.set_cap_delays(output.cap_delays);
-        for (number, notice) in output.notices {
-            self.groups.record_notice(number, now, notice);
-        }
-        // Details go first, so that whoever a status wakes finds those that belong to it.
-        self.groups.set_details(&output.groups, &mut self.writes);
-        let end = self.execute(output.effects, &output.groups);
-        for group in output.flushes {
-            self.groups.flush(group);
-        }
-        for path in output.unwatched {
-            self.keeper.unwatch(path);
-        }
-        for peer in output.forgotten_peers {
-            self.peers.forget(peer);
-        }
-        #[cfg(feature = "object-store")]
-        for call in output.store_calls {
-            self.stores.submit(call);
-        }
-        for (token, result) in output.rebuilds {
-            self.callers.answer_rebuild(token, result);
-        }
-        self.callers.answer_member_requests(&output.groups);
+        let end = self.execute(output.effects);
+        self.callers.answer_member_requests(|group| self.groups.members(group));
         end
-    }
-
-    fn push(&mut self, event: Event) {
-        self.inputs.push(event.into());
     }
 
     fn now(&self) -> Now {
@@ -260,7 +232,7 @@ impl EventLoop<'_> {
         let mut next = first;
         while let Some(input) = next {
             let end = match input {
-                Received::Input(input) => self.take(input),
+                Received::Delivery(delivery) => self.take(delivery),
                 Received::Call(call) => self.take_call(call),
             };
             if end.is_some() {
@@ -271,28 +243,22 @@ impl EventLoop<'_> {
         None
     }
 
-    fn take(&mut self, input: Input) -> Option<NodeState> {
-        match input {
-            Input::Event(event) => {
-                if let Event::Keeper(event) = &event {
-                    self.meter.event(self.turn_began, event);
+    fn take(&mut self, delivery: Delivery) -> Option<NodeState> {
+        match delivery {
+            Delivery::Core(input) => {
+                match &input {
+                    Input::Keeper(event) => self.meter.event(self.turn_began, event),
+                    Input::Machine(group, MachineEvent::Failed(_)) => self.groups.machine_failed(*group),
+                    _ => {}
                 }
-                self.push(event);
+                self.inputs.push(input);
             }
-            Input::Message { peer, message, permit } => {
+            Delivery::Message { peer, message, permit } => {
                 self.permits.push(permit);
-                self.push(Event::Link(peer, LinkEvent::Message(message)));
+                self.inputs.push(Input::Link(peer, LinkEvent::Message(message)));
             }
-            Input::LinkProgress(peer, progress) => self.inputs.push(CoreInput::LinkProgress(peer, progress)),
-            Input::MachineFailed(group, error) => self.groups.machine_failed(group, error),
-            Input::CaughtUp { group, term, first_index } => self.groups.caught_up(group, term, first_index),
-            Input::Deadline(group, remaining) => {
-                self.inputs.push(CoreInput::Group(group, GroupInput::Deadline(remaining)));
-            }
-            Input::Machine(group, report) => self.inputs.push(CoreInput::Machine(group, report)),
-            #[cfg(feature = "object-store")]
-            Input::Store { id, reply } => self.inputs.push(CoreInput::Store { id, reply }),
-            Input::Fatal(error) => return Some(NodeState::Failed(error)),
+            Delivery::CaughtUp { group, term, first_index } => self.groups.caught_up(group, term, first_index),
+            Delivery::Fatal(error) => return Some(NodeState::Failed(error)),
         }
         None
     }
@@ -301,51 +267,51 @@ impl EventLoop<'_> {
         match call {
             Call::Propose { group, data, answer } => {
                 let token = self.callers.add_proposal(group, answer, self.turn_began);
-                self.push(Event::Propose { group, token, data });
+                self.inputs.push(Input::Group(group, GroupInput::Propose { token, data }));
             }
             Call::Read { group, query, answer, permits } => {
                 self.keep(permits);
                 let token = self.callers.add_read(group, query, answer);
-                self.push(Event::Read { group, token });
+                self.inputs.push(Input::Group(group, GroupInput::Read(token)));
             }
             Call::Submit { group, data, deadline, answer } => match time_left(deadline) {
                 Some(timeout) => {
                     let token = self.callers.add_proposal(group, answer, self.turn_began);
-                    self.inputs.push(CoreInput::Group(group, GroupInput::Submit { token, data, timeout }));
+                    self.inputs.push(Input::Group(group, GroupInput::Submit { token, data, timeout }));
                 }
                 None => answer.fail(Busy::Deadline.into()),
             },
             Call::Query { group, query, min_index, deadline, answer } => match time_left(deadline) {
                 Some(timeout) => {
                     let token = self.callers.add_read(group, query, answer);
-                    self.inputs.push(CoreInput::Group(group, GroupInput::Query { token, min_index, timeout }));
+                    self.inputs.push(Input::Group(group, GroupInput::Query { token, min_index, timeout }));
                 }
                 None => drop(answer.send(Err(Busy::Deadline.into()))),
             },
-            Call::Control { group, input } => self.inputs.push(CoreInput::Group(group, input)),
+            Call::Control { group, input } => self.inputs.push(Input::Group(group, input)),
             Call::Members { group, answer } => {
-                self.inputs.push(CoreInput::Inspect(group));
+                self.inputs.push(Input::Group(group, GroupInput::Inspect));
                 self.callers.add_member_request(group, answer);
             }
             Call::Rebuild { group, answer } => {
                 let token = self.callers.add_rebuild(answer);
-                self.inputs.push(CoreInput::Group(group, GroupInput::Rebuild(token)));
+                self.inputs.push(Input::Group(group, GroupInput::Rebuild(token)));
             }
             Call::ReportCorruption { group, report } => self.inputs.extend(self.groups.take_report(group, report)),
-            Call::Join(join) => {
-                if let Some(local) = &join.local {
-                    self.writes.push(DiskJob::Attach(join.group, local.uuid));
+            Call::Join(replica) => {
+                if let Some(local) = &replica.join.local {
+                    self.writes.push(DiskJob::Attach(replica.join.group, local.uuid));
                 }
-                let publisher = self.groups.join(*join, &mut self.inputs);
+                let (input, publisher) = self.groups.join(*replica);
+                self.inputs.push(input);
                 self.watchdog.add_group(&publisher);
             }
             Call::Release { group, answer } => {
                 self.groups.release(group);
-                self.inputs.push(CoreInput::Release(group));
+                self.inputs.push(Input::Group(group, GroupInput::Release));
                 self.writes.push(DiskJob::Detach(group, answer));
             }
-            Call::HandOver { group } => self.push(Event::HandOver { group }),
-            Call::ShutDown => self.push(Event::ShutDown),
+            Call::ShutDown => self.inputs.push(Input::ShutDown),
             Call::Abort => return Some(NodeState::ShutDown),
         }
         None
@@ -364,55 +330,60 @@ impl EventLoop<'_> {
     }
 
     /// Carries out the effects in order. Returns the final state at the first one that stops the node.
-    fn execute(&mut self, effects: Vec<Effect>, details: &BTreeMap<GroupNumber, GroupDetails>) -> Option<NodeState> {
+    fn execute(&mut self, effects: Vec<Effect>) -> Option<NodeState> {
         // Audit first: the core may emit entries to apply before it emits them to persist.
         for effect in &effects {
-            let Effect::Persist(group, persist) = effect else { continue };
+            let Effect::Disk(DiskEffect::Persist(group, persist)) = effect else { continue };
             if let Some(failed) = self.groups.audit(*group, persist) {
-                self.push(failed);
+                self.inputs.push(failed);
                 self.wake_at = Some(self.now());
             }
         }
         for effect in effects {
-            if !matches!(effect, Effect::Query(..)) {
+            if !matches!(effect, Effect::Machine(_, MachineEffect::Query(_))) {
                 // Flush before any other effect, so that the state machine's queue keeps the order of the effects.
                 self.groups.flush_queries();
             }
             match effect {
-                Effect::Query(group, token) => {
-                    if let Some(read) = self.callers.take_read(token) {
-                        self.groups.queue_query(group, read);
-                    }
-                }
-                Effect::Keeper { id, urgency, request } => {
+                Effect::Keeper(KeeperEffect::Submit { id, urgency, request }) => {
                     self.meter.submitted(self.turn_began, id, &request);
                     self.keeper.submit(id, urgency, request);
                 }
-                Effect::Dial { peer, incarnation, address } => self.peers.dial(peer, incarnation, address),
-                Effect::Probe { address } => self.peers.probe(address),
-                Effect::Send { peer, .. }
-                    if self.sandbox.as_ref().is_some_and(|net| !net.delivers(self.node, peer)) => {}
-                Effect::Send { peer, message } => self.peers.send(peer, message),
-                Effect::PersistIdentity { cluster } => self.writes.push(DiskJob::Identity(cluster)),
-                Effect::Persist(group, persist) => self.writes.push(DiskJob::Persist(group, persist)),
-                Effect::FetchLog { group, low, high } => self.writes.push(DiskJob::Fetch { group, low, high }),
-                Effect::RefuseProposal(token, error) => self.callers.refuse_proposal(token, error),
-                Effect::RefuseRead(token, error) => self.callers.refuse_read(token, error),
-                Effect::Status(group, status) => self.groups.set_status(group, *status, details.get(&group)),
-                Effect::StopGroup(group, error) => self.groups.stop(group, error, &mut self.callers),
-                Effect::StopNode(error) => return Some(NodeState::Failed(error)),
-                Effect::Registered { cluster, incarnation } => {
+                Effect::Keeper(KeeperEffect::Unwatch(path)) => self.keeper.unwatch(path),
+                #[cfg(feature = "object-store")]
+                Effect::Store(call) => self.stores.submit(call),
+                #[cfg(not(feature = "object-store"))]
+                Effect::Store(_) => unreachable!("a node without a store client hosts no group with a store"),
+                Effect::Peer(effect) => self.execute_on_links(effect),
+                Effect::Disk(effect) => self.writes.push(effect.into()),
+                Effect::Machine(group, effect) => self.groups.submit(group, effect, &mut self.callers, self.turn_began),
+                Effect::Answer(token, answer) => self.callers.answer(token, answer),
+                Effect::Group(group, effect) => {
+                    self.groups.execute(group, effect, &mut self.callers, &mut self.writes, self.turn_began);
+                }
+                Effect::Node(NodeEffect::Registered { cluster, incarnation }) => {
                     let identity = Identity { cluster, incarnation };
                     tracing::info!(%cluster, incarnation = incarnation.0, "node registered");
                     self.peers.identify(identity);
                     self.state.send_replace(NodeState::Registered(identity));
                 }
-                Effect::ShutDown => return Some(NodeState::ShutDown),
-                effect => self.groups.submit_to_machine(effect, &mut self.callers, self.turn_began),
+                Effect::Node(NodeEffect::Stop(error)) => return Some(NodeState::Failed(error)),
+                Effect::Node(NodeEffect::ShutDown) => return Some(NodeState::ShutDown),
             }
         }
         self.groups.flush_queries();
         None
+    }
+
+    fn execute_on_links(&mut self, effect: PeerEffect) {
+        match effect {
+            PeerEffect::Dial { peer, incarnation, address } => self.peers.dial(peer, incarnation, address),
+            PeerEffect::Forget(peer) => self.peers.forget(peer),
+            PeerEffect::Probe { address } => self.peers.probe(address),
+            PeerEffect::Send { peer, .. }
+                if self.sandbox.as_ref().is_some_and(|net| !net.delivers(self.node, peer)) => {}
+            PeerEffect::Send { peer, message } => self.peers.send(peer, message),
+        }
     }
 
     /// Sends this turn's jobs to the disk thread.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::latency::latency_histogram;
-use crate::replica::status::{FailoverCause, GroupStatus, Mode, Role, SuccessionReport};
+use crate::replica::status::{FailoverCause, Mode, ReplicaRole, Status, SuccessionReport};
 
 const RECENT_MAX: usize = 16;
 const CAUSES: [FailoverCause; 8] = [
@@ -73,15 +73,15 @@ pub(crate) struct FailoverLog {
 
 impl FailoverLog {
     /// Takes every status of the replica. `cause` is that of its latest takeover.
-    pub(super) fn observe(&mut self, status: &GroupStatus, cause: Option<FailoverCause>) {
+    pub(super) fn observe(&mut self, status: &Status, cause: Option<FailoverCause>) {
         let Some(leader) = status.leader.as_ref().map(|leader| leader.node.0) else { return };
-        let is_following = status.role == Role::Follower && matches!(status.mode, Mode::Full | Mode::Solo);
+        let is_following = status.role == ReplicaRole::Follower && matches!(status.mode, Mode::Full | Mode::Solo);
         let takeover = match cause {
-            Some(cause) if status.successions > self.takeovers => Some(Takeover { cause, report: status.succession }),
+            Some(cause) if status.failovers > self.takeovers => Some(Takeover { cause, report: status.last_failover }),
             _ => None,
         };
         if let Some(takeover) = takeover {
-            self.takeovers = status.successions;
+            self.takeovers = status.failovers;
             self.count(takeover);
         } else if !is_following || self.term >= Some(status.term) {
             return;
@@ -120,9 +120,16 @@ mod tests {
     use super::*;
     use crate::{Leader, NodeId};
 
-    fn status(role: Role, term: u64, leader: u64, successions: u64) -> GroupStatus {
+    fn status(role: ReplicaRole, term: u64, leader: u64, failovers: u64) -> Status {
         let leader = Some(Leader { node: NodeId(leader), addresses: Default::default() });
-        GroupStatus { role, term, leader, successions, mode: Mode::Full, ..GroupStatus::unknown() }
+        Status {
+            role,
+            term,
+            leader,
+            failovers,
+            mode: Mode::Full,
+            ..Status::starting(crate::Uuid([7; 16]), crate::limits::default_limits())
+        }
     }
 
     #[test]
@@ -130,17 +137,17 @@ mod tests {
         let mut log = FailoverLog::default();
         let died = Some(FailoverCause::LeaderDied);
         for _ in 0..2 {
-            log.observe(&status(Role::Follower, 3, 1, 0), None);
+            log.observe(&status(ReplicaRole::Follower, 3, 1, 0), None);
         }
         assert_eq!(log.recent, []);
-        for status in [status(Role::Leader, 4, 2, 1), status(Role::Follower, 5, 1, 1)] {
+        for status in [status(ReplicaRole::Leader, 4, 2, 1), status(ReplicaRole::Follower, 5, 1, 1)] {
             log.observe(&status, died);
             log.observe(&status, died);
         }
         let seen: Vec<_> = log.recent.iter().map(|seen| (seen.term, seen.leader, seen.takeover.is_some())).collect();
         assert_eq!(seen, [(5, 1, false), (4, 2, true)]);
         for count in 2..100 {
-            log.observe(&status(Role::Leader, count + 4, 2, count), died);
+            log.observe(&status(ReplicaRole::Leader, count + 4, 2, count), died);
         }
         assert_eq!((log.recent.len(), log.recent[0].term), (RECENT_MAX, 103));
         assert!(log.counts().contains(&(FailoverCause::LeaderDied, 99)));

@@ -3,10 +3,10 @@
 use bequest_recovery::record::Limits;
 
 use super::statistics::GroupStatistics;
-use super::status::{ReplicaRole, Status};
 use crate::error::ProposeError;
 use crate::replica::status::service::Service;
 use crate::replica::status::{Mode, ReasonCode};
+use crate::replica::status::{ReplicaRole, Status};
 
 /// An uninterrupted period in which this node leads and its state machine has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +119,8 @@ mod tests {
             (Ok, Some(800), true, CoreStalled),
             (Stopped, None, true, Stopped),
         ] {
-            let reported = Status { reason_code, state_bytes, ..Status::starting(crate::Uuid([7; 16]), 1000) };
+            let limits = Limits { state_bytes: 1000, ..crate::limits::default_limits() };
+            let reported = Status { reason_code, state_bytes, ..Status::starting(crate::Uuid([7; 16]), limits) };
             assert_eq!(Observations { core_stalled, ..Observations::new(reported) }.status().reason_code, expected);
         }
     }

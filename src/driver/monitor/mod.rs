@@ -12,7 +12,6 @@ mod overload;
 pub(crate) mod publisher;
 mod restore_log;
 pub(crate) mod statistics;
-pub(crate) mod status;
 pub(crate) mod store;
 pub(crate) mod watchdog;
 pub(crate) mod zookeeper;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bequest_recovery::record::Uuid;
+use bequest_recovery::record::{Limits, Uuid};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{watch, Notify};
 
@@ -14,13 +14,11 @@ use super::health::Observations;
 use super::notice_log::NoticeLog;
 use super::overload::Overload;
 use super::restore_log::RestoreLog;
-use super::status::{is_nearly_full, ReplicaRole, Status};
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
-use crate::replica::event::Now;
 use crate::replica::notice::Notice;
-use crate::replica::output::GroupDetails;
-use crate::replica::status::{FailoverCause, GroupStatus, Mode, ReasonCode, Role, StoreStatus};
+use crate::replica::status::{is_nearly_full, Mode, ReasonCode, ReplicaRole, Status, StatusUpdate, StoreStatus};
+use crate::replica::{MemberLink, Now};
 
 /// The sending side of a group's status. Dropping it ends all watches.
 pub(crate) struct Publisher {
@@ -35,8 +33,8 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    pub(crate) fn new(name: &str, uuid: Uuid, state_bytes_limit: u64) -> Self {
-        let observations = Observations::new(Status::starting(uuid, state_bytes_limit));
+    pub(crate) fn new(name: &str, uuid: Uuid, limits: Limits) -> Self {
+        let observations = Observations::new(Status::starting(uuid, limits));
         Self {
             name: name.to_owned(),
             size_warned: AtomicBool::new(false),
@@ -58,37 +56,63 @@ impl Publisher {
         self.role_changed.clone()
     }
 
-    /// Publishes a status from the core.
-    pub(crate) fn set_status(&self, status: GroupStatus, code: ReasonCode) {
+    /// Publishes a status from the core. Unless it is news, only a new version or divergence wakes watches.
+    pub(crate) fn update(&self, update: StatusUpdate) {
+        let StatusUpdate { mut status, is_news, members, failover_cause, version_min, bottleneck, marks, service } =
+            update;
         let previous = self.sender.borrow().reported.clone();
-        let group = self.name.as_str();
-        let has_new_role = previous.role != ReplicaRole::of(status.role);
+        self.log_changes(&previous, &status);
+        let has_new_role = previous.role != status.role;
+        let wakes = is_news || (previous.version, previous.divergence) != (status.version, status.divergence);
+        self.sender.send_if_modified(|current| {
+            current.statistics.failovers.observe(&status, failover_cause);
+            if status.snapshot_index != previous.snapshot_index {
+                current.statistics.snapshot_seen = Instant::now();
+            }
+            if let Some(members) = members {
+                current.statistics.members = members;
+            }
+            current.version_min = version_min;
+            current.bottleneck = bottleneck;
+            current.marks = marks;
+            current.service = service;
+            status.state_bytes = current.reported.state_bytes;
+            status.overload = current.reported.overload;
+            current.reported = status;
+            wakes
+        });
         if has_new_role {
-            log_role(group, &status);
+            self.role_changed.notify_waiters();
         }
-        match (degradation(&previous.reason, previous.reason_code), degradation(&status.reason, code)) {
-            (before, Some(cause)) if before != Some(cause) => match code.serves(status.role == Role::Leader) {
+    }
+
+    fn log_changes(&self, previous: &Status, status: &Status) {
+        let group = self.name.as_str();
+        if let Some(store) = &status.store {
+            let line = lock(&self.restore_log).observe(Instant::now(), store);
+            if let Some(line) = line {
+                line.log(group, &store.url);
+            }
+        }
+        if status.version > previous.version {
+            tracing::info!(group, version = status.version, "state machine reached a new version");
+        }
+        if previous.role != status.role {
+            log_role(group, status);
+        }
+        let code = status.reason_code;
+        match (degradation(previous), degradation(status)) {
+            (before, Some(cause)) if before != Some(cause) => match code.serves(status.role == ReplicaRole::Leader) {
                 true => tracing::warn!(group, %code, cause, "group degraded, still serving"),
                 false => tracing::warn!(group, %code, cause, "group cannot serve on this node"),
             },
             (Some(_), None) if code.can_serve() => tracing::info!(group, "group recovered"),
             _ => {}
         }
-        self.sender.send_modify(|current| current.reported.update(status, code));
-        if has_new_role {
-            self.role_changed.notify_waiters();
-        }
     }
 
-    /// Records the failover or snapshot that a status shows. Call it before [`Self::set_status`].
-    pub(crate) fn record(&self, status: &GroupStatus, cause: Option<FailoverCause>) {
-        self.sender.send_if_modified(|Observations { reported, statistics, .. }| {
-            statistics.failovers.observe(status, cause);
-            if status.snapshot != reported.snapshot_index {
-                statistics.snapshot_seen = Instant::now();
-            }
-            false
-        });
+    pub(crate) fn members(&self) -> Vec<MemberLink> {
+        self.sender.borrow().statistics.members.clone()
     }
 
     pub(crate) fn record_notice(&self, log: &mut NoticeLog, now: Now, notice: Notice) {
@@ -101,47 +125,6 @@ impl Publisher {
 
     pub(crate) fn record_commit(&self, latency: Duration) {
         self.commit_latency.observe(latency.as_secs_f64());
-    }
-
-    /// Publishes the group's details. Only a new version or divergence wakes watches.
-    pub(crate) fn set_details(&self, details: &GroupDetails) {
-        if let Some(store) = &details.store {
-            let line = lock(&self.restore_log).observe(Instant::now(), store);
-            if let Some(line) = line {
-                line.log(&self.name, &store.url);
-            }
-        }
-        let known = self.sender.borrow().reported.version;
-        if details.version > known {
-            let group = self.name.as_str();
-            let version = details.version;
-            tracing::info!(group, version, "state machine reached a new version");
-        }
-        self.sender.send_if_modified(|current| {
-            if let Some((level, limits)) = &details.level_and_limits {
-                current.reported.state_bytes_limit = limits.state_bytes;
-                current.reported.level = *level;
-                current.reported.limits = limits.clone();
-            }
-            current.version_min = details.version_min;
-            current.reported.version_hold = details.version_hold;
-            current.marks = details.marks;
-            current.service = details.service;
-            current.reported.recovered = details.recovered;
-            current.bottleneck.clone_from(&details.bottleneck);
-            [current.reported.zk_bytes_per_second, current.reported.zk_transactions_per_second] = details.rate_caps;
-            if let Some(members) = &details.members {
-                current.statistics.members.clone_from(members);
-            }
-            if details.store.is_some() {
-                current.reported.store.clone_from(&details.store);
-            }
-            let Status { version, divergence, .. } = &mut current.reported;
-            let is_changed = (*version, *divergence) != (details.version, details.divergence);
-            *version = details.version;
-            *divergence = details.divergence;
-            is_changed
-        });
     }
 
     /// Publishes that the state machine has applied the first entry of a term that this node led.
@@ -182,7 +165,7 @@ impl Publisher {
         self.role_changed.notify_waiters();
     }
 
-    /// Publishes the size of the state. Does not wake watches: the size is not part of [`GroupStatus`].
+    /// Publishes the size of the state. Does not wake watches.
     pub(crate) fn set_state_bytes(&self, bytes: Option<u64>) {
         let Some(bytes) = bytes else { return };
         self.sender.send_if_modified(|current| {
@@ -222,25 +205,25 @@ impl Publisher {
     }
 }
 
-fn log_role(group: &str, status: &GroupStatus) {
+fn log_role(group: &str, status: &Status) {
     let term = status.term;
     match status.role {
-        Role::Birth => tracing::info!(term, group, "recovering from zookeeper"),
-        Role::Follower => {
+        ReplicaRole::Starting => tracing::info!(term, group, "recovering from zookeeper"),
+        ReplicaRole::Follower => {
             let leader = status.leader.as_ref().map(|leader| leader.node.0);
             tracing::info!(term, group, leader, "became follower");
         }
-        Role::Successor => tracing::info!(term, group, reason = status.reason, "became candidate"),
-        Role::Leader => tracing::info!(term, group, "became leader"),
-        Role::Resigning => tracing::info!(term, group, reason = status.reason, "stepping down"),
+        ReplicaRole::Candidate => tracing::info!(term, group, reason = status.reason, "became candidate"),
+        ReplicaRole::Leader => tracing::info!(term, group, "became leader"),
+        ReplicaRole::Resigning => tracing::info!(term, group, reason = status.reason, "stepping down"),
         // `group_stopped` logs this with the cause.
-        Role::Stopped => {}
+        ReplicaRole::Stopped => {}
     }
 }
 
 /// Returns the cause of a condition that needs an operator's attention.
-fn degradation(reason: &str, code: ReasonCode) -> Option<&str> {
-    match code {
+fn degradation(status: &Status) -> Option<&str> {
+    match status.reason_code {
         ReasonCode::AppendsFailing
         | ReasonCode::DiskStalled
         | ReasonCode::StateMachineStalled
@@ -252,7 +235,7 @@ fn degradation(reason: &str, code: ReasonCode) -> Option<&str> {
         | ReasonCode::Lagging
         | ReasonCode::LeaderUnreachable
         | ReasonCode::RateCapped
-        | ReasonCode::StoreUnavailable => Some(reason),
+        | ReasonCode::StoreUnavailable => Some(&status.reason),
         _ => None,
     }
 }

@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::latency::latency_histogram;
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 #[derive(Debug)]
 pub(crate) struct ZooKeeperStatistics {

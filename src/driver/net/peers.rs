@@ -33,9 +33,8 @@ use super::lifeline;
 use super::link::{self, SendQueue};
 use super::reconnect::{connect, was_reset, CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN};
 use super::stream::Stream;
-use crate::driver::inbox::{Inbox, Input};
-use crate::replica::event::{Event, Incarnation, LinkEvent, NodeId};
-use crate::replica::link_setup::LinkProgress;
+use crate::driver::inbox::{Delivery, Inbox};
+use crate::replica::{Incarnation, Input, LinkEvent, LinkProgress, NodeId};
 use crate::wire::frame::{FrameError, FRAME_BYTES_MAX};
 use crate::wire::handshake::{HandshakeError, Hello, Identity, Lifeline, ONLY_HIGHER_DIALS};
 
@@ -168,12 +167,12 @@ impl Peers {
         }
     }
 
-    /// Finds out which process answers at the address, and reports it as [`Event::Probed`].
+    /// Finds out which process answers at the address, and reports it as [`Input::Probed`].
     pub(crate) fn probe(&self, address: String) {
         let peers = self.clone();
         self.shared.runtime.spawn(async move {
             let nonce = peers.ask(&address, None, || ()).await.ok();
-            peers.shared.inbox.event(Event::Probed { nonce });
+            peers.shared.inbox.input(Input::Probed { nonce });
         });
     }
 
@@ -342,7 +341,7 @@ impl Peers {
     fn deliver(&self, peer: NodeId, number: u64, message: Bytes, permit: tokio::sync::OwnedSemaphorePermit) -> bool {
         let table = self.table();
         let current = table.get(&peer).and_then(|peer| peer.link.as_ref()).is_some_and(|link| link.number == number);
-        current && self.shared.inbox.put(Input::Message { peer, message, permit })
+        current && self.shared.inbox.put(Delivery::Message { peer, message, permit })
     }
 
     fn ended(&self, peer: NodeId, number: u64, error: &FrameError) {
@@ -441,11 +440,11 @@ impl Peers {
     }
 
     fn report(&self, peer: NodeId, event: LinkEvent) {
-        self.shared.inbox.event(Event::Link(peer, event));
+        self.shared.inbox.input(Input::Link(peer, event));
     }
 
     fn report_progress(&self, peer: NodeId, progress: LinkProgress) {
-        self.shared.inbox.put(Input::LinkProgress(peer, progress));
+        self.shared.inbox.input(Input::Link(peer, LinkEvent::Progress(progress)));
     }
 
     fn table(&self) -> MutexGuard<'_, HashMap<NodeId, Peer>> {

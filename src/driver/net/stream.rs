@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use super::handshake;
-use crate::replica::event::NodeId;
+use crate::replica::NodeId;
 use crate::wire::frame::FrameError;
 use crate::wire::handshake::{HandshakeError, Hello, Welcome};
 

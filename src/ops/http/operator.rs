@@ -17,12 +17,12 @@ use super::refusal::Refusal;
 use super::security::Security;
 use crate::client::group::Group;
 use crate::config::Address;
-use crate::driver::monitor::status::Status;
 use crate::ops::monitor::handle::Monitor;
 use crate::ops::monitor::metrics::encode_text;
 use crate::ops::monitor::overview::GroupOverview;
 use crate::port::PortServer;
 use crate::replica::status::service::BalancerCheck;
+use crate::replica::status::Status;
 use crate::replica::status::{Mode, ReasonCode};
 use crate::security::{PeerTls, ZooKeeperSecurity};
 

@@ -11,10 +11,10 @@ use axum::Json;
 use serde_json::json;
 
 use super::operator::{parameter, Operator, Replica};
-use crate::driver::monitor::status::Status;
 use crate::ops::monitor::handle::Monitor;
 use crate::ops::monitor::overview::GroupOverview;
 use crate::replica::status::service::Service;
+use crate::replica::status::Status;
 use crate::replica::status::{ReasonCode, Unready};
 
 const LIVENESS: [(&str, Check); 1] = [("serializable_read", Check::Alive)];

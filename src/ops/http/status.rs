@@ -16,13 +16,13 @@ use super::probes::Check;
 use super::refusal::Refusal;
 use crate::client::group::Group;
 use crate::driver::apply::Machine;
-use crate::driver::monitor::status::{ReplicaRole, Status};
 use crate::error::ReadError;
 use crate::ops::monitor::advice::HELD_BACK_REMEDY;
 use crate::ops::monitor::overview::GroupOverview;
 use crate::ops::monitor::status_fields::{micros, mode, role};
 use crate::port::label::Label;
 use crate::replica::status::ReasonCode;
+use crate::replica::status::{ReplicaRole, Status};
 use crate::security::{Access, Caller};
 
 /// Time in which a leader must confirm its leadership to pass `/leader`.

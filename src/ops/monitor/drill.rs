@@ -8,9 +8,9 @@ use crate::client::forward;
 use crate::client::group::Group;
 use crate::client::peer_wait::REPORT_TIMEOUT;
 use crate::command::Command;
-use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::runtime;
 use crate::error::ProposeError;
+use crate::replica::status::ReplicaRole;
 use crate::replica::status::{Need, Readiness, ReasonCode};
 
 /// The time in which a follower must acknowledge a new entry to count as healthy.

@@ -13,10 +13,10 @@ use prometheus_client::registry::Registry;
 use super::overview::{GroupOverview, Overview};
 use crate::driver::monitor::failovers::Takeover;
 use crate::driver::monitor::statistics::GroupStatistics;
-use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::replica::status::FailoverCause;
+use crate::replica::status::ReplicaRole;
 
 /// The media type of [`encode_text`].
 pub const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";

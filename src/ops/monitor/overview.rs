@@ -9,10 +9,10 @@ use bequest_recovery::record::Addresses;
 use super::advice::holding_back;
 use crate::driver::monitor::failovers::Failover;
 use crate::driver::monitor::health::Observations;
-use crate::driver::monitor::status::{ReplicaRole, Status};
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::driver::net::counters::PeerCounters;
 use crate::replica::status::Need;
+use crate::replica::status::{ReplicaRole, Status};
 use crate::replica::MemberLink;
 
 /// A node, its ZooKeeper connection and its groups.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde::{Serialize, Serializer};
 
 use super::advice::DIVERGED_REMEDY;
-use crate::driver::monitor::status::{ReplicaRole, Status};
 use crate::replica::status::{Mode, StoreStatus, SuccessionReport};
+use crate::replica::status::{ReplicaRole, Status};
 
 /// Builds an anonymous struct. Unlike `json!`, it suits every format and needs no further dependency.
 macro_rules! object {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::replica::event::{GroupNumber, Now};
+use crate::replica::{GroupNumber, Now};
 
 /// The groups that wait to append, first in, first out.
 #[derive(Debug, Default)]

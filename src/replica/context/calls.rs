@@ -8,11 +8,11 @@ use bequest_recovery::keeper::RequestId;
 use super::admission::{AppendQueue, Uploads};
 use super::anchor::{Guard, Install};
 use super::cap::{Cap, Lane};
-use super::early_turns::EarlyTurns;
+use super::early_turns::{EarlyRule, EarlyTurns};
 use super::memory::Memory;
 use super::store::{PackBudget, StoreCalls};
 use super::verification::VerificationBudget;
-use crate::replica::event::{GroupNumber, NodeId, Now};
+use crate::replica::{Config, GroupNumber, NodeId, Now};
 
 /// A node that has sent no append and no read check for this long has no callers.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
@@ -182,6 +182,17 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
+    pub(super) fn new(config: &Config) -> Self {
+        let mut calls = Self { cap: Cap::new(config.rate_cap), ..Self::default() };
+        if let Some(interval) = config.early_snapshot_interval {
+            calls.early.enable(EarlyRule { floor_bytes: config.early_snapshot_floor_bytes, interval });
+        }
+        if let Some(bytes) = config.log_memory {
+            calls.memory.set_budget(bytes);
+        }
+        calls
+    }
+
     pub(crate) fn outstanding(&self) -> usize {
         self.waiting.len()
     }

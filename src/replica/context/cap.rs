@@ -12,8 +12,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::replica::event::{GroupNumber, Now};
-use crate::replica::options::RateCap;
+use crate::replica::{GroupNumber, Now, RateCap};
 
 /// A lane may send while its debt is at most what the cap allows in this time.
 const BURST: Duration = Duration::from_millis(500);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::replica::event::{GroupNumber, Now};
+use crate::replica::{GroupNumber, Now};
 
 /// The pause after a snapshot is this many times its duration, so early snapshots run 5% of the time at most.
 const PAUSE_FACTOR: u32 = 19;

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::replica::event::Config;
+use crate::replica::Config;
 
 /// A longer round trip is a stall, unless the election timeout shows that the network is expected to be slow.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
@@ -69,12 +69,12 @@ impl Echo {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::event::test_config;
+    use crate::replica::NodeId;
 
     /// The tenths of a second, out of 100, in which the link is stalled. `echo` gives the tenth that returns in each.
     fn stalled(number: Option<u64>, echo: impl Fn(u64) -> Option<u64>) -> Vec<u64> {
         let mut state = Echo::default();
-        let config = test_config();
+        let config = Config::new(NodeId(2));
         let is_stalled = |tenth: &u64| {
             let sent = Duration::from_millis(tenth * 100);
             if let Some(echo) = echo(*tenth) {

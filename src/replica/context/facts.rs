@@ -11,10 +11,9 @@ use super::echo::Echo;
 use super::fast_timers::FastTimers;
 use super::heartbeat_jitter::HeartbeatJitter;
 use super::sizes::Sizes;
-use super::store::StoreSettings;
 use super::unjoined::Unjoined;
-use crate::replica::event::{Config, GroupNumber, Incarnation, NodeId, Now};
 use crate::replica::link_setup::LinkSetup;
+use crate::replica::{Config, GroupNumber, Incarnation, NodeId, Now};
 
 /// The time that each of the node's groups adds to the poll interval.
 const POLL_EACH: Duration = Duration::from_millis(20);
@@ -124,13 +123,8 @@ pub(crate) struct Facts {
     pub(crate) groups: u32,
     /// Whether replicas report their condition to their peers.
     pub(crate) sends_reports: bool,
-    pub(crate) applies_ahead_of_disk: bool,
-    pub(crate) spreads_leaders: bool,
-    pub(crate) takeover_bound: Option<Duration>,
     pub(crate) fast: FastTimers,
     pub(crate) sizes: Sizes,
-    pub(crate) compression_bytes_min: Option<usize>,
-    pub(crate) store: StoreSettings,
     /// When the current connection to ZooKeeper was established.
     connected_at: Now,
     /// ZooKeeper's epoch on the current connection. Each election of ZooKeeper's leader raises the epoch.
@@ -143,6 +137,10 @@ pub(crate) struct Facts {
 const OUTDATED: Duration = Duration::from_secs(10);
 
 impl Facts {
+    pub(super) fn new(config: &Config) -> Self {
+        Self { sends_reports: config.replica_reports, sizes: Sizes::new(config.entry_bytes_max), ..Self::default() }
+    }
+
     /// Samples the latency of a completed write. It is smoothed like a round-trip time (RFC 6298), with a weight of
     /// 1/8.
     ///
@@ -331,7 +329,7 @@ mod tests {
     #[test]
     fn old_zookeeper_latency_does_not_extend_a_followers_timeout() {
         let at = |millis| Now(Duration::from_millis(millis));
-        let config = crate::replica::event::test_config();
+        let config = Config::new(NodeId(2));
         let mut facts = Facts::default();
         let mut write = |issued, answered| {
             facts.sample_latency(at(answered), at(issued));

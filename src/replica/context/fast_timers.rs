@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::replica::event::{Config, NodeId, Now};
+use crate::replica::{Config, NodeId, Now};
 
 const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 /// The timeout grows by its base value for each this many groups, since every heartbeat lists them all.
@@ -21,7 +21,6 @@ const DECAY_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(crate) struct FastTimers {
-    base: Option<Duration>,
     /// Each false positive doubles the timeout.
     false_positives: u32,
     decay_at: Now,
@@ -30,13 +29,9 @@ pub(crate) struct FastTimers {
 }
 
 impl FastTimers {
-    pub(crate) fn set_base(&mut self, base: Option<Duration>) {
-        self.base = base;
-    }
-
     /// The timeout, if it is enabled and shorter than the election timeout.
     pub(crate) fn timeout(&self, config: &Config, groups: u32) -> Option<Duration> {
-        let timeout = self.base?.saturating_mul((1 + groups / GROUPS_PER_STEP) << self.false_positives);
+        let timeout = config.fast_timeout?.saturating_mul((1 + groups / GROUPS_PER_STEP) << self.false_positives);
         (timeout < config.election_timeout && self.false_positives < FALSE_POSITIVES_MAX).then_some(timeout)
     }
 
@@ -56,7 +51,7 @@ impl FastTimers {
     /// Records a message from the peer. Counts a false positive if the message shows one, or else forgets an old one.
     pub(crate) fn heard(&mut self, now: Now, config: &Config, peer: NodeId) {
         // A peer that never fell silent has missed the challenge for another reason, such as a lost connection.
-        let pauses = self.base.unwrap_or(Duration::MAX)..config.election_timeout * 2;
+        let pauses = config.fast_timeout.unwrap_or(Duration::MAX)..config.election_timeout * 2;
         let silent_since = self.presumed_dead.remove(&peer);
         if silent_since.is_some_and(|since| pauses.contains(&now.since(since))) {
             self.false_positives = FALSE_POSITIVES_MAX.min(self.false_positives + 1);
@@ -71,13 +66,16 @@ impl FastTimers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::event::test_config;
+
+    fn config(fast_timeout_ms: u64) -> Config {
+        Config { fast_timeout: Some(Duration::from_millis(fast_timeout_ms)), ..Config::new(NodeId(2)) }
+    }
 
     #[test]
     fn needless_failovers_double_the_timeout_until_a_calm_period_has_passed() {
-        let config = test_config();
+        let config = config(30);
         let peer = NodeId(1);
-        let mut timers = FastTimers { base: Some(Duration::from_millis(30)), ..FastTimers::default() };
+        let mut timers = FastTimers::default();
         let mut pause = |from, to| {
             timers.missed_challenge(peer, Now(Duration::from_millis(from)));
             timers.heard(Now(Duration::from_millis(to)), &config, peer);
@@ -93,14 +91,14 @@ mod tests {
 
     #[test]
     fn three_false_positives_disable_even_the_shortest_timeout() {
-        let timers = FastTimers { base: Some(Duration::from_millis(5)), false_positives: 3, ..FastTimers::default() };
-        assert_eq!(timers.timeout(&test_config(), 1), None);
+        let timers = FastTimers { false_positives: 3, ..FastTimers::default() };
+        assert_eq!(timers.timeout(&config(5), 1), None);
     }
 
     #[test]
     fn many_groups_fall_back_to_the_normal_heartbeat() {
-        let timers = FastTimers { base: Some(Duration::from_millis(30)), ..FastTimers::default() };
-        let intervals = [1, 32, 1_000].map(|groups| timers.heartbeat_interval(&test_config(), groups).as_millis());
+        let timers = FastTimers::default();
+        let intervals = [1, 32, 1_000].map(|groups| timers.heartbeat_interval(&config(30), groups).as_millis());
         assert_eq!(intervals, [10, 20, 30]);
     }
 }

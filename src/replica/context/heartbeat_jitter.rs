@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 /// The timeout's steps per election timeout. They are coarse, because each change makes all groups reschedule.
 const STEPS: u32 = 2;

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::replica::event::{GroupNumber, Now};
+use crate::replica::{GroupNumber, Now};
 
 /// A group that has logged nothing for this long gives up its cache.
 const CACHE_IDLE: Duration = Duration::from_secs(10);

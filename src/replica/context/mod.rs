@@ -21,28 +21,32 @@ mod verification;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bequest_recovery::catalog::LOGS_MAX;
 use bequest_recovery::keeper::{Request, Urgency};
-use bequest_recovery::pack::PACK_BYTES;
 
-use super::event::{Config, Effect, GroupNumber, NodeId, Now, Token};
 use super::message::{Body, Envelope, REPORTS, SUBSTITUTES};
-use super::notice::Notice;
-use super::Options;
-use crate::error::RebuildError;
+use crate::replica::{
+    Answer, Config, Effect, GroupNumber, KeeperEffect, MachineEffect, NodeId, Now, PeerEffect, StoreCall, Token,
+};
 use calls::Calls;
 pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, NotesCall, Owner, Purpose, RegistryCall, RoleCall};
-use cap::Cap;
 pub(crate) use cap::Lane;
 pub(crate) use early_turns::EarlyRule;
 pub(crate) use facts::{Facts, FirstContact, Registered};
 pub(crate) use memory::Usage;
 pub(crate) use random::Random;
-use sizes::Sizes;
 pub(crate) use store::{StoreOwner, StorePurpose};
 
 /// The shortest delay before a retry.
 pub(crate) const RETRY: Duration = Duration::from_millis(20);
+
+/// What the end of a step sends of a replica. Each variant includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Refresh {
+    Safekeeping,
+    Status,
+    /// The members cost several allocations.
+    Members,
+}
 
 /// The node-wide state that a [`Context`] borrows.
 #[derive(Debug)]
@@ -54,62 +58,26 @@ pub(crate) struct Environment {
     pub(crate) calls: Calls,
     /// The effects of the current step so far.
     pub(crate) effects: Vec<Effect>,
-    /// The groups whose details the step returns, and whether those include the members.
-    pub(crate) detailed: BTreeMap<GroupNumber, bool>,
-    /// The rebuilds that have ended in the current step.
-    pub(crate) rebuilds: Vec<(Token, Result<u64, RebuildError>)>,
-    pub(crate) notices: Vec<(GroupNumber, Notice)>,
-    pub(crate) flushes: Vec<GroupNumber>,
+    pub(crate) refreshes: BTreeMap<GroupNumber, Refresh>,
     random: Random,
 }
 
 impl Environment {
     pub(crate) fn new(config: Config) -> Self {
-        let random = Random::new(config.seed);
         Self {
-            now: Default::default(),
+            now: Now::default(),
+            facts: Facts::new(&config),
+            calls: Calls::new(&config),
+            effects: Vec::new(),
+            refreshes: BTreeMap::new(),
+            random: Random::new(config.seed),
             config,
-            facts: Default::default(),
-            calls: Default::default(),
-            effects: Default::default(),
-            detailed: Default::default(),
-            rebuilds: Default::default(),
-            notices: Default::default(),
-            flushes: Default::default(),
-            random,
         }
-    }
-
-    /// Applies the options that are on, and leaves the others as they are.
-    pub(crate) fn enable(&mut self, options: &Options) {
-        let Self { facts, calls, .. } = self;
-        if options.fast_timeout.is_some() {
-            facts.fast.set_base(options.fast_timeout);
-        }
-        if let Some(interval) = options.early_snapshot_interval {
-            calls.early.enable(EarlyRule { floor_bytes: options.early_snapshot_floor_bytes, interval });
-        }
-        if let Some(bytes) = options.log_memory {
-            calls.memory.set_budget(bytes);
-        }
-        if options.rate_cap.is_on() {
-            calls.cap = Cap::new(options.rate_cap);
-        }
-        facts.sizes = options.entry_bytes_max.map_or(facts.sizes, Sizes::new);
-        facts.compression_bytes_min = options.compression_bytes_min.or(facts.compression_bytes_min);
-        facts.sends_reports |= options.replica_reports;
-        facts.applies_ahead_of_disk |= options.applies_ahead_of_disk;
-        facts.spreads_leaders |= options.spread_leaders;
-        facts.takeover_bound = options.takeover_bound.or(facts.takeover_bound);
-        facts.store.has_client |= options.has_store_client;
-        facts.store.pack_bytes = options.pack_bytes.unwrap_or(facts.store.pack_bytes).min(PACK_BYTES);
-        facts.store.replay_limit = options.replay_limit.or(facts.store.replay_limit);
-        facts.store.logs_max = options.log_extents_max.unwrap_or(facts.store.logs_max).min(LOGS_MAX);
     }
 
     pub(crate) fn context(&mut self) -> Context<'_> {
-        let Self { now, config, facts, calls, effects, detailed, rebuilds, notices, flushes, random } = self;
-        Context { now: *now, config, random, facts, calls, effects, detailed, rebuilds, notices, flushes }
+        let Self { now, config, facts, calls, effects, refreshes, random } = self;
+        Context { now: *now, config, random, facts, calls, effects, refreshes }
     }
 }
 
@@ -122,10 +90,7 @@ pub(crate) struct Context<'a> {
     pub(crate) facts: &'a Facts,
     pub(crate) calls: &'a mut Calls,
     effects: &'a mut Vec<Effect>,
-    detailed: &'a mut BTreeMap<GroupNumber, bool>,
-    rebuilds: &'a mut Vec<(Token, Result<u64, RebuildError>)>,
-    notices: &'a mut Vec<(GroupNumber, Notice)>,
-    flushes: &'a mut Vec<GroupNumber>,
+    refreshes: &'a mut BTreeMap<GroupNumber, Refresh>,
 }
 
 impl Context<'_> {
@@ -133,22 +98,24 @@ impl Context<'_> {
         self.effects.push(effect);
     }
 
-    /// Adds the group's details to the step's output. The members cost several allocations, so they are optional.
-    pub(crate) fn add_details(&mut self, group: GroupNumber, has_members: bool) {
-        *self.detailed.entry(group).or_default() |= has_members;
+    /// Gives the group's state machine a job.
+    pub(crate) fn machine(&mut self, group: GroupNumber, job: MachineEffect) {
+        self.push(Effect::Machine(group, job));
     }
 
-    pub(crate) fn rebuild_ended(&mut self, token: Token, result: Result<u64, RebuildError>) {
-        self.rebuilds.push((token, result));
+    pub(crate) fn answer(&mut self, token: Token, answer: Answer) {
+        self.push(Effect::Answer(token, answer));
     }
 
-    pub(crate) fn notify(&mut self, group: GroupNumber, notice: Notice) {
-        self.notices.push((group, notice));
+    pub(crate) fn refresh(&mut self, group: GroupNumber, refresh: Refresh) {
+        let requested = self.refreshes.entry(group).or_insert(refresh);
+        *requested = refresh.max(*requested);
     }
 
-    /// Asks the state machine to make everything durable that it has received.
-    pub(crate) fn flush(&mut self, group: GroupNumber) {
-        self.flushes.push(group);
+    /// Sends a request to a snapshot store. Its reply is routed to `owner`.
+    pub(crate) fn call_store(&mut self, owner: StoreOwner, url: &str, request: bequest_recovery::store::Request) {
+        let id = self.calls.store.register(owner);
+        self.push(Effect::Store(StoreCall { id, url: url.to_owned(), request }));
     }
 
     /// Sends a request to ZooKeeper. Its outcome is routed to `owner`.
@@ -158,7 +125,7 @@ impl Context<'_> {
             cap.charge(owner.lane(), cap.rates().cost(&request));
         }
         let id = self.calls.register(owner, self.now);
-        self.push(Effect::Keeper { id, urgency, request });
+        self.push(Effect::Keeper(KeeperEffect::Submit { id, urgency, request }));
     }
 
     /// Sends a message to a peer, or drops it if the link is down.
@@ -168,7 +135,7 @@ impl Context<'_> {
             if self.facts.sends_reports {
                 envelope.features |= REPORTS | SUBSTITUTES;
             }
-            self.push(Effect::Send { peer, message: envelope.encoded() });
+            self.push(Effect::Peer(PeerEffect::Send { peer, message: envelope.encoded() }));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 /// A single timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

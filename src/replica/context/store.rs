@@ -2,36 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use bequest_recovery::catalog::LOGS_MAX;
-use bequest_recovery::pack::{UploadId, PACK_BYTES};
-use bequest_recovery::store::Request;
+use bequest_recovery::pack::UploadId;
 
-use crate::replica::event::GroupNumber;
-use crate::replica::input::StoreCall;
+use crate::replica::GroupNumber;
 
 /// The packs that all groups of a node may hold in memory.
 const PACKS_MAX: usize = 24;
 /// Beyond `PACKS_MAX`, a group without a pack may still take one, unless this many groups with the same store hold
 /// packs. A stuck group or an unreachable store therefore blocks no others.
 const HOLDERS_MAX: usize = 24;
-
-/// The node's settings for object stores.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct StoreSettings {
-    /// The driver executes store requests.
-    pub(crate) has_client: bool,
-    pub(crate) pack_bytes: u64,
-    /// The log extents that a catalog may hold.
-    pub(crate) logs_max: usize,
-    /// The operator's bound on the log after the newest snapshot.
-    pub(crate) replay_limit: Option<u64>,
-}
-
-impl Default for StoreSettings {
-    fn default() -> Self {
-        Self { has_client: false, pack_bytes: PACK_BYTES, logs_max: LOGS_MAX, replay_limit: None }
-    }
-}
 
 /// What a role asked a store for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,24 +48,15 @@ pub(crate) struct StoreOwner {
 #[derive(Debug, Default)]
 pub(crate) struct StoreCalls {
     last_id: u64,
-    unsent: Vec<StoreCall>,
     waiting: BTreeMap<u64, StoreOwner>,
 }
 
 impl StoreCalls {
-    pub(crate) fn send(&mut self, owner: StoreOwner, url: &str, request: Request) {
+    /// Returns the ID of a new request.
+    pub(super) fn register(&mut self, owner: StoreOwner) -> u64 {
         self.last_id += 1;
         self.waiting.insert(self.last_id, owner);
-        self.unsent.push(StoreCall { id: self.last_id, url: url.to_owned(), request });
-    }
-
-    pub(crate) fn take_unsent(&mut self) -> Vec<StoreCall> {
-        std::mem::take(&mut self.unsent)
-    }
-
-    /// Queues the calls again that [`Self::take_unsent`] has just taken.
-    pub(crate) fn requeue(&mut self, calls: Vec<StoreCall>) {
-        self.unsent.extend(calls);
+        self.last_id
     }
 
     /// Removes a request that has been answered, and returns its owner.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bequest_recovery::pack::OBJECT_BYTES_MAX;
 
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 /// The long-term rate of all groups together.
 const BYTES_PER_SECOND: u64 = 256 << 10;

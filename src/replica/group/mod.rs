@@ -28,21 +28,19 @@ use bequest_recovery::{planted, store};
 use bytes::Bytes;
 
 use super::context::plan::Plan;
-use super::context::{
-    BallotCall, Context, Environment, GroupCall, NotesCall, Purpose, StoreOwner, StorePurpose, Usage,
-};
-use super::event::{
-    Config, Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token, ENTRY_MEMORY,
-};
-use super::input::{GroupInput, MachineReport};
+use super::context::{BallotCall, Context, GroupCall, NotesCall, Purpose, Refresh, StoreOwner, StorePurpose, Usage};
 use super::liveness::{Claim, SuspicionChange, Verdict, RESTORE_PROGRESS_MIN};
 use super::message::{
     EntryDigests, ForwardBody, Heartbeat, RaftBytes, ReplicaReport, StoreCheck, StoreChecked, TransferRequest,
 };
-use super::output::{GroupDetails, MemberLink};
-use super::status::{Need, Role, StoreStatus};
+use super::status::{Need, ReplicaRole};
 use crate::error::{GroupError, ProposeError};
+use crate::replica::{
+    Answer, Effect, GroupEffect, GroupInput, GroupNumber, Incarnation, Join, MachineEvent, NodeId, Now,
+    SafekeepingFacts, Token, ENTRY_MEMORY,
+};
 use health::condition::Condition;
+use health::status_update;
 use health::watchdog::Fitness;
 pub use integrity::corruption::{
     Consequences, CorruptionReports, LocalState, RestorePurpose, Verdict as RestoreVerdict,
@@ -71,15 +69,14 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// Creates a replica from what the disk has. `applied` is the index that the state machine has recovered.
-    pub(crate) fn new(
-        config: &Config,
-        number: GroupNumber,
-        name: String,
-        local: Option<LocalGroup>,
-        applied: u64,
-    ) -> Self {
-        Self { role: CurrentRole::new(), shared: Shared::new(config, number, name, local, applied) }
+    pub(crate) fn new(cx: &mut Context<'_>, mut join: Join) -> Self {
+        let report = join.report.take();
+        let mut shared = Shared::new(cx, join);
+        if let Some(cause) = report {
+            trust::report_found(&mut shared, cx, &cause);
+            self_repair::note_report(&mut shared, cx);
+        }
+        Self { role: CurrentRole::new(), shared }
     }
 
     /// Runs a handler of the role, and then the transition that it returns.
@@ -95,10 +92,10 @@ impl Replica {
     // Callers.
 
     /// Adds a proposal to the batch or rejects it. Returns whether that leaves work for the end of the step.
-    pub(crate) fn propose(&mut self, cx: &mut Context<'_>, token: Token, data: Bytes) -> bool {
+    fn propose(&mut self, cx: &mut Context<'_>, token: Token, data: Bytes) -> bool {
         if let Err(error) = self.check_proposal(cx, data.len()) {
             self.shared.status.count_rejection(&error);
-            cx.push(Effect::RefuseProposal(token, error));
+            cx.answer(token, Answer::ProposalFailed(error));
             return true;
         }
         cx.calls.memory.charge(self.number(), data.len() as u64 + ENTRY_MEMORY);
@@ -121,19 +118,20 @@ impl Replica {
         Ok(self.role.check_capacity(&self.shared, cx, size)?)
     }
 
-    pub(crate) fn read(&mut self, cx: &mut Context<'_>, token: Token) {
-        if let Err(error) = self.role.read(&mut self.shared, cx, token) {
-            cx.push(Effect::RefuseRead(token, error));
-        }
-    }
-
     pub(crate) fn give_up_leadership(&mut self, cx: &mut Context<'_>) {
         self.run(cx, |role, shared, cx| role.give_up_leadership(shared, cx));
     }
 
-    pub(crate) fn input(&mut self, cx: &mut Context<'_>, input: GroupInput) {
+    /// Handles a call. Returns whether that leaves work for the end of the step.
+    pub(crate) fn input(&mut self, cx: &mut Context<'_>, input: GroupInput) -> bool {
         let Self { role, shared } = self;
         match input {
+            GroupInput::Propose { token, data } => return self.propose(cx, token, data),
+            GroupInput::Read(token) => {
+                if let Err(error) = role.read(shared, cx, token) {
+                    cx.answer(token, Answer::ReadFailed(error));
+                }
+            }
             GroupInput::Submit { token, data, timeout } => calls::submit(&**role, shared, cx, token, data, timeout),
             GroupInput::Query { token, min_index, timeout } => {
                 calls::query(&**role, shared, cx, token, min_index, timeout);
@@ -150,17 +148,25 @@ impl Replica {
                 }
                 self.give_up_leadership(cx);
             }
+            GroupInput::HandOver => self.give_up_leadership(cx),
             GroupInput::TransferTo(peer) => role.transfer_to(shared, cx, peer),
-            GroupInput::Expect(uuid) => shared.info.expect_uuid(uuid),
-            GroupInput::UseTime => shared.apply.use_time(),
-            GroupInput::Deadline(remaining) => shared.apply.set_time_to_deadline(remaining),
+            GroupInput::Rebuild(token) => self.run(cx, |role, shared, cx| operations::rebuild(role, shared, cx, token)),
+            GroupInput::ReportCorruption(cause) => {
+                trust::report_received(shared, cx, &cause);
+                self_repair::note_report(shared, cx);
+            }
+            GroupInput::Inspect => {
+                cx.refresh(self.number(), Refresh::Members);
+                return false;
+            }
             GroupInput::Leave => {
                 shared.is_leaving = true;
                 self.give_up_leadership(cx);
             }
             GroupInput::Abort => operations::abort(role, shared, cx),
-            GroupInput::Rebuild(token) => self.run(cx, |role, shared, cx| operations::rebuild(role, shared, cx, token)),
+            GroupInput::Release => return self.is_stopped(),
         }
+        true
     }
 
     pub(crate) fn forward_message(&mut self, cx: &mut Context<'_>, peer: NodeId, body: ForwardBody) {
@@ -259,7 +265,7 @@ impl Replica {
 
     /// The leader asks whether this node can write to the store. A node that could not take over does not answer.
     pub(crate) fn store_check(&mut self, cx: &Context<'_>, peer: NodeId, check: &StoreCheck) {
-        let is_follower = self.role.kind() == Role::Follower && self.shared.ballot.names(peer, check.version);
+        let is_follower = self.role.kind() == ReplicaRole::Follower && self.shared.ballot.names(peer, check.version);
         if is_follower && self.shared.is_fit_to_lead(cx) {
             self.shared.store_probe.ask(peer, check);
         }
@@ -285,19 +291,45 @@ impl Replica {
         self.shared.log.fetched(entries);
     }
 
-    /// Records an event of the state machine in the shared state, and then passes it to the role.
+    /// Records an event of the state machine in the shared state, and passes it to the role if it concerns that.
     pub(crate) fn machine_event(&mut self, cx: &mut Context<'_>, event: MachineEvent) {
-        if let MachineEvent::Applied { index, ready_to_lead } = event {
-            divergence::applied(&mut self.shared, cx, index);
-            if self.shared.apply.update(index, ready_to_lead) {
-                self.run(cx, RoleState::became_eligible);
+        let shared = &mut self.shared;
+        match event {
+            MachineEvent::Deadline(remaining) => shared.apply.set_time_to_deadline(remaining),
+            MachineEvent::Version(version) => shared.apply.set_version(version),
+            MachineEvent::Digests(digests) => shared.reports_mut().applied(cx, &digests),
+            MachineEvent::SnapshotFloor(_) if planted!(RiseNeedsNoSnapshot) => {}
+            MachineEvent::SnapshotFloor(index) => shared.note(cx, Change::ReplaceSnapshotsBelow(index)),
+            MachineEvent::Worked(time, state_bytes) => {
+                shared.apply.worked(time, state_bytes);
+                shared.reports.progressed();
             }
-            if self.shared.watchdog.apply_completed(index) {
-                self.check_leader(cx);
+            MachineEvent::Flushed(index) => shared.log.flushed(cx, index),
+            MachineEvent::SnapshotProgress => self.role.snapshot_progressed(cx.now),
+            MachineEvent::Corrupt(cause) => self_repair::state_is_corrupt(shared, cx, &cause),
+            MachineEvent::Failed(error) => {
+                shared.apply.set_failed();
+                self.role.advance(shared, cx, Break(Transition::Fail(error)));
+            }
+            event => {
+                self.machine_progressed(cx, &event);
+                self.run(cx, |role, shared, cx| role.machine_event(shared, cx, event));
             }
         }
-        match event {
-            MachineEvent::Applied { .. } => self.shared.lag.set_silent(false),
+    }
+
+    fn machine_progressed(&mut self, cx: &mut Context<'_>, event: &MachineEvent) {
+        match *event {
+            MachineEvent::Applied { index, ready_to_lead } => {
+                divergence::applied(&mut self.shared, cx, index);
+                if self.shared.apply.update(index, ready_to_lead) {
+                    self.run(cx, RoleState::became_eligible);
+                }
+                if self.shared.watchdog.apply_completed(index) {
+                    self.check_leader(cx);
+                }
+                self.shared.lag.set_silent(false);
+            }
             MachineEvent::Silent => self.shared.lag.set_silent(cx.facts.sends_reports),
             MachineEvent::SnapshotTaken { applied, .. } => {
                 self.shared.reports_mut().snapshot_taken(applied);
@@ -305,39 +337,6 @@ impl Replica {
             }
             MachineEvent::SnapshotEnd { .. } => trust::verification_passed(&mut self.shared),
             _ => {}
-        }
-        self.run(cx, |role, shared, cx| match event {
-            MachineEvent::Failed { message } => Break(Transition::Fail(GroupError::Failed { message })),
-            event => role.machine_event(shared, cx, event),
-        });
-    }
-
-    pub(crate) fn machine_report(&mut self, cx: &mut Context<'_>, report: MachineReport) {
-        match report {
-            MachineReport::Supports(versions) => self.shared.apply.set_supported_versions(versions),
-            MachineReport::Version(version) => self.shared.apply.set_version(version),
-            MachineReport::Digests(digests) => self.shared.reports_mut().applied(cx, &digests),
-            MachineReport::SnapshotFloor(_) if planted!(RiseNeedsNoSnapshot) => {}
-            MachineReport::SnapshotFloor(index) => self.shared.note(cx, Change::ReplaceSnapshotsBelow(index)),
-            MachineReport::Worked(time, state_bytes) => {
-                self.shared.apply.worked(time, state_bytes);
-                self.shared.reports.progressed();
-            }
-            MachineReport::Flushed(index) => self.shared.log.flushed(cx, index),
-            MachineReport::SnapshotProgress => self.role.snapshot_progressed(cx.now),
-            MachineReport::CompressedChunk { upload, chunk, compressed } => {
-                let event = MachineEvent::SnapshotChunk { upload, chunk };
-                self.run(cx, |role, shared, cx| role.compressed_chunk(shared, cx, event, compressed));
-            }
-            MachineReport::ReportedCorrupt(cause) => {
-                trust::report_received(&mut self.shared, cx, &cause);
-                self_repair::note_report(&mut self.shared, cx);
-            }
-            MachineReport::ReportedBeforeJoin(cause) => {
-                trust::report_found(&mut self.shared, cx, &cause);
-                self_repair::note_report(&mut self.shared, cx);
-            }
-            MachineReport::Corrupt(cause) => self_repair::state_is_corrupt(&mut self.shared, cx, &cause),
         }
     }
 
@@ -402,7 +401,7 @@ impl Replica {
 
     /// Whether to ask the peer, which placement has chosen, for this version of the ballot.
     pub(crate) fn wants_leadership(&self, cx: &Context<'_>, peer: NodeId, version: i32) -> bool {
-        let follows = self.role.kind() == Role::Follower && self.shared.ballot.names(peer, version);
+        let follows = self.role.kind() == ReplicaRole::Follower && self.shared.ballot.names(peer, version);
         follows && self.role.status(cx).store_problem.is_none() && self.shared.may_volunteer(cx)
     }
 
@@ -411,7 +410,7 @@ impl Replica {
         let starts = self.role.held_ballot().is_some_and(|held| held.version == version)
             && self.role.is_steady()
             && self.shared.peers_for(cx, Need::Automatic).any(|ready| ready == peer)
-            && self.lag(peer).is_some_and(|lag| lag < CAUGHT_UP_ENTRIES)
+            && status_update::lag(&self.shared, self.role.kind(), peer).is_some_and(|lag| lag < CAUGHT_UP_ENTRIES)
             && self.shared.placement.try_transfer(cx, version);
         if starts {
             self.role.transfer_to(&self.shared, cx, peer);
@@ -436,7 +435,7 @@ impl Replica {
         let shared = &mut self.shared;
         if shared.ballot.names(peer, version) {
             shared.detector.heard(cx, &shared.info);
-            let is_caught_up = self.role.kind() == Role::Follower && shared.is_caught_up();
+            let is_caught_up = self.role.kind() == ReplicaRole::Follower && shared.is_caught_up();
             shared.detector.allow_fast_timeout(news == HolderNews::Serving && is_caught_up);
             shared.detector.set_holder_restores(news == HolderNews::Restoring);
             self.role.holder_news(shared, cx, news);
@@ -528,8 +527,7 @@ impl Replica {
         if self.role.error().is_none() {
             self.shared.probe_store(cx);
         }
-        let role = self.role.status(cx);
-        step_end::make_known(&mut self.shared, cx, role);
+        step_end::make_known(&mut self.shared, cx, &*self.role);
         if invariants::are_enabled() {
             self.role.check_invariants(&self.shared);
         }
@@ -605,86 +603,25 @@ impl Replica {
     }
 
     pub(crate) fn voters(&self) -> &[NodeId] {
-        if self.shared.info.is_identified() {
-            self.shared.info.voters()
-        } else {
-            &[]
-        }
+        self.shared.info.known_voters()
     }
 
-    /// The details without the members, which cost several allocations.
-    pub(crate) fn details(&self, env: &Environment) -> GroupDetails {
-        let Shared { apply, ballot, corruption, info, notes, reports, status, .. } = &self.shared;
-        let caps = env.calls.cap.rates();
-        GroupDetails {
-            reason_code: status.code(),
-            failover_cause: status.failover_cause(),
-            level_and_limits: ballot.get().map(|_| (info.level(), info.limits().clone())),
-            version: apply.version(),
-            version_min: *apply.supported_versions().start(),
-            version_hold: notes.get().version_hold,
-            divergence: notes.divergence(),
-            bottleneck: reports.bottleneck(&env.facts).map(Into::into),
-            recovered: self.shared.recovered,
-            rate_caps: [caps.bytes_per_second, caps.transactions_per_second],
+    /// Sends the driver what has been asked for during the step.
+    pub(crate) fn refresh(&self, cx: &mut Context<'_>, refresh: Refresh) {
+        let Shared { ballot, corruption, info, notes, .. } = &self.shared;
+        let safekeeping = SafekeepingFacts {
+            members: self.voters().to_vec(),
+            limits: ballot.get().map(|_| info.limits().clone()),
             marks: notes.marks(),
-            service: self.shared.service.view(env),
-            needs_report_file: corruption.needs_file(notes),
-            safeguard: corruption.safeguard(),
+            diverged_at: notes.divergence().map(|divergence| divergence.index),
             saves_at_stop: CorruptionReports::saves_at_stop(notes),
-            store: self.store_status(),
-            compresses_chunks: ballot.get().is_some_and(|it| it.is_compressed() && it.snapshot_store().is_none()),
-            members: None,
+            needs_report_file: corruption.needs_file(notes),
+        };
+        cx.push(Effect::Group(self.number(), GroupEffect::Safekeeping(Box::new(safekeeping))));
+        if refresh >= Refresh::Status {
+            let update = status_update::describe(&self.shared, cx, &*self.role, refresh == Refresh::Members);
+            cx.push(Effect::Group(self.number(), GroupEffect::Status(Box::new(update))));
         }
-    }
-
-    /// What this replica knows about a member, which may be its own node.
-    pub(crate) fn member_link(&self, env: &Environment, node: NodeId) -> MemberLink {
-        let Shared { apply, notes, reports, .. } = &self.shared;
-        if node == env.config.node {
-            let readiness = self.shared.readiness(&env.facts, env.now, node, self.role.kind());
-            let shows_readiness = env.facts.sends_reports && !self.is_stopped();
-            return MemberLink {
-                node,
-                addresses: Some(env.config.addresses.clone()),
-                silent_for: Some(std::time::Duration::ZERO),
-                lag: None,
-                stopped: self.role.error().map(ToString::to_string),
-                version_max: Some(*apply.supported_versions().end()),
-                unready: if shows_readiness { readiness.unready } else { None },
-                takeover_time: Some(readiness.takeover_time),
-                is_answering: None,
-            };
-        }
-        let peer = env.facts.peers.get(&node);
-        MemberLink {
-            node,
-            addresses: peer.and_then(|peer| peer.addresses.clone()),
-            silent_for: peer.filter(|peer| peer.link.is_some()).map(|peer| env.now.since(peer.heard)),
-            lag: self.lag(node),
-            stopped: reports.stopped(&env.facts, node).map(str::to_owned),
-            version_max: reports.version_max(&env.facts, node),
-            unready: reports.readiness(&env.facts, notes, node).and_then(|readiness| readiness.unready),
-            takeover_time: reports.takeover_time(&env.facts, node),
-            is_answering: reports.is_answering(&env.facts, node),
-        }
-    }
-
-    fn store_status(&self) -> Option<StoreStatus> {
-        let url = self.shared.ballot.get()?.snapshot_store()?.to_owned();
-        let status = self.role.store_status();
-        let problem = status.problem.or_else(|| self.shared.store_probe.problem().map(str::to_owned));
-        Some(StoreStatus { url, problem, ..status })
-    }
-
-    /// The committed entries that the peer has not acknowledged, if this replica leads and has had an acknowledgement.
-    fn lag(&self, peer: NodeId) -> Option<u64> {
-        if self.role.kind() != Role::Leader {
-            return None;
-        }
-        let engine = self.shared.log.engine();
-        let matched = engine.matched(peer);
-        (matched > 0).then(|| engine.commit().saturating_sub(matched))
     }
 
     pub(crate) fn fitness(&self) -> Fitness {
@@ -735,7 +672,7 @@ impl Replica {
 
     /// Whether this replica follows another node that is not yet known to have committed in its term.
     pub(crate) fn awaits_new_leader(&self, cx: &Context<'_>) -> bool {
-        self.role.kind() == Role::Follower && self.shared.awaits_new_leader(cx)
+        self.role.kind() == ReplicaRole::Follower && self.shared.awaits_new_leader(cx)
     }
 
     pub(crate) fn awaits_stored_report(&self, cx: &Context<'_>) -> bool {

@@ -12,8 +12,8 @@ use super::protocol::transitions::CurrentRole;
 use super::shared::Shared;
 use crate::error::{GroupError, RebuildError};
 use crate::replica::context::Context;
-use crate::replica::event::{NodeId, Token};
-use crate::replica::status::{Need, Role};
+use crate::replica::status::{Need, ReplicaRole};
+use crate::replica::{Answer, NodeId, Token};
 
 /// Stops a replica that is leaving, once it holds no ballot, knows the outcome of its forwarded writes, and has stored
 /// any corruption report or its end. The driver limits the wait.
@@ -39,7 +39,7 @@ pub(super) fn rebuild(role: &mut dyn RoleState, shared: &mut Shared, cx: &mut Co
     let source = match source(role, shared, cx) {
         Ok(source) => source,
         Err(error) => {
-            cx.rebuild_ended(token, Err(error));
+            cx.answer(token, Answer::Rebuilt(Err(error)));
             return STAY;
         }
     };
@@ -60,7 +60,7 @@ pub(super) fn replace_corrupt_state(
     if !cx.facts.sends_reports || !shared.corruption.is_in_doubt(&shared.notes) {
         return STAY;
     }
-    if role.kind() == Role::Leader {
+    if role.kind() == ReplicaRole::Leader {
         let Some(peer) = trust::better_leader(shared, cx) else { return STAY };
         if role.is_steady() && shared.rebuild.take_transfer_retry(cx.now) {
             role.transfer_to(shared, cx, peer);
@@ -95,9 +95,9 @@ fn source(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Result<Nod
         return Err(RebuildError::Busy);
     }
     match role.kind() {
-        Role::Leader => next_leader(shared, cx),
-        Role::Follower if trust::leader_is_reported(shared, cx) => Err(RebuildError::NoPeer),
-        Role::Follower => {
+        ReplicaRole::Leader => next_leader(shared, cx),
+        ReplicaRole::Follower if trust::leader_is_reported(shared, cx) => Err(RebuildError::NoPeer),
+        ReplicaRole::Follower => {
             let leader = shared.ballot.other_leader(cx).ok_or(RebuildError::NoPeer)?;
             shared.running_peers(cx).find(|peer| *peer == leader.node).ok_or(RebuildError::NoPeer)
         }

@@ -31,10 +31,11 @@ use super::protocol::writes::forward::Forwarder;
 use super::protocol::writes::waiters::Waiters;
 use crate::busy::Busy;
 use crate::error::{GroupError, ProposeError};
+use crate::replica::context::Refresh;
 use crate::replica::context::{Context, Facts, StorePurpose};
-use crate::replica::event::{Config, GroupNumber, LocalGroup, NodeId, Now};
 use crate::replica::message::{ReplicaReport, Standing};
-use crate::replica::status::{Need, Readiness, RecoveredEntries, Role, Unready};
+use crate::replica::status::{Need, Readiness, RecoveredEntries, ReplicaRole, Status, Unready};
+use crate::replica::{Join, NodeId, Now};
 
 /// A replica with fewer unapplied entries than this can take over without a noticeable delay.
 pub(super) const CAUGHT_UP_ENTRIES: u64 = 8_192;
@@ -116,23 +117,23 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(
-        config: &Config,
-        number: GroupNumber,
-        name: String,
-        local: Option<LocalGroup>,
-        applied: u64,
-    ) -> Self {
+    pub(super) fn new(cx: &mut Context<'_>, join: Join) -> Self {
+        let Join { group: number, name, uuid, limits, local, applied, versions, uses_time, is_candidate, .. } = join;
+        let config = cx.config;
+        let mut log = LocalLog::new(number, local);
+        if config.replica_reports {
+            log.flushed(cx, applied);
+        }
         Self {
             is_leaving: false,
-            was_never_candidate: false,
+            was_never_candidate: !is_candidate,
             led_from: 0,
             recovered: RecoveredEntries::default(),
-            info: GroupInfo::new(number, name),
+            info: GroupInfo::new(number, name, uuid),
             ballot: BallotView::default(),
             detector: FailureDetector::default(),
-            log: LocalLog::new(number, local),
-            apply: ApplyProgress::new(applied),
+            log,
+            apply: ApplyProgress::new(applied, versions, uses_time, is_candidate),
             snapshots: SnapshotState::default(),
             hints: RecoveryHints::default(),
             backlog: Backlog::default(),
@@ -153,7 +154,7 @@ impl Shared {
             placement: PlacementHistory::default(),
             reports: PeerReports::default(),
             service: ServiceWatch::default(),
-            status: StatusPublisher::default(),
+            status: StatusPublisher::new(Status::starting(uuid, limits)),
             retention: Retention::default(),
         }
     }
@@ -189,7 +190,7 @@ impl Shared {
 
     /// Sends a request to the snapshot store for the current role. The ballot must name a store.
     pub(super) fn call_store(&self, cx: &mut Context<'_>, purpose: StorePurpose, request: store::Request) {
-        cx.calls.store.send(self.info.store_owner(purpose), self.store_url(), request);
+        cx.call_store(self.info.store_owner(purpose), self.store_url(), request);
     }
 
     /// Tests a write to the snapshot store, if the group has one and a test is due.
@@ -333,7 +334,7 @@ impl Shared {
     /// Adds a proposal that is within the limits to the batch, or to the backlog if it may have to wait.
     pub(super) fn accept(&mut self, cx: &Context<'_>, proposal: Proposal) {
         self.status.count_proposal();
-        if cx.calls.cap.is_on() || cx.facts.takeover_bound.is_some() {
+        if cx.calls.cap.is_on() || cx.config.takeover_bound.is_some() {
             self.backlog.push(cx.now, proposal);
         } else {
             self.batch.push(cx.facts.sizes, proposal.caller, proposal.data);
@@ -381,7 +382,8 @@ impl Shared {
 
     /// Whether this follower could take over at once and serve.
     pub(super) fn is_fit_to_lead(&self, cx: &Context<'_>) -> bool {
-        self.is_caught_up() && self.readiness(cx.facts, cx.now, cx.config.node, Role::Follower).meets(Need::Automatic)
+        self.is_caught_up()
+            && self.readiness(cx.facts, cx.now, cx.config.node, ReplicaRole::Follower).meets(Need::Automatic)
     }
 
     /// Whether this replica may ask a healthy leader for the leadership.
@@ -418,9 +420,9 @@ impl Shared {
     }
 
     /// The readiness of this replica. Its peers receive it in its reports.
-    pub(super) fn readiness(&self, facts: &Facts, now: Now, own: NodeId, role: Role) -> Readiness {
+    pub(super) fn readiness(&self, facts: &Facts, now: Now, own: NodeId, role: ReplicaRole) -> Readiness {
         let is_recovering =
-            role == Role::Birth || self.has_failed || !self.log.is_running() || self.is_replaying(facts);
+            role == ReplicaRole::Starting || self.has_failed || !self.log.is_running() || self.is_replaying(facts);
         let causes = [
             (self.corruption.defect().is_some(), Unready::Corrupt),
             (is_recovering, Unready::Recovering),
@@ -460,14 +462,14 @@ impl Shared {
     /// Makes a change to the notes, which is stored in the background.
     pub(super) fn note(&mut self, cx: &mut Context<'_>, change: Change) {
         if self.notes.change(change) {
-            cx.add_details(self.info.number(), false);
+            cx.refresh(self.info.number(), Refresh::Status);
         }
     }
 
     /// Measures how far the state machine is behind the commit index, including the one that the leader has reported.
-    pub(super) fn update_lag(&mut self, cx: &Context<'_>, role: Role) {
+    pub(super) fn update_lag(&mut self, cx: &Context<'_>, role: ReplicaRole) {
         let commit = self.commit();
-        let applies = matches!(role, Role::Follower | Role::Successor | Role::Leader);
+        let applies = matches!(role, ReplicaRole::Follower | ReplicaRole::Candidate | ReplicaRole::Leader);
         let reported = self.reports.commit(cx.facts, self.ballot.holder().map(|holder| NodeId(holder.node)));
         let group_commit = if applies { commit.max(reported) } else { 0 };
         self.lag.update(cx.now, self.apply.applied(), commit, group_commit);
@@ -484,8 +486,8 @@ impl Shared {
             takeover_ms: self.lag.takeover_time().as_millis() as u64,
             version_max: *self.apply.supported_versions().end(),
             notes_version: self.notes.version(),
-            wants_progress: role.kind == Role::Leader && cx.facts.takeover_bound.is_some(),
-            is_answering: role.kind == Role::Leader && applied >= self.led_from,
+            wants_progress: role.kind == ReplicaRole::Leader && cx.config.takeover_bound.is_some(),
+            is_answering: role.kind == ReplicaRole::Leader && applied >= self.led_from,
             bottleneck: bottleneck.map(Into::into),
         };
         let own =

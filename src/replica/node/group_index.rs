@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bequest_recovery::path::GROUPS;
 
-use crate::replica::event::{GroupNumber, NodeId};
 use crate::replica::group::Replica;
+use crate::replica::{GroupNumber, NodeId};
 
 #[derive(Debug, Default)]
 pub(super) struct GroupIndex {

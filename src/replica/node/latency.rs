@@ -10,7 +10,7 @@ use bequest_recovery::keeper::{Op, Request, Urgency};
 use bequest_recovery::{path, planted};
 
 use crate::replica::context::{Context, Facts, Owner};
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// With fewer probes than this, nothing is known.

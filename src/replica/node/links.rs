@@ -13,10 +13,10 @@ use prost::Message as _;
 use super::placement::Placement;
 use super::replicas::Replicas;
 use crate::replica::context::{Environment, FirstContact};
-use crate::replica::event::{Effect, Incarnation, LinkEvent, NodeId};
 use crate::replica::group::{HolderNews, Replica};
 use crate::replica::link_setup::LinkSetup;
 use crate::replica::message::{Body, Envelope, Forward, GroupVersion, Heartbeat};
+use crate::replica::{Effect, Incarnation, LinkEvent, NodeId, PeerEffect};
 
 /// Dials a peer if its registration shows a new incarnation.
 pub(super) fn peer_registered(
@@ -30,7 +30,7 @@ pub(super) fn peer_registered(
     if state.registered >= Some(incarnation) {
         return;
     }
-    env.effects.push(Effect::Dial { peer, incarnation, address: addresses.peer.clone() });
+    env.effects.push(Effect::Peer(PeerEffect::Dial { peer, incarnation, address: addresses.peer.clone() }));
     state.addresses = Some(addresses);
     state.registered = Some(incarnation);
     if state.meet(incarnation) {
@@ -47,8 +47,16 @@ pub(super) fn event(
     peer: NodeId,
     event: LinkEvent,
 ) {
+    if let LinkEvent::Progress(progress) = event {
+        // An attempt to connect may end after its peer has been forgotten.
+        if let Some(state) = env.facts.peers.get_mut(&peer) {
+            state.setup.progressed(env.now, progress);
+        }
+        return;
+    }
     let state = env.facts.peers.entry(peer).or_default();
     match event {
+        LinkEvent::Progress(_) => {}
         LinkEvent::Up { incarnation } => link_up(env, replicas, peer, incarnation),
         LinkEvent::Down => {
             state.link = None;

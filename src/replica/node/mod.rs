@@ -1,7 +1,6 @@
 //! The node: everything that its groups have in common, and the routing of events to them.
 
 mod challenge;
-mod compat;
 mod group_index;
 mod latency;
 mod links;
@@ -11,7 +10,7 @@ mod replicas;
 mod shutdown;
 mod timers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, RequestId, SessionNumber};
@@ -19,12 +18,11 @@ use bequest_recovery::record::ProbeQuestion;
 use bequest_recovery::{path, planted};
 
 use super::context::{ChallengeCall, Environment, Lane, Owner, Registered};
-use super::event::{Config, Effect, Event, GroupNumber, MachineEvent, NodeId, Now};
 use super::group::Replica;
-use super::input::Input;
 use super::liveness::{probe_answer, SuspicionChange, Verdict};
-use super::output::{GroupDetails, Output};
-use super::Options;
+use crate::replica::{
+    Config, DiskEvent, Effect, Input, KeeperEffect, MachineEvent, NodeEffect, Now, Output, PeerEffect,
+};
 use challenge::{epoch_of_mark, Challenges, Question};
 use placement::Placement;
 use registry::{News, Registry};
@@ -48,26 +46,24 @@ impl Core {
     /// Creates a core. It starts working when it receives a connected ZooKeeper session.
     ///
     /// # Panics
-    /// If [`Options::entry_bytes_max`] is out of range.
-    pub fn with_options(config: Config, options: &Options) -> Self {
-        let mut env = Environment::new(config);
-        env.enable(options);
+    /// If [`Config::entry_bytes_max`] is out of range.
+    pub fn new(config: Config) -> Self {
         Self {
-            env,
             registry: Registry::new(),
             challenges: Challenges::default(),
-            placement: Placement::new(options),
+            placement: Placement::new(&config),
             replicas: Replicas::default(),
             last_heartbeat: Now::default(),
             shutdown: Shutdown::default(),
             halted: false,
+            env: Environment::new(config),
         }
     }
 
     /// Runs one step: handles the inputs in order, then the timers that are due.
     ///
     /// Pass all available inputs at once: the proposals of one step are batched.
-    pub fn handle(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>) -> Output {
+    pub fn step(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>) -> Output {
         if self.halted {
             return Output::default();
         }
@@ -81,31 +77,8 @@ impl Core {
         let mut checked = 0;
         let mut forgets_peers = false;
         for input in inputs {
-            match input {
-                Input::Event(event) => self.event(event),
-                Input::Group(group, input) => self.replicas.input(&mut self.env, group, input),
-                Input::Machine(group, report) => {
-                    self.replicas.with(&mut self.env, group, |replica, cx| replica.machine_report(cx, report));
-                }
-                Input::Inspect(group) => self.env.context().add_details(group, true),
-                Input::ClientTransactions(count) => {
-                    let cap = &mut self.env.calls.cap;
-                    cap.charge(Lane::Urgent, cap.rates().cost_of(0, count));
-                }
-                Input::Release(group) => self.replicas.release(group),
-                Input::ForgetPeers => forgets_peers = true,
-                Input::LinkProgress(peer, progress) => {
-                    if let Some(peer) = self.env.facts.peers.get_mut(&peer) {
-                        peer.setup.progressed(now, progress);
-                    }
-                }
-                Input::Store { id, reply } => {
-                    if let Some(owner) = self.env.calls.store.answered(id) {
-                        self.replicas
-                            .with(&mut self.env, owner.group, |replica, cx| replica.store_reply(cx, owner, reply));
-                    }
-                }
-            }
+            forgets_peers |= matches!(input, Input::ForgetPeers);
+            self.input(input);
             if let Some(last) = self.halt_if_stopped(checked) {
                 return last;
             }
@@ -118,23 +91,22 @@ impl Core {
         if let Some(last) = self.halt_if_stopped(checked) {
             return last;
         }
-        let mut unwatched = self.replicas.free_released(&mut self.env);
-        let forgotten_peers = if forgets_peers { self.forget_peers() } else { Vec::new() };
-        unwatched.extend(forgotten_peers.iter().map(|peer| path::node(peer.0)));
+        self.replicas.free_released(&mut self.env);
+        if forgets_peers {
+            self.forget_peers();
+        }
         self.replicas.plan(&self.env.context());
-        // Callers wait for ZooKeeper, so its requests go first. Effects of different kinds have no order to keep.
-        self.env.effects.sort_by_key(|effect| !matches!(effect, Effect::Keeper { .. }));
         // An overdue timer is blocked on something else. Waking at once would spin.
         let interval = self.env.facts.heartbeat_interval(&self.env.config);
         let wake_at = self.wake_at().map(|at| if at > now { at } else { now + interval });
         let wake_at = [wake_at, self.env.calls.cap.wake_at()].into_iter().flatten().min();
-        Output { unwatched, forgotten_peers, ..self.take_output(wake_at) }
+        self.take_output(wake_at)
     }
 
-    /// Forgets the peers that have no link and are members of no hosted group, and returns them.
+    /// Forgets the peers that have no link and are members of no hosted group.
     ///
     /// No replica has Raft progress for such a peer, so it is new to this node if it becomes a member again (I4).
-    fn forget_peers(&mut self) -> Vec<NodeId> {
+    fn forget_peers(&mut self) {
         self.env.facts.expire_unjoined(self.env.now, &self.env.config);
         let facts = &self.env.facts;
         let known = self.registry.peers().chain(facts.peers.keys().copied());
@@ -144,83 +116,71 @@ impl Core {
             self.env.facts.peers.remove(peer);
             self.registry.forget_peer(*peer);
             self.challenges.forget_peer(&mut self.env.context(), *peer);
+            self.env.effects.push(Effect::Keeper(KeeperEffect::Unwatch(path::node(peer.0))));
+            self.env.effects.push(Effect::Peer(PeerEffect::Forget(*peer)));
         }
-        Vec::from_iter(unused)
     }
 
     fn take_output(&mut self, wake_at: Option<Now>) -> Output {
-        let mut groups = BTreeMap::new();
-        while let Some((group, has_members)) = self.env.detailed.pop_first() {
-            if let Some(details) = self.details(group, has_members) {
-                groups.insert(group, details);
+        while let Some((group, refresh)) = self.env.refreshes.pop_first() {
+            if let Some(replica) = self.replicas.get(group) {
+                replica.refresh(&mut self.env.context(), refresh);
             }
         }
-        let Environment { effects, calls, rebuilds, notices, flushes, .. } = &mut self.env;
-        let store_calls = calls.store.take_unsent();
-        let log_memory_used = calls.memory.total();
+        let Environment { effects, calls, .. } = &mut self.env;
+        effects.sort_by_key(Effect::phase);
         let effects = std::mem::take(effects);
-        let rebuilds = std::mem::take(rebuilds);
-        let notices = std::mem::take(notices);
-        let flushes = std::mem::take(flushes);
-        let cap_delays = calls.cap.delays();
-        Output {
-            effects,
-            store_calls,
-            flushes,
-            groups,
-            rebuilds,
-            wake_at,
-            log_memory_used,
-            cap_delays,
-            notices,
-            ..Output::default()
-        }
-    }
-
-    fn details(&self, group: GroupNumber, has_members: bool) -> Option<GroupDetails> {
-        let replica = self.replicas.get(group)?;
-        let members =
-            has_members.then(|| replica.voters().iter().map(|node| replica.member_link(&self.env, *node)).collect());
-        Some(GroupDetails { members, ..replica.details(&self.env) })
+        Output { effects, wake_at, log_memory_used: calls.memory.total(), cap_delays: calls.cap.delays() }
     }
 
     /// If an effect at `from` or later stops the node, returns the effects up to that one.
     fn halt_if_stopped(&mut self, from: usize) -> Option<Output> {
-        let at = self.env.effects[from..].iter().position(|effect| matches!(effect, Effect::StopNode(_)))?;
+        let at =
+            self.env.effects[from..].iter().position(|effect| matches!(effect, Effect::Node(NodeEffect::Stop(_))))?;
         self.halted = true;
         self.env.effects.truncate(from + at + 1);
         Some(self.take_output(None))
     }
 
-    fn event(&mut self, event: Event) {
+    fn input(&mut self, input: Input) {
         let Self { env, replicas, placement, .. } = self;
-        match event {
-            Event::Tick => {}
-            Event::Keeper(event) => self.zookeeper_event(event),
-            Event::Link(peer, event) => links::event(env, replicas, placement, peer, event),
-            Event::Probed { nonce } => {
+        match input {
+            // These two act at the end of the step.
+            Input::Tick | Input::ForgetPeers => {}
+            Input::Keeper(event) => self.zookeeper_event(event),
+            Input::ClientTransactions(count) => {
+                let cap = &mut env.calls.cap;
+                cap.charge(Lane::Urgent, cap.rates().cost_of(0, count));
+            }
+            Input::Store { id, reply } => {
+                if let Some(owner) = env.calls.store.answered(id) {
+                    replicas.with(env, owner.group, |replica, cx| replica.store_reply(cx, owner, reply));
+                }
+            }
+            Input::Link(peer, event) => links::event(env, replicas, placement, peer, event),
+            Input::Probed { nonce } => {
                 let news = self.registry.probed(&mut env.context(), nonce);
                 self.registry_news(news);
             }
-            Event::Join { group, name, local, applied } => {
+            Input::Join(join) => {
                 // The replica that this one replaces may have challenges to end.
                 self.update_challenges();
-                let replica = Replica::new(&self.env.config, group, name, local.map(|local| *local), applied);
+                let replica = Replica::new(&mut self.env.context(), *join);
                 self.replicas.insert(&mut self.env, replica);
             }
-            Event::Persisted { group, number } => {
+            Input::Group(group, input) => replicas.input(env, group, input),
+            Input::Disk(group, DiskEvent::Persisted(number)) => {
                 env.facts.disk_written_at = env.now;
                 replicas.notify(env, group, |replica, cx| replica.persisted(cx, number));
             }
-            Event::LogFetched { group, entries } => replicas.with(env, group, |replica, _| replica.fetched(entries)),
-            Event::Machine(group, event @ MachineEvent::Applied { .. }) => {
+            Input::Disk(group, DiskEvent::Fetched(entries)) => {
+                replicas.with(env, group, |replica, _| replica.fetched(entries));
+            }
+            Input::Machine(group, event @ MachineEvent::Applied { .. }) => {
                 replicas.notify(env, group, |replica, cx| replica.machine_event(cx, event));
             }
-            Event::Machine(group, event) => replicas.with(env, group, |replica, cx| replica.machine_event(cx, event)),
-            Event::Propose { group, token, data } => replicas.propose(env, group, token, data),
-            Event::Read { group, token } => replicas.read(env, group, token),
-            Event::HandOver { group } => replicas.with(env, group, Replica::give_up_leadership),
-            Event::ShutDown => {
+            Input::Machine(group, event) => replicas.with(env, group, |replica, cx| replica.machine_event(cx, event)),
+            Input::ShutDown => {
                 env.facts.shutting_down = true;
                 replicas.each(env, Replica::give_up_leadership);
             }
@@ -336,10 +296,10 @@ impl Core {
     fn registry_news(&mut self, news: Option<News>) {
         match news {
             None => {}
-            Some(News::Stop(error)) => self.env.effects.push(Effect::StopNode(error)),
+            Some(News::Stop(error)) => self.env.effects.push(Effect::Node(NodeEffect::Stop(error))),
             Some(News::Registered { cluster, incarnation, version }) => {
                 self.env.facts.registered = Some(Registered { incarnation, version });
-                self.env.effects.push(Effect::Registered { cluster, incarnation });
+                self.env.effects.push(Effect::Node(NodeEffect::Registered { cluster, incarnation }));
                 self.resume();
             }
             Some(News::Peer { peer, incarnation, addresses }) => {
@@ -405,22 +365,41 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
+    use bequest_recovery::genesis::DEFAULT_LIMITS;
+    use bequest_recovery::record::Uuid;
+
     use super::*;
-    use crate::replica::event::test_config;
-    use crate::replica::input::GroupInput;
+    use crate::replica::{GroupInput, GroupNumber, Join, NodeId};
+
+    fn join(group: GroupNumber) -> Input {
+        Input::Join(Box::new(Join {
+            group,
+            name: group.0.to_string(),
+            uuid: Uuid([7; 16]),
+            limits: DEFAULT_LIMITS,
+            local: None,
+            applied: 0,
+            versions: 1..=1,
+            uses_time: false,
+            is_candidate: true,
+            report: None,
+        }))
+    }
 
     #[test]
     fn released_replicas_do_not_slow_the_fast_timers() {
-        let options = Options { fast_timeout: Some(Duration::from_millis(30)), ..Options::standard() };
-        let mut core = Core::with_options(test_config(), &options);
+        let fast_timeout = Some(Duration::from_millis(30));
+        let mut core = Core::new(Config { fast_timeout, ..Config::new(NodeId(2)) });
         let mut step = |input: fn(GroupNumber) -> Input| {
-            let output = core.handle(Now::default(), (0..200).map(GroupNumber).map(input));
-            (core.env.facts.fast.timeout(&core.env.config, core.env.facts.groups), output.unwatched.len())
+            let effects = core.step(Now::default(), (0..200).map(GroupNumber).map(input)).effects;
+            let unwatched = effects.iter().filter(|effect| matches!(effect, Effect::Keeper(KeeperEffect::Unwatch(_))));
+            (core.env.facts.fast.timeout(&core.env.config, core.env.facts.groups), unwatched.count())
         };
-        let crowded = step(|group| Event::Join { group, name: group.0.to_string(), local: None, applied: 0 }.into());
-        assert_ne!(crowded.0, options.fast_timeout);
-        assert_eq!(step(Input::Release), crowded, "they still run");
+        let release = |group| Input::Group(group, GroupInput::Release);
+        let crowded = step(join);
+        assert_ne!(crowded.0, fast_timeout);
+        assert_eq!(step(release), crowded, "they still run");
         step(|group| Input::Group(group, GroupInput::Abort));
-        assert_eq!(step(Input::Release), (options.fast_timeout, 200));
+        assert_eq!(step(release), (fast_timeout, 200));
     }
 }

@@ -11,9 +11,8 @@ mod spread;
 use super::latency::Latency;
 use super::replicas::Replicas;
 use crate::replica::context::{Context, Environment};
-use crate::replica::event::NodeId;
 use crate::replica::message::{Body, GroupVersion, Heartbeat, LeadRequest};
-use crate::replica::Options;
+use crate::replica::{Config, NodeId};
 use near::Near;
 use spread::Spread;
 
@@ -31,10 +30,10 @@ pub(super) enum Placement {
 }
 
 impl Placement {
-    pub(super) fn new(options: &Options) -> Self {
-        if options.spread_leaders {
+    pub(super) fn new(config: &Config) -> Self {
+        if config.spread_leaders {
             Self::Spread(Spread::default())
-        } else if options.lead_near_zookeeper {
+        } else if config.lead_near_zookeeper {
             Self::Near(Near::default())
         } else {
             Self::Off

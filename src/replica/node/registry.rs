@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use crate::error::NodeError;
 use crate::replica::context::{Context, Owner, RegistryCall as Call, RETRY};
-use crate::replica::event::{Effect, Incarnation, NodeId, Now};
+use crate::replica::{DiskEffect, Effect, Incarnation, NodeId, Now, PeerEffect};
 
 /// The number of a registration's children: `challenge`, `answer` and `live`.
 const REGISTRATION_CHILDREN: i32 = 3;
@@ -212,7 +212,7 @@ impl Registry {
             incarnation,
             nonce: cx.config.nonce,
             addresses: Some(cx.config.addresses.clone()),
-            ..Registration::new(cluster, cx.facts.store.has_client)
+            ..Registration::new(cluster, cx.config.has_store_client)
         };
         let data = record::seal(&registration);
         let create = |path| Op::Create { path, data: Bytes::new(), ephemeral: false };
@@ -312,7 +312,7 @@ impl Registry {
         match cx.config.cluster {
             Some(local) if local != found => return Some(News::Stop(NodeError::OtherCluster { local, found })),
             Some(_) => {}
-            None if self.cluster.is_none() => cx.push(Effect::PersistIdentity { cluster: found }),
+            None if self.cluster.is_none() => cx.push(Effect::Disk(DiskEffect::Identity(found))),
             None => {}
         }
         self.cluster = Some(found);
@@ -345,7 +345,7 @@ impl Registry {
         }
         let address = found.addresses.clone().unwrap_or_default().peer;
         self.phase = Phase::Probing { found, version: stat.version };
-        cx.push(Effect::Probe { address });
+        cx.push(Effect::Peer(PeerEffect::Probe { address }));
         None
     }
 

@@ -8,18 +8,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bequest_recovery::path::GroupPaths;
-use bytes::Bytes;
 
 use super::group_index::GroupIndex;
 use super::timers::TimerQueue;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::replica::context::plan::Plan;
 use crate::replica::context::{Context, Environment};
-use crate::replica::event::{Effect, GroupNumber, NodeId, Now, Token};
 use crate::replica::group::Replica;
-use crate::replica::input::GroupInput;
 use crate::replica::liveness::SuspicionChange;
 use crate::replica::message::{Body, Heartbeat, ReplicaReport};
+use crate::replica::{Answer, Effect, GroupInput, GroupNumber, KeeperEffect, NodeId, Now};
 
 /// How many freed replicas keep their last report. For the others, a peer finds after a few polls on a new link that
 /// this node has not joined the group.
@@ -70,30 +68,22 @@ impl Replicas {
         env.calls.memory.forget(group, env.now);
     }
 
-    pub(super) fn release(&mut self, group: GroupNumber) {
-        if self.get(group).is_some_and(Replica::is_stopped) {
-            self.released.insert(group);
-            self.touched.insert(group);
-        }
-    }
-
-    /// Removes the released replicas that have nothing left to do, and returns the paths of their groups.
-    pub(super) fn free_released(&mut self, env: &mut Environment) -> Vec<String> {
-        let mut paths = Vec::new();
+    /// Removes the released replicas that have nothing left to do.
+    pub(super) fn free_released(&mut self, env: &mut Environment) {
         for group in Vec::from_iter(self.released.intersection(&self.touched).copied()) {
             let replica = &self.all[&group];
             // A read in flight may still leave a watch.
             if replica.has_unfinished_work() || env.calls.has_outstanding(group) {
                 continue;
             }
-            paths.push(GroupPaths::new(replica.name()).genesis().to_owned());
+            let path = GroupPaths::new(replica.name()).genesis().to_owned();
+            env.effects.push(Effect::Keeper(KeeperEffect::Unwatch(path)));
             if let Some(report) = replica.last_report() {
                 self.last_reports.push_back((replica.name().to_owned(), report));
             }
             self.last_reports.drain(..self.last_reports.len().saturating_sub(LAST_REPORTS_MAX));
             self.remove(env, group);
         }
-        paths
     }
 
     /// Delivers a peer's report, or answers it with the last report of a freed replica.
@@ -175,40 +165,19 @@ impl Replicas {
         }
     }
 
-    pub(super) fn propose(&mut self, env: &mut Environment, group: GroupNumber, token: Token, data: Bytes) {
+    pub(super) fn input(&mut self, env: &mut Environment, group: GroupNumber, input: GroupInput) {
+        let cx = &mut env.context();
         let Some(replica) = self.all.get_mut(&group) else {
-            env.effects.push(Effect::RefuseProposal(token, ProposeError::NotLeader { leader: None }));
+            refuse(cx, &input);
             return;
         };
-        let has_work = replica.propose(&mut env.context(), token, data);
+        if matches!(input, GroupInput::Release) && replica.is_stopped() {
+            self.released.insert(group);
+        }
+        let has_work = replica.input(cx, input);
         if has_work {
             self.touched.insert(group);
             self.group_index.update(replica);
-        }
-    }
-
-    pub(super) fn read(&mut self, env: &mut Environment, group: GroupNumber, token: Token) {
-        if self.all.contains_key(&group) {
-            self.with(env, group, |replica, cx| replica.read(cx, token));
-        } else {
-            env.effects.push(Effect::RefuseRead(token, ReadError::NotLeader { leader: None }));
-        }
-    }
-
-    pub(super) fn input(&mut self, env: &mut Environment, group: GroupNumber, input: GroupInput) {
-        match input {
-            input if self.all.contains_key(&group) => self.with(env, group, |replica, cx| replica.input(cx, input)),
-            // The group is not hosted, so `propose` and `read` reject the call.
-            GroupInput::Submit { token, data, .. } => self.propose(env, group, token, data),
-            GroupInput::Query { token, .. } => self.read(env, group, token),
-            GroupInput::Rebuild(token) => env.rebuilds.push((token, Err(RebuildError::Stopped(GroupError::Left)))),
-            GroupInput::SetCandidate(_)
-            | GroupInput::Leave
-            | GroupInput::Abort
-            | GroupInput::TransferTo(_)
-            | GroupInput::Expect(_)
-            | GroupInput::UseTime
-            | GroupInput::Deadline(_) => {}
         }
     }
 
@@ -298,6 +267,20 @@ impl Replicas {
 
     pub(super) fn wake_at(&self) -> Option<Now> {
         self.timers.wake_at()
+    }
+}
+
+/// Answers a call on a group that this node does not host.
+fn refuse(cx: &mut Context<'_>, input: &GroupInput) {
+    match *input {
+        GroupInput::Propose { token, .. } | GroupInput::Submit { token, .. } => {
+            cx.answer(token, Answer::ProposalFailed(ProposeError::NotLeader { leader: None }));
+        }
+        GroupInput::Read(token) | GroupInput::Query { token, .. } => {
+            cx.answer(token, Answer::ReadFailed(ReadError::NotLeader { leader: None }));
+        }
+        GroupInput::Rebuild(token) => cx.answer(token, Answer::Rebuilt(Err(RebuildError::Stopped(GroupError::Left)))),
+        _ => {}
     }
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::replicas::Replicas;
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, Now};
 use crate::replica::group::Replica;
+use crate::replica::{Effect, NodeEffect, Now};
 
 /// How long to wait for the new leaders to serve. Exiting uses disk and CPU, which they may share with this node.
 const LINGER: Duration = Duration::from_millis(300);
@@ -50,7 +50,7 @@ impl Shutdown {
             *self = Self::Lingering { since, until };
         } else {
             *self = Self::Done;
-            cx.push(Effect::ShutDown);
+            cx.push(Effect::Node(NodeEffect::ShutDown));
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::replica::context::plan::Plan;
-use crate::replica::event::{GroupNumber, Now};
+use crate::replica::{GroupNumber, Now};
 
 /// The highest group number, as the upper bound of a range.
 const LAST: GroupNumber = GroupNumber(u32::MAX);

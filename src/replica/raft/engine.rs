@@ -13,7 +13,7 @@ use raft::eraftpb::{ConfState, Entry as RaftEntry, Message, MessageType};
 use raft::{Config as RaftConfig, ProgressState, RawNode, StateRole};
 
 use super::log::{from_raft, Log};
-use crate::replica::event::{Entries, NodeId};
+use crate::replica::{Entries, NodeId};
 
 /// The number of witnesses in every group, whatever its size.
 const WITNESSES: u64 = 7;

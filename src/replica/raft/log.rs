@@ -13,7 +13,7 @@ use raft::eraftpb::{ConfState, Entry as RaftEntry, EntryType, HardState, Snapsho
 use raft::storage::RaftState;
 use raft::{Error, GetEntriesContext, Result, Storage, StorageError};
 
-use crate::replica::event::Entries;
+use crate::replica::Entries;
 
 /// A fetch of payloads from disk that raft-rs waits for.
 #[derive(Debug)]

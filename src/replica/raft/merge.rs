@@ -7,7 +7,7 @@
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::engine::MESSAGE_BYTES;
-use crate::replica::event::ENTRY_OVERHEAD;
+use crate::replica::ENTRY_OVERHEAD;
 
 /// Merges messages where possible, preserving the order for each peer.
 pub(crate) fn merged(messages: Vec<Message>) -> Vec<Message> {

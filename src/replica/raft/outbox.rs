@@ -10,7 +10,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::engine::is_witness;
 use super::merge::merged;
-use crate::replica::event::NodeId;
+use crate::replica::NodeId;
 
 /// The outgoing Raft messages of one replica, in order.
 #[derive(Debug, Default)]

@@ -11,7 +11,7 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 
 use super::engine::{is_witness, Engine};
 use super::log::from_raft;
-use crate::replica::event::NodeId;
+use crate::replica::NodeId;
 
 /// Decodes a Raft message without copying its payloads. Returns `None` if it is malformed.
 pub(crate) fn decode_raft(bytes: &Bytes) -> Option<Message> {
@@ -146,9 +146,9 @@ mod tests {
     use bequest_recovery::entry::Position;
 
     use super::*;
-    use crate::replica::event::Entries;
     use crate::replica::raft::engine::conf_state;
     use crate::replica::raft::log::Log;
+    use crate::replica::Entries;
 
     /// RUSTSEC-2024-0437 is a stack overflow on nested groups. `deny.toml` relies on this version refusing them.
     #[test]

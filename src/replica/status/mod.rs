@@ -2,38 +2,59 @@
 
 mod cause;
 mod divergence;
+mod member;
 mod readiness;
 mod reason;
 mod recovered;
+mod replica;
 pub(crate) mod service;
 mod store;
 
 use std::time::Duration;
 
-use crate::error::{GroupError, Leader};
+use bequest_recovery::backup::Marks;
+
+use crate::error::ProposeError;
 pub use cause::FailoverCause;
 pub use divergence::Divergence;
+pub use member::MemberLink;
 pub use readiness::Unready;
 pub(crate) use readiness::{Need, Readiness};
 pub use reason::ReasonCode;
 pub use recovered::RecoveredEntries;
+#[cfg(feature = "node-lite")]
+pub(crate) use replica::is_nearly_full;
+pub use replica::{ReplicaRole, Status};
+use service::Service;
 pub use store::{RestorePhase, RestoreProgress, StoreContents, StoreStatus};
 
-/// The role of a replica in its group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Role {
-    /// Recovers from ZooKeeper before it can follow: at startup, during a rebuild, or while it awaits a repair.
-    Birth,
-    /// Follows a leader, or waits for one.
-    Follower,
-    /// A candidate: it is sealing, or has sealed and not yet committed in its term.
-    Successor,
-    /// Leads and serves.
-    Leader,
-    /// Gives up its ballot.
-    Resigning,
-    /// Has stopped on this node. The reason says what to fix before restarting the node or joining again.
-    Stopped,
+/// A replica's status, with the facts that only the driver's monitoring needs.
+#[derive(Clone, Debug)]
+pub struct StatusUpdate {
+    /// The status. The driver adds the size of the state and the overload, which the core cannot observe.
+    pub status: Status,
+    /// The role, the condition or the counters have changed. Any other update only refreshes the rest.
+    pub is_news: bool,
+    /// The members, after an [inspection](super::GroupInput::Inspect) and with news of more than counters. The list is
+    /// empty until the group's metadata has been read.
+    pub members: Option<Vec<MemberLink>>,
+    /// Why this node last became the leader.
+    pub failover_cause: Option<FailoverCause>,
+    /// The lowest version that this node's state machine supports.
+    pub version_min: u32,
+    /// The `Busy` error for the limit that delays or refuses writes at the leader, if any.
+    pub bottleneck: Option<ProposeError>,
+    /// What a backup of the state must carry, once the notes have been read.
+    pub marks: Option<Marks>,
+    /// Which members serve the group.
+    pub service: Service,
+}
+
+impl StatusUpdate {
+    /// The group's availability.
+    pub fn mode(&self) -> &Mode {
+        &self.status.mode
+    }
 }
 
 /// The availability of a group, as seen from this node.
@@ -68,65 +89,4 @@ pub struct SuccessionReport {
     pub replay: Duration,
     /// The commit phase: from the end of the replay until the term's first entry was committed.
     pub stand: Duration,
-}
-
-/// A replica's role, leader and progress.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupStatus {
-    /// This replica's role.
-    pub role: Role,
-    /// This replica's Raft term.
-    pub term: u64,
-    /// The leader, if known.
-    pub leader: Option<Leader>,
-    /// The group's availability.
-    pub mode: Mode,
-    /// A human-readable explanation of the mode.
-    pub reason: String,
-    /// Highest index in the local log.
-    pub last: u64,
-    /// Highest index known to be committed.
-    pub commit: u64,
-    /// Highest index the state machine has applied.
-    pub applied: u64,
-    /// Index of the newest published snapshot.
-    pub snapshot: u64,
-    /// Bytes of entries in the WAL.
-    pub wal_bytes: u64,
-    /// Segments in the WAL; 0 unless this node leads.
-    pub wal_segments: u64,
-    /// Proposals refused as busy since this replica was joined.
-    pub busy: u64,
-    /// Proposals accepted since this replica was joined.
-    pub proposals: u64,
-    /// Failovers to this node since the replica was joined.
-    pub successions: u64,
-    /// The timing of the last of them.
-    pub succession: SuccessionReport,
-    /// The cause, if the replica has stopped.
-    pub stopped: Option<GroupError>,
-}
-
-impl GroupStatus {
-    /// The status of a group that has not reported one yet, or stopped before it did.
-    pub(crate) fn unknown() -> Self {
-        Self {
-            role: Role::Stopped,
-            term: 0,
-            leader: None,
-            mode: Mode::Fenced,
-            reason: String::new(),
-            last: 0,
-            commit: 0,
-            applied: 0,
-            snapshot: 0,
-            wal_bytes: 0,
-            wal_segments: 0,
-            busy: 0,
-            proposals: 0,
-            successions: 0,
-            succession: SuccessionReport::default(),
-            stopped: None,
-        }
-    }
 }

@@ -2,7 +2,7 @@
 
 /// The condition of a group on this node, for monitoring and health checks.
 ///
-/// [`GroupStatus::reason`](super::GroupStatus::reason) has the details as text. If several conditions hold, the
+/// [`Status::reason`](super::Status::reason) has the details as text. If several conditions hold, the
 /// most severe one is reported. Later releases may add codes; they do not change the names of existing ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -87,7 +87,6 @@ impl ReasonCode {
 
     /// Whether the callers of a leader, or else of a follower, with this code are served. A leader that lags still
     /// counts, because it transfers its leadership if another node would do better.
-    #[cfg(feature = "node-lite")]
     pub(crate) fn serves(self, is_leader: bool) -> bool {
         self.can_serve() && (is_leader || self != Self::Lagging)
     }

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bequest_recovery::planted;
 
 use super::ReasonCode;
-use crate::replica::event::NodeId;
-use crate::replica::NODES_MAX;
+use crate::replica::{NodeId, NODES_MAX};
 
 /// Another member of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use bequest_recovery::record::Uuid;
 
 use super::*;
 use crate::command::{Command, SessionRequest};
-use crate::replica::event::Token;
+use crate::replica::Token;
 use crate::state_machine::applier::Answer;
 use crate::state_machine::traits::{Recovered, Restore, RowChange, Snapshot, StateMachine};
 

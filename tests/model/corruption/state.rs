@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use bequest::unstable::replica::event::NodeId;
-use bequest::unstable::{CorruptionReports, LocalState, NotesView, ReportCustody, RestorePurpose};
+use bequest::unstable::replica::{NodeId, ReportCustody};
+use bequest::unstable::{CorruptionReports, LocalState, NotesView, RestorePurpose};
 use bequest_recovery::notes::Notes;
 use bequest_recovery::record::SnapshotName;
 

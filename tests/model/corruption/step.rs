@@ -1,7 +1,8 @@
 //! Carries out an action. This file stands for the rest of a replica and its driver: it calls the product's rules where
 //! `integrity/trust.rs` does, and decides nothing about reports itself.
 
-use bequest::unstable::{FiledReport, NotesRequest, RestorePurpose, RestoreVerdict, Safeguard};
+use bequest::unstable::replica::{FiledReport, Safeguard};
+use bequest::unstable::{NotesRequest, RestorePurpose, RestoreVerdict};
 use bequest_recovery::notes::Notes;
 use bequest_recovery::record::SnapshotName;
 
@@ -121,7 +122,7 @@ impl World {
         self.nodes[node].has_report_file = true;
         let process = &mut self.nodes[node].process;
         process.serial += 1;
-        process.custody.made(FiledReport::new(CAUSE.to_owned(), process.serial));
+        process.custody.take(FiledReport::new(CAUSE.to_owned(), process.serial));
         process.reports.receive(&mut process.notes, CAUSE);
         self.reconcile(node);
         self.finish_step(node);
@@ -370,7 +371,7 @@ impl World {
         if replica.has_report_file {
             let state = replica.local_state();
             let process = &mut replica.process;
-            process.custody.found(FiledReport::new(CAUSE.to_owned(), process.serial));
+            process.custody.take(FiledReport::new(CAUSE.to_owned(), process.serial));
             process.reports.find(&process.notes, state, CAUSE);
             self.reconcile(node);
         }

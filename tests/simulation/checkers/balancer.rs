@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use bequest::unstable::replica::status::Role;
-use bequest::unstable::{BalancerCheck, Service};
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::BalancerCheck;
 use bequest::ReasonCode;
 
 use crate::environment::process::{Process, Replica};
@@ -57,7 +57,7 @@ impl Process {
     pub fn balancer_check(&self) -> Result<(), &'static str> {
         let has_left = |replica: &&Replica| !replica.joined && replica.lifecycle.is_leaving;
         let required = self.replicas.iter().filter(|replica| !has_left(replica));
-        self.backend.check.judge(&Vec::from_iter(required.map(|replica| Service::from(&replica.details))))
+        self.backend.check.judge(&Vec::from_iter(required.map(|replica| replica.service())))
     }
 }
 
@@ -87,9 +87,9 @@ impl World {
     fn serves(&self, pid: Pid) -> bool {
         let process = &self.processes[&pid];
         let is_current = |(replica, group): (&Replica, &Group)| {
-            matches!(replica.role(), Role::Leader | Role::Follower)
-                && replica.details.reason_code.is_some_and(ReasonCode::can_serve)
-                && replica.status.as_ref().is_some_and(|status| status.term == group.mirror.ballot.0.term)
+            matches!(replica.role(), ReplicaRole::Leader | ReplicaRole::Follower)
+                && replica.reason_code().is_some_and(ReasonCode::can_serve)
+                && replica.status().is_some_and(|status| status.term == group.mirror.ballot.0.term)
                 && replica.machine.applied() == group.mirror.end().index
         };
         process.backend.has_written || process.replicas.iter().zip(&self.groups).any(is_current)

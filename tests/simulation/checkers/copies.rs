@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::pack::ObjectName;
 
 use crate::environment::process::Process;
@@ -34,7 +34,7 @@ impl World {
             return;
         }
         for process in self.processes.values() {
-            if matches!(process.replicas[0].role(), Role::Follower | Role::Leader) {
+            if matches!(process.replicas[0].role(), ReplicaRole::Follower | ReplicaRole::Leader) {
                 self.copies.torn.remove(&process.place);
             }
         }
@@ -92,7 +92,7 @@ impl World {
     pub fn check_download(&mut self, pid: Pid, name: ObjectName) {
         let process = &self.processes[&pid];
         let replica = &process.replicas[0];
-        let is_restoring = replica.details.store.as_ref().is_some_and(|store| store.restore.is_some());
+        let is_restoring = replica.store().is_some_and(|store| store.restore.is_some());
         if self.mix.copy_step.is_none() || !is_restoring || self.copies.torn.contains(&process.place) {
             return;
         }

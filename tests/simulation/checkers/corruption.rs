@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bequest::unstable::replica::status::Role;
-use bequest::unstable::Safeguard;
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::Safeguard;
 use bequest::ReasonCode;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::GroupPaths;
@@ -118,15 +118,16 @@ impl Member {
     /// Checks what the replica says of its state.
     fn check_status(&mut self, node: u64, replica: &Replica, origin: Standing, counts: &mut Counts) {
         use ReasonCode::{Diverged, Ok, PeerNotReady, PeerStopped, PeerUnreachable};
-        let Some(status) = replica.status.as_ref().filter(|it| matches!(it.role, Role::Follower | Role::Leader)) else {
+        let Some(status) = replica.status().filter(|it| matches!(it.role, ReplicaRole::Follower | ReplicaRole::Leader))
+        else {
             return;
         };
         // The status is older than the state until the core has learned of the restore.
-        if status.applied < self.origin {
+        if status.applied_index < self.origin {
             return;
         }
         if self.taken_over.contains(&self.origin) && matches!(self.standing(), Standing::Reported(_)) {
-            let code = replica.details.reason_code;
+            let code = replica.reason_code();
             let blames_others = matches!(code, Some(Ok | PeerUnreachable | PeerNotReady | PeerStopped | Diverged));
             assert!(!blames_others, "I16: n{node} has taken a reported fault over, and says: {}", status.reason);
         }
@@ -235,10 +236,10 @@ impl CorruptionChecker {
             (member.standings, member.taken_over, member.has_outdated_report) = Default::default();
         }
         // A replica that has just started may not know yet that its last process replaced the reported state.
-        if replica.status.is_none() && std::mem::take(&mut member.is_restored) && state.applied > 0 {
+        if replica.update.is_none() && std::mem::take(&mut member.is_restored) && state.applied > 0 {
             *member.standing_mut() = Standing::Unclear;
         }
-        if replica.status.is_none() && member.has_outdated_report && member.standing() == Standing::Clean {
+        if replica.update.is_none() && member.has_outdated_report && member.standing() == Standing::Clean {
             *member.standing_mut() = Standing::Unclear;
         }
         member.check_status(node, replica, self.snapshot(state.origin), counts);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use bequest::unstable::replica::status::GroupStatus;
+use bequest::unstable::replica::status::Status;
 
 use crate::checkers::accounts::{between, Accounts};
 use crate::environment::apply_thread::ApplyThread;
@@ -196,15 +196,15 @@ impl History {
     }
 
     /// Checks a replica that reports itself as leader. `ballot` is the term of the ballot in ZooKeeper.
-    pub fn leads(&mut self, node: u64, pid: Pid, status: &GroupStatus, ballot: u64) {
+    pub fn leads(&mut self, node: u64, pid: Pid, status: &Status, ballot: u64) {
         let first = *self.leaders.entry(status.term).or_insert(pid);
         assert_eq!(first, pid, "two leaders in term {}: {first:?} and {pid:?} of node {node}", status.term);
         // A fenced leader that has not noticed yet may lack acknowledged entries.
         assert!(
-            status.term < ballot || status.last >= self.floor,
+            status.term < ballot || status.last_index >= self.floor,
             "I1: the leader of term {} has a log up to {} only, {} was acknowledged",
             status.term,
-            status.last,
+            status.last_index,
             self.floor
         );
     }

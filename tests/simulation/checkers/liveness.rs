@@ -1,7 +1,7 @@
 //! Liveness (I8, I12). At the end of a run all faults end, and every group must then serve without an operator.
 
-use bequest::unstable::replica::input::Input;
 use bequest::unstable::replica::status::Unready;
+use bequest::unstable::replica::{GroupInput, Input};
 use bequest::ReasonCode;
 use rand::Rng;
 
@@ -82,15 +82,15 @@ impl World {
         // The group has not settled while a link to a dead host is timing out.
         self.run(u64::MAX, self.now + CONVERGES_WITHIN, |world| !world.has_dead_link());
         let Some(leader) = self.leader() else { return };
-        self.enqueue(leader, Input::Inspect(self.processes[&leader].replicas[0].number));
+        self.enqueue(leader, Input::Group(self.processes[&leader].replicas[0].number, GroupInput::Inspect));
         self.step(leader);
         let Some(process) = self.processes.get(&leader) else { return };
-        let details = &process.replicas[0].details;
-        let mut peers = details.members.iter().flatten().filter(|member| member.node.0 != process.place.node);
+        let Some(update) = &process.replicas[0].update else { return };
+        let mut peers = update.members.iter().flatten().filter(|member| member.node.0 != process.place.node);
         let has_standby = peers.any(|peer| {
             let is_ready = peer.silent_for.is_some() && peer.stopped.is_none() && peer.unready.is_none();
             // `ok` vouches for every peer except one that was opened as no candidate.
-            is_ready || (details.reason_code == Some(ReasonCode::Ok) && peer.unready != Some(Unready::NoCandidate))
+            is_ready || (update.status.reason_code == ReasonCode::Ok && peer.unready != Some(Unready::NoCandidate))
         });
         if !has_standby {
             return;
@@ -202,15 +202,15 @@ impl World {
             ));
             for process in self.processes.values() {
                 let replica = &process.replicas[number];
-                let status = replica.status.as_ref();
+                let status = replica.status();
                 text.push_str(&format!(
                     "; {:?} node {} {:?} term {:?} last {:?} commit {:?} applied {} ({:?}), connected {}; ",
                     process.pid,
                     process.place.node,
                     status.map(|status| status.role),
                     status.map(|status| status.term),
-                    status.map(|status| status.last),
-                    status.map(|status| status.commit),
+                    status.map(|status| status.last_index),
+                    status.map(|status| status.commit_index),
                     replica.machine.applied(),
                     status.map(|status| status.reason.as_str()),
                     process.zk_client.connection.is_some(),

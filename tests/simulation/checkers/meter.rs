@@ -1,7 +1,6 @@
 //! What one core has used, for tests of budgets and pacing.
 
-use bequest::unstable::replica::event::Effect;
-use bequest::unstable::replica::output::Output;
+use bequest::unstable::replica::{Answer, DiskEffect, Effect, KeeperEffect, MachineEffect, Output, StoreCall};
 use bequest::ProposeError;
 use bequest_recovery::keeper::{Op, Request};
 use bequest_recovery::model::frame_bytes;
@@ -29,11 +28,9 @@ impl Meter {
     pub fn record(&mut self, now: Micros, output: &Output) {
         self.log_memory = output.log_memory_used;
         self.log_memory_peak = self.log_memory_peak.max(self.log_memory);
-        let reads = output.store_calls.iter().filter(|call| matches!(call.request, store::Request::Get(_)));
-        self.store_reads += reads.count();
         for effect in &output.effects {
             match effect {
-                Effect::Keeper { request, .. } => {
+                Effect::Keeper(KeeperEffect::Submit { request, .. }) => {
                     self.zookeeper_bytes += frame_bytes(request, 0) as u64;
                     let Request::Multi(ops) = request else { continue };
                     self.transactions += 1;
@@ -41,9 +38,12 @@ impl Meter {
                         self.chunk_writes.push(now);
                     }
                 }
-                Effect::SnapshotTake { .. } => self.snapshots.push(now),
-                Effect::Persist(_, persist) => self.disk_compactions += usize::from(persist.compact.is_some()),
-                Effect::RefuseProposal(_, error) => self.refusals.push(error.clone()),
+                Effect::Store(StoreCall { request: store::Request::Get(_), .. }) => self.store_reads += 1,
+                Effect::Machine(_, MachineEffect::SnapshotTake { .. }) => self.snapshots.push(now),
+                Effect::Disk(DiskEffect::Persist(_, persist)) => {
+                    self.disk_compactions += usize::from(persist.compact.is_some())
+                }
+                Effect::Answer(_, Answer::ProposalFailed(error)) => self.refusals.push(error.clone()),
                 _ => {}
             }
         }

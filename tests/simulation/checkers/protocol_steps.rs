@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::keeper::{Op, Request, RequestId};
 use bequest_recovery::path::GROUPS;
 use bequest_recovery::store;
@@ -183,20 +183,22 @@ impl Process {
         let has_pending = |what| self.asked.has(group, what);
         let restores = replica.machine.restoring() || has_pending(RequestKind::Download);
         Some(match replica.role() {
-            Role::Birth | Role::Successor if restores => Step::Restoring,
-            Role::Birth => Step::Starting,
-            Role::Follower if self.asked.probed_at.is_some_and(|at| at + PROBE_WINDOW > now) => Step::Probing,
-            Role::Follower => Step::Following,
-            Role::Successor if has_pending(RequestKind::Append) => Step::Campaigning,
-            Role::Successor if has_pending(RequestKind::Seal) => Step::Sealing,
-            Role::Successor if has_pending(RequestKind::Read) => Step::Reading,
-            Role::Successor if has_pending(RequestKind::Ballot) => Step::Sealing,
-            Role::Successor => Step::Campaigning,
-            Role::Leader if has_pending(RequestKind::Deletion) => Step::Trimming,
-            Role::Leader if has_pending(RequestKind::Archive) || replica.machine.uploading() => Step::Snapshotting,
-            Role::Leader => Step::Leading,
-            Role::Resigning => Step::SteppingDown,
-            Role::Stopped => return None,
+            ReplicaRole::Starting | ReplicaRole::Candidate if restores => Step::Restoring,
+            ReplicaRole::Starting => Step::Starting,
+            ReplicaRole::Follower if self.asked.probed_at.is_some_and(|at| at + PROBE_WINDOW > now) => Step::Probing,
+            ReplicaRole::Follower => Step::Following,
+            ReplicaRole::Candidate if has_pending(RequestKind::Append) => Step::Campaigning,
+            ReplicaRole::Candidate if has_pending(RequestKind::Seal) => Step::Sealing,
+            ReplicaRole::Candidate if has_pending(RequestKind::Read) => Step::Reading,
+            ReplicaRole::Candidate if has_pending(RequestKind::Ballot) => Step::Sealing,
+            ReplicaRole::Candidate => Step::Campaigning,
+            ReplicaRole::Leader if has_pending(RequestKind::Deletion) => Step::Trimming,
+            ReplicaRole::Leader if has_pending(RequestKind::Archive) || replica.machine.uploading() => {
+                Step::Snapshotting
+            }
+            ReplicaRole::Leader => Step::Leading,
+            ReplicaRole::Resigning => Step::SteppingDown,
+            _ => return None,
         })
     }
 }

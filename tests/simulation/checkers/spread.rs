@@ -1,6 +1,6 @@
 //! Checks that leaders end up spread evenly, and stay where they are.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 
 use crate::environment::world::World;
 use crate::faults::mix::{Micros, SECOND};
@@ -19,7 +19,10 @@ impl World {
     pub fn led(&self) -> Vec<usize> {
         let of = |node| {
             let processes = self.processes.values().filter(|process| process.place.node == node);
-            processes.flat_map(|process| &process.replicas).filter(|replica| replica.role() == Role::Leader).count()
+            processes
+                .flat_map(|process| &process.replicas)
+                .filter(|replica| replica.role() == ReplicaRole::Leader)
+                .count()
         };
         (1..=self.mix.nodes).map(of).collect()
     }

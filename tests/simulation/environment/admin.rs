@@ -5,7 +5,7 @@ pub mod call;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{Break, Continue};
 
-use bequest::unstable::replica::default_limits;
+use bequest::limits::default_limits;
 use bequest::GroupError;
 use bequest_recovery::admin::{self, AdminError, Change};
 use bequest_recovery::genesis::NewGroup;

@@ -1,13 +1,13 @@
 //! A replica's apply thread. It runs the real `Applier` on a queue of jobs, and streams snapshots.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bequest::unstable::apply::{Answer, Applier};
-use bequest::unstable::replica::event::{Apply, MachineEvent, Token};
-use bequest::unstable::replica::input::{MachineReport, TICK_INTERVAL};
-use bequest::unstable::Safeguard;
+use bequest::unstable::replica::{Apply, MachineEvent, Safeguard, Token, TICK_INTERVAL};
+use bequest_recovery::compression::Chunk;
 use bytes::Bytes;
 
 use crate::checkers::accounts::Accounts;
@@ -41,8 +41,6 @@ pub enum Output {
     Query(Token),
     AppliedWrite(AppliedWrite),
     Advance(Advance),
-    Deadline(Option<Duration>),
-    Report(MachineReport),
     Upgraded {
         version: u32,
         index: u64,
@@ -145,9 +143,8 @@ impl ApplyThread {
         *self.applier.supported_versions().end()
     }
 
-    /// The reports that the core gets when the replica joins.
-    pub fn versions(&self) -> [MachineReport; 2] {
-        [MachineReport::Supports(self.applier.supported_versions()), MachineReport::Version(self.version)]
+    pub fn supported_versions(&self) -> RangeInclusive<u32> {
+        self.applier.supported_versions()
     }
 
     pub fn spoil_next_answer(&mut self) {
@@ -256,10 +253,10 @@ impl ApplyThread {
         all.extend(probe.upgrades.drain(..).map(|(version, index)| Output::Upgraded { version, index }));
         all.append(&mut output);
         if std::mem::replace(&mut self.version, self.applier.version()) != self.version {
-            all.push(Output::Report(MachineReport::Version(self.version)));
+            all.push(Output::Event(MachineEvent::Version(self.version)));
         }
-        all.extend(self.applier.take_snapshot_floor().map(|index| Output::Report(MachineReport::SnapshotFloor(index))));
-        all.extend(self.applier.take_digests(1).map(|digests| Output::Report(MachineReport::Digests(digests))));
+        all.extend(self.applier.take_snapshot_floor().map(|index| Output::Event(MachineEvent::SnapshotFloor(index))));
+        all.extend(self.applier.take_digests(1).map(|digests| Output::Event(MachineEvent::Digests(digests))));
         all
     }
 
@@ -305,13 +302,14 @@ impl ApplyThread {
     fn deadline_change(&mut self) -> Option<Output> {
         let remaining = self.applier.time_to_deadline().expect("the machine answers");
         let remaining = remaining.map(|remaining| remaining.min(TICK_INTERVAL));
-        (std::mem::replace(&mut self.time_to_deadline, remaining) != remaining).then_some(Output::Deadline(remaining))
+        (std::mem::replace(&mut self.time_to_deadline, remaining) != remaining)
+            .then_some(Output::Event(MachineEvent::Deadline(remaining)))
     }
 
     fn take(&mut self, upload: u64, credit: u32) -> Vec<Output> {
         if self.is_corrupt {
             let failed = MachineEvent::SnapshotFailed { upload, message: "bad page".to_owned() };
-            return vec![Output::Report(MachineReport::Corrupt("bad page".to_owned())), Output::Event(failed)];
+            return vec![Output::Event(MachineEvent::Corrupt("bad page".to_owned())), Output::Event(failed)];
         }
         let stream = self.applier.snapshot().expect("the machine gives a view");
         let applied = stream.applied();
@@ -338,7 +336,10 @@ impl ApplyThread {
         while upload.credit > 0 && !upload.chunks.is_empty() {
             upload.credit -= 1;
             if let Some(chunk) = upload.chunks.pop_front() {
-                output.push(Output::Event(MachineEvent::SnapshotChunk { upload: upload.number, chunk }));
+                output.push(Output::Event(MachineEvent::SnapshotChunk {
+                    upload: upload.number,
+                    chunk: Chunk::plain(chunk),
+                }));
             }
             if upload.chunks.is_empty() && std::mem::take(&mut upload.is_late) {
                 let probe = self.probe.lock().unwrap_or_else(PoisonError::into_inner);

@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 
 use bequest::unstable::apply::Answer;
 use bequest::unstable::command::{Command, SessionRequest};
-use bequest::unstable::replica::event::{Event, MachineEvent, Token};
-use bequest::unstable::replica::input::{GroupInput, MachineReport};
+use bequest::unstable::replica::{GroupInput, Input, MachineEvent, Token};
 use bequest::{ProposeError, ReadError};
-use bequest_recovery::compression::compress;
+use bequest_recovery::compression::{compress, Chunk};
 use bytes::Bytes;
 use rand::Rng;
 
@@ -132,19 +131,19 @@ impl World {
     pub fn read(&mut self, group: usize, pid: Pid) {
         let key = self.rng(StreamId::Keys(group)).random_range(0..KEYS);
         let token = self.ask(group, pid, Purpose::Read { key, known: self.groups[group].history.known() });
-        self.send_event(pid, Event::Read { group: number(group), token });
+        self.enqueue(pid, Input::Group(number(group), GroupInput::Read(token)));
     }
 
     /// Starts a linearizable read of all lists and accounts.
     pub fn scan(&mut self, group: usize, pid: Pid) {
         let token = self.ask(group, pid, Purpose::Scan { known: self.groups[group].history.known() });
-        self.send_event(pid, Event::Read { group: number(group), token });
+        self.enqueue(pid, Input::Group(number(group), GroupInput::Read(token)));
     }
 
     /// Starts a write without a session.
     pub fn write(&mut self, group: usize, pid: Pid) {
         let (token, data) = self.new_write(group, pid);
-        self.send_event(pid, Event::Propose { group: number(group), token, data });
+        self.enqueue(pid, Input::Group(number(group), GroupInput::Propose { token, data }));
     }
 
     /// Records a write in the history, and returns its token and command.
@@ -169,7 +168,7 @@ impl World {
         self.groups[group].history.attempt(key, value);
         let token = self.ask(group, pid, Purpose::Write { value });
         let data = Command::Plain(command(key, value, padding)).encode();
-        self.send_event(pid, Event::Propose { group: number(group), token, data });
+        self.enqueue(pid, Input::Group(number(group), GroupInput::Propose { token, data }));
     }
 
     fn new_value(&mut self, group: usize) -> (u64, u64) {
@@ -225,7 +224,7 @@ impl World {
         history.attempt(key, value);
         let data = Command::InSession(request, self.padded(key, value)).encode();
         let token = self.ask(group, pid, Purpose::InSession { client: place, value, request });
-        self.send_event(pid, Event::Propose { group: number(group), token, data });
+        self.enqueue(pid, Input::Group(number(group), GroupInput::Propose { token, data }));
     }
 
     fn new_request(&mut self, group: usize, place: u64) -> (u64, u64) {
@@ -240,7 +239,10 @@ impl World {
     /// Opens a session for a client.
     pub fn open_session(&mut self, group: usize, pid: Pid, place: u64) {
         let token = self.ask(group, pid, Purpose::Open { client: place });
-        self.send_event(pid, Event::Propose { group: number(group), token, data: Command::OpenSession.encode() });
+        self.enqueue(
+            pid,
+            Input::Group(number(group), GroupInput::Propose { token, data: Command::OpenSession.encode() }),
+        );
     }
 
     /// Sends a client's next write in its session, or retries its oldest open one. Returns `false` if there is no
@@ -343,7 +345,7 @@ impl World {
             || effect_fault == Some(Outcome::Refused);
         if self.mix.corrupt_states > 0 && self.draw_fault(&mut rng, "state-corrupt", self.mix.corrupt_states) {
             self.counts.one("state found corrupt");
-            self.report_machine(pid, group, MachineReport::Corrupt("bad page".to_owned()));
+            self.report_machine(pid, group, MachineEvent::Corrupt("bad page".to_owned()));
         }
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let machine = &mut process.replicas[group].machine;
@@ -439,13 +441,13 @@ impl World {
         for output in output {
             match output {
                 Output::Event(MachineEvent::SnapshotChunk { upload, chunk }) => {
-                    self.send_chunk(pid, group, upload, chunk);
+                    self.send_chunk(pid, group, upload, chunk.plain);
                 }
                 Output::Event(event) => {
                     if let MachineEvent::SnapshotTaken { applied, .. } = event {
                         self.replica_mut(pid, group).lifecycle.taken.push(applied);
                     }
-                    self.send_event(pid, Event::Machine(number(group), event));
+                    self.enqueue(pid, Input::Machine(number(group), event));
                 }
                 Output::AppliedWrite(took) if self.applied_in_original_history(pid, group, &took) => {
                     self.groups[group].history.record_applied(pid, took);
@@ -455,8 +457,6 @@ impl World {
                     let expired = self.groups[group].timeline.advanced(pid, self.now, advance);
                     self.counts.add("lease expired", expired as u64);
                 }
-                Output::Deadline(remaining) => self.send_group_input(pid, group, GroupInput::Deadline(remaining)),
-                Output::Report(report) => self.report_machine(pid, group, report),
                 Output::Upgraded { version, index } => self.version_reached(pid, group, version, index),
                 Output::AppliedWrite(_) => {}
                 Output::Write(state) => {
@@ -473,7 +473,7 @@ impl World {
                     if self.mix.is_engine {
                         self.disk(pid).into_iter().for_each(|disk| disk.flush_machines());
                     }
-                    self.report_machine(pid, group, MachineReport::Flushed(index));
+                    self.report_machine(pid, group, MachineEvent::Flushed(index));
                 }
                 // A restored state is written like any batch, so a crash soon afterwards leaves the old state.
                 Output::Restored => {}
@@ -484,14 +484,10 @@ impl World {
     }
 
     /// Compresses a chunk if the core has asked for that, as the thread of a snapshot does.
-    fn send_chunk(&mut self, pid: Pid, group: usize, upload: u64, chunk: Bytes) {
-        let is_wanted = self.processes.get(&pid).is_some_and(|it| it.replicas[group].details.compresses_chunks);
-        match is_wanted.then(|| compress(&chunk, Some(COMPRESSION_BYTES_MIN))).flatten() {
-            Some(compressed) => {
-                self.report_machine(pid, group, MachineReport::CompressedChunk { upload, chunk, compressed });
-            }
-            None => self.send_event(pid, Event::Machine(number(group), MachineEvent::SnapshotChunk { upload, chunk })),
-        }
+    fn send_chunk(&mut self, pid: Pid, group: usize, upload: u64, plain: Bytes) {
+        let is_wanted = self.processes.get(&pid).is_some_and(|it| it.replicas[group].compresses);
+        let compressed = if is_wanted { compress(&plain, Some(COMPRESSION_BYTES_MIN)) } else { None };
+        self.report_machine(pid, group, MachineEvent::SnapshotChunk { upload, chunk: Chunk { plain, compressed } });
     }
 
     fn proposal_answered(&mut self, pid: Pid, group: usize, token: Token, answer: &Answer) {

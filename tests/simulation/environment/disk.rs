@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use bequest::unstable::replica::event::{Birth, Entries, LocalGroup, Persist};
+use bequest::unstable::replica::{Birth, Entries, LocalGroup, Persist};
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::record::Uuid;
 

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bequest::unstable::replica::event::{Effect, GroupNumber, NodeId, Now, Token};
-use bequest::unstable::replica::input::{GroupInput, Input};
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::{
+    Answer, Effect, GroupEffect, GroupInput, GroupNumber, Input, MachineEffect, NodeEffect, NodeId, Now, Token,
+};
 use bequest::ProposeError;
 use rand::Rng;
 
@@ -60,12 +61,14 @@ impl CallChecker {
     pub fn after_step(&mut self, now: Now, effects: &[Effect], mode: Forwarding, counts: &mut Counts) {
         for effect in effects {
             match effect {
-                Effect::Apply(_, entries) => {
+                Effect::Machine(_, MachineEffect::Apply(entries)) => {
                     let answered = entries.iter().filter_map(|entry| self.deadlines.remove(&entry.token?));
                     counts.add("forwarded write committed", answered.count() as u64);
                 }
-                Effect::Query(_, token) if self.deadlines.remove(token).is_some() => counts.one("forwarded read"),
-                Effect::RefuseProposal(token, error) => {
+                Effect::Machine(_, MachineEffect::Query(token)) if self.deadlines.remove(token).is_some() => {
+                    counts.one("forwarded read")
+                }
+                Effect::Answer(token, Answer::ProposalFailed(error)) => {
                     let Some(deadline) = self.deadlines.remove(token) else { continue };
                     assert!(mode != Forwarding::MustSucceed, "a forwarded write failed: {error}");
                     counts.one(match error {
@@ -76,13 +79,15 @@ impl CallChecker {
                     self.write_errors.push(error.clone());
                     self.failed.insert(*token);
                 }
-                Effect::RefuseRead(token, error) if self.deadlines.remove(token).is_some() => {
+                Effect::Answer(token, Answer::ReadFailed(error)) if self.deadlines.remove(token).is_some() => {
                     assert!(mode != Forwarding::MustSucceed, "a forwarded read failed: {error}");
                     counts.one("forwarded read rejected");
                     self.failed.insert(*token);
                 }
-                Effect::Status(group, status) => self.role_reported(now, *group, status.role),
-                Effect::StopNode(_) => return,
+                Effect::Group(group, GroupEffect::Status(update)) => {
+                    self.role_reported(now, *group, update.status.role)
+                }
+                Effect::Node(NodeEffect::Stop(_)) => return,
                 _ => {}
             }
         }
@@ -90,8 +95,8 @@ impl CallChecker {
         assert!(overdue.is_none(), "a call outlived its deadline: {overdue:?} at {now:?}");
     }
 
-    fn role_reported(&mut self, now: Now, group: GroupNumber, role: Role) {
-        if !matches!(role, Role::Successor | Role::Leader) {
+    fn role_reported(&mut self, now: Now, group: GroupNumber, role: ReplicaRole) {
+        if !matches!(role, ReplicaRole::Candidate | ReplicaRole::Leader) {
             self.campaigning.remove(&group);
         } else if self.campaigning.insert(group) {
             assert!(self.withdrawn.get(&group).is_none_or(|at| *at == now), "a node sealed without being a candidate");

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bequest::unstable::replica::event::{Event, Incarnation, LinkEvent, NodeId};
-use bequest::unstable::LinkProgress;
+use bequest::unstable::replica::{Incarnation, Input, LinkEvent, LinkProgress, NodeId};
 use bytes::Bytes;
 use rand::Rng;
 
@@ -143,7 +142,7 @@ impl World {
         if refused {
             if linked.is_none() {
                 self.counts.one("connection refused");
-                self.send_event(pid, Event::Link(peer, LinkEvent::Refused));
+                self.enqueue(pid, Input::Link(peer, LinkEvent::Refused));
             }
             self.dial_later(pid, peer, serial);
             return;
@@ -188,7 +187,7 @@ impl World {
     fn replace_end(&mut self, pid: Pid, peer: NodeId, end: LinkEnd) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.ends.up.insert(peer, end).is_some() {
-            self.send_event(pid, Event::Link(peer, LinkEvent::Down));
+            self.enqueue(pid, Input::Link(peer, LinkEvent::Down));
         }
     }
 
@@ -201,7 +200,7 @@ impl World {
         let Some(end) = process.ends.up.get(&peer).filter(|end| end.link == link).copied() else { return };
         let incarnation = self.processes.get(&end.peer).and_then(|process| process.incarnation);
         match incarnation {
-            Some(incarnation) => self.send_event(pid, Event::Link(peer, LinkEvent::Up { incarnation })),
+            Some(incarnation) => self.enqueue(pid, Input::Link(peer, LinkEvent::Up { incarnation })),
             // The peer died during the handshake.
             None => {
                 if let Some(process) = self.processes.get_mut(&pid) {
@@ -221,7 +220,7 @@ impl World {
         let Some(end) = process.ends.up.get(&peer).filter(|end| end.link == link).copied() else { return };
         process.ends.up.remove(&peer);
         self.note(("link down", pid.0, peer.0), || format!("{pid:?} finds its link to {peer:?} ended"));
-        self.send_event(pid, Event::Link(peer, LinkEvent::Down));
+        self.enqueue(pid, Input::Link(peer, LinkEvent::Down));
         if let Some(order) = self.processes.get(&pid).and_then(|process| process.ends.orders.get(&peer)) {
             let serial = order.serial;
             let Some(mut rng) = self.rng_of(pid, Component::Dial(peer.0)) else { return };
@@ -312,7 +311,7 @@ impl World {
             return;
         }
         if current {
-            self.send_event(to, Event::Link(from, LinkEvent::Message(bytes)));
+            self.enqueue(to, Input::Link(from, LinkEvent::Message(bytes)));
         }
     }
 
@@ -321,7 +320,7 @@ impl World {
         let there = self.at(Place { node: to.0, host: 0 });
         if let Some(pid) = there.filter(|_| !self.healing && self.blocked(from.0, to.0).is_none()) {
             self.counts.one("message delivered long after");
-            self.send_event(pid, Event::Link(from, LinkEvent::Message(bytes)));
+            self.enqueue(pid, Input::Link(from, LinkEvent::Message(bytes)));
         }
     }
 
@@ -339,7 +338,7 @@ impl World {
             Some(_) => self.draw_latency(&mut rng, self.mix.network) * 2,
             None => rng.random_range(MILLI..SECOND),
         };
-        self.after(delay, SimEvent::Deliver(pid, Event::Probed { nonce: answer }));
+        self.after(delay, SimEvent::Deliver(pid, Input::Probed { nonce: answer }));
     }
 
     /// Ends the links of a process that dies. Its peers notice quickly only if a reset reaches them.

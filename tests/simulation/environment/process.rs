@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bequest::unstable::replica::event::{Config, Effect, Event, GroupNumber, Incarnation, NodeId, Token};
-use bequest::unstable::replica::input::{GroupInput, Input, MachineReport};
-use bequest::unstable::replica::output::{GroupDetails, Output};
-use bequest::unstable::replica::status::{GroupStatus, Role};
-use bequest::unstable::replica::{Core, Options};
-use bequest::unstable::ReportCustody;
+use bequest::limits::default_limits;
+use bequest::unstable::replica::status::{Divergence, ReasonCode, ReplicaRole, Status, StatusUpdate, StoreStatus};
+use bequest::unstable::replica::{
+    Answer, Config, Core, DiskEffect, DiskEvent, Effect, GroupEffect, GroupInput, GroupNumber, Incarnation, Input,
+    Join, KeeperEffect, MachineEffect, NodeEffect, NodeId, Output, PeerEffect, Phase, ReportCustody, Token,
+};
+use bequest::unstable::Service;
 use bequest_recovery::keeper::KeeperEvent;
-use bequest_recovery::record::Addresses;
+use bequest_recovery::record::{Addresses, Uuid};
 use rand::Rng;
 
 use crate::checkers::balancer::Backend;
@@ -30,7 +31,6 @@ use crate::faults::crash::Termination;
 use crate::faults::effects::Verdict;
 use crate::faults::lifecycle::{renumber, Lifecycle};
 use crate::faults::mix::{Micros, MILLI, SECOND};
-use crate::suites::compat;
 
 /// The step by which a group's number rises when its replica is replaced.
 pub const GROUPS_MAX: u32 = 1 << 16;
@@ -89,8 +89,10 @@ pub struct Replica {
     pub writes: VecDeque<DiskJob>,
     /// The tokens that the core has not answered yet.
     pub tokens: BTreeSet<Token>,
-    pub status: Option<Box<GroupStatus>>,
-    pub details: GroupDetails,
+    /// Its last status.
+    pub update: Option<Box<StatusUpdate>>,
+    /// The chunks of its last snapshot are to be compressed.
+    pub compresses: bool,
     pub reports: ReportCustody,
 }
 
@@ -105,22 +107,41 @@ impl Replica {
             machine_busy: false,
             writes: VecDeque::new(),
             tokens: BTreeSet::new(),
-            status: None,
-            details: GroupDetails::default(),
+            update: None,
+            compresses: false,
             reports: ReportCustody::default(),
         }
     }
 
-    /// The role in its last status.
-    pub fn role(&self) -> Role {
-        self.status.as_ref().map_or(Role::Birth, |status| status.role)
+    pub fn status(&self) -> Option<&Status> {
+        Some(&self.update.as_ref()?.status)
+    }
+
+    pub fn role(&self) -> ReplicaRole {
+        self.status().map_or(ReplicaRole::Starting, |status| status.role)
+    }
+
+    pub fn reason_code(&self) -> Option<ReasonCode> {
+        Some(self.status()?.reason_code)
+    }
+
+    pub fn divergence(&self) -> Option<Divergence> {
+        self.status()?.divergence
+    }
+
+    pub fn store(&self) -> Option<&StoreStatus> {
+        self.status()?.store.as_ref()
+    }
+
+    pub fn service(&self) -> Service {
+        self.update.as_ref().map(|update| update.service).unwrap_or_default()
     }
 }
 
 /// A job for the disk thread.
 #[derive(Debug)]
 pub enum DiskJob {
-    Persist(Box<bequest::unstable::replica::event::Persist>),
+    Persist(Box<bequest::unstable::replica::Persist>),
     Fetch { low: u64, high: u64 },
     EndReport(u64),
 }
@@ -137,9 +158,7 @@ impl World {
         let disk = self.disks.entry(place).or_default().clone();
         let instance = self.next_instance(place);
         let mut rng = self.rng(StreamId::Starts(place));
-        let mut config = self.config(&mut rng, place, disk.written.identity);
-        let mut options = self.options(place.node);
-        (self.mix.adjust)(&mut config, &mut options);
+        let config = self.config(&mut rng, place, disk.written.identity);
         let nonce = config.nonce;
         let machine = |group| {
             ApplyThread::new(
@@ -153,8 +172,7 @@ impl World {
         let replicas: Vec<Replica> =
             (0..self.groups.len()).map(|group| Replica::new(number(group), machine(group))).collect();
         let window = [4, 16, 128][rng.random_range(0..3)];
-        let create = if self.mix.uses_released_calls { compat::create } else { Core::with_options };
-        let core = create(config, &options);
+        let core = Core::new(config);
         let process = Process {
             pid,
             place,
@@ -196,48 +214,50 @@ impl World {
             let join = self.rng(StreamId::Process(instance, Component::Join(group))).random_range(0..30 * MILLI);
             self.after(join, SimEvent::Join(pid, group));
         }
-        self.send_event(pid, Event::Tick);
+        self.enqueue(pid, Input::Tick);
         let sync = self.rng(StreamId::Syncs(place)).random_range(MILLI..200 * MILLI);
         self.after(sync, SimEvent::DiskSync(place));
     }
 
-    fn options(&self, node: u64) -> Options {
-        let mut options = if self.mix.is_legacy { Options::default() } else { Options::standard() };
-        options.fast_timeout = self.mix.fast_timeout.map(Duration::from_micros);
-        options.lead_near_zookeeper = self.mix.lead_near_zookeeper && !self.network.without_features.contains(&node);
-        options.spread_leaders = self.mix.spreading_nodes.contains(&node);
-        if let Some(interval) = self.mix.early_snapshots {
-            options.early_snapshot_interval = Some(Duration::from_micros(interval));
-            options.early_snapshot_floor_bytes = 16 << 10;
-        }
-        options.takeover_bound = self.mix.takeover_bound.map(Duration::from_micros);
-        options.log_memory = self.mix.log_memory.or(options.log_memory);
-        (options.rate_cap.bytes_per_second, options.rate_cap.transactions_per_second) = self.mix.rate_cap.unzip();
-        options.has_store_client = self.mix.store.is_some();
-        options.compression_bytes_min = Some(COMPRESSION_BYTES_MIN);
-        options.entry_bytes_max = self.mix.entry_bytes_max;
-        options.pack_bytes = self.mix.store.map(|store| store.pack_bytes);
-        options
-    }
-
-    fn config(&self, rng: &mut SimRng, place: Place, cluster: Option<bequest_recovery::record::Uuid>) -> Config {
-        Config {
-            node: NodeId(place.node),
+    fn config(&self, rng: &mut SimRng, place: Place, cluster: Option<Uuid>) -> Config {
+        let mix = self.mix;
+        let mut config = Config {
             addresses: Addresses { peer: place.address(), client: format!("http://node{}", place.node) },
             nonce: rng.random(),
             seed: rng.random(),
             cluster,
-            beat: Duration::from_millis(30),
-            election_timeout: Duration::from_millis(150),
+            fast_timeout: mix.fast_timeout.map(Duration::from_micros),
             poll: Duration::from_millis(1_000),
-            segment_bytes: self.mix.segment_bytes,
-            segments_in_flight: self.mix.segments_in_flight,
-            appends_in_flight: self.mix.appends_in_flight,
-            proposal_bytes_in_flight: self.mix.proposals_in_flight.1,
-            proposals_in_flight: self.mix.proposals_in_flight.0,
+            lead_near_zookeeper: mix.lead_near_zookeeper && !self.network.without_features.contains(&place.node),
+            spread_leaders: mix.spreading_nodes.contains(&place.node),
+            takeover_bound: mix.takeover_bound.map(Duration::from_micros),
+            has_store_client: mix.store.is_some(),
+            segment_bytes: mix.segment_bytes,
+            segments_in_flight: mix.segments_in_flight,
+            appends_in_flight: mix.appends_in_flight,
+            proposal_bytes_in_flight: mix.proposals_in_flight.1,
+            proposals_in_flight: mix.proposals_in_flight.0,
             reads_in_flight: 8,
-            log_cache_bytes: self.mix.log_cache_bytes,
+            log_cache_bytes: mix.log_cache_bytes,
+            compression_bytes_min: Some(COMPRESSION_BYTES_MIN),
+            ..Config::new(NodeId(place.node))
+        };
+        if mix.is_legacy {
+            config.replica_reports = false;
+            config.applies_ahead_of_disk = false;
+            config.early_snapshot_interval = None;
+            config.log_memory = None;
         }
+        if let Some(interval) = mix.early_snapshots {
+            config.early_snapshot_interval = Some(Duration::from_micros(interval));
+            config.early_snapshot_floor_bytes = 16 << 10;
+        }
+        config.log_memory = mix.log_memory.or(config.log_memory);
+        (config.rate_cap.bytes_per_second, config.rate_cap.transactions_per_second) = mix.rate_cap.unzip();
+        config.entry_bytes_max = mix.entry_bytes_max.unwrap_or(config.entry_bytes_max);
+        config.pack_bytes = mix.store.map_or(config.pack_bytes, |store| store.pack_bytes.min(config.pack_bytes));
+        (mix.adjust)(&mut config);
+        config
     }
 
     pub fn join(&mut self, pid: Pid, group: usize) {
@@ -267,29 +287,27 @@ impl World {
                 .map(|local| (local.entries.base().index, local.entries.last().index, local.term, local.commit));
             format!("{pid:?} joins with applied={applied} log (base, last, term, commit)={log:?}")
         });
-        self.send_event(
-            pid,
-            Event::Join { group: number(group), name: bootstrap::name(group), local: local.map(Box::new), applied },
-        );
-        self.report_versions(pid, group);
-        if !self.mix.is_legacy && !self.mix.uses_released_calls {
-            self.report_machine(pid, group, MachineReport::Flushed(applied));
-        }
-        self.find_report_file(pid, group);
-        if self.mix.uses_time {
-            self.send_group_input(pid, group, GroupInput::UseTime);
-        }
+        let join = Join {
+            group: number(group),
+            name: bootstrap::name(group),
+            uuid: self.groups[group].mirror.uuid,
+            limits: default_limits(),
+            local,
+            applied,
+            versions: self.replica_mut(pid, group).machine.supported_versions(),
+            uses_time: self.mix.uses_time,
+            is_candidate: true,
+            report: self.find_report_file(pid, group),
+        };
+        self.enqueue(pid, Input::Join(Box::new(join)));
+        self.report_version(pid, group);
     }
 
-    /// Puts an event into a process's inbox, and schedules a step of its core.
-    pub fn send_event(&mut self, pid: Pid, event: Event) {
-        self.enqueue(pid, event.into());
-    }
-
+    /// Puts an input into a process's inbox, and schedules a step of its core.
     pub fn enqueue(&mut self, pid: Pid, mut input: Input) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         renumber(&mut input, &process.replicas);
-        if let Input::Event(Event::Keeper(KeeperEvent::Outcome { id, .. })) = &input {
+        if let Input::Keeper(KeeperEvent::Outcome { id, .. }) = &input {
             process.asked.answered(*id);
         }
         process.inbox.push(input);
@@ -303,7 +321,7 @@ impl World {
 
     pub fn wake(&mut self, pid: Pid, serial: u64) {
         if self.processes.get(&pid).is_some_and(|process| process.wake_serial == serial) {
-            self.send_event(pid, Event::Tick);
+            self.enqueue(pid, Input::Tick);
         }
     }
 
@@ -318,7 +336,7 @@ impl World {
         process.wake_serial += 1;
         let serial = process.wake_serial;
         let inputs = std::mem::take(&mut process.inbox);
-        let now = bequest::unstable::replica::event::Now(Duration::from_micros(process.clock.reading(self.now)));
+        let now = bequest::unstable::replica::Now(Duration::from_micros(process.clock.reading(self.now)));
         if self.trace.keeps() {
             for input in &inputs {
                 let text = crate::environment::trace_format::input(input);
@@ -330,34 +348,26 @@ impl World {
         }
         let process = self.processes.get_mut(&pid).expect("still there");
         process.calls.before_step(now, &inputs);
-        let output = if self.mix.uses_released_calls {
-            compat::handle(&mut process.core, now, inputs, self.groups.len())
-        } else {
-            // A store's state and the version change without a status.
-            let is_due = process.backend.take_sample(self.now) || self.mix.store.is_some() || self.mix.has_releases;
-            let inspected = process.replicas.iter().filter(|_| is_due);
-            let inputs = inputs.into_iter().chain(inspected.map(|replica| Input::Inspect(replica.number)));
-            // The driver's timer may ask for this in any step.
-            process.core.handle(now, inputs.chain((!self.mix.is_legacy).then_some(Input::ForgetPeers)))
-        };
+        // A store's state and the version change without a status.
+        let is_due = process.backend.take_sample(self.now) || self.mix.store.is_some() || self.mix.has_releases;
+        let inspected = process.replicas.iter().filter(|_| is_due);
+        let inputs =
+            inputs.into_iter().chain(inspected.map(|replica| Input::Group(replica.number, GroupInput::Inspect)));
+        // The driver's timer may ask for this in any step.
+        let output = process.core.step(now, inputs.chain((!self.mix.is_legacy).then_some(Input::ForgetPeers)));
         process.meter.record(self.now, &output);
-        let flushes = bequest::unstable::flushes(&output);
-        let Output { effects, store_calls, groups, rebuilds, wake_at, forgotten_peers, .. } = output;
-        let detailed = Vec::from_iter(groups.keys().copied());
-        for (group, details) in groups {
-            process.replicas[group_of(group)].details = details;
-        }
+        let Output { mut effects, wake_at, .. } = output;
+        // Faults hit single effects only in the other phases.
+        let preparation = Vec::from_iter(effects.extract_if(.., |effect| effect.phase() == Phase::Preparation));
+        let background = Vec::from_iter(effects.extract_if(.., |effect| effect.phase() == Phase::Background));
         process.calls.after_step(now, &effects, self.mix.forwarding, &mut self.counts);
         if let Some(transcript) = &mut self.transcript {
             transcript.record_effects(&effects);
         }
         let wake_in = wake_at.map(|at| process.clock.until(at.since(now).as_micros() as Micros));
         assert!(wake_at.is_none_or(|at| at > now), "liveness: {pid:?} wants to be woken at once, and spins");
-        for number in detailed {
-            // A replica that has left may still store its notes, but knows nothing of later reports.
-            if self.replica_mut(pid, group_of(number)).number == number {
-                self.release_report_file(pid, group_of(number));
-            }
+        for effect in preparation {
+            self.carry_out(pid, effect);
         }
         self.steps += 1;
         self.note(("step", pid.0, effects.len(), wake_in), String::new);
@@ -386,9 +396,13 @@ impl World {
             }
             self.carry_out(pid, effect);
         }
-        flushes.into_iter().for_each(|group| self.push_machine(pid, group, Job::Flush));
-        forgotten_peers.into_iter().for_each(|peer| self.cancel_link_order(pid, peer));
-        rebuilds.into_iter().for_each(|(token, result)| self.rebuild_ended(pid, token, result));
+        let mut store_calls = Vec::new();
+        for effect in background {
+            match effect {
+                Effect::Store(call) => store_calls.push(call),
+                effect => self.carry_out(pid, effect),
+            }
+        }
         self.send_store_calls(pid, store_calls, killed.then_some(&mut rng));
         if killed_at.is_some() {
             self.terminate(pid, Termination::Process);
@@ -398,61 +412,59 @@ impl World {
     }
 
     fn carry_out(&mut self, pid: Pid, effect: Effect) {
-        if matches!(&effect, Effect::StopGroup(_, bequest::GroupError::Denied { .. })) && self.was_denied(pid) {
+        if matches!(&effect, Effect::Group(_, GroupEffect::Stop(bequest::GroupError::Denied { .. })))
+            && self.was_denied(pid)
+        {
             self.restart_after_denial(pid);
             return;
         }
-        if matches!(&effect, Effect::StopGroup(_, error) if self.exit_if_excluded(pid, error) || self.exit_if_damaged(pid, error))
+        if matches!(&effect, Effect::Group(_, GroupEffect::Stop(error)) if self.exit_if_excluded(pid, error) || self.exit_if_damaged(pid, error))
         {
             return;
         }
         let Some(process) = self.processes.get_mut(&pid) else { return };
         match effect {
-            Effect::Keeper { id, urgency, request } => {
+            Effect::Keeper(KeeperEffect::Submit { id, urgency, request }) => {
                 process.asked.record(id, &request, self.now);
                 self.submit(pid, id, urgency, request);
             }
-            Effect::Dial { peer, incarnation, address } => self.order_link(pid, peer, incarnation, address),
-            Effect::Probe { address } => self.probe(pid, &address),
-            Effect::Send { peer, message } => self.send(pid, peer, message),
-            Effect::PersistIdentity { cluster } => self.disks.entry(process.place).or_default().identify(cluster),
-            Effect::Persist(group, persist) => self.push_disk(pid, group, DiskJob::Persist(persist)),
-            Effect::FetchLog { group, low, high } => self.push_disk(pid, group, DiskJob::Fetch { low, high }),
-            Effect::Apply(group, entries) => self.push_machine(pid, group, Job::Apply(entries)),
-            Effect::Query(group, token) => self.push_machine(pid, group, Job::Query(token)),
-            Effect::SnapshotTake { group, upload, credit } => {
-                self.push_machine(pid, group, Job::Take { upload, credit });
+            Effect::Peer(PeerEffect::Dial { peer, incarnation, address }) => {
+                self.order_link(pid, peer, incarnation, address)
             }
-            Effect::SnapshotCredit { group, upload, credit } if self.mix.copy_step.is_some() => {
-                let Some(mut rng) = self.rng_of(pid, Component::Machine(group_of(group))) else { return };
-                self.after(self.copy_step(&mut rng), SimEvent::Credit { pid, group, upload, credit });
+            Effect::Peer(PeerEffect::Probe { address }) => self.probe(pid, &address),
+            Effect::Peer(PeerEffect::Send { peer, message }) => self.send(pid, peer, message),
+            Effect::Disk(DiskEffect::Identity(cluster)) => {
+                self.disks.entry(process.place).or_default().identify(cluster)
             }
-            Effect::SnapshotCredit { group, upload, credit } => self.grant_credit(pid, group, upload, credit),
-            Effect::SnapshotAbandon { group, upload } => process.replicas[group_of(group)].machine.drop_upload(upload),
-            Effect::RestoreBegin { group, restore } => {
-                let safeguard = bequest::unstable::safeguard(&process.replicas[group_of(group)].details);
-                self.push_machine(pid, group, Job::Begin(restore, safeguard));
+            Effect::Disk(DiskEffect::Persist(group, persist)) => self.push_disk(pid, group, DiskJob::Persist(persist)),
+            Effect::Disk(DiskEffect::Fetch { group, low, high }) => {
+                self.push_disk(pid, group, DiskJob::Fetch { low, high })
             }
-            Effect::RestoreChunk { group, restore, chunk } => self.push_machine(pid, group, Job::Chunk(restore, chunk)),
-            Effect::RestoreFinish { group, restore, applied } => {
-                self.push_machine(pid, group, Job::Finish { restore, applied });
+            Effect::Machine(group, effect) => self.carry_out_on_machine(pid, group, effect),
+            Effect::Keeper(KeeperEffect::Unwatch(_)) | Effect::Group(_, GroupEffect::Notice(_)) => {}
+            Effect::Peer(PeerEffect::Forget(peer)) => self.cancel_link_order(pid, peer),
+            Effect::Store(call) => self.send_store_calls(pid, vec![call], None),
+            // A replica that has left may still store its notes, but knows nothing of later reports.
+            Effect::Group(number, GroupEffect::Safekeeping(_))
+                if process.replicas[group_of(number)].number != number => {}
+            Effect::Group(group, GroupEffect::Safekeeping(facts)) => {
+                self.release_report_file(pid, group_of(group), facts.needs_report_file);
             }
-            Effect::RestoreAbandon { group, restore } => self.push_machine(pid, group, Job::Abandon(restore)),
-            Effect::Leadership(group, leading) => self.push_machine(pid, group, Job::Leadership(leading)),
-            Effect::RefuseProposal(token, error) => self.proposal_refused(pid, token, &error),
-            Effect::RefuseRead(token, error) => self.read_refused(pid, token, &error),
-            Effect::Status(group, status) => self.status(pid, group_of(group), status),
-            Effect::StopGroup(group, bequest::GroupError::Left) => self.left(pid, group_of(group)),
-            Effect::StopGroup(_, error) => {
+            Effect::Answer(token, Answer::Rebuilt(result)) => self.rebuild_ended(pid, token, result),
+            Effect::Answer(token, Answer::ProposalFailed(error)) => self.proposal_refused(pid, token, &error),
+            Effect::Answer(token, Answer::ReadFailed(error)) => self.read_refused(pid, token, &error),
+            Effect::Group(group, GroupEffect::Status(update)) => self.status(pid, group_of(group), update),
+            Effect::Group(group, GroupEffect::Stop(bequest::GroupError::Left)) => self.left(pid, group_of(group)),
+            Effect::Group(_, GroupEffect::Stop(error)) => {
                 assert!(self.expects_stops, "{pid:?} stops the group for no fault that justifies it: {error}");
                 self.stops.push((pid, error));
             }
-            Effect::StopNode(error) => self.node_stops(pid, &error),
-            Effect::Registered { cluster: _, incarnation } => {
+            Effect::Node(NodeEffect::Stop(error)) => self.node_stops(pid, &error),
+            Effect::Node(NodeEffect::Registered { cluster: _, incarnation }) => {
                 process.incarnation = Some(incarnation);
                 self.note(("registered", pid.0, incarnation.0), || format!("{pid:?} registered as {incarnation:?}"));
             }
-            Effect::ShutDown => {
+            Effect::Node(NodeEffect::ShutDown) => {
                 assert!(process.shutting_down, "{pid:?} shuts down unasked");
                 self.counts.one("shut down cleanly");
                 self.finish_report_removals(pid);
@@ -460,6 +472,32 @@ impl World {
                 self.schedule_restart(pid);
             }
         }
+    }
+
+    fn carry_out_on_machine(&mut self, pid: Pid, group: GroupNumber, effect: MachineEffect) {
+        let job = match effect {
+            MachineEffect::Apply(entries) => Job::Apply(entries),
+            MachineEffect::Query(token) => Job::Query(token),
+            MachineEffect::Leadership(leading) => Job::Leadership(leading),
+            MachineEffect::Flush => Job::Flush,
+            MachineEffect::SnapshotTake { upload, credit, compresses } => {
+                self.replica_mut(pid, group_of(group)).compresses = compresses;
+                Job::Take { upload, credit }
+            }
+            MachineEffect::SnapshotCredit { upload, credit } if self.mix.copy_step.is_some() => {
+                let Some(mut rng) = self.rng_of(pid, Component::Machine(group_of(group))) else { return };
+                return self.after(self.copy_step(&mut rng), SimEvent::Credit { pid, group, upload, credit });
+            }
+            MachineEffect::SnapshotCredit { upload, credit } => return self.grant_credit(pid, group, upload, credit),
+            MachineEffect::SnapshotAbandon { upload } => {
+                return self.replica_mut(pid, group_of(group)).machine.drop_upload(upload);
+            }
+            MachineEffect::RestoreBegin { restore, save_first } => Job::Begin(restore, save_first),
+            MachineEffect::RestoreChunk { restore, chunk } => Job::Chunk(restore, chunk),
+            MachineEffect::RestoreFinish { restore, applied } => Job::Finish { restore, applied },
+            MachineEffect::RestoreAbandon { restore } => Job::Abandon(restore),
+        };
+        self.push_machine(pid, group, job);
     }
 
     pub fn grant_credit(&mut self, pid: Pid, number: GroupNumber, upload: u64, credit: u32) {
@@ -517,7 +555,7 @@ impl World {
                     if self.inject_into_write(pid, number) {
                         return;
                     }
-                    Event::Persisted { group: self::number(group), number }
+                    Input::Disk(self::number(group), DiskEvent::Persisted(number))
                 }
                 DiskJob::Fetch { low, high } => {
                     if self.read_fails(pid) {
@@ -532,14 +570,14 @@ impl World {
                     );
                     let most = rng.random_range(1..=entries.len());
                     entries.truncate(most);
-                    Event::LogFetched { group: number(group), entries }
+                    Input::Disk(number(group), DiskEvent::Fetched(entries))
                 }
                 DiskJob::EndReport(serial) => {
                     self.remove_report_file(place, group, serial);
                     continue;
                 }
             };
-            self.send_event(pid, event);
+            self.enqueue(pid, event);
         }
         let delay = self.draw_latency(&mut rng, self.mix.disk);
         if self.processes.get(&pid).is_some_and(|process| !process.replicas[group].writes.is_empty()) {
@@ -573,23 +611,30 @@ impl World {
         }
     }
 
-    fn status(&mut self, pid: Pid, group: usize, status: Box<GroupStatus>) {
-        self.check_no_divergence(pid, group);
+    fn status(&mut self, pid: Pid, group: usize, update: Box<StatusUpdate>) {
+        if !update.is_news {
+            self.replica_mut(pid, group).update = Some(update);
+            return;
+        }
+        let status = &update.status;
+        self.check_no_divergence(pid, status);
         let expects_damage = self.expects_stops;
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let replica = &mut process.replicas[group];
         // Such a replica waits for a repair instead of stopping, which would hide a false finding.
         let finds_damage = status.reason.contains("damaged in zookeeper");
         assert!(expects_damage || !finds_damage, "I6: {pid:?} finds damage that no fault made: {}", status.reason);
-        let before = replica.status.as_ref().map(|before| before.role);
+        let before = replica.status().map(|before| before.role);
         if before != Some(status.role) {
             self.counts.one(&format!("role: {:?}", status.role));
             match status.role {
-                Role::Successor if before == Some(Role::Follower) => {
+                ReplicaRole::Candidate if before == Some(ReplicaRole::Follower) => {
                     self.counts.one(&format!("succession: {}", status.reason));
                 }
-                Role::Successor if before == Some(Role::Birth) => self.counts.one("ballot taken before reading"),
-                Role::Resigning => {
+                ReplicaRole::Candidate if before == Some(ReplicaRole::Starting) => {
+                    self.counts.one("ballot taken before reading")
+                }
+                ReplicaRole::Resigning => {
                     // The end marker is the last line of defence. Unless a test tampers with ZooKeeper, no leader may
                     // need it.
                     let short = status.reason.starts_with("the previous WAL is longer than it was read");
@@ -602,11 +647,11 @@ impl World {
                 _ => {}
             }
         }
-        if status.role == Role::Leader && self.rollback.is_none() {
+        if status.role == ReplicaRole::Leader && self.rollback.is_none() {
             let Group { history, mirror, .. } = &mut self.groups[group];
-            history.leads(process.place.node, pid, &status, mirror.ballot.0.term);
+            history.leads(process.place.node, pid, status, mirror.ballot.0.term);
         }
-        replica.status = Some(status);
+        replica.update = Some(update);
     }
 
     /// The processes that report themselves as leaders of a group, with their terms.
@@ -614,7 +659,7 @@ impl World {
         self.processes
             .values()
             .filter_map(|process| {
-                let status = process.replicas[group].status.as_ref().filter(|status| status.role == Role::Leader)?;
+                let status = process.replicas[group].status().filter(|status| status.role == ReplicaRole::Leader)?;
                 Some((process.pid, status.term))
             })
             .collect()

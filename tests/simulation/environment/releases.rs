@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bequest::unstable::replica::input::{Input, MachineReport};
+use bequest::unstable::replica::status::Status;
+use bequest::unstable::replica::{Input, MachineEvent};
 
 use crate::environment::process::number;
 use crate::environment::world::{Pid, World};
@@ -32,13 +33,12 @@ impl World {
         (!self.mix.is_legacy).then_some(if self.mix.has_releases { version } else { 1 })
     }
 
-    pub fn report_versions(&mut self, pid: Pid, group: usize) {
+    pub fn report_version(&mut self, pid: Pid, group: usize) {
         let Some(process) = self.processes.get(&pid).filter(|_| !self.mix.is_legacy) else { return };
         let reported = self.service.reported.entry(process.place.node).or_default();
         *reported = process.replicas[group].machine.version_max().max(*reported);
-        for report in process.replicas[group].machine.versions() {
-            self.report_machine(pid, group, report);
-        }
+        let version = process.replicas[group].machine.version();
+        self.report_machine(pid, group, MachineEvent::Version(version));
     }
 
     /// Ends a process whose group has risen past it with the consent of a newer process of the same node.
@@ -56,7 +56,7 @@ impl World {
         is_outdated
     }
 
-    pub fn report_machine(&mut self, pid: Pid, group: usize, report: MachineReport) {
+    pub fn report_machine(&mut self, pid: Pid, group: usize, report: MachineEvent) {
         self.enqueue(pid, Input::Machine(number(group), report));
     }
 
@@ -67,8 +67,8 @@ impl World {
     }
 
     /// No correct replica is reported as diverged. After a rollback of ZooKeeper, there can be two histories.
-    pub fn check_no_divergence(&self, pid: Pid, group: usize) {
-        let divergence = self.processes[&pid].replicas[group].details.divergence;
+    pub fn check_no_divergence(&self, pid: Pid, status: &Status) {
+        let divergence = status.divergence;
         assert!(
             self.is_manual || self.rollback.is_some() || divergence.is_none(),
             "{pid:?} reports a false divergence: {divergence:?}"

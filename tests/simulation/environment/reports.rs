@@ -1,6 +1,6 @@
 //! An application's corruption reports. The driver's own `ReportCustody` decides how long their file lasts.
 
-use bequest::unstable::FiledReport;
+use bequest::unstable::replica::{FiledReport, GroupInput};
 
 use crate::checkers::corruption::CAUSE;
 use crate::environment::process::{number, DiskJob};
@@ -11,22 +11,20 @@ impl World {
     pub fn report_corruption(&mut self, pid: Pid, group: usize) {
         let serial = self.next_serial();
         self.disks.entry(self.processes[&pid].place).or_default().reports.insert(group, serial);
-        let input = self.replica_mut(pid, group).reports.made(FiledReport::new(CAUSE.to_owned(), serial));
-        self.report_machine(pid, group, input);
+        let cause = self.replica_mut(pid, group).reports.take(FiledReport::new(CAUSE.to_owned(), serial));
+        self.send_group_input(pid, group, GroupInput::ReportCorruption(cause));
     }
 
-    /// Passes the file to a replica that joins.
-    pub fn find_report_file(&mut self, pid: Pid, group: usize) {
-        let Some(serial) = self.report_file(self.processes[&pid].place, group) else { return };
-        let input = self.replica_mut(pid, group).reports.found(FiledReport::new(CAUSE.to_owned(), serial));
+    /// Returns the cause in the file, for a replica that joins.
+    pub fn find_report_file(&mut self, pid: Pid, group: usize) -> Option<String> {
+        let serial = self.report_file(self.processes[&pid].place, group)?;
         self.counts.one("report found at a join");
-        self.report_machine(pid, group, input);
+        Some(self.replica_mut(pid, group).reports.take(FiledReport::new(CAUSE.to_owned(), serial)))
     }
 
-    /// Has the file removed if the details of this step allow it.
-    pub fn release_report_file(&mut self, pid: Pid, group: usize) {
-        let replica = self.replica_mut(pid, group);
-        if let Some(serial) = replica.reports.release(&replica.details) {
+    /// Has the file removed unless the core still needs it.
+    pub fn release_report_file(&mut self, pid: Pid, group: usize, is_needed: bool) {
+        if let Some(serial) = self.replica_mut(pid, group).reports.release_unless(is_needed) {
             self.push_disk(pid, number(group), DiskJob::EndReport(serial));
         }
     }

@@ -6,7 +6,7 @@ mod bucket;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bequest::unstable::replica::input::{Input, StoreCall};
+use bequest::unstable::replica::{Input, StoreCall};
 use bequest_recovery::catalog::Catalog;
 use bequest_recovery::pack::{ObjectName, Pack};
 use bequest_recovery::store::{Location, Reply, Request};
@@ -93,7 +93,7 @@ impl World {
             return;
         };
         let Some(group) = self.groups.iter().position(|group| group.mirror.uuid == name.group) else { return };
-        let progress = process.replicas[group].details.store.as_ref().and_then(|status| status.restore.as_ref());
+        let progress = process.replicas[group].store().and_then(|status| status.restore.as_ref());
         if name.pack > 0 || progress.is_none_or(|progress| progress.done_bytes > 0) {
             return;
         }

@@ -1,7 +1,8 @@
 //! Formats inputs and effects for the trace, one line each.
 
-use bequest::unstable::replica::event::{Effect, Event, LinkEvent, MachineEvent};
-use bequest::unstable::replica::input::Input;
+use bequest::unstable::replica::{
+    DiskEffect, DiskEvent, Effect, GroupInput, Input, KeeperEffect, LinkEvent, MachineEffect, MachineEvent, PeerEffect,
+};
 use bequest_recovery::keeper::{KeeperEvent, Op, Request};
 use bequest_recovery::pack::ObjectName;
 use bequest_recovery::store;
@@ -49,19 +50,20 @@ pub fn store_request(request: &store::Request) -> String {
     }
 }
 
-/// Describes an event for a core.
-pub fn event(event: &Event) -> String {
-    match event {
-        Event::Keeper(KeeperEvent::Outcome { id, session, outcome }) => {
+/// Describes an input of a core.
+pub fn input(input: &Input) -> String {
+    match input {
+        Input::Store { id, reply: store::Reply::Names(names) } => format!("store call {id} lists {}", objects(names)),
+        Input::Keeper(KeeperEvent::Outcome { id, session, outcome }) => {
             short(format!("{id:?} on {session:?}: {outcome:?}"))
         }
-        Event::Link(peer, LinkEvent::Message(bytes)) => format!("message from {peer:?}, {} bytes", bytes.len()),
-        Event::Join { local, applied, .. } => format!("join, applied={applied}, with a log: {}", local.is_some()),
-        Event::Machine(_, MachineEvent::SnapshotChunk { upload, chunk }) => {
-            format!("chunk of upload {upload}, {} bytes", chunk.len())
+        Input::Link(peer, LinkEvent::Message(bytes)) => format!("message from {peer:?}, {} bytes", bytes.len()),
+        Input::Join(join) => format!("join, applied={}, with a log: {}", join.applied, join.local.is_some()),
+        Input::Machine(_, MachineEvent::SnapshotChunk { upload, chunk }) => {
+            format!("chunk of upload {upload}, {} bytes", chunk.plain.len())
         }
-        Event::Propose { token, data, .. } => format!("propose {token:?}, {} bytes", data.len()),
-        Event::LogFetched { entries, .. } => {
+        Input::Group(_, GroupInput::Propose { token, data, .. }) => format!("propose {token:?}, {} bytes", data.len()),
+        Input::Disk(_, DiskEvent::Fetched(entries)) => {
             format!("log fetched, {} entries from {:?}", entries.len(), entries.first().map(|entry| entry.index))
         }
         other => short(format!("{other:?}")),
@@ -71,9 +73,11 @@ pub fn event(event: &Event) -> String {
 /// Describes an effect of a core.
 pub fn effect(effect: &Effect) -> String {
     match effect {
-        Effect::Keeper { id, urgency, request: asked } => short(format!("{id:?} {urgency:?} {}", request(asked))),
-        Effect::Send { peer, message } => format!("send to {peer:?}, {} bytes", message.len()),
-        Effect::Persist(_, persist) => {
+        Effect::Keeper(KeeperEffect::Submit { id, urgency, request: asked }) => {
+            short(format!("{id:?} {urgency:?} {}", request(asked)))
+        }
+        Effect::Peer(PeerEffect::Send { peer, message }) => format!("send to {peer:?}, {} bytes", message.len()),
+        Effect::Disk(DiskEffect::Persist(_, persist)) => {
             let entries: Vec<(u64, u64)> = persist.entries.iter().map(|(entry, _)| (entry.index, entry.term)).collect();
             short(format!(
                 "persist #{} reset={:?} truncate={:?} entries={entries:?} hard_state={:?} compact={:?} known={:?}",
@@ -85,21 +89,14 @@ pub fn effect(effect: &Effect) -> String {
                 persist.known.map(|known| (known.term, known.position.index)),
             ))
         }
-        Effect::Apply(_, entries) => {
+        Effect::Machine(_, MachineEffect::Apply(entries)) => {
             let entries: Vec<_> =
                 entries.iter().map(|apply| (apply.entry.index, apply.token.map(|token| token.0))).collect();
             short(format!("apply {entries:?}"))
         }
-        Effect::RestoreChunk { restore, chunk, .. } => format!("restore {restore} chunk, {} bytes", chunk.len()),
+        Effect::Machine(_, MachineEffect::RestoreChunk { restore, chunk, .. }) => {
+            format!("restore {restore} chunk, {} bytes", chunk.len())
+        }
         other => short(format!("{other:?}")),
-    }
-}
-
-/// Describes any input of a core.
-pub fn input(input: &Input) -> String {
-    match input {
-        Input::Event(inner) => event(inner),
-        Input::Store { id, reply: store::Reply::Names(names) } => format!("store call {id} lists {}", objects(names)),
-        other => format!("{other:?}"),
     }
 }

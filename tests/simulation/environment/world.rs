@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bequest::unstable::replica::event::{Event, GroupNumber, NodeId, Token};
-use bequest::unstable::replica::input::{GroupInput, Input};
-use bequest::unstable::LinkProgress;
+use bequest::unstable::replica::{GroupInput, GroupNumber, Input, LinkEvent, LinkProgress, NodeId, Token};
 use bequest_recovery::keeper::{Request, RequestId};
 use bequest_recovery::model::{Delivery, SessionId, ZooModel};
 use bequest_recovery::store;
@@ -71,7 +69,7 @@ pub enum SimEvent {
     /// A core's timer fires.
     Wake(Pid, u64),
     /// An event arrives in a process's inbox.
-    Deliver(Pid, Event),
+    Deliver(Pid, Input),
     /// An application calls one of a process's groups.
     DeliverToGroup(Pid, usize, GroupInput),
     /// An administrator sends a request.
@@ -346,7 +344,7 @@ impl World {
             SimEvent::Start(place) => self.start_process(place),
             SimEvent::Step(pid) => self.step(pid),
             SimEvent::Wake(pid, serial) => self.wake(pid, serial),
-            SimEvent::Deliver(pid, event) => self.send_event(pid, event),
+            SimEvent::Deliver(pid, event) => self.enqueue(pid, event),
             SimEvent::DeliverToGroup(pid, group, input) => self.send_group_input(pid, group, input),
             SimEvent::Admin(admin) => self.admin_acts(admin),
             SimEvent::LateAdminRequest(session, request) => self.late_admin_request(session, &request),
@@ -365,7 +363,9 @@ impl World {
             SimEvent::Advance(server) => self.advance(server),
             SimEvent::Late => self.serve_late(),
             SimEvent::Dial(pid, peer, serial) => self.dial(pid, peer, serial),
-            SimEvent::LinkProgress(pid, peer, progress) => self.enqueue(pid, Input::LinkProgress(peer, progress)),
+            SimEvent::LinkProgress(pid, peer, progress) => {
+                self.enqueue(pid, Input::Link(peer, LinkEvent::Progress(progress)))
+            }
             SimEvent::LinkUp(pid, peer, link) => self.link_up(pid, peer, link),
             SimEvent::LinkDown(pid, peer, link) => self.link_down(pid, peer, link),
             SimEvent::Message { to, from, link, bytes } => self.message(to, from, link, bytes),

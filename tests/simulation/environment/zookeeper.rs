@@ -8,7 +8,7 @@ mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bequest::unstable::replica::event::Event;
+use bequest::unstable::replica::Input;
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reason, Reply, Request, RequestId, SessionNumber, Urgency};
 use bequest_recovery::model::{Delivery, Late, Served, SessionId};
 use bequest_recovery::queue::{Parcel, Queue};
@@ -320,7 +320,7 @@ impl World {
                 if self.ensemble.drops_watches {
                     return;
                 }
-                self.send_event(pid, Event::Keeper(KeeperEvent::Changed { path }));
+                self.enqueue(pid, Input::Keeper(KeeperEvent::Changed { path }));
             }
             Delivery::Outcome { id, outcome } => {
                 let sent = client.outstanding.pop_front();
@@ -362,7 +362,7 @@ impl World {
         for (id, outcome) in known {
             let Some(client) = self.zk_client(pid) else { return };
             if !client.reported.remove(&id) {
-                self.send_event(pid, Event::Keeper(KeeperEvent::Outcome { id, session, outcome }));
+                self.enqueue(pid, Input::Keeper(KeeperEvent::Outcome { id, session, outcome }));
             }
         }
     }
@@ -386,14 +386,14 @@ impl World {
     pub fn report_unknown(&mut self, pid: Pid, id: RequestId, why: &str) {
         let Some(client) = self.zk_client(pid) else { return };
         let (session, outcome) = (SessionNumber(client.number), Outcome::Unknown(why.into()));
-        let event = Event::Keeper(KeeperEvent::Outcome { id, session, outcome });
+        let event = Input::Keeper(KeeperEvent::Outcome { id, session, outcome });
         // The report may be late: it can follow the end of the session, or the start of the next one.
         let Some(mut rng) = self.rng_of(pid, Component::Unknown) else { return };
         if self.draw_fault(&mut rng, "late", 1_000) {
             let delay = rng.random_range(1..200 * MILLI);
             self.after(delay, SimEvent::Deliver(pid, event));
         } else {
-            self.send_event(pid, event);
+            self.enqueue(pid, event);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Crashes, exits and pauses of processes.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 use rand::Rng;
 
 use crate::environment::process::{DiskJob, Replica};
@@ -51,18 +51,18 @@ impl World {
     pub fn terminate(&mut self, pid: Pid, termination: Termination) {
         let Some(process) = self.processes.get(&pid) else { return };
         let (place, instance) = (process.place, process.instance);
-        let roles: Vec<Role> = process.replicas.iter().map(Replica::role).collect();
+        let roles: Vec<ReplicaRole> = process.replicas.iter().map(Replica::role).collect();
         for role in roles.iter().filter(|_| termination != Termination::Exit) {
             self.counts.one(match termination {
                 Termination::Power => "dead: power",
                 _ => "dead: process",
             });
             self.counts.one(match role {
-                Role::Leader => "dead: while leading",
-                Role::Successor => "dead: while succeeding",
-                Role::Birth => "dead: while being born",
-                Role::Resigning => "dead: while resigning",
-                Role::Follower | Role::Stopped => "dead: while following",
+                ReplicaRole::Leader => "dead: while leading",
+                ReplicaRole::Candidate => "dead: while succeeding",
+                ReplicaRole::Starting => "dead: while being born",
+                ReplicaRole::Resigning => "dead: while resigning",
+                _ => "dead: while following",
             });
         }
         self.note(("death", pid.0, termination), || {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
 
-use bequest::unstable::replica::event::{Effect, NodeId};
+use bequest::unstable::replica::{DiskEffect, Effect, KeeperEffect, MachineEffect, NodeId, PeerEffect};
 use bequest_recovery::keeper::{Op, Request, RequestId};
 use bequest_recovery::model::SessionId;
 use bytes::Bytes;
@@ -118,7 +118,7 @@ impl Kind {
     /// Returns `None` for an effect that has no outcome of its own, such as a status report or an order to dial.
     fn of(effect: &Effect) -> Option<Self> {
         Some(match effect {
-            Effect::Keeper { request: Request::Multi(ops), .. } => {
+            Effect::Keeper(KeeperEffect::Submit { request: Request::Multi(ops), .. }) => {
                 let writes = |op: &Op| matches!(op, Op::Create { .. } | Op::Set { .. });
                 if ops.iter().any(writes) {
                     Self::Write
@@ -128,17 +128,17 @@ impl Kind {
                     Self::Look
                 }
             }
-            Effect::Keeper { .. } => Self::Look,
-            Effect::Send { .. } => Self::Message,
-            Effect::Persist(..) => Self::Disk,
-            Effect::SnapshotTake { .. } => Self::View,
-            Effect::Apply(..)
-            | Effect::Query(..)
-            | Effect::RestoreBegin { .. }
-            | Effect::RestoreChunk { .. }
-            | Effect::RestoreFinish { .. }
-            | Effect::RestoreAbandon { .. }
-            | Effect::Leadership(..) => Self::Job,
+            Effect::Keeper(KeeperEffect::Submit { .. }) => Self::Look,
+            Effect::Peer(PeerEffect::Send { .. }) => Self::Message,
+            Effect::Disk(DiskEffect::Persist(..)) => Self::Disk,
+            Effect::Machine(_, MachineEffect::SnapshotTake { .. }) => Self::View,
+            Effect::Machine(_, MachineEffect::Apply(_))
+            | Effect::Machine(_, MachineEffect::Query(_))
+            | Effect::Machine(_, MachineEffect::RestoreBegin { .. })
+            | Effect::Machine(_, MachineEffect::RestoreChunk { .. })
+            | Effect::Machine(_, MachineEffect::RestoreFinish { .. })
+            | Effect::Machine(_, MachineEffect::RestoreAbandon { .. })
+            | Effect::Machine(_, MachineEffect::Leadership(_)) => Self::Job,
             _ => return None,
         })
     }
@@ -252,7 +252,7 @@ impl World {
     pub fn number_effect(&mut self, pid: Pid, effect: &Effect) -> Verdict {
         let Some(kind) = Kind::of(effect) else { return Verdict::Proceed };
         let outcome = self.next_effect_fault(kind);
-        if let Effect::Keeper { request, .. } = effect {
+        if let Effect::Keeper(KeeperEffect::Submit { request, .. }) = effect {
             self.effect_faults.watch(pid, request, outcome);
         }
         if let Some(outcome @ (Outcome::CrashBefore | Outcome::WipeBefore)) = outcome {
@@ -261,17 +261,17 @@ impl World {
             return Verdict::Dead;
         }
         match effect {
-            Effect::Keeper { id, .. } => {
+            Effect::Keeper(KeeperEffect::Submit { id, .. }) => {
                 outcome.and_then(|outcome| self.effect_faults.requests.insert((pid, *id), (outcome, kind)));
             }
-            Effect::Persist(_, persist) => match outcome {
+            Effect::Disk(DiskEffect::Persist(_, persist)) => match outcome {
                 Some(Outcome::Late) => self.slow_down(pid, HoldPoint::Disk, kind),
                 Some(outcome) => {
                     self.effect_faults.writes.insert((pid, persist.number), outcome);
                 }
                 None => {}
             },
-            Effect::Send { peer, message } => {
+            Effect::Peer(PeerEffect::Send { peer, message }) => {
                 let Some(outcome) = outcome else { return Verdict::Proceed };
                 self.record_effect_fault(outcome, kind);
                 if outcome == Outcome::Late {

@@ -235,7 +235,7 @@ impl World {
                 let Some(process) = self.processes.get_mut(&pid) else { return };
                 process.clock.leap(by);
                 process.zk_client.clock_leaps(by);
-                self.send_event(pid, bequest::unstable::replica::event::Event::Tick);
+                self.enqueue(pid, bequest::unstable::replica::Input::Tick);
             }
             Fault::Drift => {
                 let rate = rng.random_range(800_000..1_250_000);

@@ -1,6 +1,6 @@
 //! Draws the weighted faults of a mix, injects them, and ends them.
 
-use bequest::unstable::replica::event::{Event, MachineEvent};
+use bequest::unstable::replica::{GroupInput, Input, MachineEvent};
 use bequest_recovery::path::GroupPaths;
 use rand::Rng;
 
@@ -242,7 +242,7 @@ impl World {
                 self.record_hit_in_step(FaultHit::Drawn(mix::Fault::HandOver), step);
             }
         }
-        self.send_event(pid, Event::HandOver { group: number(group) });
+        self.enqueue(pid, Input::Group(number(group), GroupInput::HandOver));
     }
 
     /// Kills a process, optionally deletes its disk, and schedules a restart.
@@ -347,7 +347,7 @@ impl World {
     pub fn shut_down(&mut self, pid: Pid) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if !std::mem::replace(&mut process.shutting_down, true) {
-            self.send_event(pid, Event::ShutDown);
+            self.enqueue(pid, Input::ShutDown);
             self.after(10 * SECOND, SimEvent::Overdue(pid));
         }
     }
@@ -359,10 +359,10 @@ impl World {
         for (group, replica) in process.replicas.iter_mut().enumerate() {
             replica.machine.set_ready(ready);
             let event = MachineEvent::Applied { index: replica.machine.applied(), ready_to_lead: ready };
-            events.extend(replica.joined.then_some(Event::Machine(number(group), event)));
+            events.extend(replica.joined.then_some(Input::Machine(number(group), event)));
         }
         for event in events {
-            self.send_event(pid, event);
+            self.enqueue(pid, event);
         }
     }
 

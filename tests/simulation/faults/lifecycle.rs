@@ -1,8 +1,6 @@
 //! Replicas that leave and join again within one process, and replicas that rebuild their state.
 
-use bequest::unstable::replica::event::{Event, GroupNumber, Token};
-use bequest::unstable::replica::input::{GroupInput, Input};
-use bequest::unstable::replica::output::RebuildError;
+use bequest::unstable::replica::{GroupInput, GroupNumber, Input, RebuildError, Token};
 use rand::Rng;
 
 use crate::environment::apply_thread::ApplyThread;
@@ -25,22 +23,15 @@ pub struct Lifecycle {
     pub taken: Vec<u64>,
 }
 
-/// Addresses an input to the group's current replica.
+/// Addresses an input to the group's current replica. A release is for the replica that it names.
 pub fn renumber(input: &mut Input, replicas: &[Replica]) {
-    if let Input::Group(group, _)
-    | Input::Machine(group, _)
-    | Input::Event(
-        Event::Join { group, .. }
-        | Event::Persisted { group, .. }
-        | Event::LogFetched { group, .. }
-        | Event::Machine(group, _)
-        | Event::Propose { group, .. }
-        | Event::Read { group, .. }
-        | Event::HandOver { group },
-    ) = input
-    {
-        *group = replicas[group_of(*group)].number;
-    }
+    let group = match input {
+        Input::Group(_, GroupInput::Release) => return,
+        Input::Join(join) => &mut join.group,
+        Input::Group(group, _) | Input::Disk(group, _) | Input::Machine(group, _) => group,
+        _ => return,
+    };
+    *group = replicas[group_of(*group)].number;
 }
 
 impl World {
@@ -78,7 +69,7 @@ impl World {
         assert!(replica.lifecycle.is_leaving, "{pid:?} leaves unasked");
         replica.joined = false;
         let number = replica.number;
-        self.enqueue(pid, Input::Release(number));
+        self.enqueue(pid, Input::Group(number, GroupInput::Release));
         self.counts.one("replica left");
         if let Some(mut rng) = self.rng_of(pid, Component::Join(group)).filter(|_| !self.is_manual) {
             let delay = self.draw_duration(&mut rng, self.mix.downtime);

@@ -3,8 +3,7 @@
 mod fault;
 mod kinds;
 
-use bequest::unstable::replica::event::Config;
-use bequest::unstable::replica::Options;
+use bequest::unstable::replica::Config;
 
 pub use fault::Fault;
 use kinds::{CAPS, EXTENSIONS, SITES, STORES, SURGES};
@@ -179,8 +178,6 @@ pub struct Mix {
     pub lead_near_zookeeper: bool,
     /// The nodes that spread leaders instead.
     pub spreading_nodes: &'static [u64],
-    /// Whether the cores are driven through the superseded setters and getters.
-    pub uses_released_calls: bool,
     /// Whether every command grants a lease in group time. The mix must not make clocks run fast then.
     pub uses_time: bool,
     /// Whether nodes restart with newer releases of the service.
@@ -250,7 +247,7 @@ pub struct Mix {
     /// If set, leaders take early snapshots at this interval, after a few entries instead of the default size.
     pub early_snapshots: Option<Micros>,
     /// Changes those settings of a core that have no field here.
-    pub adjust: fn(&mut Config, &mut Options),
+    pub adjust: fn(&mut Config),
 }
 
 impl Mix {

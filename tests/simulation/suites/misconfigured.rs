@@ -7,8 +7,7 @@
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
-use bequest::unstable::replica::event::NodeId;
-use bequest::unstable::replica::input::GroupInput;
+use bequest::unstable::replica::{GroupInput, NodeId};
 use bequest::ReasonCode;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -269,7 +268,7 @@ impl Run {
     }
 
     fn code(&self, node: u64) -> Option<ReasonCode> {
-        self.world.processes[&self.world.at(place(node))?].replicas[0].details.reason_code
+        self.world.processes[&self.world.at(place(node))?].replicas[0].reason_code()
     }
 
     fn is_ok(&self) -> bool {

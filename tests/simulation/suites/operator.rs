@@ -13,9 +13,8 @@ mod replays;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::time::Duration;
 
-use bequest::unstable::replica::event::NodeId;
-use bequest::unstable::replica::input::GroupInput;
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::{GroupInput, NodeId};
 use bequest::ReasonCode;
 use bequest_recovery::admin::{accept_state, Change};
 use bequest_recovery::record::Pointer;
@@ -234,7 +233,7 @@ impl Operator {
         self.world.replica_mut(self.pid(wrong).expect("it runs"), 0).machine.diverge(side);
         self.write(wrong);
         self.until("the divergence is detected", Self::reports_divergence);
-        let found = self.replicas().find_map(|replica| replica.details.divergence);
+        let found = self.replicas().find_map(|replica| replica.divergence());
         self.pass(SETTLES_WITHIN);
         self.diverged_at = found.map(|divergence| divergence.index);
         // The stored snapshots now take the leader's side.
@@ -329,14 +328,15 @@ impl Operator {
     fn check(&mut self) {
         let Some(index) = self.diverged_at else { return };
         let mut others = (1..=3).filter(|node| *node != self.wrong).filter_map(|node| self.replica(node));
-        let leads_wrongly = |it: &Replica| it.role() == Role::Leader && it.machine.side() != self.chosen;
+        let leads_wrongly = |it: &Replica| it.role() == ReplicaRole::Leader && it.machine.side() != self.chosen;
         self.accepts_any |= others.any(|it| !it.lifecycle.rebuilds.is_empty()) && self.replicas().any(leads_wrongly);
         let Some(side) = self.replicas().find(|replica| is_ok(replica)).map(|replica| replica.machine.side()) else {
             return;
         };
         let chosen = if self.accepts_any { side } else { self.chosen };
-        let is_in_use =
-            |it: &&Replica| matches!(it.role(), Role::Leader | Role::Follower) && it.machine.applied() >= index;
+        let is_in_use = |it: &&Replica| {
+            matches!(it.role(), ReplicaRole::Leader | ReplicaRole::Follower) && it.machine.applied() >= index
+        };
         let are_chosen = self.replicas().filter(is_in_use).all(|replica| replica.machine.side() == chosen);
         assert!(are_chosen, "I11: ok is reported with a state of a side that was not chosen");
         let are_chosen = self.stored().iter().all(|snapshot| snapshot.side == chosen);
@@ -367,7 +367,7 @@ impl Operator {
     }
 
     fn reports_divergence(&self) -> bool {
-        self.replicas().any(|replica| replica.details.divergence.is_some())
+        self.replicas().any(|replica| replica.divergence().is_some())
     }
 
     fn is_rebuilding(&self) -> bool {
@@ -377,7 +377,8 @@ impl Operator {
     fn has_caught_up(&self) -> bool {
         let group = &self.world.groups[0];
         let is_current = |it: &Replica| {
-            matches!(it.role(), Role::Leader | Role::Follower) && it.machine.applied() == group.mirror.end().index
+            matches!(it.role(), ReplicaRole::Leader | ReplicaRole::Follower)
+                && it.machine.applied() == group.mirror.end().index
         };
         let is_idle = group.clients.waiting() == 0 && !self.is_rebuilding();
         is_idle && !group.mirror.ballot.0.vacant && self.world.leader().is_some() && self.replicas().all(is_current)
@@ -467,7 +468,7 @@ impl Operator {
         let millis = self.world.now / MILLI;
         let mut line = format!("{millis} ms: {action} n{node}; snapshots={:?}", self.stored());
         for (node, replica) in (1..=3).filter_map(|node| Some((node, self.replica(node)?))) {
-            let (code, machine) = (replica.details.reason_code, &replica.machine);
+            let (code, machine) = (replica.reason_code(), &replica.machine);
             line += &format!(" n{node}={:?}", (replica.role(), code, machine.side(), machine.state()));
         }
         self.world.counts.one(action);
@@ -477,7 +478,7 @@ impl Operator {
 }
 
 fn is_ok(replica: &Replica) -> bool {
-    replica.details.reason_code == Some(ReasonCode::Ok)
+    replica.reason_code() == Some(ReasonCode::Ok)
 }
 
 /// Plays the selected seeds, of which there are `default_seeds` unless the environment sets a number. A run of that

@@ -64,7 +64,7 @@ fn by(bug: Bug) -> By {
         TermsFromPeers => By::Schedule("a_term_without_a_ballot_is_ignored"),
         OldMessagesToANewLife => By::Masked(
             "Only a heartbeat tells what to commit without telling what of, and heartbeats leave in the step that made \
-                  them, behind every link that came up in it (`Core::handle`). Besides, what it commits is in ZooKeeper, as above.",
+                  them, behind every link that came up in it (`Core::step`). Besides, what it commits is in ZooKeeper, as above.",
             &[TimeBeforeEvents, ToldBeforeZooKeeper],
             "a_heartbeat_due_as_a_new_incarnation_links_commits_nothing",
         ),

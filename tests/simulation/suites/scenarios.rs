@@ -1,6 +1,6 @@
 //! Scenarios with one fault each, and the exact behaviour that must follow.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest::{GroupError, NodeError};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Pointer};
@@ -171,7 +171,9 @@ fn hosts_that_vanish_again_and_again_are_all_replaced_in_well_under_a_second() {
         assert!(downtime < 700 * MILLI, "round {round}: {downtime} us");
         world.network.blocked.clear();
         world.ensemble.isolated.clear();
-        world.until("it follows", 3 * SECOND, |world| world.processes[&leader].replicas[0].role() == Role::Follower);
+        world.until("it follows", 3 * SECOND, |world| {
+            world.processes[&leader].replicas[0].role() == ReplicaRole::Follower
+        });
     }
 }
 
@@ -244,7 +246,7 @@ fn a_cut_between_the_nodes_alone_moves_no_leadership_and_stops_no_write() {
         "{} writes",
         world.groups[0].clients.acknowledged - acknowledged
     );
-    let last = world.processes[&follower].replicas[0].status.as_ref().map_or(0, |status| status.last);
+    let last = world.processes[&follower].replicas[0].status().map_or(0, |status| status.last_index);
     let behind = world.groups[0].mirror.end().index - last;
     assert!(behind < 50, "the follower keeps up through zookeeper, {behind} behind; {}", world.describe());
 }

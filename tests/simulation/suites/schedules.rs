@@ -36,10 +36,11 @@ mod store;
 mod store_failover;
 mod time;
 
-use bequest::unstable::replica::output::GroupDetails;
-use bequest::unstable::replica::status::{GroupStatus, Role};
+use bequest::unstable::replica::status::StatusUpdate;
+use bequest::unstable::replica::status::{ReplicaRole, Status};
 
 use crate::environment::process::Process;
+use crate::environment::process::Replica;
 use crate::environment::rng::RngStreams;
 use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::faults::mix::{Micros, Mix, SECOND};
@@ -312,16 +313,20 @@ impl Stage {
         &self.0.processes[&self.pid(node)]
     }
 
-    fn role(&self, node: u64) -> Role {
+    fn role(&self, node: u64) -> ReplicaRole {
         self.process(node).replicas[0].role()
     }
 
-    fn status(&self, node: u64) -> &GroupStatus {
-        self.process(node).replicas[0].status.as_ref().expect("it has reported a status")
+    fn status(&self, node: u64) -> &Status {
+        self.process(node).replicas[0].status().expect("it has reported a status")
     }
 
-    fn details(&self, node: u64) -> &GroupDetails {
-        &self.process(node).replicas[0].details
+    fn update(&self, node: u64) -> &StatusUpdate {
+        self.replica(node).update.as_ref().expect("it has reported a status")
+    }
+
+    fn replica(&self, node: u64) -> &Replica {
+        &self.process(node).replicas[0]
     }
 
     fn term(&self) -> u64 {

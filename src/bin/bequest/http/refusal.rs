@@ -226,7 +226,7 @@ fn hex(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bequest::unstable::replica::event::NodeId;
+    use bequest::unstable::replica::NodeId;
     use bequest::Addresses;
 
     fn leader(node: u64, client: &str) -> Option<Leader> {

@@ -16,7 +16,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 
 use super::*;
-use crate::replica::event::{Entries, LocalGroup};
+use crate::replica::{Entries, GroupNumber, LocalGroup};
 
 #[allow(dead_code, unreachable_pub, reason = "shared with the simulator, which uses all of it")]
 #[path = "../../../../tests/simulation/environment/disk.rs"]
@@ -332,7 +332,7 @@ fn change(random: &mut StdRng, group: usize, log: Option<&LocalGroup>) -> Persis
         }
     }
     if random.random_bool(0.3) {
-        persist.known = Some(event::Known { term, position: end });
+        persist.known = Some(replica::Known { term, position: end });
     }
     persist
 }

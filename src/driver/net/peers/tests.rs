@@ -63,7 +63,10 @@ impl Linked {
 
     /// The next input, which must be a step towards a link.
     fn next_progress(&self) -> LinkProgress {
-        let Some(Input::LinkProgress(_, progress)) = self.inputs.recv_timeout(LIMIT) else { panic!("no progress") };
+        let Some(Delivery::Core(Input::Link(_, LinkEvent::Progress(progress)))) = self.inputs.recv_timeout(LIMIT)
+        else {
+            panic!("no progress")
+        };
         progress
     }
 
@@ -72,14 +75,14 @@ impl Linked {
         let deadline = Instant::now() + wait;
         let mut inputs =
             std::iter::from_fn(|| self.inputs.recv_timeout(deadline.saturating_duration_since(Instant::now())));
-        match inputs.find(|input| !matches!(input, Input::LinkProgress(..)))? {
-            Input::Event(Event::Link(peer, LinkEvent::Up { incarnation })) => {
+        match inputs.find(|input| !matches!(input, Delivery::Core(Input::Link(_, LinkEvent::Progress(_)))))? {
+            Delivery::Core(Input::Link(peer, LinkEvent::Up { incarnation })) => {
                 Some(format!("{} up {}", peer.0, incarnation.0))
             }
-            Input::Event(Event::Link(peer, LinkEvent::Down)) => Some(format!("{} down", peer.0)),
-            Input::Event(Event::Link(peer, LinkEvent::Refused)) => Some(format!("{} refused", peer.0)),
-            Input::Event(Event::Probed { nonce }) => Some(format!("probed {nonce:?}")),
-            Input::Message { peer, message, .. } => Some(format!("{} says {}", peer.0, message.len())),
+            Delivery::Core(Input::Link(peer, LinkEvent::Down)) => Some(format!("{} down", peer.0)),
+            Delivery::Core(Input::Link(peer, LinkEvent::Refused)) => Some(format!("{} refused", peer.0)),
+            Delivery::Core(Input::Probed { nonce }) => Some(format!("probed {nonce:?}")),
+            Delivery::Message { peer, message, .. } => Some(format!("{} says {}", peer.0, message.len())),
             _ => panic!("links tell nothing else"),
         }
     }

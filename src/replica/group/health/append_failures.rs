@@ -8,7 +8,7 @@ use std::time::Duration;
 use bequest_recovery::backoff::Backoff;
 use bequest_recovery::keeper::Reason;
 
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 /// Unanswered attempts in a row that count as a persistent failure. A ZooKeeper election can cost two.
 const UNANSWERED_MIN: u32 = 3;

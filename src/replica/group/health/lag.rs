@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 /// A replica that applies each entry within this time has no lag. It is also the shortest sample of its speed.
 pub(crate) const SAMPLE: Duration = Duration::from_millis(500);

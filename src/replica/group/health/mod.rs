@@ -9,6 +9,7 @@
 //! | `service.rs` | decides whether this replica's callers are served, and whether a peer serves them better (I13) |
 //! | `service_watch.rs` | remembers that judgement, and for how long a peer has served better |
 //! | `status_publisher.rs` | builds the status with its reason code, and publishes it when it changes |
+//! | `status_update.rs` | completes the status with the group's facts and its members, for the driver |
 //! | `condition.rs` | names the reasons why no leader serves |
 //! | `peer_reports.rs` | exchanges reports with the peers: readiness, progress, versions and digests |
 //! | `lag.rs` | estimates this replica's takeover time |
@@ -29,6 +30,7 @@ pub(super) mod published_probe;
 pub(super) mod service;
 pub(super) mod service_watch;
 pub(super) mod status_publisher;
+pub(super) mod status_update;
 pub(super) mod store_failover;
 pub(super) mod store_probe;
 pub(super) mod watchdog;

@@ -16,12 +16,12 @@ use bequest_recovery::planted;
 use crate::busy::Busy;
 use crate::error::GroupError;
 use crate::replica::context::{Context, Facts};
-use crate::replica::event::{NodeId, Now};
 use crate::replica::group::integrity::comparison::{Comparison, Mismatch, Window};
 use crate::replica::group::integrity::notes::NotesView;
 use crate::replica::group::protocol::stored::info::GroupInfo;
 use crate::replica::message::{Body, EntryDigests, ReplicaReport, Standing, REPORTS};
 use crate::replica::status::{Divergence, Need, Readiness, Unready};
+use crate::replica::{NodeId, Now};
 use crate::state_machine::digest::{Digests, EntryDigest};
 
 /// The digests that a node retains over all groups.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bequest_recovery::backoff::Backoff;
 
 use crate::replica::context::Context;
-use crate::replica::event::{Incarnation, NodeId, Now};
 use crate::replica::group::protocol::detector::Cause;
 use crate::replica::message::TransferRequest;
+use crate::replica::{Incarnation, NodeId, Now};
 
 /// How long a leadership stays where an operator, an application or a local fault has moved it.
 const GRACE: Duration = Duration::from_secs(300);
@@ -82,7 +82,7 @@ impl PlacementHistory {
     /// `version` is that of the ballot to be sealed.
     pub(crate) fn refine(&self, cx: &Context<'_>, cause: Cause, version: i32) -> Cause {
         let is_placement = self.received.is_some_and(|last| last.version == version && last.is_placement);
-        if cause == Cause::HandOver && is_placement && !cx.facts.spreads_leaders {
+        if cause == Cause::HandOver && is_placement && !cx.config.spread_leaders {
             Cause::Nearer
         } else {
             cause

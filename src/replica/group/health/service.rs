@@ -5,7 +5,7 @@
 //!
 //! Load balancers close connections, so they need more: evidence that a peer has kept serving meanwhile.
 //!
-//! | Role | Evidence that its callers are not served | Noticed after |
+//! | ReplicaRole | Evidence that its callers are not served | Noticed after |
 //! |---|---|---|
 //! | Any | A peer's heartbeat names a newer ballot than this node has been able to read. | One heartbeat |
 //! | Any | It has no connection to ZooKeeper. | 2.4 s |
@@ -30,27 +30,28 @@ use super::condition::Stall;
 use super::lag;
 use super::service_watch::{grace, is_reachable, Obstacle};
 use crate::replica::context::Context;
-use crate::replica::event::NodeId;
+use crate::replica::context::Refresh;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::service::{Callers, Peer, Peers, Presence};
-use crate::replica::status::{Need, Readiness, Role, Unready};
+use crate::replica::status::{Need, Readiness, ReplicaRole, Unready};
+use crate::replica::NodeId;
 
 /// Returns why this replica's callers are not served, or `None` if they are. Also updates the comparison with its
 /// peers, which load balancers follow.
 ///
 /// The result is normally that of [`obstacle`], with one addition. A follower that is *stuck*, and so applies nothing,
 /// counts as lagging as soon as the comparison shows that its callers are better off on a peer.
-pub(crate) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: Readiness) -> Option<Obstacle> {
+pub(crate) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: ReplicaRole, own: Readiness) -> Option<Obstacle> {
     let obstacle = obstacle(shared, cx, role);
     if !cx.facts.sends_reports {
         return obstacle;
     }
     let before = shared.service.service;
-    shared.service.service.presence = if role == Role::Stopped { Presence::Stopped } else { Presence::Running };
+    shared.service.service.presence = if role == ReplicaRole::Stopped { Presence::Stopped } else { Presence::Running };
     if !shared.info.is_identified() {
         return obstacle;
     }
-    let is_stuck = role == Role::Follower && shared.lag.is_stuck();
+    let is_stuck = role == ReplicaRole::Follower && shared.lag.is_stuck();
     let has_unusable_state = matches!(own.unready, Some(Unready::Corrupt | Unready::Recovering));
     let has_fault = obstacle.is_some() || is_stuck || has_unusable_state;
     let grace = grace_unless_serving(cx, has_fault);
@@ -68,10 +69,10 @@ pub(crate) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: 
     watch.update(cx.now, peers, grace, is_fault_shared);
     let service = &mut watch.service;
     service.is_briefly_stuck = is_stuck && obstacle.is_none();
-    service.leads = role == Role::Leader;
+    service.leads = role == ReplicaRole::Leader;
     service.unreachable_leader = if serves_badly { unreachable.or(before.unreachable_leader) } else { None };
     if *service != before {
-        cx.add_details(shared.info.number(), false);
+        cx.refresh(shared.info.number(), Refresh::Status);
     }
     if service.is_briefly_stuck && service.callers == Callers::BetterOffElsewhere {
         return Some(Obstacle::Lagging);
@@ -110,12 +111,12 @@ fn holder(shared: &Shared) -> Option<NodeId> {
 }
 
 /// The leader for which there is evidence that it works, even if this replica cannot reach it.
-fn working_leader(shared: &Shared, cx: &Context<'_>, role: Role, obstacle: Option<Obstacle>) -> Option<NodeId> {
+fn working_leader(shared: &Shared, cx: &Context<'_>, role: ReplicaRole, obstacle: Option<Obstacle>) -> Option<NodeId> {
     let leader_works = match obstacle {
         // A stopped replica no longer watches the leader.
-        _ if role == Role::Stopped => return None,
+        _ if role == ReplicaRole::Stopped => return None,
         Some(Obstacle::LeaderUnreachable(_)) => true,
-        _ if role == Role::Leader => cx.facts.connected,
+        _ if role == ReplicaRole::Leader => cx.facts.connected,
         // A dead leader's last heartbeat must expire within the grace.
         _ => shared.detector.silent_for(cx) < grace(cx.config) / 2 || shared.detector.holder_is_unreachable(cx),
     };
@@ -157,10 +158,10 @@ fn reports_no_service(shared: &Shared, cx: &Context<'_>, peer: NodeId) -> bool {
 }
 
 /// Why this replica's callers are not served, or `None` if nothing shows that they are not.
-fn obstacle(shared: &Shared, cx: &Context<'_>, role: Role) -> Option<Obstacle> {
+fn obstacle(shared: &Shared, cx: &Context<'_>, role: ReplicaRole) -> Option<Obstacle> {
     let leader = match (role, shared.ballot.holder()) {
-        (Role::Leader, _) => None,
-        (Role::Follower, Some(holder)) if shared.detector.holder_serves(cx) => Some(NodeId(holder.node)),
+        (ReplicaRole::Leader, _) => None,
+        (ReplicaRole::Follower, Some(holder)) if shared.detector.holder_serves(cx) => Some(NodeId(holder.node)),
         _ => return Some(Obstacle::NoLeader),
     };
     let stall = shared.watchdog.stall(cx).map(Obstacle::Stalled);

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::condition::Stall;
-use crate::replica::context::{Environment, Facts};
-use crate::replica::event::{Config, NodeId, Now};
+use crate::replica::context::{Context, Facts};
 use crate::replica::message::SUBSTITUTES;
 use crate::replica::status::service::{Callers, Peers, Presence, Service};
+use crate::replica::{Config, NodeId, Now};
 
 /// For how long a peer must serve better before this replica's callers count as better off there. Nodes notice a
 /// failover or a shared fault, and its end, at different moments.
@@ -41,7 +41,7 @@ pub(crate) struct ServiceWatch {
 impl ServiceWatch {
     /// Returns the current view: the last judgement, updated for the node-wide facts that change without a step of this
     /// replica.
-    pub(crate) fn view(&self, Environment { config, facts, now, .. }: &Environment) -> Service {
+    pub(crate) fn view(&self, Context { config, facts, now, .. }: &Context<'_>) -> Service {
         let mut service = self.service;
         let grace = grace(config);
         service.has_answered = self.first_answered_at.is_some_and(|at| now.since(at) >= grace);

@@ -11,14 +11,14 @@ use super::service_watch::Obstacle;
 use crate::busy::Busy;
 use crate::error::{GroupError, Leader, ProposeError};
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, NodeId, Now};
 use crate::replica::group::integrity::notes::NotesView;
 use crate::replica::group::protocol::stored::ballot::BallotView;
 use crate::replica::group::protocol::stored::info::GroupInfo;
 use crate::replica::raft::engine::Engine;
 use crate::replica::status::{
-    FailoverCause, GroupStatus, Mode, Need, Readiness, ReasonCode, Role, SuccessionReport, Unready,
+    FailoverCause, Mode, Need, Readiness, ReasonCode, ReplicaRole, Status, SuccessionReport, Unready,
 };
+use crate::replica::{NodeId, Now};
 
 /// The shortest interval between two statuses that differ only in counters.
 const COUNTER_INTERVAL: Duration = Duration::from_millis(50);
@@ -26,7 +26,7 @@ const COUNTER_INTERVAL: Duration = Duration::from_millis(50);
 /// The role's part of the status.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoleStatus<'a> {
-    pub(crate) kind: Role,
+    pub(crate) kind: ReplicaRole,
     pub(crate) error: Option<&'a GroupError>,
     pub(crate) wal_segments: u64,
     pub(crate) snapshot_problem: Option<&'a str>,
@@ -39,7 +39,7 @@ pub(crate) struct RoleStatus<'a> {
 }
 
 impl RoleStatus<'_> {
-    pub(crate) fn new(kind: Role) -> Self {
+    pub(crate) fn new(kind: ReplicaRole) -> Self {
         Self {
             kind,
             error: None,
@@ -85,36 +85,41 @@ impl Health<'_> {
     }
 }
 
+/// What has changed in a status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum News {
+    Counters,
+    /// The role, the leader or the health.
+    Condition,
+}
+
 #[derive(Debug)]
 pub(crate) struct StatusPublisher {
     condition: Condition,
     /// The last published status, with its counters kept up to date.
-    status: GroupStatus,
-    code: Option<ReasonCode>,
+    status: Status,
+    is_published: bool,
     failover_cause: Option<FailoverCause>,
     published_at: Now,
     counters_changed: bool,
     due_at: Option<Now>,
 }
 
-impl Default for StatusPublisher {
-    fn default() -> Self {
+impl StatusPublisher {
+    pub(crate) fn new(status: Status) -> Self {
         Self {
-            condition: Default::default(),
-            status: GroupStatus::unknown(),
-            code: Default::default(),
-            failover_cause: Default::default(),
-            published_at: Default::default(),
-            counters_changed: Default::default(),
-            due_at: Default::default(),
+            condition: Condition::default(),
+            status,
+            is_published: false,
+            failover_cause: None,
+            published_at: Now::default(),
+            counters_changed: false,
+            due_at: None,
         }
     }
-}
 
-impl StatusPublisher {
-    /// The reason code of the last published status.
-    pub(crate) fn code(&self) -> Option<ReasonCode> {
-        self.code
+    pub(crate) fn published(&self) -> &Status {
+        &self.status
     }
 
     /// When changed counters are to be published.
@@ -141,7 +146,7 @@ impl StatusPublisher {
 
     pub(crate) fn count_rejection(&mut self, error: &ProposeError) {
         if matches!(error, ProposeError::Busy { .. }) {
-            self.status.busy += 1;
+            self.status.proposals_busy += 1;
             self.counters_changed = true;
         }
     }
@@ -152,27 +157,27 @@ impl StatusPublisher {
 
     pub(crate) fn failover_completed(&mut self, cause: FailoverCause, report: SuccessionReport) {
         self.failover_cause = Some(cause);
-        self.status.succession = report;
-        self.status.successions += 1;
+        self.status.last_failover = report;
+        self.status.failovers += 1;
         self.counters_changed = true;
         self.clear_condition();
     }
 
-    /// Emits the status if it has changed, or if changed counters are due.
+    /// Updates the status. Returns the news, unless there is none or only changed counters that are not due yet.
     ///
     /// This runs after every step, so it does not allocate for a healthy group whose status is unchanged.
-    pub(crate) fn publish(&mut self, cx: &mut Context<'_>, observed: &Observed<'_>) {
+    pub(crate) fn publish(&mut self, cx: &Context<'_>, observed: &Observed<'_>) -> Option<News> {
         self.update_counters(observed);
         let Health { mode, code, reason } = self.health(cx, observed);
         let status = &mut self.status;
         let term = observed.engine.map_or(0, Engine::term);
-        let is_unchanged = self.code == Some(code)
-            && (status.role, status.term, &status.mode) == (observed.role.kind, term, &mode)
+        let is_unchanged = self.is_published
+            && (status.role, status.term, status.reason_code, &status.mode) == (observed.role.kind, term, code, &mode)
             && status.reason == reason
             && names_holder(status.leader.as_ref(), observed.ballot);
         self.due_at = self.counters_changed.then(|| self.published_at + COUNTER_INTERVAL);
         if is_unchanged && self.due_at.is_none_or(|at| at > cx.now) {
-            return;
+            return None;
         }
         status.role = observed.role.kind;
         status.term = term;
@@ -180,22 +185,22 @@ impl StatusPublisher {
         status.mode = mode;
         status.reason = reason.into_owned();
         status.stopped = observed.role.error.cloned();
-        cx.push(Effect::Status(observed.info.number(), Box::new(status.clone())));
-        cx.add_details(observed.info.number(), !is_unchanged);
-        self.code = Some(code);
+        status.reason_code = code;
+        self.is_published = true;
         self.published_at = cx.now;
         self.counters_changed = false;
         self.due_at = None;
+        Some(if is_unchanged { News::Counters } else { News::Condition })
     }
 
     fn update_counters(&mut self, observed: &Observed<'_>) {
         let status = &mut self.status;
         let engine = observed.engine;
         for (counter, value) in [
-            (&mut status.last, engine.map_or(0, Engine::last)),
-            (&mut status.commit, engine.map_or(0, Engine::commit)),
-            (&mut status.applied, observed.applied),
-            (&mut status.snapshot, observed.snapshot),
+            (&mut status.last_index, engine.map_or(0, Engine::last)),
+            (&mut status.commit_index, engine.map_or(0, Engine::commit)),
+            (&mut status.applied_index, observed.applied),
+            (&mut status.snapshot_index, observed.snapshot),
             (&mut status.wal_bytes, observed.wal_bytes),
             (&mut status.wal_segments, observed.role.wal_segments),
         ] {
@@ -229,8 +234,8 @@ impl StatusPublisher {
         match observed.obstacle {
             Some(Obstacle::NoLeader) => {
                 let code = match (observed.role.kind, &self.condition) {
-                    (Role::Birth, Condition::AwaitingRepair(_)) => ReasonCode::AwaitingRepair,
-                    (Role::Birth, _) => ReasonCode::Starting,
+                    (ReplicaRole::Starting, Condition::AwaitingRepair(_)) => ReasonCode::AwaitingRepair,
+                    (ReplicaRole::Starting, _) => ReasonCode::Starting,
                     _ => ReasonCode::NoLeader,
                 };
                 Health { mode, code, reason: self.condition.to_string().into() }
@@ -317,7 +322,7 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
     } else if let Some(problem) = observed.role.snapshot_problem {
         health.add(ReasonCode::SnapshotFailing, problem);
     }
-    if let (Role::Leader, Some((rate, unit))) = (observed.role.kind, cx.calls.cap.reached()) {
+    if let (ReplicaRole::Leader, Some((rate, unit))) = (observed.role.kind, cx.calls.cap.reached()) {
         if health.code == ReasonCode::Ok {
             health.code = ReasonCode::RateCapped;
         }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use bequest_recovery::planted;
 
 use crate::replica::context::Context;
-use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{Body, StoreCheck};
+use crate::replica::{NodeId, Now};
 
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 

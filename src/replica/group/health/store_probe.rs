@@ -12,9 +12,9 @@ use bequest_recovery::store::{Reply, Request};
 use bytes::Bytes;
 
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::event::{NodeId, Now};
 use crate::replica::group::protocol::stored::info::GroupInfo;
 use crate::replica::message::{Body, StoreCheck, StoreChecked};
+use crate::replica::{NodeId, Now};
 
 /// The mean time between two probes of a node, whatever the number of its groups.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ impl StoreProbe {
         if self.sent_at.is_none() && cx.now >= self.due_at {
             self.sent_at = Some(cx.now);
             let request = Request::Put(scratch_name(cx, info), scratch_pack(self.bytes));
-            cx.calls.store.send(info.store_owner(StorePurpose::Probe), url, request);
+            cx.call_store(info.store_owner(StorePurpose::Probe), url, request);
         }
     }
 
@@ -78,7 +78,7 @@ impl StoreProbe {
             }
             _ => {
                 let cleanup = Request::Delete(vec![scratch_name(cx, info)]);
-                cx.calls.store.send(info.store_owner(StorePurpose::ProbeCleanup), url, cleanup);
+                cx.call_store(info.store_owner(StorePurpose::ProbeCleanup), url, cleanup);
                 self.bytes = 0;
                 self.due_at = cx.now + SPACING + cx.random.up_to(INTERVAL * 2 * cx.facts.groups);
                 self.answer(cx, info, true);

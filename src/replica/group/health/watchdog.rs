@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::condition::Stall;
 use crate::replica::context::{Context, Facts};
-use crate::replica::event::Now;
 use crate::replica::group::protocol::log::apply::ApplyProgress;
 use crate::replica::raft::engine::Engine;
+use crate::replica::Now;
 
 /// Far longer than a write takes on a disk that is only busy, which the other node may share.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);

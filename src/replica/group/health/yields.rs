@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bequest_recovery::backoff::Backoff;
 
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 /// How long a follower must be able to do what the leader cannot.
 const WAIT: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(384));

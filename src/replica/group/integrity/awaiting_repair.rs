@@ -12,12 +12,12 @@ use super::repair_request::{ReaderState, RepairRequest};
 use super::repair_wait::RepairWait;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall};
-use crate::replica::event::{Incarnation, NodeId};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::protocol::invariants::{self, CHECKS_ALL};
 use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
 use crate::replica::group::shared::Shared;
-use crate::replica::status::Role;
+use crate::replica::status::ReplicaRole;
+use crate::replica::{Incarnation, NodeId};
 
 #[derive(Debug)]
 pub(crate) struct AwaitingRepair {
@@ -70,8 +70,8 @@ impl AwaitingRepair {
 }
 
 impl RoleState for AwaitingRepair {
-    fn kind(&self) -> Role {
-        Role::Birth
+    fn kind(&self) -> ReplicaRole {
+        ReplicaRole::Starting
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {

@@ -11,12 +11,12 @@ use bequest_recovery::record::{self, Ballot, Uuid};
 
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, RETRY};
-use crate::replica::event::Now;
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::protocol::invariants;
 use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
 use crate::replica::group::shared::Shared;
-use crate::replica::status::Role;
+use crate::replica::status::ReplicaRole;
+use crate::replica::Now;
 
 /// The group whose deletion would explain the error, or `None` if the replica should stop without checking. A core
 /// without reports always stops at once, as release 0.1.0 does.
@@ -73,8 +73,8 @@ impl CheckingDeletion {
 }
 
 impl RoleState for CheckingDeletion {
-    fn kind(&self) -> Role {
-        Role::Birth
+    fn kind(&self) -> ReplicaRole {
+        ReplicaRole::Starting
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {

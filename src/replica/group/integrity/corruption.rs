@@ -25,9 +25,8 @@ use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 
 use super::notes::{Change, NotesView, Replacement};
-use crate::replica::event::NodeId;
 use crate::replica::group::health::peer_reports::CAUSE_CHARS_MAX;
-use crate::replica::safeguard::Safeguard;
+use crate::replica::{NodeId, Safeguard};
 
 /// What a step needs to know about the replica's state.
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::error::GroupError;
 use crate::replica::context::Context;
-use crate::replica::event::Now;
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::protocol::invariants::{self, CHECKS_ALL};
 use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
 use crate::replica::group::shared::Shared;
-use crate::replica::status::Role;
+use crate::replica::status::ReplicaRole;
+use crate::replica::Now;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -27,8 +27,8 @@ impl Failing {
 }
 
 impl RoleState for Failing {
-    fn kind(&self) -> Role {
-        Role::Resigning
+    fn kind(&self) -> ReplicaRole {
+        ReplicaRole::Resigning
     }
 
     fn start(&mut self, shared: &mut Shared, _: &mut Context<'_>) {

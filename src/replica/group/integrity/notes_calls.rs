@@ -4,6 +4,7 @@ use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::notes::Notes;
 
 use super::notes::{NotesRequest, NotesView};
+use crate::replica::context::Refresh;
 use crate::replica::context::{Context, NotesCall};
 use crate::replica::group::protocol::stored::info::GroupInfo;
 
@@ -44,7 +45,7 @@ pub(crate) fn outcome(
                 None => Some(Notes::default()),
             };
             if notes.read_ended(version, stored) {
-                cx.add_details(info.number(), false);
+                cx.refresh(info.number(), Refresh::Status);
             }
         }
         (

@@ -16,7 +16,7 @@ use super::corruption::RestorePurpose;
 use super::repair_wait::RepairWait;
 use crate::error::RebuildError;
 use crate::replica::context::Context;
-use crate::replica::event::{Now, Token};
+use crate::replica::{Answer, Now, Token};
 
 /// How long a rebuild waits for a leader or a snapshot store that does not work.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -166,7 +166,7 @@ impl Rebuild {
 
     pub(crate) fn end(&mut self, cx: &mut Context<'_>, result: Result<u64, RebuildError>) {
         if let Some(token) = self.attempt.take().and_then(|attempt| attempt.token) {
-            cx.rebuild_ended(token, result);
+            cx.answer(token, Answer::Rebuilt(result));
         }
     }
 }

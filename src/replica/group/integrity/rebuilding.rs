@@ -13,14 +13,14 @@ use bequest_recovery::planted;
 
 use super::trust;
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::protocol::invariants::{self, CHECKS_ALL};
 use crate::replica::group::protocol::leader_watch;
 use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{ForwardBody, FreshSnapshot};
-use crate::replica::status::Role;
+use crate::replica::status::ReplicaRole;
+use crate::replica::{MachineEffect, MachineEvent, NodeId, Now};
 
 /// The request is repeated, because a message may be lost and a new leader does not know of it.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
@@ -49,7 +49,7 @@ impl Rebuilding {
             return Self::new(cx);
         }
         let upload = shared.snapshots.next_upload_id();
-        cx.push(Effect::SnapshotTake { group: shared.info.number(), upload, credit: 1 });
+        cx.machine(shared.info.number(), MachineEffect::SnapshotTake { upload, credit: 1, compresses: false });
         Self { check: Some(upload), ..Self::new(cx) }
     }
 
@@ -70,8 +70,8 @@ fn give_up(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) -> Step {
 }
 
 impl RoleState for Rebuilding {
-    fn kind(&self) -> Role {
-        Role::Birth
+    fn kind(&self) -> ReplicaRole {
+        ReplicaRole::Starting
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
@@ -82,14 +82,14 @@ impl RoleState for Rebuilding {
 
     fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if let Some(upload) = self.check.take() {
-            cx.push(Effect::SnapshotAbandon { group: shared.info.number(), upload });
+            cx.machine(shared.info.number(), MachineEffect::SnapshotAbandon { upload });
         }
     }
 
     fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
         match event {
             MachineEvent::SnapshotChunk { upload, .. } if self.check == Some(upload) => {
-                cx.push(Effect::SnapshotCredit { group: shared.info.number(), upload, credit: 1 });
+                cx.machine(shared.info.number(), MachineEffect::SnapshotCredit { upload, credit: 1 });
             }
             MachineEvent::SnapshotEnd { upload } | MachineEvent::SnapshotFailed { upload, .. }
                 if self.check == Some(upload) =>

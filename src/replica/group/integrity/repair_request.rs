@@ -11,8 +11,8 @@ use bequest_recovery::record::{self, Record, SnapshotName, FORMAT};
 use bytes::Bytes;
 
 use crate::replica::context::{hint, Context};
-use crate::replica::event::NodeId;
 use crate::replica::group::protocol::stored::info::GroupInfo;
+use crate::replica::NodeId;
 
 /// The most objects in a report. One confirmed object suffices for a new snapshot, which replaces all of them.
 const OBJECTS_MAX: usize = 16;

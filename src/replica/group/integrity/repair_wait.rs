@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bequest_recovery::backoff::Backoff;
 
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 /// The replica retries because an operator may restore the data. It backs off because each attempt can download a whole
 /// snapshot.

@@ -22,7 +22,7 @@ use crate::replica::group::shared::Shared;
 
 /// Notes why the replica stops. Returns whether there is something to store.
 pub(crate) fn note_stop(shared: &mut Shared, cx: &mut Context<'_>, error: &GroupError) -> bool {
-    let is_local = matches!(error, GroupError::Failed { .. });
+    let is_local = shared.apply.has_failed() || matches!(error, GroupError::Failed { .. });
     // The other errors are about the group's identity or members, so its notes may not be this node's to change.
     let is_noted = is_local
         || matches!(

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use crate::replica::context::Context;
-use crate::replica::event::NodeId;
 use crate::replica::group::protocol::leader::proposals::propose_no_op;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{ForwardBody, FreshSnapshot};
+use crate::replica::NodeId;
 
 #[derive(Debug)]
 struct Request {

@@ -10,9 +10,10 @@ use bequest_recovery::record::SnapshotName;
 use super::corruption::{CorruptionReports, LocalState, Verdict};
 use super::notes::Change;
 use crate::replica::context::Context;
-use crate::replica::event::NodeId;
+use crate::replica::context::Refresh;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::Need;
+use crate::replica::NodeId;
 
 pub(crate) fn local_state(shared: &Shared, cx: &Context<'_>) -> LocalState {
     let apply = &shared.apply;
@@ -31,7 +32,7 @@ pub(crate) fn local_state(shared: &Shared, cx: &Context<'_>) -> LocalState {
 fn carry_out_consequences(shared: &mut Shared, cx: &mut Context<'_>) {
     let consequences = shared.corruption.take_consequences();
     if consequences.details_changed {
-        cx.add_details(shared.info.number(), false);
+        cx.refresh(shared.info.number(), Refresh::Status);
     }
     if consequences.report_began {
         shared.rebuild.reset_retries();

@@ -5,13 +5,13 @@ use super::{divergence, notes_calls};
 use crate::replica::context::Context;
 use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::shared::Shared;
-use crate::replica::status::{Need, Readiness, Role};
+use crate::replica::status::{Need, Readiness, ReplicaRole};
 
 /// Runs at the end of each step, and sends the next request for the notes.
 pub(crate) fn update_notes(shared: &mut Shared, cx: &mut Context<'_>, role: &RoleStatus<'_>, readiness: Readiness) {
     let works = readiness.meets(Need::Working) && !shared.apply.is_replaying();
     let has_noted_failure = shared.notes.get().failures.contains_key(&cx.config.node.0);
-    if works && has_noted_failure && role.kind != Role::Successor {
+    if works && has_noted_failure && role.kind != ReplicaRole::Candidate {
         shared.note(cx, Change::Recovered);
     }
     while let Some(found) = shared.reports_mut().take_divergence() {

@@ -10,11 +10,11 @@ use bequest_recovery::pack::ObjectName;
 use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::event::Now;
 use crate::replica::group::health::store_probe::ObjectFailures;
 use crate::replica::group::pacing::background_rate::BackgroundRate;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
+use crate::replica::Now;
 
 /// The pause before each round.
 const ROUND_PAUSE: Duration = Duration::from_secs(20);

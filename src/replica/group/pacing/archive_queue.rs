@@ -11,8 +11,8 @@ use bequest_recovery::reader::Ask;
 
 use super::background_rate::{BackgroundRate, Demand, WalSize};
 use crate::replica::context::{Context, Lane, RoleCall};
-use crate::replica::event::Now;
 use crate::replica::group::shared::Shared;
+use crate::replica::Now;
 
 /// The requests in flight at full speed.
 pub(crate) const REQUESTS_MAX: usize = 8;

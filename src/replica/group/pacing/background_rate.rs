@@ -29,7 +29,7 @@
 
 use std::time::Duration;
 
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 /// The share of its room within which a job should end.
 const TARGET: f64 = 0.5;

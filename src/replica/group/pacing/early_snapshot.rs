@@ -8,8 +8,8 @@ use std::time::Duration;
 use bequest_recovery::archive::Archive;
 
 use crate::replica::context::{Context, EarlyRule};
-use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::Shared;
+use crate::replica::{NodeId, Now};
 
 // Costs are in bytes of state that take as long to restore. The times are of a host that restores a byte in 8 ns.
 /// Verifying, logging and applying an entry takes about 4 µs.

@@ -5,7 +5,7 @@
 
 use bequest_recovery::catalog::{total_bytes, Catalog, Extent, LOGS_MAX};
 
-use crate::replica::event::ENTRY_OVERHEAD;
+use crate::replica::ENTRY_OVERHEAD;
 
 /// A snapshot is due when the log since the last one reaches this share of the state's size. While that size is constant,
 /// each byte written is uploaded 1 + 1/0.75 times.

@@ -4,8 +4,8 @@
 //! The WAL is trimmed up to the previous manifest, so emptying it takes two publications.
 
 use crate::replica::context::Context;
-use crate::replica::event::{Now, ENTRY_OVERHEAD};
 use crate::replica::group::shared::Shared;
+use crate::replica::{Now, ENTRY_OVERHEAD};
 
 /// A WAL of this many packs is left over from an outage or a burst, and does not wait for its age.
 const BACKLOG_PACKS: u64 = 3;
@@ -27,7 +27,7 @@ pub(crate) fn backlog_is_overdue(shared: &Shared, cx: &Context<'_>) -> bool {
     let own_term = shared.ballot.current().term;
     let Some(previous) = unpublished.find(|entry| entry.term < own_term) else { return false };
     let Some(earlier) = unpublished.find(|entry| entry.term < previous.term) else { return false };
-    log.bytes_between(first, earlier.index) >= BACKLOG_PACKS * cx.facts.store.pack_bytes
+    log.bytes_between(first, earlier.index) >= BACKLOG_PACKS * cx.config.pack_bytes
 }
 
 #[derive(Debug)]
@@ -49,8 +49,8 @@ impl Trigger {
     /// When the next manifest is due, or `None` if the WAL is too small to be worth one. `grown_bytes` is the size of
     /// the WAL after the newest manifest.
     pub(crate) fn due_at(&self, shared: &Shared, cx: &Context<'_>, grown_bytes: u64) -> Option<Now> {
-        let pack_bytes = cx.facts.store.pack_bytes;
-        if cx.facts.store.replay_limit.is_some_and(|limit| grown_bytes >= limit / OFFLOADS_PER_REPLAY_LIMIT) {
+        let pack_bytes = cx.config.pack_bytes;
+        if cx.config.replay_limit.is_some_and(|limit| grown_bytes >= limit / OFFLOADS_PER_REPLAY_LIMIT) {
             return Some(self.since);
         }
         let residue = (pack_bytes / RESIDUE_DIVISOR).max(RESIDUE_BYTES_MIN);

@@ -3,7 +3,7 @@
 //! With a store, the WAL covers only a second or two of load. A follower that pauses for longer would need the store,
 //! and one that restores from it would find the log trimmed again each time that it finishes.
 
-use crate::replica::event::Entries;
+use crate::replica::Entries;
 
 #[derive(Debug, Default)]
 pub(crate) struct Retention {

@@ -8,9 +8,9 @@ use bequest_recovery::backoff::Backoff;
 use super::background_rate::WalSize;
 use super::early_snapshot::{EarlySnapshot, Growth};
 use crate::replica::context::Context;
-use crate::replica::event::Now;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::SnapshotCause;
+use crate::replica::Now;
 
 /// A snapshot is due when the WAL has grown by this many fifteenths of its limit. The WAL then holds two such
 /// intervals.

@@ -1,4 +1,4 @@
-//! Slows writers down so that a standby can take over within [a bound](crate::replica::Options::takeover_bound).
+//! Slows writers down so that a standby can take over within [a bound](crate::replica::Config::takeover_bound).
 //!
 //! The log may be ahead of a standby by what that applies within the bound, at its recent speed. The window of a
 //! standby that keeps up therefore multiplies with each of its reports, like that of TCP.
@@ -9,9 +9,9 @@ use std::time::Duration;
 use bequest_recovery::planted;
 
 use crate::replica::context::Context;
-use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::Shared;
 use crate::replica::status::Need;
+use crate::replica::{NodeId, Now};
 
 const WINDOW_MIN: u64 = 4;
 /// The usual interval of reports. Two that arrive closer together overstate the speed.
@@ -36,7 +36,7 @@ pub(crate) struct TakeoverBound {
 impl TakeoverBound {
     /// Whether one more proposal may leave the backlog: some standby has room for it, or none is making progress.
     pub(crate) fn admits(&mut self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let Some(bound) = cx.facts.takeover_bound else { return true };
+        let Some(bound) = cx.config.takeover_bound else { return true };
         let end = shared.log.last_index() + shared.batch.len() as u64;
         let mut limit = None;
         for peer in shared.peers_for(cx, Need::Pacing) {

@@ -8,8 +8,8 @@ use bequest_recovery::keeper::Urgency;
 use bequest_recovery::reader::Ask;
 
 use crate::replica::context::{Context, RoleCall};
-use crate::replica::event::Now;
 use crate::replica::group::shared::Shared;
+use crate::replica::Now;
 
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {

@@ -8,9 +8,9 @@ use super::role::{RoleState, Step, STAY};
 use super::writes::forward::Tag;
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, NodeId, Token};
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{ForwardBody, ReadIndex};
+use crate::replica::{Answer, NodeId, Token};
 
 /// The checks of a proposal that do not depend on who leads.
 pub(crate) fn check_proposal(
@@ -51,7 +51,7 @@ pub(crate) fn submit(
         .and_then(|()| shared.forwarder.writes.push(cx, token, data, deadline));
     if let Err(error) = queued {
         shared.status.count_rejection(&error);
-        cx.push(Effect::RefuseProposal(token, error));
+        cx.answer(token, Answer::ProposalFailed(error));
     }
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn query(
         None => shared.forwarder.reads.push(cx, token, min_index, deadline),
     };
     if let Err(error) = queued {
-        cx.push(Effect::RefuseRead(token, error));
+        cx.answer(token, Answer::ReadFailed(error));
     }
 }
 

@@ -16,11 +16,11 @@ use super::role::{or_await_repair, or_fail, RoleState, Step, Timers, Transition,
 use super::stored::ballot::VersionedBallot;
 use crate::error::{GroupError, NodeError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
-use crate::replica::event::{Effect, MachineEvent, Now};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::{Claim, AWAITS_STATE_MACHINE};
-use crate::replica::status::{Role, StoreStatus};
+use crate::replica::status::{ReplicaRole, StoreStatus};
+use crate::replica::{Effect, MachineEvent, NodeEffect, Now};
 
 #[derive(Debug)]
 pub(crate) struct Candidate {
@@ -76,7 +76,7 @@ impl Candidate {
                 let id = ballot.node;
                 let incarnation = ballot.incarnation;
                 let error = NodeError::Superseded { id, incarnation, newer: incarnation + 1, address: String::new() };
-                cx.push(Effect::StopNode(error));
+                cx.push(Effect::Node(NodeEffect::Stop(error)));
                 STAY
             }
             SealRefused::BallotMissing => Break(Transition::Fail(shared.info.ballot_missing())),
@@ -148,8 +148,8 @@ impl Candidate {
 }
 
 impl RoleState for Candidate {
-    fn kind(&self) -> Role {
-        Role::Successor
+    fn kind(&self) -> ReplicaRole {
+        ReplicaRole::Candidate
     }
 
     fn store_status(&self) -> StoreStatus {

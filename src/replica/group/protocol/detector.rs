@@ -17,9 +17,9 @@ use super::stored::ballot::VersionedBallot;
 use super::stored::info::GroupInfo;
 use crate::replica::context::plan::Again;
 use crate::replica::context::Context;
-use crate::replica::event::{Incarnation, NodeId, Now};
 use crate::replica::liveness::{Claim, Suspect, SuspicionChange, Verdict, AWAITS_STATE_MACHINE, RESTORE_PROGRESS_MIN};
 use crate::replica::status::FailoverCause;
+use crate::replica::{Incarnation, NodeId, Now};
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// A contested ballot that lasted fewer timeouts than this is a flap. Each flap doubles the timeout.
@@ -401,14 +401,14 @@ fn has_restarted(cx: &Context<'_>, ballot: &Ballot) -> bool {
 mod tests {
     use super::*;
     use crate::replica::context::Environment;
-    use crate::replica::event::{test_config, GroupNumber};
+    use crate::replica::{Config, GroupNumber};
 
     fn at(millis: u64) -> Now {
         Now(Duration::from_millis(millis))
     }
 
     fn env(millis: u64) -> Environment {
-        let mut env = Environment::new(test_config());
+        let mut env = Environment::new(Config::new(NodeId(2)));
         env.now = at(millis);
         env
     }
@@ -418,7 +418,8 @@ mod tests {
     }
 
     fn hear(detector: &mut FailureDetector, millis: u64) {
-        detector.heard(&env(millis).context(), &GroupInfo::new(GroupNumber(0), "group".to_owned()));
+        detector
+            .heard(&env(millis).context(), &GroupInfo::new(GroupNumber(0), "group".to_owned(), crate::Uuid([7; 16])));
     }
 
     #[test]
@@ -456,7 +457,7 @@ mod tests {
         let mut detector = FailureDetector { flaps: 4, decay_at: at(24_000), ..FailureDetector::default() };
         for (millis, factor) in [(23_000, 16), (300_000, 1)] {
             detector.decay(&env(millis).context());
-            assert_eq!(detector.timeout(&env(millis).context()), test_config().election_timeout * factor);
+            assert_eq!(detector.timeout(&env(millis).context()), Config::new(NodeId(2)).election_timeout * factor);
         }
     }
 

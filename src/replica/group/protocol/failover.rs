@@ -17,11 +17,11 @@ use super::detector::{Cause, Decision};
 use super::stored::ballot::VersionedBallot;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall};
-use crate::replica::event::{Effect, NodeId, Now};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::integrity::trust;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::SuccessionReport;
+use crate::replica::{MachineEffect, NodeId, Now};
 
 /// One attempt of this node to become the leader.
 #[derive(Clone, Debug)]
@@ -164,7 +164,7 @@ impl Failover {
         }
         self.report.stand = cx.now.since(self.step_started);
         shared.status.failover_completed(self.cause.into(), self.report);
-        cx.push(Effect::Leadership(shared.info.number(), true));
+        cx.machine(shared.info.number(), MachineEffect::Leadership(true));
         true
     }
 

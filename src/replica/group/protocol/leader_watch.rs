@@ -7,9 +7,9 @@ use super::failover::Failover;
 use super::role::{Step, Timers, Transition, STAY};
 use crate::replica::context::plan::Again;
 use crate::replica::context::Context;
-use crate::replica::event::Now;
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::shared::Shared;
+use crate::replica::Now;
 
 /// Acts on the decision of [`Failover::detect`].
 pub(crate) fn check(shared: &mut Shared, cx: &Context<'_>) -> Step {

@@ -3,10 +3,10 @@
 use raft::eraftpb::Message;
 
 use crate::replica::context::Context;
-use crate::replica::event::NodeId;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{Body, GroupLast, Hello, RaftBytes};
 use crate::replica::raft::validate::{decode_raft, judge, Holder, Judgement};
+use crate::replica::NodeId;
 
 /// Tells a peer where the local log ends, and whether this replica has yet to read the WAL.
 pub(crate) fn greet(shared: &Shared, cx: &mut Context<'_>, peer: NodeId) {

@@ -10,10 +10,10 @@ use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::stored::ballot::VersionedBallot;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, RETRY};
-use crate::replica::event::Now;
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::shared::Shared;
-use crate::replica::status::Role;
+use crate::replica::status::ReplicaRole;
+use crate::replica::Now;
 
 #[derive(Debug)]
 pub(crate) struct Resigning {
@@ -52,8 +52,8 @@ impl Resigning {
 }
 
 impl RoleState for Resigning {
-    fn kind(&self) -> Role {
-        Role::Resigning
+    fn kind(&self) -> ReplicaRole {
+        ReplicaRole::Resigning
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bequest_recovery::keeper::{Outcome, SessionNumber};
 use bequest_recovery::reader::{Place, Tail};
 use bequest_recovery::store;
-use bytes::Bytes;
 
 use super::catch_up::CatchUp;
 use super::detector::Cause;
@@ -16,13 +15,13 @@ use super::writes::forward::Tag;
 use crate::busy::Busy;
 use crate::error::{GroupError, ReadError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
-use crate::replica::event::{MachineEvent, NodeId, Now, Token};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, Fragment, FreshSnapshot, RaftBytes};
-use crate::replica::status::{Role, StoreStatus};
+use crate::replica::status::{ReplicaRole, StoreStatus};
+use crate::replica::{MachineEvent, NodeId, Now, Token};
 
 /// A handler's result: stay in the role, or leave it. With `?`, no code of a role runs after it has decided to leave.
 pub(crate) type Step<T = ()> = ControlFlow<Transition, T>;
@@ -113,7 +112,7 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     // Queries.
 
     /// The role as the status reports it.
-    fn kind(&self) -> Role;
+    fn kind(&self) -> ReplicaRole;
 
     fn status(&self, cx: &Context<'_>) -> RoleStatus<'_> {
         RoleStatus::new(self.kind())
@@ -136,7 +135,7 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
 
     /// Whether the replica holds the ballot, or is taking or vacating it.
     fn may_hold_ballot(&self) -> bool {
-        matches!(self.kind(), Role::Successor | Role::Leader | Role::Resigning)
+        matches!(self.kind(), ReplicaRole::Candidate | ReplicaRole::Leader | ReplicaRole::Resigning)
     }
 
     /// The claim that this replica's heartbeats make about the held ballot. `None` invites the peers to take over.
@@ -335,17 +334,6 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
 
     fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
         STAY
-    }
-
-    /// `event` is a snapshot's chunk, and `data` its compressed form. Only a leader uses the compressed form.
-    fn compressed_chunk(
-        &mut self,
-        shared: &mut Shared,
-        cx: &mut Context<'_>,
-        event: MachineEvent,
-        data: Bytes,
-    ) -> Step {
-        self.machine_event(shared, cx, event)
     }
 
     // The end of a step, in this order.

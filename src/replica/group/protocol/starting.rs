@@ -23,11 +23,11 @@ use super::role::{or_await_repair, or_fail, HolderNews, RoleState, Step, Timers,
 use crate::error::GroupError;
 use crate::replica::context::anchor::{self, Install, Next};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
-use crate::replica::event::{MachineEvent, Now};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::integrity::{notes_calls, self_repair};
 use crate::replica::group::shared::Shared;
-use crate::replica::status::{Role, StoreStatus};
+use crate::replica::status::{ReplicaRole, StoreStatus};
+use crate::replica::{MachineEvent, Now};
 
 #[derive(Debug)]
 pub(crate) enum Starting {
@@ -141,8 +141,8 @@ fn replay_and_follow(catch_up: &CatchUp, shared: &mut Shared, cx: &mut Context<'
 }
 
 impl RoleState for Starting {
-    fn kind(&self) -> Role {
-        Role::Birth
+    fn kind(&self) -> ReplicaRole {
+        ReplicaRole::Starting
     }
 
     fn store_status(&self) -> StoreStatus {

@@ -4,11 +4,11 @@ use super::invariants::{self, CHECKS_ALL};
 use super::role::{RoleState, Step, STAY};
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, Token};
 use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::shared::Shared;
 use crate::replica::group::step_end;
-use crate::replica::status::Role;
+use crate::replica::status::ReplicaRole;
+use crate::replica::{Effect, GroupEffect, Token};
 
 #[derive(Debug)]
 pub(crate) struct Stopped {
@@ -22,8 +22,8 @@ impl Stopped {
 }
 
 impl RoleState for Stopped {
-    fn kind(&self) -> Role {
-        Role::Stopped
+    fn kind(&self) -> ReplicaRole {
+        ReplicaRole::Stopped
     }
 
     fn status(&self, _: &Context<'_>) -> RoleStatus<'_> {
@@ -42,9 +42,8 @@ impl RoleState for Stopped {
         if shared.info.is_identified() {
             shared.detector.end_challenges(&shared.info);
         }
-        let role = self.status(cx);
-        step_end::make_known(shared, cx, role);
-        cx.push(Effect::StopGroup(shared.info.number(), self.error.clone()));
+        step_end::make_known(shared, cx, self);
+        cx.push(Effect::Group(shared.info.number(), GroupEffect::Stop(self.error.clone())));
     }
 
     fn absorb_failure(&mut self, _: &GroupError) -> bool {

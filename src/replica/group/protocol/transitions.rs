@@ -46,7 +46,7 @@ use crate::replica::group::integrity::failing::Failing;
 use crate::replica::group::integrity::rebuilding::Rebuilding;
 use crate::replica::group::integrity::self_repair;
 use crate::replica::group::shared::Shared;
-use crate::replica::status::Role;
+use crate::replica::status::ReplicaRole;
 
 /// A replica's current role.
 #[derive(Debug)]
@@ -157,7 +157,7 @@ impl CurrentRole {
     fn resign(&mut self, shared: &mut Shared, cx: &mut Context<'_>, why: Condition, then: Option<Transition>) {
         // A follower resigns when it finds its own name in the ballot, after a seal that took effect late.
         let ballot = self.held_ballot().unwrap_or(shared.ballot.current()).clone();
-        let served = self.kind() == Role::Leader;
+        let served = self.kind() == ReplicaRole::Leader;
         shared.status.set_condition(why);
         shared.log.step_down(ballot.term);
         self.leave(shared, cx);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{send, Call};
 use crate::replica::context::{hint, Context, Owner};
-use crate::replica::event::{NodeId, Now};
+use crate::replica::{NodeId, Now};
 
 /// A challenge to this node, which its replicas must answer.
 #[derive(Clone, Debug)]

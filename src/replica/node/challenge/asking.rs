@@ -11,8 +11,8 @@ use bytes::Bytes;
 use super::wait::Wait;
 use super::{send, Call, Judged};
 use crate::replica::context::{hint, Context};
-use crate::replica::event::{GroupNumber, NodeId, Now};
 use crate::replica::liveness::{Suspect, Verdict};
+use crate::replica::{GroupNumber, NodeId, Now};
 
 /// A shared challenge waits at most this many times the shortest timeout of its groups.
 const TIMEOUT_RATIO_MAX: u32 = 8;

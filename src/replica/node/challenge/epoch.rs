@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{send, Call};
 use crate::replica::context::{hint, Context};
-use crate::replica::event::NodeId;
+use crate::replica::NodeId;
 
 const COUNTER_BITS: u32 = 32;
 

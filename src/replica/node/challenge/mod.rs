@@ -26,8 +26,8 @@ use std::time::Duration;
 use bequest_recovery::keeper::{Outcome, Request, Urgency};
 
 use crate::replica::context::{ChallengeCall as Call, Context, Owner};
-use crate::replica::event::{GroupNumber, NodeId, Now};
 use crate::replica::liveness::Verdict;
+use crate::replica::{GroupNumber, NodeId, Now};
 use answering::Answering;
 pub(super) use answering::Question;
 use asking::Asking;

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::replica::event::Now;
+use crate::replica::Now;
 
 /// A leader needs this many requests' time, including the last look, to read a challenge and write its answer.
 const REQUESTS_PER_ANSWER: u32 = 4;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::replica::context::Context;
-use crate::replica::event::{NodeId, Now};
 use crate::replica::message::{Heartbeat, LeadRequest};
 use crate::replica::node::latency::Latency;
+use crate::replica::{NodeId, Now};
 
 /// A smaller gain is not worth a transfer, and may be noise.
 const GAIN_MIN: Duration = Duration::from_millis(3);

@@ -11,9 +11,9 @@ use std::time::Duration;
 use bequest_recovery::planted;
 
 use crate::replica::context::Context;
-use crate::replica::event::{NodeId, Now};
 use crate::replica::message::{Heartbeat, LeadRequest};
 use crate::replica::node::replicas::Replicas;
+use crate::replica::{NodeId, Now};
 
 /// How long a peer's count must stay the same, and the time between two rounds. Heartbeats show a transfer late.
 const HOLD: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! The loss of a ZooKeeper connection, and reconnection.
 
-use bequest::unstable::replica::event::Event;
+use bequest::unstable::replica::Input;
 use bequest_recovery::keeper::{KeeperEvent, SessionNumber};
 use bequest_recovery::model::AttachError;
 use rand::Rng;
@@ -34,7 +34,7 @@ impl World {
         let Some(mut rng) = self.rng_of(pid, Component::Connection) else { return };
         let first = rng.random_bool(0.5);
         if first {
-            self.send_event(pid, Event::Keeper(KeeperEvent::Disconnected { session: number }));
+            self.enqueue(pid, Input::Keeper(KeeperEvent::Disconnected { session: number }));
         }
         for name in outstanding {
             if done.contains(&name) {
@@ -46,10 +46,10 @@ impl World {
             }
         }
         for path in watching {
-            self.send_event(pid, Event::Keeper(KeeperEvent::Changed { path }));
+            self.enqueue(pid, Input::Keeper(KeeperEvent::Changed { path }));
         }
         if !first {
-            self.send_event(pid, Event::Keeper(KeeperEvent::Disconnected { session: number }));
+            self.enqueue(pid, Input::Keeper(KeeperEvent::Disconnected { session: number }));
         }
         self.watch_session(session);
         self.drift();
@@ -131,7 +131,7 @@ impl World {
             format!("{pid:?} is connected to server {server} by {session:?}")
         });
         let event = KeeperEvent::Connected { session: number, timeout_ms: SESSION_TIMEOUT / MILLI };
-        self.send_event(pid, Event::Keeper(event));
+        self.enqueue(pid, Input::Keeper(event));
         self.flush(pid);
         self.deliver_responses();
     }

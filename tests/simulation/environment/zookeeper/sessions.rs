@@ -1,6 +1,6 @@
 //! ZooKeeper sessions: how they go silent, expire, and outlive their processes.
 
-use bequest::unstable::replica::event::Event;
+use bequest::unstable::replica::Input;
 use bequest_recovery::keeper::{KeeperEvent, SessionNumber};
 use bequest_recovery::model::SessionId;
 use rand::Rng;
@@ -21,7 +21,7 @@ impl World {
         let number = SessionNumber(client.number);
         self.counts.one("session expired");
         self.note(("expired", pid.0, session.0), || format!("{pid:?} finds {session:?} expired"));
-        self.send_event(pid, Event::Keeper(KeeperEvent::Expired { session: number }));
+        self.enqueue(pid, Input::Keeper(KeeperEvent::Expired { session: number }));
         if half {
             let Some(client) = self.zk_client(pid) else { return };
             for id in client.queue.drain() {

@@ -99,7 +99,6 @@ const TWO: Mix = Mix {
     fast_timeout: FAST_TIMEOUT,
     lead_near_zookeeper: false,
     spreading_nodes: &[],
-    uses_released_calls: false,
     uses_time: false,
     has_releases: false,
     takeover_bound: None,
@@ -138,7 +137,7 @@ const TWO: Mix = Mix {
     log_memory: None,
     rate_cap: None,
     early_snapshots: Some(SECOND),
-    adjust: |_, _| {},
+    adjust: |_| {},
 };
 
 /// The usual faults, followed by a rollback of ZooKeeper.
@@ -658,7 +657,7 @@ pub const ENGINES: &[Mix] = &[
     Mix { name: "engine-zookeeper", store: None, wal_bytes: 8 * 1024, wal_segments: 40, ..ENGINE },
     Mix { name: "engine-time", uses_time: true, has_releases: true, ..ENGINE },
     Mix { name: "engine-large", entry_bytes_max: Some(160), segment_bytes: 128, ..ENGINE },
-    Mix { name: "engine-limit", adjust: |_, options| options.replay_limit = Some(1_000), ..ENGINE },
+    Mix { name: "engine-limit", adjust: |config| config.replay_limit = Some(1_000), ..ENGINE },
 ];
 
 /// Copies are slow enough to be late, and fast enough that many are restored.

@@ -1,7 +1,7 @@
 //! Describes the messages between nodes. This file has its own decoder, so that a change of the wire format shows in
 //! the scripts.
 
-use bequest::unstable::replica::event::NodeId;
+use bequest::unstable::replica::NodeId;
 use bytes::Bytes;
 use prost::Message as _;
 use protobuf::Message as _;

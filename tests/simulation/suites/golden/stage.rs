@@ -1,7 +1,7 @@
 //! Executes golden scripts in a simulation without randomness, whose only faults and requests are the script's.
 
-use bequest::unstable::replica::event::Event;
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::{GroupInput, Input};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Segment, Uuid};
 use bytes::Bytes;
@@ -169,7 +169,7 @@ impl World {
             Command::Pause(node) => self.pause(self.of(*node)?),
             Command::Continue(node) => self.resume(self.of(*node)?),
             Command::ShutDown(node) => self.shut_down(self.of(*node)?),
-            Command::HandOver(node) => self.send_event(self.of(*node)?, Event::HandOver { group: number(0) }),
+            Command::HandOver(node) => self.enqueue(self.of(*node)?, Input::Group(number(0), GroupInput::HandOver)),
             Command::Pass(time) => {
                 let until = self.now + time;
                 // Time advances only with events, so schedule one at the end.
@@ -329,9 +329,9 @@ impl World {
         let role = |node: u64| self.at(own(node)).map(|pid| self.processes[&pid].replicas[0].role());
         let group = &self.groups[0];
         match condition {
-            Condition::Leads(node) => role(node) == Some(Role::Leader),
-            Condition::Follows(node) => role(node) == Some(Role::Follower),
-            Condition::Succeeds(node) => role(node) == Some(Role::Successor),
+            Condition::Leads(node) => role(node) == Some(ReplicaRole::Leader),
+            Condition::Follows(node) => role(node) == Some(ReplicaRole::Follower),
+            Condition::Succeeds(node) => role(node) == Some(ReplicaRole::Candidate),
             Condition::Ends(node) => role(node).is_none(),
             Condition::Stops(node) => {
                 let stopped = |pid: &Pid| {

@@ -7,9 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use bequest::unstable::replica::event::{Effect, Event, LinkEvent, MachineEvent, Persist, Token};
-use bequest::unstable::replica::input::{GroupInput, Input};
-use bequest::unstable::replica::status::{GroupStatus, Mode, Role};
+use bequest::unstable::replica::status::{Mode, ReplicaRole, StatusUpdate};
+use bequest::unstable::replica::{
+    Answer, DiskEffect, DiskEvent, Effect, GroupEffect, GroupInput, Input, Join, KeeperEffect, LinkEvent,
+    MachineEffect, MachineEvent, NodeEffect, PeerEffect, Persist, Token,
+};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, RequestId};
 use bequest_recovery::model::{Change, ZooModel};
 
@@ -46,7 +48,7 @@ pub struct Transcript {
     asked: BTreeMap<(Pid, RequestId), PendingRequest>,
     /// The last result of each process's polls.
     seen: BTreeMap<(Pid, String), String>,
-    roles: BTreeMap<Pid, (Role, Mode)>,
+    roles: BTreeMap<Pid, (ReplicaRole, Mode)>,
     /// The transactions whose responses have not arrived, each with the index of its line.
     unanswered: Vec<(Pid, Vec<Op>, usize)>,
     followed: usize,
@@ -110,7 +112,7 @@ impl Transcript {
         self.current = Some(pid);
         let mut causes = Vec::new();
         for input in inputs {
-            if let Some(cause) = self.input_cause(pid, input) {
+            if let Some(cause) = self.cause(pid, input) {
                 push_once(&mut causes, cause);
             }
         }
@@ -123,7 +125,7 @@ impl Transcript {
         for effect in effects {
             let at = (self.lines.len() - 1, self.lines[self.lines.len() - 1].effect_texts.len());
             let effect_text = match effect {
-                Effect::Keeper { id, request, .. } => {
+                Effect::Keeper(KeeperEffect::Submit { id, request, .. }) => {
                     let (words, kind) = self.decoder.request(request);
                     let read = matches!(kind, Kind::Read | Kind::Poll);
                     let asked = PendingRequest { words: words.clone(), kind, request: request.clone(), at };
@@ -135,7 +137,7 @@ impl Transcript {
             if let (Some(effect_text), Some(line)) = (effect_text, self.lines.last_mut()) {
                 // Equal consecutive messages to a peer are shown once. Other effects are never merged, because
                 // repeating one changes the outcome.
-                let is_message = matches!(effect, Effect::Send { .. });
+                let is_message = matches!(effect, Effect::Peer(PeerEffect::Send { .. }));
                 if !is_message || line.effect_texts.last().is_none_or(|last| last.words != effect_text.words) {
                     line.effect_texts.push(effect_text);
                 }
@@ -147,31 +149,21 @@ impl Transcript {
         }
     }
 
-    fn input_cause(&mut self, pid: Pid, input: &Input) -> Option<(Importance, String)> {
-        let words = match input {
-            Input::Event(event) => return self.cause(pid, event),
-            Input::Group(_, GroupInput::Submit { token, .. }) => format!("submit {}", self.token(*token)),
-            Input::Group(_, GroupInput::Query { token, .. }) => self.token(*token),
-            other => format!("{other:?}"),
-        };
-        Some((Importance::High, words))
-    }
-
-    fn cause(&mut self, pid: Pid, event: &Event) -> Option<(Importance, String)> {
+    fn cause(&mut self, pid: Pid, input: &Input) -> Option<(Importance, String)> {
         use Importance::{High, Low, Normal};
-        Some(match event {
-            Event::Tick => (Low, "tick".to_owned()),
-            Event::Keeper(event) => return self.zookeeper_cause(pid, event),
-            Event::Link(peer, LinkEvent::Up { incarnation }) => {
+        Some(match input {
+            Input::Tick => (Low, "tick".to_owned()),
+            Input::Keeper(event) => return self.zookeeper_cause(pid, event),
+            Input::Link(peer, LinkEvent::Up { incarnation }) => {
                 (High, format!("link to {}.i{} up", peers::node(*peer), incarnation.0))
             }
-            Event::Link(peer, LinkEvent::Down) => (High, format!("link to {} down", peers::node(*peer))),
-            Event::Link(peer, LinkEvent::Refused) => (Normal, format!("{} refuses a connection", peers::node(*peer))),
-            Event::Link(peer, LinkEvent::Message(bytes)) => {
+            Input::Link(peer, LinkEvent::Down) => (High, format!("link to {} down", peers::node(*peer))),
+            Input::Link(peer, LinkEvent::Refused) => (Normal, format!("{} refuses a connection", peers::node(*peer))),
+            Input::Link(peer, LinkEvent::Message(bytes)) => {
                 let (words, is_heartbeat) = peers::message(bytes);
                 (if is_heartbeat { Low } else { Normal }, format!("{} says {words}", peers::node(*peer)))
             }
-            Event::Probed { nonce } => {
+            Input::Probed { nonce } => {
                 let own = self.names.get(&pid).map(|(_, own)| *own);
                 let answer = match nonce {
                     None => "unanswered",
@@ -180,13 +172,14 @@ impl Transcript {
                 };
                 (High, format!("probe {answer}"))
             }
-            Event::Persisted { .. } => (Normal, "written".to_owned()),
-            Event::LogFetched { entries, .. } => {
+            Input::Disk(_, DiskEvent::Persisted(_)) => (Normal, "written".to_owned()),
+            Input::Disk(_, DiskEvent::Fetched(entries)) => {
                 let index = |entry: Option<&bequest_recovery::entry::Entry>| entry.map_or(0, |entry| entry.index);
                 (Normal, format!("log fetched {}", span(index(entries.first()), index(entries.last()))))
             }
-            Event::Machine(_, event) => return Some(machine_cause(event)),
-            Event::Join { local, applied, .. } => {
+            Input::Machine(_, event) => return Some(machine_cause(event)),
+            Input::Join(join) => {
+                let Join { local, applied, .. } = &**join;
                 let log = local.as_ref().map_or("no log".to_owned(), |log| {
                     format!(
                         "log {}..{} commit {} known {}",
@@ -198,10 +191,13 @@ impl Transcript {
                 });
                 (High, format!("joins with {log}, machine at {applied}"))
             }
-            Event::Propose { token, .. } => (High, format!("propose {}", self.token(*token))),
-            Event::Read { token, .. } => (High, self.token(*token)),
-            Event::HandOver { .. } => (High, "asked to hand over".to_owned()),
-            Event::ShutDown => (High, "asked to shut down".to_owned()),
+            Input::Group(_, GroupInput::Propose { token, .. }) => (High, format!("propose {}", self.token(*token))),
+            Input::Group(_, GroupInput::Read(token)) => (High, self.token(*token)),
+            Input::Group(_, GroupInput::HandOver) => (High, "asked to hand over".to_owned()),
+            Input::ShutDown => (High, "asked to shut down".to_owned()),
+            Input::Group(_, GroupInput::Submit { token, .. }) => (High, format!("submit {}", self.token(*token))),
+            Input::Group(_, GroupInput::Query { token, .. }) => (High, self.token(*token)),
+            other => (High, format!("{other:?}")),
         })
     }
 
@@ -262,44 +258,53 @@ impl Transcript {
 
     fn effect(&mut self, pid: Pid, effect: &Effect) -> Option<String> {
         Some(match effect {
-            Effect::Keeper { .. } => return None,
-            Effect::Dial { peer, incarnation, .. } => format!("dial {}.i{}", peers::node(*peer), incarnation.0),
-            Effect::Probe { .. } => "probe".to_owned(),
-            Effect::Send { peer, message } => match peers::message(message) {
+            Effect::Peer(PeerEffect::Dial { peer, incarnation, .. }) => {
+                format!("dial {}.i{}", peers::node(*peer), incarnation.0)
+            }
+            Effect::Peer(PeerEffect::Probe { .. }) => "probe".to_owned(),
+            Effect::Peer(PeerEffect::Send { peer, message }) => match peers::message(message) {
                 (_, true) => return None,
                 (words, false) => format!("tell {} {words}", peers::node(*peer)),
             },
-            Effect::PersistIdentity { .. } => "persist the cluster's uuid".to_owned(),
-            Effect::Persist(_, persist) => format!("persist #{} ({})", persist.number, persisted(persist)),
-            Effect::FetchLog { low, high, .. } => format!("fetch log {}", span(*low, high - 1)),
-            Effect::Apply(_, entries) => {
-                let index = |apply: Option<&bequest::unstable::replica::event::Apply>| {
-                    apply.map_or(0, |apply| apply.entry.index)
-                };
+            Effect::Disk(DiskEffect::Identity(_)) => "persist the cluster's uuid".to_owned(),
+            Effect::Disk(DiskEffect::Persist(_, persist)) => {
+                format!("persist #{} ({})", persist.number, persisted(persist))
+            }
+            Effect::Disk(DiskEffect::Fetch { low, high, .. }) => format!("fetch log {}", span(*low, high - 1)),
+            Effect::Machine(_, MachineEffect::Apply(entries)) => {
+                let index =
+                    |apply: Option<&bequest::unstable::replica::Apply>| apply.map_or(0, |apply| apply.entry.index);
                 format!("apply {}", span(index(entries.first()), index(entries.last())))
             }
-            Effect::Query(_, token) => format!("query for {}", self.token(*token)),
-            Effect::SnapshotTake { upload, .. } => format!("take snapshot #{upload}"),
-            Effect::SnapshotCredit { .. } => return None,
-            Effect::SnapshotAbandon { upload, .. } => format!("abandon snapshot #{upload}"),
-            Effect::RestoreBegin { restore, .. } => format!("begin restore #{restore}"),
-            Effect::RestoreChunk { .. } => "restore a chunk".to_owned(),
-            Effect::RestoreFinish { applied, .. } => format!("finish restore at {applied}"),
-            Effect::RestoreAbandon { restore, .. } => format!("abandon restore #{restore}"),
-            Effect::Leadership(_, leading) => format!("machine {}", if *leading { "leads" } else { "leads no more" }),
-            Effect::RefuseProposal(token, error) => format!("answer {}: {error}", self.token(*token)),
-            Effect::RefuseRead(token, error) => format!("answer {}: {error}", self.token(*token)),
-            Effect::Status(_, status) => return self.status(pid, status),
+            Effect::Machine(_, MachineEffect::Query(token)) => format!("query for {}", self.token(*token)),
+            Effect::Machine(_, MachineEffect::SnapshotTake { upload, .. }) => format!("take snapshot #{upload}"),
+            Effect::Machine(_, MachineEffect::SnapshotCredit { .. }) => return None,
+            Effect::Machine(_, MachineEffect::SnapshotAbandon { upload, .. }) => format!("abandon snapshot #{upload}"),
+            Effect::Machine(_, MachineEffect::RestoreBegin { restore, .. }) => format!("begin restore #{restore}"),
+            Effect::Machine(_, MachineEffect::RestoreChunk { .. }) => "restore a chunk".to_owned(),
+            Effect::Machine(_, MachineEffect::RestoreFinish { applied, .. }) => format!("finish restore at {applied}"),
+            Effect::Machine(_, MachineEffect::RestoreAbandon { restore, .. }) => format!("abandon restore #{restore}"),
+            Effect::Machine(_, MachineEffect::Leadership(leading)) => {
+                format!("machine {}", if *leading { "leads" } else { "leads no more" })
+            }
+            Effect::Answer(token, Answer::ProposalFailed(error)) => format!("answer {}: {error}", self.token(*token)),
+            Effect::Answer(token, Answer::ReadFailed(error)) => format!("answer {}: {error}", self.token(*token)),
+            Effect::Group(_, GroupEffect::Status(update)) => return self.status(pid, update),
             // The status line shows the error's text as its reason.
-            Effect::StopGroup(_, error) => format!("STOP {}", variant(error)),
-            Effect::StopNode(error) => format!("STOP NODE {}: {error}", variant(error)),
-            Effect::Registered { incarnation, .. } => format!("is registered as incarnation {}", incarnation.0),
-            Effect::ShutDown => "ends".to_owned(),
+            Effect::Group(_, GroupEffect::Stop(error)) => format!("STOP {}", variant(error)),
+            Effect::Node(NodeEffect::Stop(error)) => format!("STOP NODE {}: {error}", variant(error)),
+            Effect::Node(NodeEffect::Registered { incarnation, .. }) => {
+                format!("is registered as incarnation {}", incarnation.0)
+            }
+            Effect::Node(NodeEffect::ShutDown) => "ends".to_owned(),
+            // Requests to ZooKeeper have their own form, and the other phases are not shown.
+            _ => return None,
         })
     }
 
-    fn status(&mut self, pid: Pid, status: &GroupStatus) -> Option<String> {
-        let before = self.roles.insert(pid, (status.role, status.mode.clone()));
+    fn status(&mut self, pid: Pid, update: &StatusUpdate) -> Option<String> {
+        let status = &update.status;
+        let before = self.roles.insert(pid, (status.role, update.mode().clone()));
         let role = (before.as_ref().is_none_or(|(role, _)| *role != status.role)).then(|| {
             let reason = match &status.reason {
                 reason if reason.is_empty() => String::new(),
@@ -307,7 +312,7 @@ impl Transcript {
             };
             format!("is {:?} at term {}{reason}", status.role, status.term)
         });
-        let mode = (before.is_none_or(|(_, mode)| mode != status.mode)).then(|| format!("mode {:?}", status.mode));
+        let mode = (before.is_none_or(|(_, mode)| mode != *update.mode())).then(|| format!("mode {:?}", update.mode()));
         match (role, mode) {
             (Some(role), Some(mode)) => Some(format!("{role}, {mode}")),
             (role, mode) => role.or(mode),
@@ -337,7 +342,7 @@ impl Transcript {
                 )),
                 Output::Answer(token, answer) => words.push(format!("answer {}: {answer:?}", self.token(*token))),
                 Output::Event(_) | Output::Query(_) | Output::Write(_) | Output::Restored | Output::Flush(_) => {}
-                Output::Advance(_) | Output::Deadline(_) | Output::Report(_) | Output::Upgraded { .. } => {}
+                Output::Advance(_) | Output::Upgraded { .. } => {}
             }
         }
         if !words.is_empty() {
@@ -365,7 +370,8 @@ fn machine_cause(event: &MachineEvent) -> (Importance, String) {
         MachineEvent::RestoreTook { .. } => (Normal, "chunk restored".to_owned()),
         MachineEvent::Restored { restore } => (Normal, format!("restored #{restore}")),
         MachineEvent::RestoreFailed { message, .. } => (High, format!("restore failed: {message}")),
-        MachineEvent::Failed { message } => (High, format!("machine failed: {message}")),
+        MachineEvent::Failed(message) => (High, format!("machine failed: {message}")),
+        other => (High, format!("{other:?}")),
     }
 }
 

@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::task::{Context, Poll, Waker};
 
-use bequest::unstable::replica::input::GroupInput;
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::GroupInput;
 use bequest_recovery::admin::{AdminError, Transport};
 use bequest_recovery::export::{export, ObjectStore, Part, Session, StoreError, Summary};
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
@@ -109,7 +109,8 @@ fn write_through_sound_member(operator: &mut Operator) {
     let end = operator.world.groups[0].mirror.end().index;
     let Some(node) = running(operator).into_iter().find(|node| {
         let replica = operator.replica(*node).expect("it runs");
-        let is_current = matches!(replica.role(), Role::Follower | Role::Leader) && replica.machine.applied() == end;
+        let is_current =
+            matches!(replica.role(), ReplicaRole::Follower | ReplicaRole::Leader) && replica.machine.applied() == end;
         is_current && is_sound(operator, *node) && !operator.is_rebuilding()
     }) else {
         return;
@@ -296,7 +297,7 @@ pub fn interrupted_first_restore() {
         operator.act(Action::Start, 2);
         operator.until("node 2 has the fault", |this| this.is_corrupt(2) && this.has_caught_up());
         operator.pass(SETTLES_WITHIN);
-        let reason = &operator.replica(2).and_then(|it| it.status.as_ref()).expect("it runs").reason;
+        let reason = &operator.replica(2).and_then(|it| it.status()).expect("it runs").reason;
         assert!(reason.contains("the former state is saved") && !reason.contains("takes no snapshots"), "{reason}");
         operator.recover();
     }
@@ -327,7 +328,7 @@ fn a_replica_says_that_it_took_a_fault_over_although_a_crash_undid_the_restore_t
                 operator.act(action, 2);
                 operator.until("node 2 has the fault", |this| this.is_corrupt(2) && this.has_caught_up());
                 operator.pass(SETTLES_WITHIN);
-                let reason = &operator.replica(2).and_then(|it| it.status.as_ref()).expect("it runs").reason;
+                let reason = &operator.replica(2).and_then(|it| it.status()).expect("it runs").reason;
                 assert!(reason.contains("an earlier state") && !reason.contains("takes no snapshots"), "{reason}");
             }
             operator.recover();
@@ -438,7 +439,7 @@ fn stop_just_after_a_rebuild(stop: fn(&mut Operator, Pid)) {
         operator.until("node 2 has the fault", |this| this.is_corrupt(2));
         operator.report(2);
         let deadline = operator.world.now + RESUMES_WITHIN;
-        while operator.is_corrupt(2) || operator.replica(2).expect("it runs").role() != Role::Follower {
+        while operator.is_corrupt(2) || operator.replica(2).expect("it runs").role() != ReplicaRole::Follower {
             assert!(operator.world.now < deadline, "node 2 is not rebuilt: {}", operator.world.describe());
             operator.pass(SECOND / 100_000);
         }

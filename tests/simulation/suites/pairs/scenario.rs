@@ -1,7 +1,7 @@
 //! The fixed scenario: writes, a failover, a transfer, snapshots, trimming and a rebirth, with as few other effects as
 //! possible.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 
 use crate::environment::forwarding::LONG_TIMEOUT;
 use crate::environment::rng::RngStreams;
@@ -103,8 +103,10 @@ impl World {
             if world.now >= next {
                 if let Some(leader) = world.leader() {
                     next = world.now + RETRY;
-                    let follower =
-                        world.pids().into_iter().find(|pid| world.processes[pid].replicas[0].role() == Role::Follower);
+                    let follower = world
+                        .pids()
+                        .into_iter()
+                        .find(|pid| world.processes[pid].replicas[0].role() == ReplicaRole::Follower);
                     match follower.filter(|_| world.groups[0].history.writes.len() % 2 == 1) {
                         Some(follower) => world.forward_write(0, follower, LONG_TIMEOUT),
                         None => world.write(0, leader),

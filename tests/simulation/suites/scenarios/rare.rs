@@ -1,7 +1,7 @@
 //! Scenarios that random runs rarely isolate, such as simultaneous duplicates, lost watches, exhausted quotas and
 //! unready nodes.
 
-use bequest::unstable::replica::event::{Event, MachineEvent};
+use bequest::unstable::replica::{GroupInput, Input, MachineEvent};
 
 use super::*;
 use crate::environment::process::number;
@@ -244,7 +244,7 @@ fn a_follower_that_tails_the_wal_catches_up_after_a_trim() {
             world.block(from, to, Block::Silent);
         }
         let last =
-            |world: &World| world.processes[&follower].replicas[0].status.as_ref().map_or(0, |status| status.last);
+            |world: &World| world.processes[&follower].replicas[0].status().map_or(0, |status| status.last_index);
         let end = |world: &World| world.groups[0].mirror.end().index;
         world.write_for(2 * SECOND);
         world.ensemble.isolated.insert(node);
@@ -268,8 +268,7 @@ fn a_follower_without_zookeeper_shortens_its_log_as_its_leader_says() {
     let (node, term) = (world.node(follower), world.term());
     world.ensemble.isolated.insert(node);
     world.break_connection(follower, 0);
-    let log =
-        |world: &World, pid| world.processes[&pid].replicas[0].status.as_ref().map_or(0, |status| status.wal_bytes);
+    let log = |world: &World, pid| world.processes[&pid].replicas[0].status().map_or(0, |status| status.wal_bytes);
     world.write_for(60 * SECOND);
     let (own, leaders) = (log(&world, follower), log(&world, leader));
     assert!(own > 0 && own < leaders * 3, "{own} bytes, its leader has {leaders}: {}", world.describe());
@@ -283,7 +282,7 @@ fn a_leader_that_nobody_writes_to_gives_a_silent_machine_something_to_apply() {
     world.run(u64::MAX, world.now + SECOND, |_| false);
     let end = world.groups[0].mirror.end().index;
     for pid in [leader, follower] {
-        world.send_event(pid, Event::Machine(number(0), MachineEvent::Silent));
+        world.enqueue(pid, Input::Machine(number(0), MachineEvent::Silent));
     }
     world.until("an entry", SECOND, |world| world.groups[0].mirror.end().index > end);
     world.run(u64::MAX, world.now + SECOND, |_| false);
@@ -300,7 +299,7 @@ fn an_unready_target_delays_a_transfer_only_briefly() {
         let others = world.pids().into_iter().filter(|pid| *pid != leader);
         let asked = others.max_by_key(|pid| world.node(*pid)).expect("there are two");
         world.set_ready(asked, false);
-        world.send_event(leader, Event::HandOver { group: number(0) });
+        world.enqueue(leader, Input::Group(number(0), GroupInput::HandOver));
         let downtime = world.until("the third one leads", 5 * SECOND, |world| {
             world.leaders(0).keys().any(|pid| *pid != leader && *pid != asked)
         });
@@ -313,7 +312,7 @@ fn leaderships_without_a_write_leave_no_trail() {
     let mut world = serving(&ROOMY);
     for _ in 0..150 {
         let (leader, follower) = world.leader_and_follower();
-        world.send_event(leader, Event::HandOver { group: number(0) });
+        world.enqueue(leader, Input::Group(number(0), GroupInput::HandOver));
         world.until("the other one leads", 10 * SECOND, |world| world.leaders(0).contains_key(&follower));
         world.must_converge();
         // Leave time to trim after a snapshot.

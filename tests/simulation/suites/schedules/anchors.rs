@@ -1,6 +1,6 @@
 //! A group is deleted and created again while a node of the old group still runs.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest::GroupError;
 use bequest_recovery::genesis::NewGroup;
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
@@ -42,7 +42,7 @@ impl Stage {
     /// Replaces the group by the worst case: one that has reached the same ballot version and the same WAL names.
     fn recreate_group(&mut self) {
         let paths = paths();
-        let limits = bequest::unstable::replica::default_limits();
+        let limits = bequest::limits::default_limits();
         let group = NewGroup { level: 1, ..NewGroup::new(NEW_UUID, &[1, 2], limits) };
         let mut ops = group.transaction(&bootstrap::name(0));
         for (path, _, version) in self.znodes() {
@@ -92,7 +92,7 @@ fn delayed_requests_have_no_effect(node: u64, commands: &str) {
             stage.play(&format!("release n{node} requests; pass {time}"));
             assert!(stage.znodes() == znodes, "I2: the old group wrote to the new one");
             assert_eq!(successes(stage), answers, "I2: the old group served a client");
-            assert_eq!(stage.role(node), Role::Stopped);
+            assert_eq!(stage.role(node), ReplicaRole::Stopped);
             let names_cause = |error: &GroupError| error.to_string().contains("deleted or re-created");
             assert!(stage.0.stops.iter().any(|(_, error)| names_cause(error)), "{:?}", stage.0.stops);
         });

@@ -1,6 +1,6 @@
 //! ZooKeeper is reachable, but appends fail.
 
-use bequest::unstable::replica::status::{Mode, Role};
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest::ReasonCode;
 use bequest_recovery::model::Change;
 
@@ -11,7 +11,7 @@ use crate::suites::golden::stage::CALM;
 
 impl Stage {
     fn code(&self, node: u64) -> ReasonCode {
-        self.details(node).reason_code.expect("it has reported a status")
+        self.replica(node).reason_code().expect("it has reported a status")
     }
 
     /// Lets time pass, and checks after every event that the nodes report failing appends with this cause.
@@ -21,7 +21,7 @@ impl Stage {
             for node in nodes {
                 let status = stage.status(*node);
                 assert_eq!(stage.code(*node), ReasonCode::AppendsFailing, "{status:?}");
-                assert!(status.reason.contains(cause) && !matches!(status.mode, Mode::Full | Mode::Solo), "{status:?}");
+                assert!(status.reason.contains(cause) && status.serving_leader().is_none(), "{status:?}");
             }
             stage.0.now >= end
         });
@@ -37,7 +37,7 @@ pub fn unanswered_appends_back_off_and_report_the_cause() {
         let attempts = stage.0.counts.get("connection to zookeeper lost");
         assert!((10..=20).contains(&attempts), "{attempts} attempts in 20 s");
         stage.play("propose n1; pass 2s");
-        assert_eq!((stage.status(1).busy, stage.0.groups[0].clients.acknowledged), (1, 0));
+        assert_eq!((stage.status(1).proposals_busy, stage.0.groups[0].clients.acknowledged), (1, 0));
         stage.0.ensemble.appends_dropped.clear();
         stage.play("pass 2100ms");
         assert_eq!((stage.code(1), stage.0.groups[0].clients.acknowledged), (ReasonCode::PeerUnreachable, 1));
@@ -93,7 +93,7 @@ pub fn a_disconnected_leader_steps_down_within_the_granted_session_timeout() {
     stage(&CALM, |stage| {
         stage.play("start n1; until n1 leads; cut n1 zookeeper");
         let cut = stage.0.now;
-        stage.until("it steps down", |stage| stage.role(1) != Role::Leader);
+        stage.until("it steps down", |stage| stage.role(1) != ReplicaRole::Leader);
         assert!((SESSION_TIMEOUT / 2..SESSION_TIMEOUT).contains(&(stage.0.now - cut)));
         assert_eq!(stage.code(1), ReasonCode::ZooKeeperUnavailable);
         stage.must_recover();

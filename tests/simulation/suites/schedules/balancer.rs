@@ -1,8 +1,7 @@
 //! I14 on nodes whose replicas are reported, stopped or not joined. The world checks it after every step.
 
-use bequest::unstable::replica::event::{Event, MachineEvent};
-use bequest::unstable::replica::input::{GroupInput, MachineReport};
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::{GroupInput, Input, MachineEvent};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -25,13 +24,13 @@ impl Stage {
     }
 
     fn report_corruption_of(&mut self, node: u64, group: usize) {
-        self.0.report_machine(self.pid(node), group, MachineReport::ReportedCorrupt("bad checksum".to_owned()));
+        self.0.send_group_input(self.pid(node), group, GroupInput::ReportCorruption("bad checksum".to_owned()));
     }
 
     fn stop_replica(&mut self, node: u64, group: usize) {
         self.0.expects_stops = true;
-        let failed = MachineEvent::Failed { message: "division by zero".to_owned() };
-        self.0.send_event(self.pid(node), Event::Machine(number(group), failed));
+        let failed = MachineEvent::Failed(bequest::GroupError::Failed { message: "division by zero".to_owned() });
+        self.0.enqueue(self.pid(node), Input::Machine(number(group), failed));
     }
 
     fn join_late(&mut self, node: u64, group: usize) {
@@ -50,7 +49,8 @@ impl Stage {
             return self.play(&format!("start n{node}; pass 30ms"));
         };
         let (replica, peer) = (&self.process(node).replicas[group], node % self.0.mix.nodes + 1);
-        let (runs, is_leaving) = (replica.joined && replica.role() != Role::Stopped, replica.lifecycle.is_leaving);
+        let (runs, is_leaving) =
+            (replica.joined && replica.role() != ReplicaRole::Stopped, replica.lifecycle.is_leaving);
         match random.random_range(0..14) {
             0 | 1 => self.play(&format!("kill n{node}")),
             2 => self.play(&format!("cut n{node} n{peer}")),
@@ -107,7 +107,7 @@ pub fn a_node_is_starting_only_while_a_peer_serves_the_group_that_it_lacks() {
         }
         stage.join_late(2, 1);
         stage.until("node 2 passes", |stage| stage.process(2).balancer_check().is_ok());
-        assert_eq!(stage.process(2).replicas[1].role(), Role::Follower);
+        assert_eq!(stage.process(2).replicas[1].role(), ReplicaRole::Follower);
     });
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bequest::limits::BusyCause;
 use bequest::unstable::command::Command;
-use bequest::unstable::replica::input::GroupInput;
+use bequest::unstable::replica::GroupInput;
 
 use super::store::STORED;
 use super::{stage, Stage};
@@ -37,7 +37,7 @@ impl Stage {
     }
 
     fn bottlenecks(&self) -> [Option<BusyCause>; 2] {
-        [1, 2].map(|node| self.details(node).bottleneck.as_ref()?.busy_cause())
+        [1, 2].map(|node| self.update(node).bottleneck.as_ref()?.busy_cause())
     }
 }
 
@@ -87,7 +87,7 @@ pub fn a_burst_waits_for_the_takeover_bound() {
                 stage.play(&format!("{START}; pass 5s"));
                 (0..30).for_each(|_| stage.play(write));
                 stage.play("until answered");
-                assert_eq!((stage.acknowledged_writes(), stage.status(1).busy), (31, 0), "{write}");
+                assert_eq!((stage.acknowledged_writes(), stage.status(1).proposals_busy), (31, 0), "{write}");
             });
         }
     }

@@ -26,11 +26,11 @@ pub fn at_a_cap_each_write_waits_for_its_own_timeout() {
             stage.submit_with_timeouts(node, &[400, 50_000, 400, 50_000, 50_000]);
             stage.play("pass 250ms");
             assert_eq!(stage.process(node).calls.write_errors, []);
-            assert_eq!(stage.details(1).reason_code, Some(ReasonCode::RateCapped));
+            assert_eq!(stage.replica(1).reason_code(), Some(ReasonCode::RateCapped));
             stage.play("until answered; pass 30s");
             let busy = ProposeError::Busy { reason: "zookeeper rate cap" };
             assert_eq!(stage.process(node).calls.write_errors, [busy.clone(), busy]);
-            assert_eq!((stage.term(), stage.details(1).reason_code), (1, Some(ReasonCode::Ok)));
+            assert_eq!((stage.term(), stage.replica(1).reason_code()), (1, Some(ReasonCode::Ok)));
         });
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use bequest::unstable::replica::input::MachineReport;
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::MachineEvent;
 use bequest::{GroupError, ReasonCode};
 use bequest_recovery::admin::accept_state;
 use bequest_recovery::catalog::Catalog;
@@ -137,7 +137,12 @@ pub fn a_diverged_state_overtakes_unless_another_side_is_chosen() {
                 stage.play("hold n2 machine");
                 stage.stop_and_let_seal();
                 stage.play("start n1; pass 8s");
-                assert_eq!(stage.role(1) == Role::Leader, overtakes, "I19: chosen={chosen:?} {}", stage.0.describe());
+                assert_eq!(
+                    stage.role(1) == ReplicaRole::Leader,
+                    overtakes,
+                    "I19: chosen={chosen:?} {}",
+                    stage.0.describe()
+                );
             });
         }
     }
@@ -159,7 +164,7 @@ pub fn a_sound_state_overtakes_although_its_replica_has_failed_before() {
         assert!(stage.stored_notes().failures[&1].is_suspect);
         stage.play("kill n1; hold n2 machine; continue n2; until n2 succeeds; pass 1s");
         stage.play("start n1; pass 3s");
-        assert_eq!(stage.role(1), Role::Leader, "I19: {}", stage.0.describe());
+        assert_eq!(stage.role(1), ReplicaRole::Leader, "I19: {}", stage.0.describe());
     });
 }
 
@@ -240,7 +245,9 @@ pub fn an_interrupted_catch_up_is_not_continued_in_another_history() {
             stage.hold_snapshots(1);
             // The extents of the new history end at other indexes.
             (0..filler).for_each(|_| stage.play("propose n1"));
-            stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| stage.status(1).last > known + 40);
+            stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| {
+                stage.status(1).last_index > known + 40
+            });
             stage.play("pass 100ms; start n2; pass 5s");
             assert_eq!(stage.state_index(2), reached, "I4: entries of another history were applied");
             assert!(matches!(stage.0.stops[..], [(_, GroupError::WentBackwards { .. })]), "{:?}", stage.0.stops);
@@ -319,7 +326,7 @@ pub fn offloads_that_failovers_cut_short_are_reported() {
 /// The snapshot that would shorten the catalog is stuck, and then its leader may die too.
 pub fn a_full_catalog_recovers() {
     const LOGS_MAX: usize = 8;
-    const SMALL_CATALOG: Mix = Mix { adjust: |_, options| options.log_extents_max = Some(LOGS_MAX), ..STORED };
+    const SMALL_CATALOG: Mix = Mix { adjust: |config| config.log_extents_max = LOGS_MAX, ..STORED };
     for dies in [false, true] {
         stage(&SMALL_CATALOG, |stage| {
             stage.start_with_store();
@@ -349,7 +356,7 @@ pub fn a_state_that_has_shrunk_gets_a_snapshot() {
     stage(&STORED, |stage| {
         let resize = |stage: &mut Stage, bytes: usize| {
             stage.0.replica_mut(stage.pid(1), 0).machine.ballast = vec![bytes / 100; 100];
-            stage.0.report_machine(stage.pid(1), 0, MachineReport::Worked(Duration::ZERO, Some(bytes as u64 / 10)));
+            stage.0.report_machine(stage.pid(1), 0, MachineEvent::Worked(Duration::ZERO, Some(bytes as u64 / 10)));
         };
         stage.play("start n1; until n1 leads");
         resize(stage, 200_000);

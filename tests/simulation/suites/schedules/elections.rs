@@ -1,8 +1,8 @@
 //! Candidacy, transfers to a chosen node, and fast timers.
 
-use bequest::unstable::replica::event::NodeId;
-use bequest::unstable::replica::input::GroupInput::{self, SetCandidate, TransferTo};
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::GroupInput::{self, SetCandidate, TransferTo};
+use bequest::unstable::replica::NodeId;
 
 use super::{stage, Stage};
 use crate::environment::network::Block;
@@ -46,7 +46,7 @@ pub fn a_transfer_reaches_the_chosen_node_without_failing_a_call() {
         for (from, to) in [(1, 3), (3, 2), (2, 1)] {
             stage.input(from, TransferTo(NodeId(to)));
             stage.play("submit n1; submit n2; submit n3; query n1; query n2; query n3; pass 30ms");
-            assert_eq!(stage.role(to), Role::Leader);
+            assert_eq!(stage.role(to), ReplicaRole::Leader);
             stage.play("until answered");
         }
         stage.input(1, TransferTo(NodeId(1)));
@@ -61,10 +61,10 @@ pub fn a_group_without_candidates_waits_for_one() {
         stage.play(START_THREE);
         (1..=3).for_each(|node| stage.input(node, SetCandidate(false)));
         stage.play("submit n1; pass 1s");
-        assert_eq!([1, 2, 3].map(|node| stage.role(node)), [Role::Follower; 3]);
+        assert_eq!([1, 2, 3].map(|node| stage.role(node)), [ReplicaRole::Follower; 3]);
         stage.input(2, SetCandidate(true));
         stage.play("pass 30ms");
-        assert_eq!(stage.role(2), Role::Leader);
+        assert_eq!(stage.role(2), ReplicaRole::Leader);
         stage.play("until answered");
     });
 }
@@ -157,7 +157,7 @@ pub fn a_node_that_restarts_behind_a_rejecting_firewall_deposes_no_leader() {
             for life in [20, 50, 100, 300, 600, 1_500] {
                 stage.play(&format!("start n2; propose n1 x4; pass {life}ms; kill n2"));
             }
-            assert_eq!((stage.term(), stage.role(1)), (1, Role::Leader), "at {distances:?} ms");
+            assert_eq!((stage.term(), stage.role(1)), (1, ReplicaRole::Leader), "at {distances:?} ms");
         });
     }
 }
@@ -206,11 +206,11 @@ pub fn a_needless_fast_failover_slows_both_nodes_down() {
     stage(&FAST, |stage| {
         stage.play(START_FAST);
         stage.play("pause n1; pass 80ms");
-        assert_eq!(stage.role(2), Role::Leader);
+        assert_eq!(stage.role(2), ReplicaRole::Leader);
         stage.play("continue n1; pass 500ms; pause n2; pass 90ms; continue n2; pass 500ms");
         assert_eq!(stage.term(), 2);
         stage.play("pause n2; pass 150ms");
-        assert_eq!(stage.role(1), Role::Leader);
+        assert_eq!(stage.role(1), ReplicaRole::Leader);
     });
 }
 
@@ -221,6 +221,6 @@ pub fn fast_timers_apply_during_a_small_snapshot() {
         stage.play("propose n1 x16; until n1 applied 17; hold n1 machine; pass 100ms");
         assert_eq!(stage.0.counts.get("snapshot pointer moved"), 0);
         stage.play("pause n1; pass 80ms");
-        assert_eq!(stage.role(2), Role::Leader);
+        assert_eq!(stage.role(2), ReplicaRole::Leader);
     });
 }

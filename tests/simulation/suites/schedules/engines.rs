@@ -1,6 +1,6 @@
 //! What a storage engine does to a group: copies that hang, batches that are not flushed, and long installations.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 
 use super::store::STORED;
 use super::{stage, Stage};
@@ -14,7 +14,7 @@ impl Stage {
     /// Writes on `leader` until `next` leads.
     fn write_until_replaced(&mut self, leader: u64, next: u64) {
         for _ in 0..400 {
-            if self.role(next) == Role::Leader {
+            if self.role(next) == ReplicaRole::Leader {
                 return;
             }
             self.play(&format!("propose n{leader}; pass 500ms"));
@@ -94,7 +94,7 @@ pub fn a_follower_catches_up_however_long_its_installation_takes() {
         stage(&SMALL_WAL, |stage| {
             stage.start_with_store();
             stage.play("kill n2; wipe n2; start n2");
-            let has_caught_up = |stage: &Stage| stage.role(2) == Role::Follower && stage.has_caught_up(2);
+            let has_caught_up = |stage: &Stage| stage.role(2) == ReplicaRole::Follower && stage.has_caught_up(2);
             let installs =
                 |stage: &Stage| matches!(stage.process(2).replicas[0].machine.next_job(), Some(Job::Finish { .. }));
             for _ in 0..installations {

@@ -1,6 +1,6 @@
 //! Writes and reads through a follower.
 
-use bequest::unstable::replica::event::NodeId;
+use bequest::unstable::replica::NodeId;
 use bequest::ProposeError;
 use bytes::Bytes;
 

@@ -1,6 +1,6 @@
 //! A store without room, and what a leader keeps in it for a restoring follower.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest::ReasonCode;
 use bequest_recovery::catalog::total_bytes;
 use bequest_recovery::store::Request;
@@ -113,7 +113,7 @@ pub fn writes_outrank_the_held_log() {
         }
         assert_eq!((stage.count("busy"), stage.count("store: fallback dropped")), (0, 0));
         stage.play("release n2 machine");
-        stage.until("it has caught up", |stage| stage.role(2) == Role::Follower && stage.has_caught_up(2));
+        stage.until("it has caught up", |stage| stage.role(2) == ReplicaRole::Follower && stage.has_caught_up(2));
         stage.must_be_reborn();
     });
 }
@@ -226,7 +226,7 @@ pub fn room_is_made_whenever_the_leader_dies_or_loses_its_connection() {
 
 pub fn a_replay_limit_holds_without_a_further_write() {
     const LIMIT: u64 = 3_000;
-    const LIMITED: Mix = Mix { adjust: |_, options| options.replay_limit = Some(LIMIT), ..ROOMY };
+    const LIMITED: Mix = Mix { adjust: |config| config.replay_limit = Some(LIMIT), ..ROOMY };
     stage(&LIMITED, |stage| {
         stage.start_with_store();
         // The snapshot that is due is lost with its leader.
@@ -275,7 +275,7 @@ pub fn a_follower_takes_over_a_replaced_store_before_writes_stop_for_good() {
         stage.0.store.setup.mistakes.insert(1, Mistake::Denied);
         stage.until("the follower notices", |stage| stage.reason_code(2) == Some(ReasonCode::StoreUnavailable));
         stage.must_write(400);
-        assert_eq!(stage.role(2), Role::Leader);
+        assert_eq!(stage.role(2), ReplicaRole::Leader);
         stage.0.store.setup.mistakes.clear();
         stage.must_be_reborn();
     });

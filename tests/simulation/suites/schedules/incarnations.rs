@@ -1,7 +1,6 @@
 //! Messages from and to a node's earlier incarnations.
 
-use bequest::unstable::replica::event::{Event, LinkEvent, NodeId};
-use bequest::unstable::replica::input::Input;
+use bequest::unstable::replica::{Input, LinkEvent, NodeId};
 use bequest_recovery::planted;
 
 use super::{stage, Stage};
@@ -79,7 +78,7 @@ pub fn a_heartbeat_due_as_a_new_incarnation_links_commits_nothing() {
         }
         stage.play("pass 5ms; hold n2 core; heal n1 n2");
         stage.until("the handshake is complete", |stage| {
-            let met = |input: &Input| matches!(input, Input::Event(Event::Link(_, LinkEvent::Up { .. })));
+            let met = |input: &Input| matches!(input, Input::Link(_, LinkEvent::Up { .. }));
             stage.process(2).inbox.iter().any(met)
         });
         stage.play("pass 130ms; release n2 core; pass 5ms");

@@ -1,8 +1,7 @@
 //! Leaving, joining again, and rebuilding.
 
-use bequest::unstable::replica::input::GroupInput;
-use bequest::unstable::replica::output::RebuildError;
-use bequest::unstable::replica::status::{FailoverCause, Role};
+use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
+use bequest::unstable::replica::{GroupInput, RebuildError};
 use bequest::ReasonCode;
 
 use super::store::STORED;
@@ -18,10 +17,10 @@ const START: &str = "start n1; until n1 leads; start n2; until n2 follows; propo
 impl Stage {
     fn leave(&mut self, node: u64, how: GroupInput) {
         self.0.leave(self.pid(node), 0, how);
-        self.until("the replica stops", |stage| stage.role(node) == Role::Stopped);
+        self.until("the replica stops", |stage| stage.role(node) == ReplicaRole::Stopped);
     }
 
-    fn rejoin(&mut self, node: u64, role: Role) {
+    fn rejoin(&mut self, node: u64, role: ReplicaRole) {
         self.0.rejoin(self.pid(node), 0);
         self.until("the new replica runs", |stage| stage.role(node) == role);
     }
@@ -48,11 +47,11 @@ pub fn a_leaving_replica_completes_its_writes_and_hands_over() {
             stage.leave(node, GroupInput::Leave);
             stage.play(&format!("until n{} leads; pass 10ms", 3 - node));
             assert_eq!((stage.count("acknowledged"), &stage.process(node).calls.write_errors[..]), (2, &[][..]));
-            assert!(node == 2 || stage.details(2).failover_cause == Some(FailoverCause::Transfer));
-            assert_eq!(stage.details(3 - node).reason_code, Some(ReasonCode::PeerStopped));
-            stage.rejoin(node, Role::Follower);
+            assert!(node == 2 || stage.update(2).failover_cause == Some(FailoverCause::Transfer));
+            assert_eq!(stage.replica(3 - node).reason_code(), Some(ReasonCode::PeerStopped));
+            stage.rejoin(node, ReplicaRole::Follower);
             stage.play("pass 10ms");
-            assert_eq!(stage.details(3 - node).reason_code, Some(ReasonCode::Ok));
+            assert_eq!(stage.replica(3 - node).reason_code(), Some(ReasonCode::Ok));
             stage.must_recover();
         });
     }
@@ -64,7 +63,7 @@ pub fn a_rejoined_replica_is_not_answered_for_its_predecessor() {
         stage.play(START);
         let attempt = stage.intercept(1, "submit n2");
         stage.leave(2, GroupInput::Abort);
-        stage.rejoin(2, Role::Follower);
+        stage.rejoin(2, ReplicaRole::Follower);
         stage.play("pass 50ms");
         stage.intercept(1, "submit n2");
         stage.deliver(1, &attempt);
@@ -80,7 +79,7 @@ pub fn a_rejoined_replica_vacates_its_predecessors_ballot() {
         stage.leave(1, GroupInput::Abort);
         stage.play("break n1; release n1 requests; pass 500ms");
         assert!(!stage.0.groups[0].mirror.ballot.0.vacant);
-        stage.rejoin(1, Role::Leader);
+        stage.rejoin(1, ReplicaRole::Leader);
         assert_eq!(stage.term(), 2);
         stage.must_recover();
     });
@@ -100,7 +99,7 @@ pub fn a_rebuild_ends_a_divergence() {
             let fallback = stage.0.groups[0].mirror.pointer.previous;
             assert!(fallback.is_some_and(|fallback| fallback.index >= first), "I11: {fallback:?} is still stored");
             stage.play("pass 100ms");
-            assert_eq!((stage.role(node), stage.diverged_at()), (Role::Follower, [None; 2]));
+            assert_eq!((stage.role(node), stage.diverged_at()), (ReplicaRole::Follower, [None; 2]));
             assert_eq!(stage.count("restore finished"), restores + 1);
             stage.must_recover();
         });
@@ -156,7 +155,7 @@ pub fn a_rebuild_gives_up_without_a_peer_or_a_store() {
         let term = stage.term();
         stage.start_rebuild(1);
         assert_eq!((stage.await_rebuild(1), stage.term()), (Err(RebuildError::NoPeer), term));
-        stage.rejoin(2, Role::Follower);
+        stage.rejoin(2, ReplicaRole::Follower);
         stage.must_recover();
     });
 }

@@ -7,7 +7,7 @@ mod rate_cap;
 mod snapshot_costs;
 mod snapshot_speed;
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 
 use super::Stage;
 use crate::checkers::meter::Meter;
@@ -34,7 +34,7 @@ impl Stage {
     fn leader(mix: &'static Mix) -> Self {
         let mut stage = Self::new(mix);
         stage.play("start n1");
-        stage.until("n1 leads", |stage| stage.all_are(1, Role::Leader));
+        stage.until("n1 leads", |stage| stage.all_are(1, ReplicaRole::Leader));
         stage
     }
 
@@ -48,7 +48,7 @@ impl Stage {
     fn start_follower(&mut self, mix: &'static Mix) {
         self.0.mix = mix;
         self.play("start n2");
-        self.until("n2 follows", |stage| stage.all_are(2, Role::Follower) && stage.all_caught_up());
+        self.until("n2 follows", |stage| stage.all_are(2, ReplicaRole::Follower) && stage.all_caught_up());
     }
 
     /// While n2 is absent, it is paused and the messages to it are lost.
@@ -84,7 +84,7 @@ impl Stage {
         self.process(node).replicas[group].machine.applied()
     }
 
-    fn all_are(&self, node: u64, role: Role) -> bool {
+    fn all_are(&self, node: u64, role: ReplicaRole) -> bool {
         self.process(node).replicas.iter().all(|replica| replica.role() == role)
     }
 

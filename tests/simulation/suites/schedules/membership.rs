@@ -1,6 +1,6 @@
 //! Membership changes, levels and deletion.
 
-use bequest::unstable::replica::default_limits;
+use bequest::limits::default_limits;
 use bequest_recovery::admin::{self, AdminError, Change, GroupView};
 use bequest_recovery::ballot;
 use bequest_recovery::genesis::NewGroup;
@@ -118,7 +118,7 @@ pub fn a_starting_node_stops_when_the_name_is_reused() {
                 stage.change(Change::Delete(bootstrap::uuid(0)));
                 let before = stage.znodes();
                 let is_checking = |stage: &Stage| {
-                    let mut statuses = stage.0.processes.values().filter_map(|it| it.replicas[0].status.as_ref());
+                    let mut statuses = stage.0.processes.values().filter_map(|it| it.replicas[0].status());
                     statuses.any(|status| status.reason.contains("whether the group was deleted"))
                 };
                 stage.until("a node checks", |stage| stage.0.processes.is_empty() || is_checking(stage));

@@ -6,7 +6,7 @@ use std::future::Future;
 use std::io::Cursor;
 use std::task::{Context, Poll, Waker};
 
-use bequest::unstable::replica::default_limits;
+use bequest::limits::default_limits;
 use bequest_recovery::admin::{self, AdminError, Change, GroupView, Transport};
 use bequest_recovery::backup::{verify, Plan, Random};
 use bequest_recovery::ballot::seal;

@@ -1,8 +1,8 @@
 //! Leadership placement: when leadership moves towards ZooKeeper, and when it must not.
 
-use bequest::unstable::replica::event::NodeId;
-use bequest::unstable::replica::input::GroupInput::{SetCandidate, TransferTo};
-use bequest::unstable::replica::status::{FailoverCause, Role};
+use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
+use bequest::unstable::replica::GroupInput::{SetCandidate, TransferTo};
+use bequest::unstable::replica::NodeId;
 
 use super::store::STORED;
 use super::{stage, Stage};
@@ -40,7 +40,7 @@ impl Stage {
         let began = self.0.now;
         self.play(&format!("until n{node} leads"));
         assert!(self.0.now <= began + within, "n{node} leads only after {} ms", (self.0.now - began) / MILLI);
-        assert_eq!(self.details(node).failover_cause, Some(FailoverCause::NearZooKeeper));
+        assert_eq!(self.update(node).failover_cause, Some(FailoverCause::NearZooKeeper));
     }
 
     fn must_stay(&mut self, commands: &str) {
@@ -57,7 +57,7 @@ pub fn leadership_follows_zookeepers_leader_without_failing_a_call() {
         stage.must_stay("pass 30s");
         stage.reconnect_with(&[11, 22]);
         (0..60).for_each(|_| stage.play("submit n1; submit n2; query n1; query n2; pass 50ms"));
-        assert_eq!((stage.role(1), stage.term()), (Role::Leader, 3));
+        assert_eq!((stage.role(1), stage.term()), (ReplicaRole::Leader, 3));
         stage.reconnect_with(&[22, 22]);
         stage.must_stay("pass 30s");
         stage.must_recover();
@@ -182,7 +182,8 @@ pub fn a_node_without_the_store_does_not_ask_for_the_leadership() {
 
 pub fn many_groups_move_with_one_measurement() {
     stage(&MANY_GROUPS, |stage| {
-        let all_on = |stage: &Stage, node| stage.process(node).replicas.iter().all(|it| it.role() == Role::Leader);
+        let all_on =
+            |stage: &Stage, node| stage.process(node).replicas.iter().all(|it| it.role() == ReplicaRole::Leader);
         stage.set_latencies(&[22, 11]);
         stage.play("start n1");
         stage.until("n1 leads all groups", |stage| all_on(stage, 1));

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use bequest::unstable::replica::event::{NodeId, Token};
-use bequest::unstable::replica::input::{GroupInput, Input};
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::{GroupInput, Input, NodeId, Token};
 use bequest::unstable::Service;
 use bequest::ReasonCode;
 
@@ -23,10 +22,10 @@ const START: &str = "start n1; until n1 leads; start n2; until n2 follows; propo
 
 /// As `Status::is_healthy`.
 fn is_healthy(replica: &Replica) -> bool {
-    let code = replica.details.reason_code.expect("it has a status");
+    let code = replica.reason_code().expect("it has a status");
     match replica.role() {
-        Role::Leader => code.can_serve(),
-        Role::Follower => code.can_serve() && code != ReasonCode::Lagging,
+        ReplicaRole::Leader => code.can_serve(),
+        ReplicaRole::Follower => code.can_serve() && code != ReasonCode::Lagging,
         _ => false,
     }
 }
@@ -37,15 +36,15 @@ impl Stage {
     }
 
     fn services(&self, node: u64) -> Vec<Service> {
-        self.process(node).replicas.iter().map(|replica| Service::from(&replica.details)).collect()
+        self.process(node).replicas.iter().map(|replica| replica.service()).collect()
     }
 
     /// As `/readyz`.
     fn is_ready(&self, node: u64) -> bool {
         let is_needed = Service::is_needed(&self.services(node));
         self.process(node).replicas.iter().all(|replica| {
-            let lags = replica.details.reason_code == Some(ReasonCode::Lagging);
-            is_healthy(replica) || (is_needed && (lags || Service::from(&replica.details).is_cut_off()))
+            let lags = replica.reason_code() == Some(ReasonCode::Lagging);
+            is_healthy(replica) || (is_needed && (lags || replica.service().is_cut_off()))
         })
     }
 
@@ -250,7 +249,7 @@ pub fn clients_leave_an_isolated_node() {
         stage(&ROOMY, |stage| {
             stage.must_keep_clients(&[3 - node], &format!("{START}; cut n1 n2; cut n{node} zookeeper"), 7_500);
             // The driver does this twice a second.
-            stage.0.enqueue(stage.pid(node), Input::Inspect(stage.process(node).replicas[0].number));
+            stage.0.enqueue(stage.pid(node), Input::Group(stage.process(node).replicas[0].number, GroupInput::Inspect));
             stage.play("pass 10ms");
             assert!(!stage.keeps_clients(node), "{}", stage.0.describe());
         });
@@ -260,7 +259,7 @@ pub fn clients_leave_an_isolated_node() {
 pub fn clients_stay_through_failovers_and_shared_faults() {
     stage(&ROOMY, |stage| {
         stage.must_keep_clients(&[2], &format!("{START}; kill n1; until n2 leads; cut n2 zookeeper"), 7_500);
-        stage.0.enqueue(stage.pid(2), Input::Inspect(stage.process(2).replicas[0].number));
+        stage.0.enqueue(stage.pid(2), Input::Group(stage.process(2).replicas[0].number, GroupInput::Inspect));
         stage.must_keep_clients(&[2], "pass 10ms", 500);
     });
     let both = |command: &str| ["n1", "n2"].map(|node| command.replace('#', node)).join(";");
@@ -280,17 +279,17 @@ pub fn clients_stay_through_failovers_and_shared_faults() {
         stage.play(START);
         stage.0.send_group_input(stage.pid(1), 0, GroupInput::SetCandidate(false));
         stage.must_keep_clients(&[1, 2], "submit n1", 3_000);
-        assert_eq!(stage.role(2), Role::Leader);
+        assert_eq!(stage.role(2), ReplicaRole::Leader);
     });
 }
 
 pub fn a_deposed_leader_is_unhealthy_before_it_reads_the_ballot() {
     stage(&ROOMY, |stage| {
         stage.play(&format!("{START}; hold n1 replies; submit n1; until n2 leads; pass 50ms"));
-        assert_eq!((stage.role(1), stage.details(1).reason_code), (Role::Leader, Some(ReasonCode::NoLeader)));
+        assert_eq!((stage.role(1), stage.replica(1).reason_code()), (ReplicaRole::Leader, Some(ReasonCode::NoLeader)));
         assert_eq!(stage.status(1).term, 1, "terms are learned only from the ballot");
         stage.play("release n1 replies; pass 200ms");
-        assert!(stage.is_healthy(1) && stage.role(1) == Role::Follower);
+        assert!(stage.is_healthy(1) && stage.role(1) == ReplicaRole::Follower);
     });
 }
 
@@ -328,7 +327,7 @@ pub fn a_leader_that_is_far_ahead_of_its_disk_transfers_its_leadership() {
             stage.play("until answered");
         }
         stage.play("pass 3500ms");
-        assert_eq!(stage.role(2), Role::Leader);
+        assert_eq!(stage.role(2), ReplicaRole::Leader);
         stage.must_recover();
     });
 }

@@ -1,6 +1,6 @@
 //! Replies of a leader that has just taken over, or that does not know yet that it was deposed.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 
 use super::stage;
 use crate::faults::hold::HoldPoint;
@@ -22,7 +22,7 @@ pub fn a_read_sees_what_was_replayed() {
         stage.play("break n2");
         stage.until("it is connected", |stage| stage.process(2).zk_client.connection.is_some());
         stage.play("pass 200us; read n2");
-        assert_eq!(stage.role(2), Role::Successor);
+        assert_eq!(stage.role(2), ReplicaRole::Candidate);
         stage.play("until answered");
         stage.must_recover();
     });

@@ -170,7 +170,7 @@ pub fn an_old_report_stops_nobody() {
         stage.play("pass 100ms; kill n2");
         stage.0.disks.insert(Stage::place(2), disk);
         stage.play("start n2");
-        stage.until("it is registered", |stage| stage.details(2).store.is_some());
+        stage.until("it is registered", |stage| stage.replica(2).store().is_some());
         stage.play("pause n2; start n1; pass 20s");
         assert!(stage.0.stops.is_empty() && stage.count("stopped: damaged object") == 0, "I8: a node gives up early");
     });

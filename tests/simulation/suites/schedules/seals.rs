@@ -1,6 +1,6 @@
 //! Seals whose outcome is unknown.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::path::GroupPaths;
 
 use super::{stage, Stage};
@@ -31,11 +31,11 @@ pub fn a_seal_that_lands_late_is_given_back() {
         stage.0.effect_faults.scripted = true;
         let asked = stage.0.in_socket(stage.pid(1));
         stage.play(&format!("break n1 leaving {asked}"));
-        stage.until("the second attempt is refused", |stage| stage.role(1) == Role::Follower);
+        stage.until("the second attempt is refused", |stage| stage.role(1) == ReplicaRole::Follower);
         assert_eq!((stage.0.zoo.adrift(), stage.term()), (1, term), "the first attempt is still on its way");
         stage.quota(false);
         stage.until("the first attempt lands", |stage| stage.term() > term);
-        assert_eq!(stage.role(1), Role::Follower);
+        assert_eq!(stage.role(1), ReplicaRole::Follower);
         stage.must_recover();
     });
 }

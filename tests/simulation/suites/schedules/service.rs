@@ -1,6 +1,6 @@
 //! What replicas report to each other: stops, versions and digests.
 
-use bequest::unstable::replica::event::{Event, MachineEvent};
+use bequest::unstable::replica::{Input, MachineEvent};
 use bequest::ReasonCode;
 
 use super::{stage, Stage};
@@ -31,7 +31,7 @@ impl Stage {
     }
 
     pub(super) fn diverged_at(&self) -> [Option<u64>; 2] {
-        [1, 2].map(|node| self.details(node).divergence.map(|divergence| divergence.index))
+        [1, 2].map(|node| self.replica(node).divergence().map(|divergence| divergence.index))
     }
 
     /// Loses every message between the nodes while the links stay up.
@@ -71,19 +71,19 @@ pub fn a_stop_is_reported_although_messages_are_lost() {
     stage(&RELEASES, |stage| {
         stage.play(START);
         stage.0.expects_stops = true;
-        let failed = MachineEvent::Failed { message: "disk full".to_owned() };
-        stage.0.send_event(stage.pid(2), Event::Machine(number(0), failed));
+        let failed = MachineEvent::Failed(bequest::GroupError::Failed { message: "disk full".to_owned() });
+        stage.0.enqueue(stage.pid(2), Input::Machine(number(0), failed));
         stage.lose_messages("pass 20ms");
-        assert_eq!(stage.details(1).reason_code, Some(ReasonCode::Ok));
+        assert_eq!(stage.replica(1).reason_code(), Some(ReasonCode::Ok));
         stage.play("pass 3s");
-        assert_eq!(stage.details(1).reason_code, Some(ReasonCode::PeerStopped));
+        assert_eq!(stage.replica(1).reason_code(), Some(ReasonCode::PeerStopped));
         let reason = &stage.status(1).reason;
         assert!(
             reason.starts_with("no node could take over: node 2 has stopped") && reason.contains("disk full"),
             "{reason}"
         );
         stage.play("kill n2; start n2; until n2 follows; pass 100ms");
-        assert_eq!(stage.details(1).reason_code, Some(ReasonCode::Ok));
+        assert_eq!(stage.replica(1).reason_code(), Some(ReasonCode::Ok));
     });
 }
 
@@ -97,7 +97,7 @@ pub fn a_slow_replica_finds_the_first_divergence() {
         stage.lose_messages("release n2 machine; pass 20ms");
         stage.play("pass 3s");
         assert_eq!(stage.diverged_at(), [Some(first); 2]);
-        assert_eq!(stage.details(1).reason_code, Some(ReasonCode::Diverged));
+        assert_eq!(stage.replica(1).reason_code(), Some(ReasonCode::Diverged));
         stage.play("propose n1; until answered");
     });
 }
@@ -111,11 +111,11 @@ pub fn a_divergence_outlives_restores_restarts_and_wiped_disks() {
         let mut snapshots = std::collections::BTreeSet::new();
         while snapshots.range(first + 2..).count() < 2 {
             stage.play("propose n1; until answered; pass 10ms");
-            snapshots.insert(stage.status(1).snapshot);
+            snapshots.insert(stage.status(1).snapshot_index);
         }
         stage.play("pass 300ms; kill n1; start n2");
         stage.until("node 2 restores", |stage| stage.process(2).replicas[0].machine.restoring());
-        assert!(stage.details(2).divergence.is_some(), "the driver must know that it has to save the state");
+        assert!(stage.replica(2).divergence().is_some(), "the driver must know that it has to save the state");
         stage.play("start n1; pass 3s");
         assert_eq!(stage.diverged_at(), [Some(first); 2]);
         stage.play("kill n1; kill n2; wipe n1; wipe n2; start n1; start n2; pass 3s");
@@ -144,7 +144,7 @@ pub fn both_snapshots_follow_a_rise_whenever_the_leader_dies() {
             stage.until("the version rises", |stage| stage.version(1) == 2);
             let rise = stage.0.groups[0].mirror.end().index;
             stage.play(&format!("pass {millis}ms; kill n1; pass 3s"));
-            assert!(stage.status(2).snapshot > rise && stage.0.counts.get("snapshot pointer moved") == 2);
+            assert!(stage.status(2).snapshot_index > rise && stage.0.counts.get("snapshot pointer moved") == 2);
         });
     }
 }

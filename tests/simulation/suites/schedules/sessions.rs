@@ -1,6 +1,6 @@
 //! Sessions that their client abandons while ZooKeeper still has them, with their requests and ephemeral znodes.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::path;
 
 use super::{stage, Stage};
@@ -42,7 +42,7 @@ pub fn appends_of_an_abandoned_session_take_effect_once() {
             stage.play(&format!("pass {delay}"));
             stage.serve_late_requests();
             stage.play("until answered; pass 3s");
-            assert_eq!((stage.role(1), stage.term()), (Role::Leader, 1));
+            assert_eq!((stage.role(1), stage.term()), (ReplicaRole::Leader, 1));
             stage.0.must_own_live_znodes();
             stage.must_recover();
         });

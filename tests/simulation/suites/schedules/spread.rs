@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use bequest::unstable::replica::event::NodeId;
-use bequest::unstable::replica::input::GroupInput::{SetCandidate, TransferTo};
-use bequest::unstable::replica::status::{FailoverCause, Role};
+use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
+use bequest::unstable::replica::GroupInput::{SetCandidate, TransferTo};
+use bequest::unstable::replica::NodeId;
 
 use super::{stage, Stage};
 use crate::faults::mix::{Forwarding, Mix};
@@ -38,7 +38,7 @@ pub fn leaders_spread_again_after_a_rolling_restart_and_a_rebirth() {
         stage.play("start n2; until n2 follows");
         (0..200).for_each(|_| stage.play("submit n1; submit n2; query n1; query n2; pass 10ms"));
         assert_eq!((stage.0.led(), stage.moves()), (vec![3, 3], 3));
-        assert_eq!(stage.details(2).failover_cause, Some(FailoverCause::Transfer));
+        assert_eq!(stage.update(2).failover_cause, Some(FailoverCause::Transfer));
         stage.play("until answered; shut down n1; until n1 ends; start n1; pass 500ms");
         stage.must_be_spread_after("shut down n2; until n2 ends; start n2; pass 3s");
         stage.must_be_spread_after("kill n1 n2; wipe n1 n2; start n2; pass 2s; start n1; pass 3s");
@@ -59,7 +59,7 @@ pub fn an_odd_group_stays_where_it_is() {
 /// Node 2 asks while node 1 still lists all its ballots. When the request arrives, node 1 knows that it has lost half
 /// of them, and node 2's heartbeats have listed none for over a second.
 pub fn slow_seals_cause_no_further_round() {
-    const PATIENT: Mix = Mix { adjust: |config, _| config.election_timeout = Duration::from_secs(2), ..SPREAD };
+    const PATIENT: Mix = Mix { adjust: |config| config.election_timeout = Duration::from_secs(2), ..SPREAD };
     stage(&PATIENT, |stage| {
         stage.lead_all_on_n1();
         stage.play("start n2; until n2 succeeds; hold n1 replies; hold n2 replies; pass 1150ms");
@@ -128,7 +128,7 @@ pub fn another_group_makes_up_for_a_requested_transfer() {
         stage.must_be_spread_after("start n2; until n2 leads; pass 1s");
         stage.0.send_group_input(stage.pid(2), 0, TransferTo(NodeId(1)));
         stage.must_be_spread_after("pass 3s");
-        assert_eq!((stage.role(1), stage.moves()), (Role::Leader, 5));
+        assert_eq!((stage.role(1), stage.moves()), (ReplicaRole::Leader, 5));
     });
 }
 

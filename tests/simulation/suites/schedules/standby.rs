@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use bequest::unstable::replica::event::{Event, MachineEvent};
-use bequest::unstable::replica::input::MachineReport;
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::{GroupInput, Input, MachineEvent};
 use bequest::ReasonCode;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::GroupPaths;
@@ -21,7 +20,7 @@ const START: &str = "start n1; until n1 leads; start n2; until n2 follows; propo
 
 impl Stage {
     fn codes(&self) -> [ReasonCode; 2] {
-        [1, 2].map(|node| self.details(node).reason_code.expect("it has a status"))
+        [1, 2].map(|node| self.replica(node).reason_code().expect("it has a status"))
     }
 
     pub(super) fn stored_notes(&self) -> Notes {
@@ -31,9 +30,9 @@ impl Stage {
 
     pub(super) fn fail(&mut self, node: u64) {
         self.0.expects_stops = true;
-        let failed = MachineEvent::Failed { message: "bad page".to_owned() };
-        self.0.send_event(self.pid(node), Event::Machine(number(0), failed));
-        self.until("the replica stops", |stage| stage.role(node) == Role::Stopped);
+        let failed = MachineEvent::Failed(bequest::GroupError::Failed { message: "bad page".to_owned() });
+        self.0.enqueue(self.pid(node), Input::Machine(number(0), failed));
+        self.until("the replica stops", |stage| stage.role(node) == ReplicaRole::Stopped);
     }
 
     /// Makes copies of the running process's state fail verification.
@@ -43,11 +42,11 @@ impl Stage {
 
     fn find_corrupt(&mut self, node: u64) {
         self.corrupt(node);
-        self.0.report_machine(self.pid(node), 0, MachineReport::Corrupt("bad page".to_owned()));
+        self.0.report_machine(self.pid(node), 0, MachineEvent::Corrupt("bad page".to_owned()));
     }
 
     fn report_corrupt(&mut self, node: u64) {
-        self.0.report_machine(self.pid(node), 0, MachineReport::ReportedCorrupt("bad checksum".to_owned()));
+        self.0.send_group_input(self.pid(node), 0, GroupInput::ReportCorruption("bad checksum".to_owned()));
     }
 
     fn restores(&self) -> u64 {
@@ -82,7 +81,7 @@ pub fn a_transfer_prefers_the_standby_that_keeps_up() {
         stage(&Mix { nodes: 3, ..PLAIN }, |stage| {
             stage.play(&format!("{START}; start n3; until n3 follows; pass 100ms; hold n{hung} machine"));
             stage.play("propose n1; until answered; pass 1s; hand over n1; pass 100ms");
-            assert_eq!(stage.role(ready), Role::Leader);
+            assert_eq!(stage.role(ready), ReplicaRole::Leader);
         });
     }
 }
@@ -91,7 +90,7 @@ pub fn a_lagging_standby_returns_the_leadership_after_a_restart() {
     stage(&PLAIN, |stage| {
         stage.play(&format!("{START}; hold n2 machine; propose n1; until answered; pass 6s"));
         stage.play("kill n1; until n2 leads; start n1; pass 500ms");
-        assert_eq!(stage.role(1), Role::Leader);
+        assert_eq!(stage.role(1), ReplicaRole::Leader);
         stage.must_recover();
     });
 }
@@ -120,7 +119,7 @@ pub fn a_corrupt_state_is_rebuilt_whenever_its_node_restarts() {
                 stage.corrupt(1);
             }
             stage.play("pass 3s");
-            assert_eq!((stage.role(2), stage.restores(), stage.codes()), (Role::Leader, 1, [ReasonCode::Ok; 2]));
+            assert_eq!((stage.role(2), stage.restores(), stage.codes()), (ReplicaRole::Leader, 1, [ReasonCode::Ok; 2]));
             assert!(stage.stored_notes().failures.is_empty());
             stage.must_recover();
         });
@@ -132,7 +131,7 @@ pub fn a_reported_state_is_not_published_whenever_the_report_arrives() {
         stage(&PLAIN, |stage| {
             stage.play(&format!("{START}; kill n2"));
             // It takes two snapshots to reach this floor.
-            stage.0.report_machine(stage.pid(1), 0, MachineReport::SnapshotFloor(2));
+            stage.0.report_machine(stage.pid(1), 0, MachineEvent::SnapshotFloor(2));
             (0..delay).for_each(|_| stage.play("pass 1ms"));
             stage.report_corrupt(1);
             stage.play("pass 2ms");
@@ -140,7 +139,7 @@ pub fn a_reported_state_is_not_published_whenever_the_report_arrives() {
             stage.play("propose n1; until answered; pass 20s");
             assert_eq!(stage.0.groups[0].mirror.pointer, pointer, "I15: delay={delay}");
             stage.play("start n2; pass 3s");
-            assert_eq!((stage.role(2), stage.codes()), (Role::Leader, [ReasonCode::Ok; 2]));
+            assert_eq!((stage.role(2), stage.codes()), (ReplicaRole::Leader, [ReasonCode::Ok; 2]));
             stage.must_recover();
         });
     }
@@ -149,12 +148,12 @@ pub fn a_reported_state_is_not_published_whenever_the_report_arrives() {
 pub fn snapshots_and_restores_end_although_polls_overlap() {
     const HASTY: Mix = Mix {
         zookeeper: delay(10 * MILLI, 10 * MILLI),
-        adjust: |config, _| config.poll = Duration::from_millis(15),
+        adjust: |config| config.poll = Duration::from_millis(15),
         ..PLAIN
     };
     stage(&HASTY, |stage| {
         stage.play("start n1; until n1 leads; propose n1; until answered");
-        stage.0.report_machine(stage.pid(1), 0, MachineReport::SnapshotFloor(2));
+        stage.0.report_machine(stage.pid(1), 0, MachineEvent::SnapshotFloor(2));
         stage.play("pass 2s");
         assert!(stage.0.groups[0].mirror.pointer.previous.is_some(), "I8: the snapshots are not published");
         stage.play("kill n1; start n2; until n2 leads");
@@ -176,7 +175,7 @@ pub fn repeated_reports_cause_ever_fewer_rebuilds() {
         stage.play("hand over n1; until n2 leads; pass 1s");
         stage.report_corrupt(2);
         stage.play("pass 100ms");
-        assert_eq!((stage.role(1), stage.restores()), (Role::Leader, 7));
+        assert_eq!((stage.role(1), stage.restores()), (ReplicaRole::Leader, 7));
     });
 }
 

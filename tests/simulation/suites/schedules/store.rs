@@ -84,11 +84,11 @@ impl Stage {
     }
 
     pub(super) fn store_status(&self, node: u64) -> StoreStatus {
-        self.details(node).store.clone().expect("the group has a store")
+        self.replica(node).store().cloned().expect("the group has a store")
     }
 
     pub(super) fn reason_code(&self, node: u64) -> Option<ReasonCode> {
-        self.details(node).reason_code
+        self.replica(node).reason_code()
     }
 
     pub(super) fn has_caught_up(&self, node: u64) -> bool {
@@ -255,7 +255,7 @@ pub fn log_packs_are_not_applied_to_another_history() {
         stage.0.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
         stage.play("start n1; until n1 leads");
         stage.hold_snapshots(1);
-        stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| stage.status(1).last > known + 40);
+        stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| stage.status(1).last_index > known + 40);
         stage.play("pass 100ms; start n2; pass 5s");
         let applied = stage.process(2).replicas[0].machine.applied();
         assert_eq!(applied, known, "I4: entries of another history were applied");
@@ -279,7 +279,9 @@ pub fn a_rollback_is_detected_after_the_wal_has_moved_to_the_store() {
             stage.0.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
             stage.play("start n1; until n1 leads");
             stage.hold_snapshots(1);
-            stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| stage.status(1).last > known + 40);
+            stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| {
+                stage.status(1).last_index > known + 40
+            });
             stage.play("pass 100ms; start n2; pass 5s");
             assert!(matches!(stage.0.stops[..], [(_, GroupError::WentBackwards { .. })]), "I6: {:?}", stage.0.stops);
             let applied = stage.process(2).replicas[0].machine.applied();

@@ -1,6 +1,6 @@
 //! Nodes that cannot write to the snapshot store, alone or together.
 
-use bequest::unstable::replica::status::{FailoverCause, Role};
+use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
 use bequest::ReasonCode;
 
 use super::store::STORED;
@@ -25,10 +25,10 @@ pub fn a_leader_that_alone_cannot_write_is_replaced() {
             let (blocked_at, term) = (stage.0.now, stage.term());
             stage.play("until n2 leads");
             assert!(stage.0.now < blocked_at + 10 * SECOND, "I8: {outage:?} blocks writes for too long");
-            assert_eq!(stage.details(2).failover_cause, Some(FailoverCause::Transfer));
+            assert_eq!(stage.update(2).failover_cause, Some(FailoverCause::Transfer));
             stage.publish(2, 3);
             stage.play("pass 60s");
-            assert_eq!((stage.term(), stage.role(1)), (term + 1, Role::Follower));
+            assert_eq!((stage.term(), stage.role(1)), (term + 1, ReplicaRole::Follower));
             stage.must_be_reborn();
         });
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bequest::unstable::apply::Applier;
 use bequest::unstable::command::{Command, Control, Part, Payload, SessionRequest};
-use bequest::unstable::replica::event::Apply;
+use bequest::unstable::replica::Apply;
 use bequest::unstable::sessions::{Admission, SessionTable};
 use bequest::{MachineError, Recovered, Restore, Snapshot, StateMachine};
 use bequest_recovery::entry::Entry;

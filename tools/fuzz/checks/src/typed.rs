@@ -2,7 +2,7 @@
 
 use bequest::unstable::apply::Applier;
 use bequest::unstable::command::Command;
-use bequest::unstable::replica::event::Apply;
+use bequest::unstable::replica::Apply;
 use bequest::{MachineError, Restore, Snapshot, StateMachine, Typed, TypedStateMachine};
 use bequest_recovery::entry::Entry;
 use bytes::Bytes;

@@ -5,8 +5,8 @@ use bequest_recovery::reader::Tail;
 use super::restore::Restore;
 use super::store_restore::StoreRestore;
 use crate::replica::context::Context;
-use crate::replica::event::Now;
 use crate::replica::group::shared::Shared;
+use crate::replica::Now;
 
 #[derive(Debug)]
 pub(super) enum ActiveRestore {

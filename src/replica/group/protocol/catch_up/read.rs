@@ -9,12 +9,12 @@ use super::authority::Authority;
 use super::replay::replay_prefix;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, Usage, RETRY};
-use crate::replica::event::Now;
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::integrity::trust;
 use crate::replica::group::pacing::throttle::Throttle;
 use crate::replica::group::protocol::log::local_log::wal_rolled_back;
 use crate::replica::group::shared::Shared;
+use crate::replica::Now;
 
 /// With more requests than this in flight, no segments are read speculatively.
 const READ_AHEAD_REQUESTS_MAX: usize = 1_000;

@@ -6,11 +6,11 @@ use bequest_recovery::reader::Tail;
 
 use super::authority::Authority;
 use crate::replica::context::Context;
-use crate::replica::event::{Apply, Effect, Entries, Persist};
 use crate::replica::group::protocol::log::local_log::LogParts;
 use crate::replica::group::shared::Shared;
 use crate::replica::raft::engine::{conf_state, Engine};
 use crate::replica::raft::log::Log;
+use crate::replica::{Apply, Entries, MachineEffect, Persist};
 
 /// Restarts raft-rs on the merged log. Takes the entries out of `tail`.
 ///
@@ -111,7 +111,7 @@ pub(super) fn replay_prefix(
             let list = unapplied().map(|entry| Apply { entry: entry.clone(), token: None }).collect();
             local.commit = last.index;
             shared.apply.advance_baseline(last.index);
-            cx.push(Effect::Apply(shared.info.number(), list));
+            cx.machine(shared.info.number(), MachineEffect::Apply(list));
         }
     }
     let hard_state = Some((local.term, local.commit));

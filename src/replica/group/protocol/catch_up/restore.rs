@@ -11,9 +11,9 @@ use bytes::Bytes;
 use super::pin::Pin;
 use super::{snapshot_installed, unapplied_entries};
 use crate::replica::context::{Context, RoleCall, RETRY};
-use crate::replica::event::{Effect, Now};
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::RESTORE_PROGRESS_MIN;
+use crate::replica::{MachineEffect, Now};
 
 /// How many chunks may be requested but not yet consumed by the state machine.
 const CHUNKS_IN_FLIGHT: usize = 8;
@@ -51,7 +51,10 @@ pub(super) struct Restore {
 impl Restore {
     pub(super) fn start(shared: &mut Shared, cx: &mut Context<'_>, tail: Box<Tail>) -> Self {
         let id = shared.snapshots.next_restore_id();
-        cx.push(Effect::RestoreBegin { group: shared.info.number(), restore: id });
+        cx.machine(
+            shared.info.number(),
+            MachineEffect::RestoreBegin { restore: id, save_first: shared.corruption.safeguard() },
+        );
         let mut restore = Self {
             id,
             pin: Pin::create(shared, cx, tail.base),
@@ -141,7 +144,7 @@ impl Restore {
         let restore = self.id;
         while let Some(chunk) = self.buffered.remove(&self.delivered) {
             self.delivered += 1;
-            cx.push(Effect::RestoreChunk { group, restore, chunk });
+            cx.machine(group, MachineEffect::RestoreChunk { restore, chunk });
         }
     }
 
@@ -152,7 +155,7 @@ impl Restore {
 
     pub(super) fn install(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         self.finishing = true;
-        cx.push(Effect::RestoreFinish { group: shared.info.number(), restore: self.id, applied: self.index() });
+        cx.machine(shared.info.number(), MachineEffect::RestoreFinish { restore: self.id, applied: self.index() });
     }
 
     pub(super) fn chunk_consumed(&mut self, shared: &Shared, cx: &mut Context<'_>) {
@@ -171,7 +174,7 @@ impl Restore {
     }
 
     pub(super) fn cancel(self, shared: &Shared, cx: &mut Context<'_>) {
-        cx.push(Effect::RestoreAbandon { group: shared.info.number(), restore: self.id });
+        cx.machine(shared.info.number(), MachineEffect::RestoreAbandon { restore: self.id });
     }
 
     pub(super) fn id(&self) -> u64 {

@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use crate::command::Command;
 use crate::replica::context::Context;
-use crate::replica::event::NodeId;
 use crate::replica::group::protocol::writes::forward::Tag;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{Attempts, ForwardBody, Fragment, ReadIndex, FORWARDING};
+use crate::replica::NodeId;
 
 /// A message is closed when its commands reach this size.
 const MESSAGE_BYTES: usize = 512 << 10;

@@ -17,13 +17,13 @@ use super::log::local_log::BACKLOG_BYTES_MAX;
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::{leader_watch, peers};
 use crate::replica::context::{Context, RoleCall, StorePurpose};
-use crate::replica::event::{NodeId, Now, ENTRY_MEMORY};
 use crate::replica::group::health::published_probe::PublishedProbe;
 use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::RaftBytes;
 use crate::replica::raft::validate::is_of_another_history;
-use crate::replica::status::{Role, StoreStatus};
+use crate::replica::status::{ReplicaRole, StoreStatus};
+use crate::replica::{NodeId, Now, ENTRY_MEMORY};
 use tail::WalTail;
 
 #[derive(Debug)]
@@ -40,8 +40,8 @@ impl Follower {
 }
 
 impl RoleState for Follower {
-    fn kind(&self) -> Role {
-        Role::Follower
+    fn kind(&self) -> ReplicaRole {
+        ReplicaRole::Follower
     }
 
     fn status(&self, _: &Context<'_>) -> RoleStatus<'_> {

@@ -13,10 +13,10 @@ use bequest_recovery::segment::{self, Body};
 use bytes::Bytes;
 
 use crate::replica::context::{Context, RoleCall, RETRY};
-use crate::replica::event::{NodeId, Now};
 use crate::replica::group::protocol::log::local_log::BACKLOG_BYTES_MAX;
 use crate::replica::group::protocol::role::{or_fail, Step, Transition, STAY};
 use crate::replica::group::shared::Shared;
+use crate::replica::{NodeId, Now};
 
 #[derive(Debug)]
 pub(super) struct WalTail {

@@ -13,10 +13,10 @@ use bequest_recovery::writer::{Writer, WriterEvent};
 use super::exit::Exit;
 use crate::error::GroupError;
 use crate::replica::context::{Context, Lane, RoleCall, RETRY};
-use crate::replica::event::{GroupNumber, Now};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::shared::Shared;
+use crate::replica::{GroupNumber, Now};
 
 /// How many partly filled segments may be in flight, so that a lone caller never waits for a batch.
 const EAGER_SEGMENTS: usize = 3;
@@ -52,7 +52,7 @@ impl Appender {
     pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
         let info = &shared.info;
         let version = ballot.version;
-        let bytes_min = cx.facts.compression_bytes_min;
+        let bytes_min = cx.config.compression_bytes_min;
         let writer = Writer::new(info.paths().clone(), info.uuid(), ballot, version, tail.last, tail.end, bytes_min);
         Self {
             group: info.number(),

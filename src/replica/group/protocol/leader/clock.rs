@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use bequest_recovery::planted;
 
-use crate::replica::event::Now;
-use crate::replica::input::TICK_INTERVAL;
+use crate::replica::{Now, TICK_INTERVAL};
 
 /// The shortest interval between timer ticks. Deadlines that are closer together share a tick.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(10);

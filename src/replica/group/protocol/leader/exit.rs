@@ -1,9 +1,9 @@
 //! The ways in which a component of the leader can end the leadership.
 
 use crate::error::GroupError;
-use crate::replica::event::NodeId;
 use crate::replica::group::health::condition::Condition;
 use crate::replica::notice::StepDownCause;
+use crate::replica::NodeId;
 
 #[derive(Debug)]
 pub(super) enum Exit {

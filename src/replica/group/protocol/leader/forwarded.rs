@@ -9,12 +9,12 @@ use crate::busy::Busy;
 use crate::command::{Control, Payload};
 use crate::error::ProposeError;
 use crate::replica::context::{Context, RETRY};
-use crate::replica::event::NodeId;
 use crate::replica::group::protocol::writes::backlog::Proposal;
 use crate::replica::group::protocol::writes::batch::Caller;
 use crate::replica::group::protocol::writes::forward::Tag;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{Attempts, ForwardBody, Refused};
+use crate::replica::NodeId;
 
 /// The highest attempt number of each origin in this term. It needs no disk, because a term has one process.
 #[derive(Debug, Default)]

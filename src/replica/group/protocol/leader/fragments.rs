@@ -8,8 +8,8 @@ use bequest_recovery::planted;
 use bytes::BytesMut;
 
 use crate::command::SPLIT_COMMAND_BYTES_MAX;
-use crate::replica::event::NodeId;
 use crate::replica::message::{Attempts, Fragment};
+use crate::replica::NodeId;
 
 #[derive(Debug)]
 struct Partial {

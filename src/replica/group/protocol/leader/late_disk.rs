@@ -24,7 +24,7 @@ pub(crate) fn is_bypassed(shared: &Shared) -> bool {
 
 /// Lets the state machine have the committed entries that a follower has written, as far as memory allows.
 pub(crate) fn apply_ahead(shared: &mut Shared, cx: &Context<'_>) {
-    if cx.facts.applies_ahead_of_disk && is_bypassed(shared) && unwritten_bytes(shared) < unwritten_bytes_max(cx) {
+    if cx.config.applies_ahead_of_disk && is_bypassed(shared) && unwritten_bytes(shared) < unwritten_bytes_max(cx) {
         let written = shared.running_peers(cx).map(|peer| shared.log.engine().matched(peer)).max();
         shared.log.engine_mut().apply_ahead_of_disk(written.unwrap_or(0));
     }

@@ -22,7 +22,6 @@ use std::time::Duration;
 use bequest_recovery::keeper::{Outcome, Reply, SessionNumber};
 use bequest_recovery::reader::Tail;
 use bequest_recovery::{planted, store};
-use bytes::Bytes;
 
 use super::failover::Failover;
 use super::invariants::{self, CHECKS_ALL};
@@ -36,7 +35,6 @@ use crate::busy::Busy;
 use crate::command::Control;
 use crate::error::{ProposeError, ReadError};
 use crate::replica::context::{Context, Lane, RoleCall, StorePurpose, RETRY};
-use crate::replica::event::{Effect, MachineEvent, NodeId, Now, Token};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::health::store_failover::StoreFailover;
@@ -48,7 +46,8 @@ use crate::replica::group::shared::Shared;
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, ForwardBody, Fragment, RaftBytes};
 use crate::replica::notice::{first_cause, Notice, StepDownCause};
-use crate::replica::status::{Need, Role, StoreStatus};
+use crate::replica::status::{Need, ReplicaRole, StoreStatus};
+use crate::replica::{Effect, GroupEffect, MachineEffect, MachineEvent, NodeId, Now, Token};
 use append::Appender;
 use clock::Clock;
 use exit::Exit;
@@ -137,7 +136,7 @@ impl Leader {
         self.appender.append(shared, cx);
         // This step's turn under the rate cap has been used, so this call only queues the group for the next turn.
         self.take_write_turn(shared, cx);
-        let awaits_follower = cx.facts.applies_ahead_of_disk && late_disk::is_bypassed(shared);
+        let awaits_follower = cx.config.applies_ahead_of_disk && late_disk::is_bypassed(shared);
         let may_delay = self.serving && self.transfer.is_none() && !awaits_follower;
         self.replication.send(shared, cx, self.appender.writer(), may_delay);
         if !self.serving && self.failover.first_commit(shared, cx) {
@@ -402,11 +401,11 @@ impl Leader {
 }
 
 impl RoleState for Leader {
-    fn kind(&self) -> Role {
+    fn kind(&self) -> ReplicaRole {
         if self.serving {
-            Role::Leader
+            ReplicaRole::Leader
         } else {
-            Role::Successor
+            ReplicaRole::Candidate
         }
     }
 
@@ -470,9 +469,12 @@ impl RoleState for Leader {
     fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         self.proposals.abandon(cx);
         if self.serving {
-            cx.push(Effect::Leadership(shared.info.number(), false));
+            cx.machine(shared.info.number(), MachineEffect::Leadership(false));
             let cause = self.transfer.map_or(shared.status.condition().step_down_cause(), |transfer| transfer.cause);
-            cx.notify(shared.info.number(), Notice::StepDown { cause, term: self.failover.ballot().term });
+            cx.push(Effect::Group(
+                shared.info.number(),
+                GroupEffect::Notice(Notice::StepDown { cause, term: self.failover.ballot().term }),
+            ));
         }
         self.reads.reject(shared, cx);
         shared.reject_batch(cx);
@@ -675,7 +677,7 @@ impl RoleState for Leader {
 
     fn read(&mut self, shared: &mut Shared, cx: &mut Context<'_>, token: Token) -> Result<(), ReadError> {
         if planted!(ReadWithoutFence) && self.serving {
-            cx.push(Effect::Query(shared.info.number(), token));
+            cx.machine(shared.info.number(), MachineEffect::Query(token));
             return Ok(());
         }
         self.reads.push(cx, &self.appender, Reader::Local(token), self.read_index(shared))
@@ -705,22 +707,10 @@ impl RoleState for Leader {
                 proposals::propose_no_op(shared);
             }
             event => {
-                let result = self.snapshotter.machine_event(shared, cx, event, None);
+                let result = self.snapshotter.machine_event(shared, cx, event);
                 self.exit_on(result, shared, cx)?;
             }
         }
-        STAY
-    }
-
-    fn compressed_chunk(
-        &mut self,
-        shared: &mut Shared,
-        cx: &mut Context<'_>,
-        event: MachineEvent,
-        data: Bytes,
-    ) -> Step {
-        let result = self.snapshotter.machine_event(shared, cx, event, Some(data));
-        self.exit_on(result, shared, cx)?;
         STAY
     }
 

@@ -13,11 +13,11 @@ use super::exit::Exit;
 use crate::busy::Busy;
 use crate::error::ReadError;
 use crate::replica::context::{Context, Lane};
-use crate::replica::event::{Effect, NodeId, Token};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::protocol::writes::forward::Tag;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{ForwardBody, ReadIndex};
+use crate::replica::{Answer, MachineEffect, NodeId, Token};
 
 const CHECKS_IN_FLIGHT_MAX: usize = 4;
 
@@ -71,7 +71,7 @@ impl Reads {
             }
             match read.reader {
                 // The state machine's queue is ordered, so the query runs after those entries.
-                Reader::Local(token) => cx.push(Effect::Query(shared.info.number(), token)),
+                Reader::Local(token) => cx.machine(shared.info.number(), MachineEffect::Query(token)),
                 Reader::Origin(node, request) if node == cx.config.node => {
                     shared.forwarder.reads.confirm(request, read.index);
                 }
@@ -129,7 +129,7 @@ impl Reads {
         let error = ReadError::NotLeader { leader: shared.ballot.other_leader(cx) };
         for read in self.waiting.drain(..) {
             if let Reader::Local(token) = read.reader {
-                cx.push(Effect::RefuseRead(token, error.clone()));
+                cx.answer(token, Answer::ReadFailed(error.clone()));
             }
         }
     }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use bequest_recovery::writer::Writer;
 
 use crate::replica::context::Context;
-use crate::replica::event::{NodeId, Now};
 use crate::replica::group::protocol::log::local_log::Leading;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::Body;
+use crate::replica::{NodeId, Now};
 
 /// Fewer entries than this wait for more, unless they fill a segment.
 const DELAYED_ENTRIES_MAX: u64 = 64;

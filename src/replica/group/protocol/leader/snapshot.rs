@@ -38,19 +38,16 @@ use std::time::Duration;
 use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
 use bequest_recovery::catalog::{total_bytes, Extent};
-use bequest_recovery::compression::Chunk;
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::reader::{Ask, Tail};
 use bequest_recovery::record::SnapshotName;
 use bequest_recovery::{planted, store};
-use bytes::Bytes;
 
 use super::append::Appender;
 use super::exit::Exit;
 use super::offload::Offloader;
 use super::proposals::propose_no_op;
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
 use crate::replica::group::integrity::repair::ZnodeRepair;
 use crate::replica::group::integrity::repair_request::RepairRequest;
 use crate::replica::group::integrity::snapshot_requests::SnapshotRequests;
@@ -64,6 +61,7 @@ use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::{first_cause, Notice, SnapshotCause};
 use crate::replica::status::{StoreContents, StoreStatus};
+use crate::replica::{Effect, GroupEffect, MachineEffect, MachineEvent, NodeId, Now};
 
 /// The time allowed for listing one group's snapshots and WALs.
 const LISTING_TIME: Duration = Duration::from_millis(3);
@@ -475,7 +473,10 @@ impl Snapshotter {
     fn request_snapshot(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         let group = shared.info.number();
         let upload = shared.snapshots.next_upload_id();
-        cx.push(Effect::SnapshotTake { group, upload, credit: REQUESTS_MAX as u32 });
+        cx.machine(
+            group,
+            MachineEffect::SnapshotTake { upload, credit: REQUESTS_MAX as u32, compresses: self.is_compressed },
+        );
         if !planted!(PostponedSnapshotIsNoFault) {
             self.is_incomplete = true;
         }
@@ -549,13 +550,11 @@ impl Snapshotter {
         }
     }
 
-    /// `compressed` is the compressed form of the event's chunk, if it has one.
     pub(super) fn machine_event(
         &mut self,
         shared: &mut Shared,
         cx: &mut Context<'_>,
         event: MachineEvent,
-        compressed: Option<Bytes>,
     ) -> Result<(), Exit> {
         match &event {
             MachineEvent::SnapshotTaken { upload, applied } => {
@@ -590,12 +589,11 @@ impl Snapshotter {
                 }
             }
             MachineEvent::SnapshotChunk { upload, chunk } if upload == current => {
-                match self.size.add(shared, archive, chunk.len()) {
+                match self.size.add(shared, archive, chunk.plain.len()) {
                     Ok(()) if self.size.is_dry_run() => (Vec::new(), vec![ArchiveEvent::Credit(1)]),
                     Ok(()) => {
-                        let compressed = if self.is_compressed { compressed } else { None };
-                        let bytes = chunk.len() as u64;
-                        let (asks, events) = archive.chunk(Chunk { plain: chunk, compressed });
+                        let bytes = chunk.plain.len() as u64;
+                        let (asks, events) = archive.chunk(chunk);
                         // A new chunk is written and read back. A chunk that exists needs at most a read.
                         let moves = match asks.first().map(|ask| &ask.request) {
                             Some(Request::Multi(_)) => 2,
@@ -647,7 +645,7 @@ impl Snapshotter {
                 ArchiveEvent::Credit(credit) => {
                     self.schedule.progressed(cx.now);
                     cx.calls.uploads.progressed(group, cx.now);
-                    cx.push(Effect::SnapshotCredit { group, upload: shared.snapshots.upload_id(), credit });
+                    cx.machine(group, MachineEffect::SnapshotCredit { upload: shared.snapshots.upload_id(), credit });
                 }
                 ArchiveEvent::Published(pointer) => {
                     cx.calls.uploads.ended(group);
@@ -664,7 +662,10 @@ impl Snapshotter {
                     if let Some((cause, at)) = self.started.take() {
                         let index = self.newest_state(shared);
                         let bytes = self.archive.newest_bytes();
-                        cx.notify(group, Notice::Snapshot { cause, index, bytes, took: cx.now.since(at) });
+                        cx.push(Effect::Group(
+                            group,
+                            GroupEffect::Notice(Notice::Snapshot { cause, index, bytes, took: cx.now.since(at) }),
+                        ));
                     }
                     self.znode_repair.published(shared);
                     self.requests.published(shared, cx, self.newest_state(shared));
@@ -702,7 +703,7 @@ impl Snapshotter {
 
 /// Tells the state machine to stop sending chunks, if it is sending any.
 pub(super) fn cancel_upload(shared: &Shared, cx: &mut Context<'_>) {
-    cx.push(Effect::SnapshotAbandon { group: shared.info.number(), upload: shared.snapshots.upload_id() });
+    cx.machine(shared.info.number(), MachineEffect::SnapshotAbandon { upload: shared.snapshots.upload_id() });
 }
 
 fn voters(shared: &Shared) -> Vec<u64> {

@@ -6,7 +6,6 @@ use bequest_recovery::planted;
 
 use super::exit::Exit;
 use crate::replica::context::Context;
-use crate::replica::event::{NodeId, Now};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::integrity::trust;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
@@ -14,6 +13,7 @@ use crate::replica::group::shared::Shared;
 use crate::replica::message::{Body, TransferRequest};
 use crate::replica::notice::{first_cause, StepDownCause};
 use crate::replica::status::Need;
+use crate::replica::{NodeId, Now};
 
 /// After this long the leader resigns, whether or not it has asked a follower.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);

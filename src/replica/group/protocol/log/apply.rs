@@ -32,19 +32,25 @@ pub(crate) struct ApplyProgress {
     /// The time that a replay since the last snapshot would take, beyond that of ordinary entries.
     work: Duration,
     state_bytes: Option<u64>,
+    has_failed: bool,
 }
 
 impl ApplyProgress {
-    pub(crate) fn new(recovered: u64) -> Self {
+    pub(crate) fn new(
+        recovered: u64,
+        supported_versions: RangeInclusive<u32>,
+        uses_time: bool,
+        is_candidate: bool,
+    ) -> Self {
         Self {
             baseline: recovered,
             applied: recovered,
             replayed: None,
             ready_to_lead: true,
-            is_candidate: true,
-            uses_time: false,
+            is_candidate,
+            uses_time,
             time_to_deadline: None,
-            supported_versions: FIRST_VERSION..=FIRST_VERSION,
+            supported_versions,
             version: FIRST_VERSION,
             last_restored: SnapshotName::default(),
             was_restore_repeated: false,
@@ -52,7 +58,17 @@ impl ApplyProgress {
             replay_end: 0,
             work: Duration::ZERO,
             state_bytes: None,
+            has_failed: false,
         }
+    }
+
+    pub(crate) fn set_failed(&mut self) {
+        self.has_failed = true;
+    }
+
+    /// Whether the state machine has reported that it cannot continue.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     /// The last index that the state machine has reported as applied.
@@ -82,10 +98,6 @@ impl ApplyProgress {
         self.uses_time
     }
 
-    pub(crate) fn use_time(&mut self) {
-        self.uses_time = true;
-    }
-
     /// The group time from the last applied entry to the state machine's next deadline.
     pub(crate) fn time_to_deadline(&self) -> Option<Duration> {
         self.time_to_deadline
@@ -97,10 +109,6 @@ impl ApplyProgress {
 
     pub(crate) fn supported_versions(&self) -> &RangeInclusive<u32> {
         &self.supported_versions
-    }
-
-    pub(crate) fn set_supported_versions(&mut self, versions: RangeInclusive<u32>) {
-        self.supported_versions = versions;
     }
 
     pub(crate) fn version(&self) -> u32 {

@@ -11,7 +11,6 @@ use raft::eraftpb::MessageType;
 use super::apply::ApplyProgress;
 use crate::error::GroupError;
 use crate::replica::context::Context;
-use crate::replica::event::{Apply, Birth, Effect, Entries, GroupNumber, Known, LocalGroup, NodeId, Persist};
 use crate::replica::group::pacing::disk_compaction::{Compaction, DiskCompaction};
 use crate::replica::group::protocol::stored::info::GroupInfo;
 use crate::replica::group::protocol::writes::forward::Forwarder;
@@ -21,6 +20,9 @@ use crate::replica::raft::engine::{conf_state, Engine, Outputs};
 use crate::replica::raft::log::Log;
 use crate::replica::raft::outbox::{LeaderProgress, Outbox};
 use crate::replica::raft::validate::encode_raft;
+use crate::replica::{
+    Apply, Birth, DiskEffect, Effect, Entries, GroupNumber, Known, LocalGroup, MachineEffect, NodeId, Persist,
+};
 
 /// How far, beyond the cache, a follower's disk or state machine may lag before it takes no more entries.
 pub(crate) const BACKLOG_BYTES_MAX: u64 = 64 << 20;
@@ -295,7 +297,7 @@ impl LocalLog {
                 }
                 wanted.asked = true;
                 self.fetchers.push_back(Fetcher::Raft);
-                cx.push(Effect::FetchLog { group: self.group, low: wanted.low, high: wanted.high });
+                cx.push(Effect::Disk(DiskEffect::Fetch { group: self.group, low: wanted.low, high: wanted.high }));
             }
             return Ok(requests.snapshot_peers.drain(..).map(NodeId).collect());
         }
@@ -333,7 +335,7 @@ impl LocalLog {
                 let forwarding_caller = forwarder.writes.committed(&entry);
                 list.push(Apply { token: local_caller.or(forwarding_caller), entry });
             }
-            cx.push(Effect::Apply(self.group, list));
+            cx.machine(self.group, MachineEffect::Apply(list));
         }
         Ok(())
     }
@@ -351,7 +353,7 @@ impl LocalLog {
         }
         self.last_write += 1;
         persist.number = self.last_write;
-        cx.push(Effect::Persist(self.group, Box::new(persist)));
+        cx.push(Effect::Disk(DiskEffect::Persist(self.group, Box::new(persist))));
     }
 
     pub(crate) fn persisted(&mut self, number: u64) {
@@ -383,7 +385,7 @@ impl LocalLog {
             into.extend(log.range(low, high).map(|(entry, _)| entry.clone()));
         } else if low <= high && !self.fetchers.contains(&Fetcher::Offload) {
             self.fetchers.push_back(Fetcher::Offload);
-            cx.push(Effect::FetchLog { group: self.group, low, high: whole_from.min(high + 1) });
+            cx.push(Effect::Disk(DiskEffect::Fetch { group: self.group, low, high: whole_from.min(high + 1) }));
         }
     }
 
@@ -426,7 +428,7 @@ impl LocalLog {
     /// Has the state machine make its state durable, behind the entries that it has been given so far.
     pub(crate) fn request_flush(&self, cx: &mut Context<'_>) {
         if self.disk_compaction.awaits_flushes() {
-            cx.flush(self.group);
+            cx.machine(self.group, MachineEffect::Flush);
         }
     }
 

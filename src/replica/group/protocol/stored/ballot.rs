@@ -10,7 +10,7 @@ use bequest_recovery::record::{self, Ballot};
 use super::info::{bad_record, check_czxid, GroupInfo};
 use crate::error::{GroupError, Leader};
 use crate::replica::context::{BallotCall, Context};
-use crate::replica::event::{Incarnation, NodeId, Now};
+use crate::replica::{Incarnation, NodeId, Now};
 
 /// How long a peer's claim to a newer ballot counts. Claims expire because they are false if ZooKeeper has been rolled
 /// back.
@@ -186,7 +186,7 @@ impl BallotView {
         outcome: Outcome,
     ) -> Result<BallotNews, GroupError> {
         self.read_pending = false;
-        let has_store_client = cx.facts.store.has_client;
+        let has_store_client = cx.config.has_store_client;
         let mut confirm = |call, version| {
             check_version(cx, info, call, version);
             Ok(BallotNews::None)

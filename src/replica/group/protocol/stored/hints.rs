@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bequest_recovery::path::WalName;
 use bequest_recovery::reader::Place;
 
-use crate::replica::event::{Incarnation, NodeId};
+use crate::replica::{Incarnation, NodeId};
 
 /// A peer that has yet to read the WAL.
 #[derive(Clone, Copy, Debug)]

@@ -1,5 +1,6 @@
 //! A group's name and identity, and the ZooKeeper requests made on its behalf.
 
+use bequest_recovery::genesis::DEFAULT_LIMITS;
 use bequest_recovery::keeper::{Request, Urgency};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Ballot, Genesis, Limits, RecordError, Uuid};
@@ -10,9 +11,9 @@ use crate::replica::context::anchor::Guard;
 use crate::replica::context::{
     BallotCall, Context, GroupCall, NotesCall, Owner, Purpose, RoleCall, StoreOwner, StorePurpose,
 };
-use crate::replica::event::{default_limits, GroupNumber, LocalGroup, NodeId};
 use crate::replica::message::{Body, Forward, ForwardBody, GroupVersion};
 use crate::replica::raft::engine::NODES_MAX;
+use crate::replica::{GroupNumber, LocalGroup, NodeId};
 
 /// The group's metadata in ZooKeeper. From level 2 on, the ballot overrides the voters and limits of the genesis.
 #[derive(Clone, Debug)]
@@ -31,7 +32,7 @@ pub(crate) struct GroupInfo {
     name: String,
     paths: GroupPaths,
     identity: Option<Identity>,
-    expected_uuid: Option<Uuid>,
+    expected_uuid: Uuid,
     /// The node has indexed the identity.
     announced: bool,
     /// Marks the role's requests, so that their outcomes can be dropped. It is unrelated to the epochs of restored
@@ -40,20 +41,13 @@ pub(crate) struct GroupInfo {
 }
 
 impl GroupInfo {
-    pub(crate) fn new(number: GroupNumber, name: String) -> Self {
-        Self {
-            number,
-            paths: GroupPaths::new(&name),
-            name,
-            identity: None,
-            expected_uuid: None,
-            announced: false,
-            epoch: 0,
-        }
+    pub(crate) fn new(number: GroupNumber, name: String, expected_uuid: Uuid) -> Self {
+        Self { number, paths: GroupPaths::new(&name), name, identity: None, expected_uuid, announced: false, epoch: 0 }
     }
 
-    pub(crate) fn expect_uuid(&mut self, uuid: Uuid) {
-        self.expected_uuid = Some(uuid);
+    /// The members, or none until the metadata has been read.
+    pub(crate) fn known_voters(&self) -> &[NodeId] {
+        self.identity.as_ref().map_or(&[], |identity| &identity.voters)
     }
 
     /// Decodes the metadata, and checks that it fits this node and its disk (I6).
@@ -74,8 +68,9 @@ impl GroupInfo {
         let (Some(uuid), 1..=NODES_MAX) = (Uuid::from_slice(&genesis.uuid), voters.len()) else {
             return Err(GroupError::Damaged { path: path(), index: 0, what: format!("voters={voters:?}") });
         };
-        if let Some(local) = local.map(|local| local.uuid).or(self.expected_uuid).filter(|local| *local != uuid) {
-            return Err(GroupError::OtherGroup { name: self.name.clone(), local, found: uuid });
+        let expected = local.map_or(self.expected_uuid, |local| local.uuid);
+        if expected != uuid {
+            return Err(GroupError::OtherGroup { name: self.name.clone(), local: expected, found: uuid });
         }
         if let Some(local) = local {
             check_czxid("genesis", local.genesis_czxid, czxid)?;
@@ -85,7 +80,7 @@ impl GroupInfo {
         }
         // A repeated read must not undo what a ballot has configured.
         if self.level() == 1 {
-            let limits = genesis.limits.unwrap_or_else(default_limits);
+            let limits = genesis.limits.unwrap_or(DEFAULT_LIMITS);
             self.identity = Some(Identity { uuid, czxid, level: 1, voters, limits });
             self.announced = false;
         }
@@ -94,7 +89,7 @@ impl GroupInfo {
 
     /// Takes the level, members and limits from the newest ballot.
     pub(crate) fn configure(&mut self, ballot: &Ballot) {
-        self.expected_uuid = Some(self.uuid());
+        self.expected_uuid = self.uuid();
         let (Some(identity), Some(config)) = (&mut self.identity, &ballot.config) else { return };
         let voters: Vec<_> = config.members.iter().copied().map(NodeId).collect();
         if voters != identity.voters {

@@ -10,7 +10,7 @@ use bequest_recovery::planted;
 use bytes::Bytes;
 
 use super::batch::{Caller, InFlight};
-use crate::replica::event::{NodeId, Now};
+use crate::replica::{NodeId, Now};
 
 /// How long a proposal waits if its caller has not said.
 const WAIT_DEFAULT: Duration = Duration::from_secs(2);

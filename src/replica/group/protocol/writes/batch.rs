@@ -11,7 +11,7 @@ use crate::command::{Part, SMALL_BYTES_MAX};
 use crate::error::ProposeError;
 use crate::replica::context::sizes::Sizes;
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, Token, ENTRY_MEMORY, ENTRY_OVERHEAD};
+use crate::replica::{Answer, Token, ENTRY_MEMORY, ENTRY_OVERHEAD};
 
 /// The part of the WAL that snapshots cannot free, because they need internal entries.
 const WAL_RESERVED_BYTES: u64 = 256;
@@ -71,7 +71,7 @@ impl Caller {
 
     pub(crate) fn reject(self, cx: &mut Context<'_>, error: &ProposeError) {
         if let Self::Local(token) = self {
-            cx.push(Effect::RefuseProposal(token, error.clone()));
+            cx.answer(token, Answer::ProposalFailed(error.clone()));
         }
     }
 }

@@ -6,7 +6,7 @@ use bequest_recovery::entry::Entry;
 
 use crate::error::ProposeError;
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, Token};
+use crate::replica::{Answer, Token};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Waiter {
@@ -35,7 +35,7 @@ impl Waiters {
         match self.take(entry.index) {
             Some(waiter) if waiter.term == entry.term => Some(waiter.token),
             Some(waiter) => {
-                cx.push(Effect::RefuseProposal(waiter.token, ProposeError::Unknown));
+                cx.answer(waiter.token, Answer::ProposalFailed(ProposeError::Unknown));
                 None
             }
             None => None,
@@ -44,7 +44,7 @@ impl Waiters {
 
     pub(crate) fn fail_all(&mut self, cx: &mut Context<'_>, error: &ProposeError) {
         for waiter in self.0.drain(..) {
-            cx.push(Effect::RefuseProposal(waiter.token, error.clone()));
+            cx.answer(waiter.token, Answer::ProposalFailed(error.clone()));
         }
     }
 

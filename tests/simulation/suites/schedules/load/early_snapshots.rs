@@ -1,12 +1,10 @@
 //! Snapshots that are taken because replaying the tail would cost more than restoring the state.
 
-use bequest::unstable::replica::status::Mode;
-
 use super::{Stage, LOADED, ROUND_TRIP};
 use crate::faults::mix::{Mix, SECOND};
 
 const FLOOR: usize = 64 << 10;
-const EARLY: Mix = Mix { adjust: |_, options| options.early_snapshot_floor_bytes = FLOOR as u64, ..LOADED };
+const EARLY: Mix = Mix { adjust: |config| config.early_snapshot_floor_bytes = FLOOR as u64, ..LOADED };
 
 /// Writes ten times the floor per second.
 fn load(stage: &mut Stage, seconds: u64) {
@@ -62,7 +60,7 @@ fn snapshots_under_load_are_paced_and_the_last_one_follows_when_the_group_is_idl
     let starts = &stage.meter(1).snapshots;
     assert!(starts.len() >= 9, "{starts:?}");
     assert!(starts.windows(2).all(|pair| pair[1] - pair[0] >= SECOND), "{starts:?}");
-    assert_eq!(stage.status(1).snapshot, stage.applied(1, 0));
+    assert_eq!(stage.status(1).snapshot_index, stage.applied(1, 0));
     assert_eq!(stage.count("restore finished"), 0);
     assert_eq!([1, 2].map(|node| stage.meter(node).disk_compactions), [0, 0]);
 }
@@ -107,8 +105,8 @@ fn a_state_machine_that_cannot_take_snapshots_is_rarely_asked_and_not_degraded()
     let mut stage = Stage::pair(&EARLY);
     stage.0.mix = &Mix { snapshot_fails: 10_000, ..EARLY };
     load(&mut stage, 5);
-    assert_eq!((snapshots(&stage), &stage.status(1).mode), (1, &Mode::Full));
+    assert_eq!((snapshots(&stage), stage.status(1).is_fully_linked()), (1, true));
     stage.0.mix = &EARLY;
     stage.pass(60 * SECOND);
-    assert!(stage.status(1).snapshot > 0);
+    assert!(stage.status(1).snapshot_index > 0);
 }

@@ -1,7 +1,7 @@
 //! The node-wide budget for log entries in memory. Each scenario also runs with the default one, to show that it would
 //! exceed the small one.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest::ProposeError;
 
 use super::{Stage, LOADED, ROUND_TRIP};
@@ -121,12 +121,12 @@ fn reads_and_takeovers_finish_although_hung_groups_hold_the_budget() {
         stage.play("start n2");
         stage.hang(2, 0..GROUPS);
         stage.pass(SECOND);
-        let healthy = stage.process(2).replicas.iter().position(|replica| replica.role() == Role::Birth);
+        let healthy = stage.process(2).replicas.iter().position(|replica| replica.role() == ReplicaRole::Starting);
         let healthy = healthy.expect("reads are waiting");
         stage.end_hang(2, healthy);
         if leader_fails {
             stage.play("pause n1");
-            let took = stage.time_until("the takeover", |stage| stage.all_are(2, Role::Leader));
+            let took = stage.time_until("the takeover", |stage| stage.all_are(2, ReplicaRole::Leader));
             assert!(took < 2 * SECOND, "{took} us");
         } else {
             stage.until("the healthy group has caught up", |stage| stage.is_caught_up(healthy));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 
 use super::{Stage, LOADED};
 use crate::faults::mix::{delay, Mix, StoreMix, SECOND};
@@ -15,7 +15,7 @@ const STORE: StoreMix = StoreMix { pack_bytes: 8 * MIB as u64, delay: delay(SECO
 const STORED: Mix = Mix {
     store: Some(STORE),
     wal_bytes: 256 * MIB as u64,
-    adjust: |config, _| config.poll = Duration::from_secs(2),
+    adjust: |config| config.poll = Duration::from_secs(2),
     ..LOADED
 };
 
@@ -124,6 +124,6 @@ fn a_follower_whose_restore_outlasts_the_wal_catches_up_under_load() {
     load(&mut stage, 12);
     let reads = stage.meter(2).store_reads;
     load(&mut stage, 5);
-    assert!(stage.all_are(2, Role::Follower) && stage.all_caught_up());
+    assert!(stage.all_are(2, ReplicaRole::Follower) && stage.all_caught_up());
     assert!(reads > 0 && stage.meter(2).store_reads == reads);
 }

@@ -1,6 +1,6 @@
 //! What a capped node sends to ZooKeeper in a minute.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest::ProposeError;
 
 use super::{Stage, LOADED};
@@ -12,7 +12,7 @@ const CAPPED: Mix = Mix {
     rate_cap: Some((BYTES, TRANSACTIONS)),
     lead_near_zookeeper: true,
     // With the default floor, the pause after the first snapshot would outlast the minute.
-    adjust: |config, options| (config.reads_in_flight, options.early_snapshot_floor_bytes) = (8_192, 512 << 10),
+    adjust: |config| (config.reads_in_flight, config.early_snapshot_floor_bytes) = (8_192, 512 << 10),
     ..LOADED
 };
 
@@ -25,7 +25,7 @@ fn minute(stage: &mut Stage, load: impl Fn(&mut Stage, usize)) -> [u64; 2] {
         load(stage, round);
         stage.pass(10 * MILLI);
     }
-    assert!(stage.all_are(1, Role::Leader) && stage.0.terms().iter().all(|term| *term == 1));
+    assert!(stage.all_are(1, ReplicaRole::Leader) && stage.0.terms().iter().all(|term| *term == 1));
     let meter = stage.meter(1);
     [meter.zookeeper_bytes * 100 / (60 * BYTES), meter.transactions * 100 / (60 * TRANSACTIONS)]
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bequest::unstable::replica::input::MachineReport;
+use bequest::unstable::replica::MachineEvent;
 use bequest_recovery::catalog::total_bytes;
 use bequest_recovery::pack::UploadId;
 use rand::rngs::StdRng;
@@ -21,7 +21,7 @@ const MIB: u64 = 4 << 10;
 const STORE: StoreMix = StoreMix { pack_bytes: 8 * MIB, delay: delay(20 * MILLI, 20 * MILLI), ..RELIABLE };
 const DEFAULT: Mix = Mix { store: Some(STORE), wal_bytes: 256 * MIB, ..LOADED };
 const REPLAY_LIMIT: u64 = 96 * MIB;
-const LIMITED: Mix = Mix { adjust: |_, options| options.replay_limit = Some(REPLAY_LIMIT), ..DEFAULT };
+const LIMITED: Mix = Mix { adjust: |config| config.replay_limit = Some(REPLAY_LIMIT), ..DEFAULT };
 
 const SEEDS: u64 = 3;
 const PHASES: usize = 10;
@@ -135,7 +135,7 @@ impl History {
         };
         for node in [1, 2] {
             self.stage.machine(node).ballast = vec![MIB as usize; (files / MIB) as usize];
-            self.stage.0.report_machine(self.stage.pid(node), 0, MachineReport::Worked(Duration::ZERO, reported));
+            self.stage.0.report_machine(self.stage.pid(node), 0, MachineEvent::Worked(Duration::ZERO, reported));
         }
         self.stage.0.propose_transfer(0, self.stage.pid(self.leader), bytes as usize);
         self.stage.pass(SECOND / 8);

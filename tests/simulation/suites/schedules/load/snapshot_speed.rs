@@ -1,6 +1,6 @@
 //! The speed of snapshots under load. At full speed, eight chunks are written and read back in two round trips.
 
-use bequest::unstable::replica::status::Role;
+use bequest::unstable::replica::status::ReplicaRole;
 
 use super::{Stage, LOADED, ROUND_TRIP};
 use crate::faults::mix::{Micros, Mix, FAST_TIMEOUT, MILLI, SECOND};
@@ -17,7 +17,7 @@ const HEAVY: usize = 7_600;
 const SMALL_WAL: Mix = Mix {
     wal_bytes: WAL_BYTES,
     fast_timeout: FAST_TIMEOUT,
-    adjust: |_, options| options.early_snapshot_interval = None,
+    adjust: |config| config.early_snapshot_interval = None,
     ..LOADED
 };
 
@@ -109,7 +109,7 @@ fn a_leader_that_freezes_during_a_large_snapshot_is_replaced_quickly_and_the_rep
     load(&mut stage, 1, LIGHT / 2, 2 * SECOND);
     assert!(stage.meter(1).chunk_writes.len() < CHUNKS);
     stage.play("pause n1");
-    let took = stage.time_until("the follower leads", |stage| stage.all_are(2, Role::Leader));
+    let took = stage.time_until("the follower leads", |stage| stage.all_are(2, ReplicaRole::Leader));
     assert!(took < 200 * MILLI, "{took} us");
     load(&mut stage, 2, LIGHT, FULL_SPEED + SECOND / 4);
     assert_eq!(stage.meter(2).chunk_writes.len(), CHUNKS);

@@ -8,10 +8,10 @@ use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::event::Now;
 use crate::replica::group::health::store_probe::ObjectFailures;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
+use crate::replica::Now;
 
 /// The packs that one restore may hold, including those that the state machine has not consumed.
 const WINDOW: usize = 8;

@@ -28,13 +28,13 @@ use super::pin::Pin;
 use super::{snapshot_installed, unapplied_entries};
 use crate::error::GroupError;
 use crate::replica::context::Context;
-use crate::replica::event::{Apply, Effect, MachineEvent, Now};
 use crate::replica::group::health::condition::Condition;
 use crate::replica::group::protocol::log::local_log::wal_rolled_back;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::RESTORE_PROGRESS_MIN;
 use crate::replica::status::{RestorePhase, RestoreProgress};
+use crate::replica::{Apply, MachineEffect, MachineEvent, Now};
 use download::Download;
 pub(super) use history::check_catalog;
 use own_state::OwnState;
@@ -116,7 +116,10 @@ impl StoreRestore {
             }
             Origin::Snapshot(snapshot) => {
                 let id = shared.snapshots.next_restore_id();
-                cx.push(Effect::RestoreBegin { group: shared.info.number(), restore: id });
+                cx.machine(
+                    shared.info.number(),
+                    MachineEffect::RestoreBegin { restore: id, save_first: shared.corruption.safeguard() },
+                );
                 Stage::Loading { id, snapshot, packs_left: snapshot.packs }
             }
         };
@@ -217,7 +220,7 @@ impl StoreRestore {
 
     pub(super) fn install(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         if let Stage::Loading { id, snapshot: Extent { end, .. }, .. } = self.stage {
-            cx.push(Effect::RestoreFinish { group: shared.info.number(), restore: id, applied: end.index });
+            cx.machine(shared.info.number(), MachineEffect::RestoreFinish { restore: id, applied: end.index });
             self.stage = Stage::Installing { id, end };
         }
     }
@@ -259,7 +262,7 @@ impl StoreRestore {
                 let group = shared.info.number();
                 let restore = *id;
                 for chunk in chunks {
-                    cx.push(Effect::RestoreChunk { group, restore, chunk });
+                    cx.machine(group, MachineEffect::RestoreChunk { restore, chunk });
                 }
                 Ok(())
             }
@@ -324,7 +327,7 @@ impl StoreRestore {
             let extent_end = self.log_ends.iter().find(|extent_end| extent_end.index >= end.index);
             record_history(shared, cx, end, extent_end.copied().unwrap_or(end));
             let list = entries.into_iter().map(|entry| Apply { entry, token: None }).collect();
-            cx.push(Effect::Apply(shared.info.number(), list));
+            cx.machine(shared.info.number(), MachineEffect::Apply(list));
             shared.apply.replayed_to(end);
             self.queued.push_back(end.index);
             self.stage = Stage::Replaying { position: end, source: Source::Store };
@@ -358,7 +361,7 @@ impl StoreRestore {
     pub(super) fn cancel(self, shared: &Shared, cx: &mut Context<'_>) {
         cx.calls.packs.release(shared.info.number());
         if let Stage::Loading { id, .. } | Stage::Installing { id, .. } = self.stage {
-            cx.push(Effect::RestoreAbandon { group: shared.info.number(), restore: id });
+            cx.machine(shared.info.number(), MachineEffect::RestoreAbandon { restore: id });
         }
     }
 

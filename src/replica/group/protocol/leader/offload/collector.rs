@@ -16,9 +16,9 @@ use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request, DELETE_NAMES_MAX};
 
 use crate::replica::context::{Context, RoleCall, StorePurpose};
-use crate::replica::event::Now;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
+use crate::replica::Now;
 
 /// The longest time between two listings. They also find late PUTs, and an outage while the group is idle.
 const INTERVAL: Duration = Duration::from_secs(600);

@@ -8,11 +8,11 @@ use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::event::Now;
 use crate::replica::group::health::store_probe::unused_name;
 use crate::replica::group::pacing::snapshot_schedule::WalUse;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::{first_cause, Relief};
+use crate::replica::Now;
 
 /// How many refused writes, each after an accepted deletion, show a full store.
 const REFUSALS: u32 = 2;

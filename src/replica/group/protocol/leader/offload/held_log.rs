@@ -12,8 +12,8 @@ use bequest_recovery::catalog::Extent;
 use bequest_recovery::planted;
 
 use crate::replica::context::Context;
-use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::Shared;
+use crate::replica::{NodeId, Now};
 
 /// A follower has no pin between two restores, while it reads the WAL. This covers a read that is slow or is repeated.
 const PIN_GAP_MAX: Duration = Duration::from_secs(60);

@@ -45,7 +45,7 @@ impl LogUpload {
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if self.filling.is_none() && self.packed.index < self.last && self.packs.reserve(shared, cx, WINDOW) {
             let log = shared.log.engine().log();
-            let last = log.reach(self.packed.index + 1, self.last, cx.facts.store.pack_bytes);
+            let last = log.reach(self.packed.index + 1, self.last, cx.config.pack_bytes);
             self.filling = log.position(last).map(|end| Filling { entries: Vec::new(), end });
         }
         if let Some(Filling { entries, end }) = &mut self.filling {

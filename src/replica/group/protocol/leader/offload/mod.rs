@@ -60,7 +60,6 @@ use bequest_recovery::record::SnapshotName;
 use bequest_recovery::store::Reply;
 
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::event::{Effect, MachineEvent, Now};
 use crate::replica::group::integrity::verifier::Verifier;
 use crate::replica::group::pacing::background_rate::{BackgroundRate, Demand, WalSize};
 use crate::replica::group::pacing::offload_policy::{self, Policy};
@@ -71,6 +70,7 @@ use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::{first_cause, Notice, Relief, SnapshotCause};
+use crate::replica::{Effect, GroupEffect, MachineEffect, MachineEvent, Now};
 use collector::{Collector, Keep};
 use full_store::{FullStore, Shortage};
 use held_log::{held_extents, HeldLog};
@@ -235,7 +235,7 @@ impl Offloader {
         }
         let Some(catalog) = catalog else { return self.snapshot.is_some() };
         // A full catalog waits for the snapshot that will shorten it.
-        if catalog.route(catalog.snapshot()).len() >= cx.facts.store.logs_max && self.finished_snapshot().is_none() {
+        if catalog.route(catalog.snapshot()).len() >= cx.config.log_extents_max && self.finished_snapshot().is_none() {
             return false;
         }
         let last = index.max(self.snapshot.as_ref().and_then(SnapshotUpload::index).unwrap_or(0));
@@ -320,7 +320,7 @@ impl Offloader {
         let Some(relief) = self.relief(shared, cx, archive, wal) else {
             return self.check_readers(shared, cx, archive);
         };
-        cx.notify(shared.info.number(), Notice::StoreFull(relief));
+        cx.push(Effect::Group(shared.info.number(), GroupEffect::Notice(Notice::StoreFull(relief))));
         self.full_store.reconsider();
         self.is_stale = true;
         match relief {
@@ -433,7 +433,10 @@ impl Offloader {
         if let (Some(upload), Some(Extent { end, bytes, .. })) = (&self.snapshot, included) {
             let cause = upload.cause;
             let took = cx.now.since(upload.started_at);
-            cx.notify(shared.info.number(), Notice::Snapshot { cause, index: end.index, bytes, took });
+            cx.push(Effect::Group(
+                shared.info.number(),
+                GroupEffect::Notice(Notice::Snapshot { cause, index: end.index, bytes, took }),
+            ));
             self.state_size.snapshot_published(bytes);
             self.is_overdue = false;
         }
@@ -480,7 +483,7 @@ impl Offloader {
                     log.extend_to(applied);
                 }
             }
-            MachineEvent::SnapshotChunk { upload, chunk } if upload == current => snapshot.chunk(cx, chunk),
+            MachineEvent::SnapshotChunk { upload, chunk } if upload == current => snapshot.chunk(cx, chunk.plain),
             MachineEvent::SnapshotEnd { upload } if upload == current => snapshot.ended(),
             MachineEvent::SnapshotFailed { upload, message } if upload == current => {
                 self.snapshot_failed(shared, cx, &message);
@@ -618,7 +621,7 @@ impl Offloader {
         let newest = defect(catalog);
         let previous = defect(archive.previous_catalog());
         let term = shared.ballot.current().term;
-        let logs_max = cx.facts.store.logs_max;
+        let logs_max = cx.config.log_extents_max;
         self.is_overdue =
             catalog.is_some_and(|catalog| policy(shared, cx).snapshot_is_overdue(catalog, term, logs_max));
         self.is_backlog_overdue = offload_trigger::backlog_is_overdue(shared, cx);
@@ -697,7 +700,7 @@ impl Offloader {
 
     fn drop_snapshot(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         if let Some(snapshot) = self.snapshot.take() {
-            cx.push(Effect::SnapshotAbandon { group: shared.info.number(), upload: snapshot.number() });
+            cx.machine(shared.info.number(), MachineEffect::SnapshotAbandon { upload: snapshot.number() });
         }
     }
 }
@@ -719,7 +722,7 @@ fn unpacked_bytes(shared: &Shared, catalog: &Catalog) -> u64 {
 }
 
 fn policy(shared: &Shared, cx: &Context<'_>) -> Policy {
-    Policy { reported_bytes: shared.apply.state_bytes(), replay_limit: cx.facts.store.replay_limit }
+    Policy { reported_bytes: shared.apply.state_bytes(), replay_limit: cx.config.replay_limit }
 }
 
 /// Adds the uploads to a catalog, and drops the log that neither a snapshot nor the followers after `held_after` need.
@@ -731,7 +734,7 @@ fn extended(
     snapshot: Option<Extent>,
     held_after: Option<u64>,
 ) -> Catalog {
-    let logs_max = cx.facts.store.logs_max;
+    let logs_max = cx.config.log_extents_max;
     let mut catalog = catalog.clone();
     catalog.logs.pop_if(|shorter| shorter.after == log.after);
     catalog.logs.push(log);

@@ -9,10 +9,10 @@ use bytes::Bytes;
 
 use super::packs::{Packs, WINDOW};
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, Now};
 use crate::replica::group::pacing::background_rate::{BackgroundRate, Demand};
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::SnapshotCause;
+use crate::replica::{MachineEffect, Now};
 
 /// How many chunks the state machine may send ahead.
 const CREDIT: u32 = 8;
@@ -55,7 +55,10 @@ impl SnapshotUpload {
         rate: BackgroundRate,
     ) -> Self {
         let number = shared.snapshots.next_upload_id();
-        cx.push(Effect::SnapshotTake { group: shared.info.number(), upload: number, credit: CREDIT });
+        cx.machine(
+            shared.info.number(),
+            MachineEffect::SnapshotTake { upload: number, credit: CREDIT, compresses: false },
+        );
         Self {
             packs: Packs::new(id),
             cause,
@@ -91,7 +94,7 @@ impl SnapshotUpload {
         self.progressed_at = cx.now;
         self.filling_bytes += chunk.len() as u64 + CHUNK_OVERHEAD;
         self.filling.push(chunk);
-        if self.filling_bytes >= cx.facts.store.pack_bytes {
+        if self.filling_bytes >= cx.config.pack_bytes {
             self.close_pack();
         }
     }
@@ -133,7 +136,7 @@ impl SnapshotUpload {
             self.progressed_at = cx.now;
         } else if self.spent > 0 {
             let credit = std::mem::take(&mut self.spent);
-            cx.push(Effect::SnapshotCredit { group: shared.info.number(), upload: self.number, credit });
+            cx.machine(shared.info.number(), MachineEffect::SnapshotCredit { upload: self.number, credit });
         }
     }
 

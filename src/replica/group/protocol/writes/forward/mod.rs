@@ -13,7 +13,7 @@ use bequest_recovery::planted;
 
 use crate::error::{Leader, ProposeError, ReadError};
 use crate::replica::context::Context;
-use crate::replica::event::{GroupNumber, Now};
+use crate::replica::{GroupNumber, Now};
 use reads::ForwardedReads;
 pub(crate) use tag::Tag;
 use writes::ForwardedWrites;

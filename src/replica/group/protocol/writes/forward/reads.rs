@@ -13,7 +13,7 @@ use super::tag::Tag;
 use crate::busy::Busy;
 use crate::error::{Leader, ReadError};
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, GroupNumber, Now, Token};
+use crate::replica::{Answer, GroupNumber, MachineEffect, Now, Token};
 
 const REQUESTS_IN_FLIGHT_MAX: u64 = 4;
 
@@ -106,20 +106,20 @@ impl ForwardedReads {
                 break;
             }
             first.remove();
-            cx.push(Effect::Query(group, token));
+            cx.machine(group, MachineEffect::Query(token));
         }
     }
 
     pub(super) fn reject_unconfirmed(&mut self, cx: &mut Context<'_>, error: &ReadError) {
         for read in self.unconfirmed.drain(..) {
-            cx.push(Effect::RefuseRead(read.token, error.clone()));
+            cx.answer(read.token, Answer::ReadFailed(error.clone()));
         }
     }
 
     pub(crate) fn reject_all(&mut self, cx: &mut Context<'_>, error: &ReadError) {
         self.reject_unconfirmed(cx, error);
         for (_, token) in std::mem::take(&mut self.confirmed).into_keys() {
-            cx.push(Effect::RefuseRead(token, error.clone()));
+            cx.answer(token, Answer::ReadFailed(error.clone()));
         }
     }
 
@@ -131,7 +131,7 @@ impl ForwardedReads {
         };
         let mut keep = |token, deadline, error: &ReadError| {
             if cx.now >= deadline {
-                cx.push(Effect::RefuseRead(token, error.clone()));
+                cx.answer(token, Answer::ReadFailed(error.clone()));
             }
             cx.now < deadline
         };

@@ -27,8 +27,8 @@ use crate::busy::{Busy, BusyCause};
 use crate::command::{Command, SMALL_BYTES_MAX};
 use crate::error::{Leader, ProposeError};
 use crate::replica::context::{Context, RETRY};
-use crate::replica::event::{Effect, Now, Token};
 use crate::replica::message::Refused;
+use crate::replica::{Answer, Now, Token};
 
 /// The first and the longest wait after the leader has refused a command that is sent in fragments.
 const SPLIT_RETRY_MIN: Duration = Duration::from_millis(200);
@@ -268,13 +268,13 @@ impl ForwardedWrites {
         self.sent_bytes = 0;
         self.probe_at = None;
         for attempt in self.sent.drain(..) {
-            cx.push(Effect::RefuseProposal(attempt.write.token, ProposeError::Unknown));
+            cx.answer(attempt.write.token, Answer::ProposalFailed(ProposeError::Unknown));
         }
     }
 
     pub(crate) fn reject_next(&mut self, cx: &mut Context<'_>, error: ProposeError) {
         if let Some(write) = self.pop_unsent() {
-            cx.push(Effect::RefuseProposal(write.token, error));
+            cx.answer(write.token, Answer::ProposalFailed(error));
         }
     }
 
@@ -294,7 +294,7 @@ impl ForwardedWrites {
         let mut keep = |write: &Write, bytes: &mut usize, error: &ProposeError| {
             if cx.now >= write.deadline {
                 *bytes -= write.data.len();
-                cx.push(Effect::RefuseProposal(write.token, error.clone()));
+                cx.answer(write.token, Answer::ProposalFailed(error.clone()));
             }
             cx.now < write.deadline
         };
@@ -342,11 +342,11 @@ mod tests {
     use super::*;
     use crate::command::SessionRequest;
     use crate::replica::context::Environment;
-    use crate::replica::event::{test_config, Config};
+    use crate::replica::{Config, Effect, NodeId};
 
     #[test]
     fn a_busy_leader_is_not_blamed_for_the_timeout_of_a_later_call() {
-        let mut env = Environment::new(test_config());
+        let mut env = Environment::new(Config::new(NodeId(2)));
         let mut writes = ForwardedWrites::new(1);
         let cx = &mut env.context();
         writes.back_off(cx.now + RETRY, Busy::NoRoom);
@@ -354,7 +354,9 @@ mod tests {
             writes.push(cx, Token(token), Bytes::new(), cx.now).expect("the queue is empty");
             writes.expire(cx, None);
         }
-        let [Effect::RefuseProposal(_, first), Effect::RefuseProposal(_, second)] = &env.effects[..] else {
+        let [Effect::Answer(_, Answer::ProposalFailed(first)), Effect::Answer(_, Answer::ProposalFailed(second))] =
+            &env.effects[..]
+        else {
             panic!("{:?}", env.effects)
         };
         assert!(matches!(first, ProposeError::Busy { .. }), "{first}");
@@ -384,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_small_request_passes_only_the_large_ones_of_other_sessions() {
-        let config = Config { proposals_in_flight: 3, proposal_bytes_in_flight: 1 << 20, ..test_config() };
+        let config = Config { proposals_in_flight: 3, proposal_bytes_in_flight: 1 << 20, ..Config::new(NodeId(2)) };
         let mut env = Environment::new(config);
         let mut writes = ForwardedWrites::new(1);
         let cx = &mut env.context();

@@ -2,12 +2,9 @@
 
 use bequest_recovery::record::{Limits, Uuid};
 
+use super::{Divergence, Mode, ReasonCode, RecoveredEntries, StoreStatus, SuccessionReport};
 use crate::busy::BusyCause;
 use crate::error::{GroupError, Leader};
-use crate::replica::event::default_limits;
-use crate::replica::status::{
-    Divergence, GroupStatus, Mode, ReasonCode, RecoveredEntries, Role, StoreStatus, SuccessionReport,
-};
 use crate::state_machine::version::FIRST_VERSION;
 
 /// The share of its limit at which a state counts as nearly full.
@@ -32,6 +29,7 @@ pub enum ReplicaRole {
 }
 
 impl ReplicaRole {
+    #[cfg(feature = "node-lite")]
     pub(crate) const ALL: [Self; 6] =
         [Self::Starting, Self::Follower, Self::Candidate, Self::Leader, Self::Resigning, Self::Stopped];
 
@@ -44,17 +42,6 @@ impl ReplicaRole {
             Self::Leader => "leader",
             Self::Resigning => "resigning",
             Self::Stopped => "stopped",
-        }
-    }
-
-    pub(super) fn of(role: Role) -> Self {
-        match role {
-            Role::Birth => Self::Starting,
-            Role::Follower => Self::Follower,
-            Role::Successor => Self::Candidate,
-            Role::Leader => Self::Leader,
-            Role::Resigning => Self::Resigning,
-            Role::Stopped => Self::Stopped,
         }
     }
 }
@@ -130,7 +117,7 @@ pub struct Status {
 }
 
 impl Status {
-    pub(super) fn starting(group_uuid: Uuid, state_bytes_limit: u64) -> Self {
+    pub(crate) fn starting(group_uuid: Uuid, limits: Limits) -> Self {
         Self {
             group_uuid,
             role: ReplicaRole::Starting,
@@ -144,7 +131,6 @@ impl Status {
             version: FIRST_VERSION,
             version_hold: None,
             divergence: None,
-            limits: default_limits(),
             last_index: 0,
             commit_index: 0,
             applied_index: 0,
@@ -152,7 +138,8 @@ impl Status {
             wal_bytes: 0,
             wal_segments: 0,
             state_bytes: None,
-            state_bytes_limit,
+            state_bytes_limit: limits.state_bytes,
+            limits,
             store: None,
             proposals: 0,
             proposals_busy: 0,
@@ -163,27 +150,6 @@ impl Status {
             last_failover: SuccessionReport::default(),
             recovered: RecoveredEntries::default(),
         }
-    }
-
-    /// Takes the fields that the core reports with each change.
-    pub(super) fn update(&mut self, new: GroupStatus, code: ReasonCode) {
-        self.role = ReplicaRole::of(new.role);
-        self.term = new.term;
-        self.leader = new.leader;
-        self.reason_code = code;
-        self.reason = new.reason;
-        self.mode = new.mode;
-        self.stopped = new.stopped;
-        self.last_index = new.last;
-        self.commit_index = new.commit;
-        self.applied_index = new.applied;
-        self.snapshot_index = new.snapshot;
-        self.wal_bytes = new.wal_bytes;
-        self.wal_segments = new.wal_segments;
-        self.proposals = new.proposals;
-        self.proposals_busy = new.busy;
-        self.failovers = new.successions;
-        self.last_failover = new.succession;
     }
 
     /// Returns whether calls on this replica are served: it is a working leader, or a follower that keeps up with one.
@@ -220,6 +186,6 @@ impl Status {
     }
 }
 
-pub(super) fn is_nearly_full(bytes: u64, limit: u64) -> bool {
+pub(crate) fn is_nearly_full(bytes: u64, limit: u64) -> bool {
     u128::from(bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT
 }

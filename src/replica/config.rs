@@ -1,34 +1,58 @@
-//! The core's optional behaviour. [`Config`](super::event::Config) is exhaustive, so newer settings are declared here.
+//! The core's settings.
 
 use std::time::Duration;
 
+use bequest_recovery::catalog::LOGS_MAX;
 use bequest_recovery::compression::plain_len;
 use bequest_recovery::keeper::{Op, Request, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
 use bequest_recovery::model::frame_bytes;
+use bequest_recovery::pack::PACK_BYTES;
+use bequest_recovery::record::{Addresses, Uuid};
+
+use super::ids::NodeId;
+use super::PROPOSAL_BYTES_MAX;
 
 /// The most that compression multiplies a cap on bytes by. Real data shrinks by less. Without a bound, constant values
 /// would cost almost nothing, and a cap that throttles them in a plain group would never be reached.
 const CAP_COMPRESSION_MAX: usize = 16;
 
-/// The options of a [`Core`](super::Core). By default, all of them are off.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Options {
+/// The settings of a [`Core`](super::Core). The caller must have validated them.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This node.
+    pub node: NodeId,
+    /// Where it can be reached.
+    pub addresses: Addresses,
+    /// A random number that distinguishes this process's registration from that of another with the same ID.
+    pub nonce: u64,
+    /// The seed of the core's pseudo-random numbers, which it uses for the nonces of seals and for back-off.
+    pub seed: u64,
+    /// The cluster that the data directory belongs to, if it was used before.
+    pub cluster: Option<Uuid>,
+
+    /// The interval between heartbeats on a link.
+    pub beat: Duration,
+    /// The time without a heartbeat before a leader is suspected. It grows with ZooKeeper's latency and heartbeat
+    /// jitter.
+    pub election_timeout: Duration,
     /// Replaces the election timeout for a leader that goes silent. It must not be zero.
     ///
     /// It takes effect between nodes that have both set one, while the follower is caught up.
     pub fast_timeout: Option<Duration>,
+    /// The interval between the reads that make up for lost watches. A node with many groups polls less often.
+    pub poll: Duration,
+
     /// Moves leadership to the node whose ZooKeeper transactions are clearly faster, among those that have this on.
     pub lead_near_zookeeper: bool,
     /// Evens out how many groups each node leads, among those that have this on. It overrides `lead_near_zookeeper`.
     pub spread_leaders: bool,
-    /// Makes replicas tell their peers whether they have stopped, and what [their state machines](super::input::MachineReport)
-    /// report.
+    /// Makes replicas tell their peers whether they have stopped, and what their state machines report.
     pub replica_reports: bool,
     /// Makes leaders answer without their local write while the disk is late, once a follower has the entry.
-    pub(crate) applies_ahead_of_disk: bool,
-    /// Makes leaders slow writers down while a live standby would need longer than this to take over. It needs reports.
+    pub applies_ahead_of_disk: bool,
+    /// Makes leaders slow writers down while a live standby would need longer than this to take over.
     pub takeover_bound: Option<Duration>,
+
     /// Makes leaders take a snapshot once replaying the WAL's tail would cost more than restoring the newest snapshot.
     ///
     /// This is the shortest time between two such snapshots of a group. It must not be zero.
@@ -37,48 +61,84 @@ pub struct Options {
     pub early_snapshot_floor_bytes: u64,
     /// Makes leaders of groups with a snapshot store keep the log after the newest snapshot below this many bytes.
     pub replay_limit: Option<u64>,
+    /// The driver executes [store calls](super::StoreCall), so the node can host groups with a snapshot store.
+    pub has_store_client: bool,
+
+    /// The maximum size of the entries in a segment, unless a single entry is larger.
+    pub segment_bytes: usize,
+    /// The maximum number of segments in flight per group.
+    pub segments_in_flight: usize,
+    /// The number of segments in flight, across all groups, at which groups start to queue for their appends.
+    pub appends_in_flight: usize,
+    /// The maximum total size of a group's unapplied proposals.
+    pub proposal_bytes_in_flight: usize,
+    /// The maximum number of a group's unapplied proposals.
+    pub proposals_in_flight: usize,
+    /// The maximum number of a group's waiting reads.
+    pub reads_in_flight: usize,
+    /// The memory budget, per group, for entries that are applied and persisted.
+    pub log_cache_bytes: u64,
     /// The budget in bytes for the log entries that all groups together hold in memory.
     pub log_memory: Option<u64>,
     /// Limits what the node sends to ZooKeeper.
     pub rate_cap: RateCap,
-    /// The driver executes [store calls](super::input::StoreCall), so the node can host groups with a snapshot store.
-    pub has_store_client: bool,
-    /// Lowers the size above which a command is logged in parts, so that tests need no large commands.
-    ///
-    /// It must be between 2 and [`PROPOSAL_BYTES_MAX`](super::PROPOSAL_BYTES_MAX).
-    pub entry_bytes_max: Option<usize>,
-    /// Lowers the size of the objects in a snapshot store, so that tests need no large states.
-    pub pack_bytes: Option<u64>,
-    /// Lowers the number of log extents that a catalog holds, so that tests can fill one.
-    #[doc(hidden)]
-    pub log_extents_max: Option<usize>,
-    /// Lowers the size from which segments are compressed, so that tests need no large commands.
-    #[doc(hidden)]
+
+    // Only tests lower the remaining sizes, so that they need no large commands or states.
+    /// The size above which a command is logged in parts. It must be between 2 and [`PROPOSAL_BYTES_MAX`].
+    pub entry_bytes_max: usize,
+    /// The size of the objects in a snapshot store.
+    pub pack_bytes: u64,
+    /// The number of log extents that a catalog holds.
+    pub log_extents_max: usize,
+    /// The size from which segments are compressed, if it differs from the usual one.
     pub compression_bytes_min: Option<usize>,
 }
 
-impl Options {
+impl Config {
     pub(crate) const LOG_MEMORY: u64 = 256 << 20;
 
-    /// The options of a node with default settings. The driver and the simulator both start from them.
-    #[doc(hidden)]
-    pub fn standard() -> Self {
+    /// The default settings, from which the driver and the simulator both start. The nonce and the seed are zero.
+    pub fn new(node: NodeId) -> Self {
         Self {
+            node,
+            addresses: Addresses::default(),
+            nonce: 0,
+            seed: 0,
+            cluster: None,
+            beat: Duration::from_millis(30),
+            election_timeout: Duration::from_millis(150),
+            fast_timeout: None,
+            poll: Duration::from_secs(2),
+            lead_near_zookeeper: false,
+            spread_leaders: false,
             replica_reports: true,
             applies_ahead_of_disk: true,
+            takeover_bound: None,
             early_snapshot_interval: Some(Duration::from_secs(1)),
             // About 25 ms of replay, or a fifth of the time that a process takes to start.
             early_snapshot_floor_bytes: 3 << 20,
-            log_memory: Some(Self::LOG_MEMORY),
+            replay_limit: None,
             has_store_client: cfg!(feature = "object-store"),
-            ..Self::default()
+            segment_bytes: 256 << 10,
+            segments_in_flight: 8,
+            // More would not speed ZooKeeper up, and groups that wait form larger batches.
+            appends_in_flight: 64,
+            proposal_bytes_in_flight: 16 << 20,
+            proposals_in_flight: 8192,
+            reads_in_flight: 8192,
+            log_cache_bytes: 8 << 20,
+            log_memory: Some(Self::LOG_MEMORY),
+            rate_cap: RateCap::default(),
+            entry_bytes_max: PROPOSAL_BYTES_MAX,
+            pack_bytes: PACK_BYTES,
+            log_extents_max: LOGS_MAX,
+            compression_bytes_min: None,
         }
     }
 }
 
 /// The most that a node sends to ZooKeeper. A rate must not be zero.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct RateCap {
     /// The bytes of all requests.
     pub bytes_per_second: Option<u64>,
