@@ -68,8 +68,8 @@
 //!
 //! # Leaving and rebuilding
 //!
-//! `group/operations.rs` stops one replica, which the next join replaces. It also starts a rebuild, whose steps are in
-//! `group/integrity/rebuild.rs`.
+//! `group/protocol/leaving.rs` stops one replica, which the next join replaces. `group/integrity/replacement.rs` starts
+//! a rebuild, whose steps are in `group/integrity/rebuild.rs`.
 //!
 //! # Modules
 //!

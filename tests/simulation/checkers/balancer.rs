@@ -13,7 +13,7 @@ use crate::environment::process::{Process, Replica};
 use crate::environment::world::{Group, Pid, World};
 use crate::faults::mix::{Micros, MILLI};
 
-/// The driver refreshes the details of every group this often.
+/// The driver refreshes the status of every group this often.
 const SAMPLE_INTERVAL: Micros = 500 * MILLI;
 /// A peer's silence counts after half a second, and shows in the next sample.
 pub const NOTICED_WITHIN: Micros = 1_250 * MILLI;

@@ -18,6 +18,7 @@ use crate::checkers::balancer::Backend;
 use crate::checkers::fault_coverage::FaultHit;
 use crate::checkers::meter::Meter;
 use crate::checkers::protocol_steps::PendingRequests;
+use crate::environment::admin::NEW_UUID;
 use crate::environment::apply_thread::{ApplyThread, Job};
 use crate::environment::bootstrap;
 use crate::environment::clock::Clock;
@@ -287,10 +288,11 @@ impl World {
                 .map(|local| (local.entries.base().index, local.entries.last().index, local.term, local.commit));
             format!("{pid:?} joins with applied={applied} log (base, last, term, commit)={log:?}")
         });
+        let mirror = &self.groups[group].mirror;
         let join = Join {
             group: number(group),
             name: bootstrap::name(group),
-            uuid: self.groups[group].mirror.uuid,
+            uuid: if mirror.is_reused { NEW_UUID } else { mirror.uuid },
             limits: default_limits(),
             local,
             applied,

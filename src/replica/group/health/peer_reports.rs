@@ -16,8 +16,8 @@ use bequest_recovery::planted;
 use crate::busy::Busy;
 use crate::error::GroupError;
 use crate::replica::context::{Context, Facts};
-use crate::replica::group::integrity::comparison::{Comparison, Mismatch, Window};
-use crate::replica::group::integrity::notes::NotesView;
+use crate::replica::group::integrity::Integrity;
+use crate::replica::group::integrity::{Comparison, Mismatch, Window};
 use crate::replica::group::protocol::stored::info::GroupInfo;
 use crate::replica::message::{Body, EntryDigests, ReplicaReport, Standing, REPORTS};
 use crate::replica::status::{Divergence, Need, Readiness, Unready};
@@ -174,12 +174,12 @@ impl PeerReports {
     }
 
     /// The part of a report that is the same for all peers.
-    pub(crate) fn common(&self, info: &GroupInfo, notes: &NotesView, error: Option<&GroupError>) -> ReplicaReport {
+    pub(crate) fn common(&self, info: &GroupInfo, integrity: &Integrity, error: Option<&GroupError>) -> ReplicaReport {
         ReplicaReport {
             group: info.uuid().to_bytes(),
             stopped: error.map(|error| error.to_string().chars().take(CAUSE_CHARS_MAX).collect()),
             // The leader may have read the notes earlier than this node, or run a release that ignores them.
-            version_max: self.standing.version_max.min(notes.get().version_hold.unwrap_or(u32::MAX)),
+            version_max: self.standing.version_max.min(integrity.version_hold().unwrap_or(u32::MAX)),
             restored: self.restored,
             taken: self.taken.clone().into(),
             standing: Some(self.standing),
@@ -192,7 +192,7 @@ impl PeerReports {
         &mut self,
         cx: &mut Context<'_>,
         info: &GroupInfo,
-        notes: &NotesView,
+        integrity: &Integrity,
         OwnCondition { standing, error, commit, applied, unreadable_object }: OwnCondition<'_>,
     ) {
         let is_due = self.has_news || self.standing != standing || cx.now >= self.repeat_at || error.is_some();
@@ -206,12 +206,12 @@ impl PeerReports {
         let interval = poll / 2;
         self.repeat_at = cx.now + interval;
         for node in Vec::from_iter(info.linked_peers(cx)) {
-            let common = self.common(info, notes, error);
+            let common = self.common(info, integrity, error);
             let peer = self.peers.entry(node).or_default();
             let features = cx.facts.peers.get(&node).and_then(|peer| peer.features).unwrap_or(0);
             let waited = cx.now.since(*peer.asked_at.get_or_insert(cx.now));
             peer.is_overdue = features & REPORTS != 0 && waited >= poll * POLLS_MISSED;
-            let divergence = notes.divergences().find(|found| found.peer == node);
+            let divergence = integrity.divergence_from(node);
             let wants_progress = peer.standing().is_some_and(|theirs| theirs.wants_progress);
             let report = ReplicaReport {
                 wants_report: peer.report.is_none(),
@@ -261,12 +261,12 @@ impl PeerReports {
     }
 
     /// The readiness of a peer, or `None` if it has no link or has stopped. An older release always seems ready.
-    pub(crate) fn readiness(&self, facts: &Facts, notes: &NotesView, node: NodeId) -> Option<Readiness> {
+    pub(crate) fn readiness(&self, facts: &Facts, integrity: &Integrity, node: NodeId) -> Option<Readiness> {
         if !facts.is_linked(node) || self.stopped(facts, node).is_some() {
             return None;
         }
         let reported = if facts.sends_reports { self.reported_unready(facts, node) } else { None };
-        let unready = reported.or(notes.distrust(node));
+        let unready = reported.or(integrity.distrust(node));
         Some(Readiness { unready, takeover_time: self.takeover_time(facts, node).unwrap_or_default() })
     }
 
@@ -327,10 +327,10 @@ impl PeerReports {
 
     /// The highest version to which a peer lets the group rise, or `None` without its report. The version is 0 until
     /// the peer has shown that its release works.
-    pub(crate) fn version_allowed(&self, facts: &Facts, notes: &NotesView, node: NodeId) -> Option<u32> {
+    pub(crate) fn version_allowed(&self, facts: &Facts, integrity: &Integrity, node: NodeId) -> Option<u32> {
         let report = self.report(facts, node)?;
         let works =
-            report.stopped.is_none() && self.readiness(facts, notes, node).is_none_or(|it| it.meets(Need::Working));
+            report.stopped.is_none() && self.readiness(facts, integrity, node).is_none_or(|it| it.meets(Need::Working));
         Some(if works || planted!(VersionIgnoresStops) { report.version_max } else { 0 })
     }
 }

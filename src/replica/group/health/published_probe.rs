@@ -17,6 +17,7 @@ use bequest_recovery::store::{Reply, Request};
 
 use super::store_probe::retry_delay;
 use crate::replica::context::{Context, RoleCall, StorePurpose};
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::Now;
 
@@ -55,43 +56,46 @@ pub(crate) struct PublishedProbe {
 impl PublishedProbe {
     /// Begins a test if one is due.
     pub(crate) fn advance(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        let newest = shared.snapshots.newest();
+        let Shared { protocol, health, .. } = shared;
+        let newest = protocol.snapshots().newest();
         let is_due = match self.step {
             Step::Resting => {
                 let is_first = self.sample.is_empty() || newest.term != self.manifest.term;
-                (is_first && newest != self.manifest) || shared.store_probe.has_succeeded_after(self.began_at)
+                (is_first && newest != self.manifest) || health.store_probe().has_succeeded_after(self.began_at)
             }
             Step::Retrying(at) => at <= cx.now,
             Step::ReadingManifest | Step::Opening(_) | Step::Confirming(_) => false,
         };
-        let is_published = newest.index > 0 && shared.ballot.current().snapshot_store().is_some();
+        let is_published = newest.index > 0 && protocol.ballot().current().snapshot_store().is_some();
         if !is_due || !is_published || !cx.facts.usable() || planted!(StandbyOnlyWrites) {
             return;
         }
         self.began_at = cx.now;
-        self.pointer_version = shared.snapshots.pointer_version();
+        self.pointer_version = protocol.snapshots().pointer_version();
         if newest != self.manifest {
             self.manifest = newest;
             self.sample.clear();
         }
         if self.sample.is_empty() {
             self.step = Step::ReadingManifest;
-            let path = shared.info.paths().manifest(newest.index, newest.term);
-            shared.info.call(cx, Urgency::Normal, RoleCall::Published, keeper::Request::Get { path, watch: false });
+            let path = protocol.info().paths().manifest(newest.index, newest.term);
+            protocol.info().call(cx, Urgency::Normal, RoleCall::Published, keeper::Request::Get { path, watch: false });
         } else {
-            self.open(shared, cx, 0);
+            self.open(protocol, cx, 0);
         }
     }
 
     /// Takes ZooKeeper's answer to the read of the manifest, or to the confirmation.
-    pub(crate) fn outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: Outcome) {
+    pub(crate) fn outcome(&mut self, protocol: &Protocol, cx: &mut Context<'_>, outcome: Outcome) {
         match (std::mem::replace(&mut self.step, retry(cx)), outcome) {
             (Step::ReadingManifest, Outcome::Ok(keeper::Reply::Data(Some((bytes, _))))) => {
-                let Ok(manifest) = record::open::<Manifest>(&bytes, Some(shared.info.uuid())) else { return };
+                let Ok(manifest) = record::open::<Manifest>(&bytes, Some(protocol.info().uuid())) else {
+                    return;
+                };
                 // A snapshot from before the move to the store has no catalog.
                 self.sample =
-                    manifest.catalog().map(|catalog| sample(&catalog, shared.info.uuid())).unwrap_or_default();
-                self.open(shared, cx, 0);
+                    manifest.catalog().map(|catalog| sample(&catalog, protocol.info().uuid())).unwrap_or_default();
+                self.open(protocol, cx, 0);
             }
             (Step::Confirming(problem), Outcome::Ok(_)) => self.problem = Some(problem),
             _ => {}
@@ -99,7 +103,7 @@ impl PublishedProbe {
     }
 
     /// Opens the object at this place in the sample. Beyond the last one, the test has succeeded.
-    fn open(&mut self, shared: &Shared, cx: &mut Context<'_>, place: usize) {
+    fn open(&mut self, protocol: &Protocol, cx: &mut Context<'_>, place: usize) {
         let Some(&object) = self.sample.get(place) else {
             self.step = Step::Resting;
             self.problem = None;
@@ -107,17 +111,20 @@ impl PublishedProbe {
             return;
         };
         self.step = Step::Opening(place);
-        shared.call_store(cx, StorePurpose::Peek, Request::Peek(object));
+        protocol.call_store(cx, StorePurpose::Peek, Request::Peek(object));
     }
 
-    pub(crate) fn store_reply(&mut self, shared: &Shared, cx: &mut Context<'_>, reply: Reply) {
+    pub(crate) fn store_reply(&mut self, protocol: &Protocol, cx: &mut Context<'_>, reply: Reply) {
         let Step::Opening(place) = self.step else { return };
         let object = self.sample[place];
         let cause = match reply {
-            Reply::Done => return self.open(shared, cx, place + 1),
+            Reply::Done => return self.open(protocol, cx, place + 1),
             Reply::Failed(cause) | Reply::Corrupt(cause) => cause,
             _ => {
-                format!("object={}/{object} is missing; give all nodes the same endpoint or mount", shared.store_url())
+                format!(
+                    "object={}/{object} is missing; give all nodes the same endpoint or mount",
+                    protocol.store_url()
+                )
             }
         };
         let problem = format!("this node cannot read what the leader has published: {cause}");
@@ -131,8 +138,8 @@ impl PublishedProbe {
             self.problem = Some(problem.clone());
         }
         self.step = Step::Confirming(problem);
-        let check = Op::Check { path: shared.info.paths().pointer(), version: self.pointer_version };
-        shared.info.call(cx, Urgency::Normal, RoleCall::Published, keeper::Request::Multi(vec![check]));
+        let check = Op::Check { path: protocol.info().paths().pointer(), version: self.pointer_version };
+        protocol.info().call(cx, Urgency::Normal, RoleCall::Published, keeper::Request::Multi(vec![check]));
     }
 
     pub(crate) fn problem(&self) -> Option<&str> {

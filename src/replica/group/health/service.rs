@@ -26,12 +26,14 @@ use std::time::Duration;
 
 use bequest_recovery::planted;
 
-use super::condition::Stall;
 use super::lag;
 use super::service_watch::{grace, is_reachable, Obstacle};
+use super::Health;
 use crate::replica::context::Context;
 use crate::replica::context::Refresh;
-use crate::replica::group::shared::Shared;
+use crate::replica::group::integrity::Integrity;
+use crate::replica::group::protocol::condition::Stall;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::status::service::{Callers, Peer, Peers, Presence};
 use crate::replica::status::{Need, Readiness, ReplicaRole, Unready};
 use crate::replica::NodeId;
@@ -39,31 +41,40 @@ use crate::replica::NodeId;
 /// Returns why this replica's callers are not served, or `None` if they are. Also updates the comparison with its
 /// peers, which load balancers follow.
 ///
-/// The result is normally that of [`obstacle`], with one addition. A follower that is *stuck*, and so applies nothing,
+/// The result is normally that of [`Evidence::obstacle`], with one addition. A follower that is *stuck*, and so applies nothing,
 /// counts as lagging as soon as the comparison shows that its callers are better off on a peer.
-pub(crate) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: ReplicaRole, own: Readiness) -> Option<Obstacle> {
-    let obstacle = obstacle(shared, cx, role);
+pub(super) fn judge(
+    health: &mut Health,
+    protocol: &Protocol,
+    integrity: &Integrity,
+    cx: &mut Context<'_>,
+    role: ReplicaRole,
+    own: Readiness,
+) -> Option<Obstacle> {
+    let evidence = Evidence { health, protocol, integrity };
+    let obstacle = evidence.obstacle(cx, role);
     if !cx.facts.sends_reports {
         return obstacle;
     }
-    let before = shared.service.service;
-    shared.service.service.presence = if role == ReplicaRole::Stopped { Presence::Stopped } else { Presence::Running };
-    if !shared.info.is_identified() {
+    let before = health.service.service;
+    health.service.service.presence = if role == ReplicaRole::Stopped { Presence::Stopped } else { Presence::Running };
+    if !protocol.info().is_identified() {
         return obstacle;
     }
-    let is_stuck = role == ReplicaRole::Follower && shared.lag.is_stuck();
+    let evidence = Evidence { health, protocol, integrity };
+    let is_stuck = role == ReplicaRole::Follower && health.lag.is_stuck();
     let has_unusable_state = matches!(own.unready, Some(Unready::Corrupt | Unready::Recovering));
     let has_fault = obstacle.is_some() || is_stuck || has_unusable_state;
     let grace = grace_unless_serving(cx, has_fault);
     let serves_badly = grace.is_some();
 
-    let leader = working_leader(shared, cx, role, obstacle);
-    let peers = peers(shared, cx, leader);
-    let is_fault_shared = serves_badly && peers.iter().flatten().all(|peer| reports_no_service(shared, cx, peer.node));
-    let unreachable = unreachable_leader(shared, cx, obstacle, is_stuck);
-    let answers = obstacle.is_none() && !is_stuck && !shared.is_replaying(cx.facts);
+    let leader = evidence.working_leader(cx, role, obstacle);
+    let peers = evidence.peers(cx, leader);
+    let is_fault_shared = serves_badly && peers.iter().flatten().all(|peer| evidence.reports_no_service(cx, peer.node));
+    let unreachable = evidence.unreachable_leader(cx, obstacle, is_stuck);
+    let answers = obstacle.is_none() && !is_stuck && !protocol.is_replaying(cx.facts);
 
-    let watch = &mut shared.service;
+    let watch = &mut health.service;
     watch.service.answers = answers;
     watch.leader = leader;
     watch.update(cx.now, peers, grace, is_fault_shared);
@@ -72,7 +83,7 @@ pub(crate) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: ReplicaRole
     service.leads = role == ReplicaRole::Leader;
     service.unreachable_leader = if serves_badly { unreachable.or(before.unreachable_leader) } else { None };
     if *service != before {
-        cx.refresh(shared.info.number(), Refresh::Status);
+        cx.refresh(protocol.info().number(), Refresh::Status);
     }
     if service.is_briefly_stuck && service.callers == Callers::BetterOffElsewhere {
         return Some(Obstacle::Lagging);
@@ -92,110 +103,124 @@ fn grace_unless_serving(cx: &Context<'_>, has_fault: bool) -> Option<Duration> {
     }
 }
 
-/// The holder of the ballot, if there are signs that this replica is cut off from it.
-fn unreachable_leader(shared: &Shared, cx: &Context<'_>, obstacle: Option<Obstacle>, is_stuck: bool) -> Option<NodeId> {
-    // The last two signs come before a link counts as stalled.
-    let is_cut_off = matches!(obstacle, Some(Obstacle::LeaderUnreachable(_)))
-        || shared.detector.holder_is_unreachable(cx)
-        || (is_stuck && shared.lag.awaits_entries());
-    if is_cut_off {
-        holder(shared)
-    } else {
-        None
-    }
+/// What a judgement reads.
+struct Evidence<'a> {
+    health: &'a Health,
+    protocol: &'a Protocol,
+    integrity: &'a Integrity,
 }
 
-/// The node that holds the ballot, as this replica has last read it.
-fn holder(shared: &Shared) -> Option<NodeId> {
-    shared.ballot.holder().map(|holder| NodeId(holder.node))
-}
-
-/// The leader for which there is evidence that it works, even if this replica cannot reach it.
-fn working_leader(shared: &Shared, cx: &Context<'_>, role: ReplicaRole, obstacle: Option<Obstacle>) -> Option<NodeId> {
-    let leader_works = match obstacle {
-        // A stopped replica no longer watches the leader.
-        _ if role == ReplicaRole::Stopped => return None,
-        Some(Obstacle::LeaderUnreachable(_)) => true,
-        _ if role == ReplicaRole::Leader => cx.facts.connected,
-        // A dead leader's last heartbeat must expire within the grace.
-        _ => shared.detector.silent_for(cx) < grace(cx.config) / 2 || shared.detector.holder_is_unreachable(cx),
-    };
-    let working_holder = if leader_works { holder(shared) } else { None };
-    shared.ballot.newer_holder(cx.now).or(working_holder)
-}
-
-/// Lists the peers, and says whether each of them serves.
-///
-/// A peer serves if some leader works, and the peer reports that it keeps up. A leader whose reports cannot arrive
-/// is taken to serve. A replica that has stopped or not yet answered may not know the leader, so it counts a peer that
-/// could lead.
-fn peers(shared: &Shared, cx: &Context<'_>, leader: Option<NodeId>) -> Peers {
-    let watch = &shared.service;
-    let may_not_know_leader = watch.service.presence == Presence::Stopped || watch.first_answered_at.is_none();
-    let need = match leader {
-        Some(_) => Some(Need::Working),
-        None if may_not_know_leader => Some(Need::Rebuild),
-        None => None,
-    };
-    let lag_max = lag::SAMPLE.max(shared.lag.takeover_time() / 2);
-    let serves = |peer| {
-        if !is_reachable(cx.facts, peer) {
-            return leader == Some(peer);
+impl Evidence<'_> {
+    /// The holder of the ballot, if there are signs that this replica is cut off from it.
+    fn unreachable_leader(&self, cx: &Context<'_>, obstacle: Option<Obstacle>, is_stuck: bool) -> Option<NodeId> {
+        // The last two signs come before a link counts as stalled.
+        let is_cut_off = matches!(obstacle, Some(Obstacle::LeaderUnreachable(_)))
+            || self.protocol.detector().holder_is_unreachable(cx)
+            || (is_stuck && self.health.lag.awaits_entries());
+        if is_cut_off {
+            self.holder()
+        } else {
+            None
         }
-        let readiness = shared.reports.readiness(cx.facts, &shared.notes, peer);
-        readiness.zip(need).is_some_and(|(it, need)| it.meets(need) && it.takeover_time < lag_max)
-    };
-    let mut peers = shared.info.peers(cx.config.node);
-    let peer = |node| Peer { node, serves: serves(node), unjoined: 0, needs_every_group: false };
-    std::array::from_fn(|_| peers.next().map(peer))
-}
+    }
 
-/// Whether the peer itself has said that it does not serve well. A report that is merely missing is a gap.
-fn reports_no_service(shared: &Shared, cx: &Context<'_>, peer: NodeId) -> bool {
-    let has_reported = shared.reports.takeover_time(cx.facts, peer).is_some();
-    let readiness = shared.reports.readiness(cx.facts, &shared.notes, peer);
-    is_reachable(cx.facts, peer) && readiness.is_none_or(|it| has_reported && !it.meets(Need::Working))
-}
+    /// The node that holds the ballot, as this replica has last read it.
+    fn holder(&self) -> Option<NodeId> {
+        self.protocol.ballot().holder().map(|holder| NodeId(holder.node))
+    }
 
-/// Why this replica's callers are not served, or `None` if nothing shows that they are not.
-fn obstacle(shared: &Shared, cx: &Context<'_>, role: ReplicaRole) -> Option<Obstacle> {
-    let leader = match (role, shared.ballot.holder()) {
-        (ReplicaRole::Leader, _) => None,
-        (ReplicaRole::Follower, Some(holder)) if shared.detector.holder_serves(cx) => Some(NodeId(holder.node)),
-        _ => return Some(Obstacle::NoLeader),
-    };
-    let stall = shared.watchdog.stall(cx).map(Obstacle::Stalled);
-    if planted!(ReadyByRole) {
-        return stall;
+    /// The leader for which there is evidence that it works, even if this replica cannot reach it.
+    fn working_leader(&self, cx: &Context<'_>, role: ReplicaRole, obstacle: Option<Obstacle>) -> Option<NodeId> {
+        let leader_works = match obstacle {
+            // A stopped replica no longer watches the leader.
+            _ if role == ReplicaRole::Stopped => return None,
+            Some(Obstacle::LeaderUnreachable(_)) => true,
+            _ if role == ReplicaRole::Leader => cx.facts.connected,
+            // A dead leader's last heartbeat must expire within the grace.
+            _ => {
+                self.protocol.detector().silent_for(cx) < grace(cx.config) / 2
+                    || self.protocol.detector().holder_is_unreachable(cx)
+            }
+        };
+        let working_holder = if leader_works { self.holder() } else { None };
+        self.protocol.ballot().newer_holder(cx.now).or(working_holder)
     }
-    if let Some(holder) = shared.ballot.newer_holder(cx.now) {
-        return Some(Obstacle::OutdatedBallot(holder));
-    }
-    if stall.is_some() {
-        return stall;
-    }
-    match leader {
-        None => leader_obstacle(shared, cx),
-        Some(leader) => follower_obstacle(shared, cx, leader),
-    }
-}
 
-/// Returns what hangs on this leader, if anything. A long command holds up every replica, so only a standby that has
-/// applied the same entries shows a local hang.
-fn leader_obstacle(shared: &Shared, cx: &Context<'_>) -> Option<Obstacle> {
-    let hangs = shared.lag.is_excessive() && !shared.lag.is_moving();
-    if !hangs || shared.peers_for(cx, Need::Automatic).next().is_none() {
-        return None;
+    /// Lists the peers, and says whether each of them serves.
+    ///
+    /// A peer serves if some leader works, and the peer reports that it keeps up. A leader whose reports cannot arrive
+    /// is taken to serve. A replica that has stopped or not yet answered may not know the leader, so it counts a peer that
+    /// could lead.
+    fn peers(&self, cx: &Context<'_>, leader: Option<NodeId>) -> Peers {
+        let watch = &self.health.service;
+        let may_not_know_leader = watch.service.presence == Presence::Stopped || watch.first_answered_at.is_none();
+        let need = match leader {
+            Some(_) => Some(Need::Working),
+            None if may_not_know_leader => Some(Need::Rebuild),
+            None => None,
+        };
+        let lag_max = lag::SAMPLE.max(self.health.lag.takeover_time() / 2);
+        let serves = |peer| {
+            if !is_reachable(cx.facts, peer) {
+                return leader == Some(peer);
+            }
+            let readiness = self.health.reports.readiness(cx.facts, self.integrity, peer);
+            readiness.zip(need).is_some_and(|(it, need)| it.meets(need) && it.takeover_time < lag_max)
+        };
+        let mut peers = self.protocol.info().peers(cx.config.node);
+        let peer = |node| Peer { node, serves: serves(node), unjoined: 0, needs_every_group: false };
+        std::array::from_fn(|_| peers.next().map(peer))
     }
-    let engine = shared.log.engine();
-    let awaits_disk = shared.apply.applied() >= engine.delivered() && engine.delivered() < engine.commit();
-    Some(Obstacle::Stalled(if awaits_disk { Stall::Disk } else { Stall::StateMachine }))
-}
 
-fn follower_obstacle(shared: &Shared, cx: &Context<'_>, leader: NodeId) -> Option<Obstacle> {
-    let has_no_link = !cx.facts.is_linked(leader) && shared.detector.holder_is_unreachable(cx);
-    if has_no_link || cx.facts.is_link_stalled(leader) || shared.forwarder.writes.are_getting_lost() {
-        return Some(Obstacle::LeaderUnreachable(leader));
+    /// Whether the peer itself has said that it does not serve well. A report that is merely missing is a gap.
+    fn reports_no_service(&self, cx: &Context<'_>, peer: NodeId) -> bool {
+        let has_reported = self.health.reports.takeover_time(cx.facts, peer).is_some();
+        let readiness = self.health.reports.readiness(cx.facts, self.integrity, peer);
+        is_reachable(cx.facts, peer) && readiness.is_none_or(|it| has_reported && !it.meets(Need::Working))
     }
-    shared.lag.is_excessive().then_some(Obstacle::Lagging)
+
+    /// Why this replica's callers are not served, or `None` if nothing shows that they are not.
+    fn obstacle(&self, cx: &Context<'_>, role: ReplicaRole) -> Option<Obstacle> {
+        let leader = match (role, self.protocol.ballot().holder()) {
+            (ReplicaRole::Leader, _) => None,
+            (ReplicaRole::Follower, Some(holder)) if self.protocol.detector().holder_serves(cx) => {
+                Some(NodeId(holder.node))
+            }
+            _ => return Some(Obstacle::NoLeader),
+        };
+        let stall = self.health.watchdog.stall(cx).map(Obstacle::Stalled);
+        if planted!(ReadyByRole) {
+            return stall;
+        }
+        if let Some(holder) = self.protocol.ballot().newer_holder(cx.now) {
+            return Some(Obstacle::OutdatedBallot(holder));
+        }
+        if stall.is_some() {
+            return stall;
+        }
+        match leader {
+            None => self.leader_obstacle(cx),
+            Some(leader) => self.follower_obstacle(cx, leader),
+        }
+    }
+
+    /// Returns what hangs on this leader, if anything. A long command holds up every replica, so only a standby that has
+    /// applied the same entries shows a local hang.
+    fn leader_obstacle(&self, cx: &Context<'_>) -> Option<Obstacle> {
+        let hangs = self.health.lag.is_excessive() && !self.health.lag.is_moving();
+        if !hangs || self.health.peers_for(self.protocol, self.integrity, cx, Need::Automatic).next().is_none() {
+            return None;
+        }
+        let engine = self.protocol.log().engine();
+        let awaits_disk = self.protocol.apply().applied() >= engine.delivered() && engine.delivered() < engine.commit();
+        Some(Obstacle::Stalled(if awaits_disk { Stall::Disk } else { Stall::StateMachine }))
+    }
+
+    fn follower_obstacle(&self, cx: &Context<'_>, leader: NodeId) -> Option<Obstacle> {
+        let has_no_link = !cx.facts.is_linked(leader) && self.protocol.detector().holder_is_unreachable(cx);
+        if has_no_link || cx.facts.is_link_stalled(leader) || self.protocol.forwarder().writes.are_getting_lost() {
+            return Some(Obstacle::LeaderUnreachable(leader));
+        }
+        self.health.lag.is_excessive().then_some(Obstacle::Lagging)
+    }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::condition::Stall;
 use crate::replica::context::{Context, Facts};
+use crate::replica::group::protocol::condition::Stall;
 use crate::replica::message::SUBSTITUTES;
 use crate::replica::status::service::{Callers, Peers, Presence, Service};
 use crate::replica::{Config, NodeId, Now};

@@ -3,72 +3,33 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use bequest_recovery::pack::ObjectName;
-
-use super::condition::{Condition, Stall};
 use super::peer_reports::{PeerReports, NOT_JOINED};
 use super::service_watch::Obstacle;
-use crate::busy::Busy;
-use crate::error::{GroupError, Leader, ProposeError};
+use crate::error::Leader;
 use crate::replica::context::Context;
-use crate::replica::group::integrity::notes::NotesView;
+use crate::replica::group::integrity::Integrity;
+use crate::replica::group::protocol::condition::{Condition, Stall};
+use crate::replica::group::protocol::role::RoleStatus;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::ballot::BallotView;
-use crate::replica::group::protocol::stored::info::GroupInfo;
 use crate::replica::raft::engine::Engine;
-use crate::replica::status::{
-    FailoverCause, Mode, Need, Readiness, ReasonCode, ReplicaRole, Status, SuccessionReport, Unready,
-};
+use crate::replica::status::{Mode, Need, Readiness, ReasonCode, ReplicaRole, Status, Unready};
 use crate::replica::{NodeId, Now};
 
 /// The shortest interval between two statuses that differ only in counters.
 const COUNTER_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The role's part of the status.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RoleStatus<'a> {
-    pub(crate) kind: ReplicaRole,
-    pub(crate) error: Option<&'a GroupError>,
-    pub(crate) wal_segments: u64,
-    pub(crate) snapshot_problem: Option<&'a str>,
-    pub(crate) store_problem: Option<&'a str>,
-    /// A published object that this follower cannot read.
-    pub(crate) unreadable_object: Option<ObjectName>,
-    /// The stored data that the leader is replacing.
-    pub(crate) corruption: Option<&'a str>,
-    pub(crate) bottleneck: Option<Busy>,
-}
-
-impl RoleStatus<'_> {
-    pub(crate) fn new(kind: ReplicaRole) -> Self {
-        Self {
-            kind,
-            error: None,
-            wal_segments: 0,
-            snapshot_problem: None,
-            store_problem: None,
-            unreadable_object: None,
-            corruption: None,
-            bottleneck: None,
-        }
-    }
-}
-
 /// Everything that the status is computed from.
 #[derive(Debug)]
 pub(crate) struct Observed<'a> {
     pub(crate) role: RoleStatus<'a>,
-    pub(crate) info: &'a GroupInfo,
-    pub(crate) ballot: &'a BallotView,
+    pub(crate) protocol: &'a Protocol,
     pub(crate) reports: &'a PeerReports,
-    pub(crate) notes: &'a NotesView,
+    pub(crate) integrity: &'a Integrity,
     pub(crate) readiness: Readiness,
     pub(crate) awaits_entries: bool,
-    pub(crate) engine: Option<&'a Engine>,
     pub(crate) obstacle: Option<Obstacle>,
     pub(crate) append_failure: Option<&'a str>,
-    pub(crate) wal_bytes: u64,
-    pub(crate) applied: u64,
-    pub(crate) snapshot: u64,
 }
 
 struct Health<'a> {
@@ -95,11 +56,9 @@ pub(crate) enum News {
 
 #[derive(Debug)]
 pub(crate) struct StatusPublisher {
-    condition: Condition,
     /// The last published status, with its counters kept up to date.
     status: Status,
     is_published: bool,
-    failover_cause: Option<FailoverCause>,
     published_at: Now,
     counters_changed: bool,
     due_at: Option<Now>,
@@ -107,15 +66,7 @@ pub(crate) struct StatusPublisher {
 
 impl StatusPublisher {
     pub(crate) fn new(status: Status) -> Self {
-        Self {
-            condition: Condition::default(),
-            status,
-            is_published: false,
-            failover_cause: None,
-            published_at: Now::default(),
-            counters_changed: false,
-            due_at: None,
-        }
+        Self { status, is_published: false, published_at: Now::default(), counters_changed: false, due_at: None }
     }
 
     pub(crate) fn published(&self) -> &Status {
@@ -127,42 +78,6 @@ impl StatusPublisher {
         self.due_at
     }
 
-    pub(crate) fn set_condition(&mut self, condition: Condition) {
-        self.condition = condition;
-    }
-
-    pub(crate) fn clear_condition(&mut self) {
-        self.condition = Condition::NoLeader;
-    }
-
-    pub(crate) fn condition(&self) -> &Condition {
-        &self.condition
-    }
-
-    pub(crate) fn count_proposal(&mut self) {
-        self.status.proposals += 1;
-        self.counters_changed = true;
-    }
-
-    pub(crate) fn count_rejection(&mut self, error: &ProposeError) {
-        if matches!(error, ProposeError::Busy { .. }) {
-            self.status.proposals_busy += 1;
-            self.counters_changed = true;
-        }
-    }
-
-    pub(crate) fn failover_cause(&self) -> Option<FailoverCause> {
-        self.failover_cause
-    }
-
-    pub(crate) fn failover_completed(&mut self, cause: FailoverCause, report: SuccessionReport) {
-        self.failover_cause = Some(cause);
-        self.status.last_failover = report;
-        self.status.failovers += 1;
-        self.counters_changed = true;
-        self.clear_condition();
-    }
-
     /// Updates the status. Returns the news, unless there is none or only changed counters that are not due yet.
     ///
     /// This runs after every step, so it does not allocate for a healthy group whose status is unchanged.
@@ -170,18 +85,18 @@ impl StatusPublisher {
         self.update_counters(observed);
         let Health { mode, code, reason } = self.health(cx, observed);
         let status = &mut self.status;
-        let term = observed.engine.map_or(0, Engine::term);
+        let term = observed.protocol.log().running().map_or(0, Engine::term);
         let is_unchanged = self.is_published
             && (status.role, status.term, status.reason_code, &status.mode) == (observed.role.kind, term, code, &mode)
             && status.reason == reason
-            && names_holder(status.leader.as_ref(), observed.ballot);
+            && names_holder(status.leader.as_ref(), observed.protocol.ballot());
         self.due_at = self.counters_changed.then(|| self.published_at + COUNTER_INTERVAL);
         if is_unchanged && self.due_at.is_none_or(|at| at > cx.now) {
             return None;
         }
         status.role = observed.role.kind;
         status.term = term;
-        status.leader = observed.ballot.leader();
+        status.leader = observed.protocol.ballot().leader();
         status.mode = mode;
         status.reason = reason.into_owned();
         status.stopped = observed.role.error.cloned();
@@ -195,14 +110,20 @@ impl StatusPublisher {
 
     fn update_counters(&mut self, observed: &Observed<'_>) {
         let status = &mut self.status;
-        let engine = observed.engine;
+        let protocol = observed.protocol;
+        let counters = protocol.counters();
+        let engine = protocol.log().running();
+        status.last_failover = counters.last_failover.map(|(_, report)| report).unwrap_or_default();
         for (counter, value) in [
             (&mut status.last_index, engine.map_or(0, Engine::last)),
             (&mut status.commit_index, engine.map_or(0, Engine::commit)),
-            (&mut status.applied_index, observed.applied),
-            (&mut status.snapshot_index, observed.snapshot),
-            (&mut status.wal_bytes, observed.wal_bytes),
+            (&mut status.applied_index, protocol.apply().applied()),
+            (&mut status.snapshot_index, protocol.snapshots().newest().index),
+            (&mut status.wal_bytes, protocol.wal_bytes()),
             (&mut status.wal_segments, observed.role.wal_segments),
+            (&mut status.proposals, counters.proposals),
+            (&mut status.proposals_busy, counters.busy),
+            (&mut status.failovers, counters.failovers),
         ] {
             if *counter != value {
                 *counter = value;
@@ -233,12 +154,12 @@ impl StatusPublisher {
         let is_replaying = observed.readiness.unready == Some(Unready::Recovering);
         match observed.obstacle {
             Some(Obstacle::NoLeader) => {
-                let code = match (observed.role.kind, &self.condition) {
+                let code = match (observed.role.kind, observed.protocol.condition()) {
                     (ReplicaRole::Starting, Condition::AwaitingRepair(_)) => ReasonCode::AwaitingRepair,
                     (ReplicaRole::Starting, _) => ReasonCode::Starting,
                     _ => ReasonCode::NoLeader,
                 };
-                Health { mode, code, reason: self.condition.to_string().into() }
+                Health { mode, code, reason: observed.protocol.condition().to_string().into() }
             }
             Some(Obstacle::OutdatedBallot(NodeId(node))) => {
                 let reason = format!("node {node} has taken over, but this node has not heard that from zookeeper yet");
@@ -253,7 +174,7 @@ impl StatusPublisher {
 
 fn health_of_links(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static> {
     let peers = |is_listed: &dyn Fn(NodeId) -> bool| {
-        let listed = observed.info.peers(cx.config.node).filter(|peer| is_listed(*peer));
+        let listed = observed.protocol.info().peers(cx.config.node).filter(|peer| is_listed(*peer));
         Vec::from_iter(listed.map(|peer| peer.0.to_string())).join(", ")
     };
     let unlinked = peers(&|peer| !cx.facts.is_linked(peer));
@@ -304,10 +225,10 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
             health.add(ReasonCode::PeerNotReady, &reason);
         }
     }
-    if let Some(divergence) = observed.notes.divergence() {
-        let members = Vec::from_iter(observed.info.voters().iter().map(|node| node.0));
+    if let Some(divergence) = observed.integrity.divergence() {
+        let members = Vec::from_iter(observed.protocol.info().voters().iter().map(|node| node.0));
         let index = divergence.index;
-        let remedy = observed.notes.get().next_step(&members);
+        let remedy = observed.integrity.divergence_remedy(&members);
         health.code = ReasonCode::Diverged;
         health.reason = format!("{}; replicas have diverged at index={index}: {remedy}", health.reason).into();
     }
@@ -343,19 +264,19 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
 
 impl Observed<'_> {
     fn leads(&self, node: NodeId) -> bool {
-        self.ballot.holder().is_some_and(|holder| holder.node == node.0)
+        self.protocol.ballot().holder().is_some_and(|holder| holder.node == node.0)
     }
 
     fn readiness_of(&self, cx: &Context<'_>, node: NodeId) -> Option<Readiness> {
         if node == cx.config.node {
             return Some(self.readiness);
         }
-        self.reports.readiness(cx.facts, self.notes, node)
+        self.reports.readiness(cx.facts, self.integrity, node)
     }
 }
 
 fn has_standby(cx: &Context<'_>, observed: &Observed<'_>) -> bool {
-    let followers = observed.info.voters().iter().filter(|node| !observed.leads(**node));
+    let followers = observed.protocol.info().voters().iter().filter(|node| !observed.leads(**node));
     followers.filter_map(|node| observed.readiness_of(cx, *node)).any(|readiness| readiness.meets(Need::Standby))
 }
 
@@ -367,13 +288,14 @@ fn unready_peers(cx: &Context<'_>, observed: &Observed<'_>, is_listed: impl Fn(U
         let cause = readiness.unready.filter(|cause| is_listed(*cause))?;
         Some(format!("node {} {cause}", peer.0))
     };
-    let unready = Vec::from_iter(observed.info.peers(cx.config.node).filter_map(describe));
+    let unready = Vec::from_iter(observed.protocol.info().peers(cx.config.node).filter_map(describe));
     (!unready.is_empty()).then(|| unready.join("; "))
 }
 
 /// Describes the linked peers that have no working replica. Returns `None` if there are none.
 fn stopped_peers(cx: &Context<'_>, observed: &Observed<'_>) -> Option<String> {
-    let Observed { info, reports, .. } = observed;
+    let reports = observed.reports;
+    let info = observed.protocol.info();
     let describe = |peer: NodeId| match reports.stopped(cx.facts, peer)? {
         NOT_JOINED => Some(format!("node {} {NOT_JOINED}", peer.0)),
         cause => Some(format!("node {} has stopped: {cause}", peer.0)),

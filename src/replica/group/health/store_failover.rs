@@ -11,7 +11,7 @@ use std::time::Duration;
 use bequest_recovery::planted;
 
 use crate::replica::context::Context;
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::message::{Body, StoreCheck};
 use crate::replica::{NodeId, Now};
 
@@ -28,15 +28,18 @@ pub(crate) struct StoreFailover {
 impl StoreFailover {
     /// Asks the followers periodically to test a write, for as long as this leader's writes fail. `unwritable` is the
     /// size of the object that the leader fails to store, or `None` if it can write.
-    pub(crate) fn advance(&mut self, shared: &Shared, cx: &mut Context<'_>, version: i32, unwritable: Option<u64>) {
+    pub(crate) fn advance(&mut self, protocol: &Protocol, cx: &mut Context<'_>, version: i32, unwritable: Option<u64>) {
         let Some(bytes) = unwritable else {
             self.reset();
             return;
         };
         if self.asked_at.is_none_or(|at| cx.now.since(at) >= ASK_INTERVAL) {
             self.asked_at = Some(cx.now);
-            for peer in shared.info.peers(cx.config.node) {
-                cx.send(peer, Body::StoreCheck(StoreCheck { group: shared.info.uuid().to_bytes(), version, bytes }));
+            for peer in protocol.info().peers(cx.config.node) {
+                cx.send(
+                    peer,
+                    Body::StoreCheck(StoreCheck { group: protocol.info().uuid().to_bytes(), version, bytes }),
+                );
             }
         }
     }
@@ -48,13 +51,11 @@ impl StoreFailover {
 
     /// Records a follower's answer. Returns since when the follower has been able to write while this leader could not,
     /// or `None` if the follower cannot write or this leader can.
-    pub(crate) fn answered(&mut self, shared: &mut Shared, now: Now, peer: NodeId, is_writable: bool) -> Option<Now> {
+    pub(crate) fn answered(&mut self, now: Now, peer: NodeId, is_writable: bool) -> Option<Now> {
         if self.asked_at.is_none() || !(is_writable || planted!(AnyFollowerHasTheStore)) {
             self.writable_since.remove(&peer);
             return None;
         }
-        // The outage may have ended for this node too.
-        shared.store_probe.expedite();
         Some(*self.writable_since.entry(peer).or_insert(now))
     }
 }

@@ -125,31 +125,13 @@ impl StoreProbe {
         self.sent_at.map_or(Duration::ZERO, |at| now.since(at))
     }
 
+    /// A name under which nothing is ever written.
+    pub(crate) fn unused_name(&self, cx: &Context<'_>, info: &GroupInfo) -> ObjectName {
+        ObjectName { pack: 1, ..scratch_name(cx, info) }
+    }
+
     pub(crate) fn problem(&self) -> Option<&str> {
         self.failure.as_ref().map(|(cause, _)| cause.as_str())
-    }
-}
-
-/// Counts the failed reads of one object that an outage does not explain, because a probe has succeeded in between.
-#[derive(Debug, Default)]
-pub(crate) struct ObjectFailures {
-    count: u32,
-    last_at: Option<Now>,
-}
-
-impl ObjectFailures {
-    /// Records a failed read. Returns whether it counts.
-    pub(crate) fn record(&mut self, probe: &mut StoreProbe, now: Now) -> bool {
-        let counts = self.last_at.is_none_or(|at| probe.has_succeeded_since(at)) || planted!(OutageReplacesObjects);
-        if counts {
-            *self = Self { count: self.count + 1, last_at: Some(now) };
-        }
-        probe.expedite();
-        counts
-    }
-
-    pub(crate) fn count(&self) -> u32 {
-        self.count
     }
 }
 
@@ -157,11 +139,6 @@ impl ObjectFailures {
 /// left.
 fn scratch_name(cx: &Context<'_>, info: &GroupInfo) -> ObjectName {
     ObjectName { group: info.uuid(), upload: UploadId { term: u64::MAX, nonce: cx.config.node.0, number: 0 }, pack: 0 }
-}
-
-/// A name under which nothing is ever written.
-pub(crate) fn unused_name(cx: &Context<'_>, info: &GroupInfo) -> ObjectName {
-    ObjectName { pack: 1, ..scratch_name(cx, info) }
 }
 
 /// Lengthens the delay before a failed test is repeated, on a node with many groups.

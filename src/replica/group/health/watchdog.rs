@@ -5,11 +5,10 @@
 
 use std::time::Duration;
 
-use super::condition::Stall;
-use crate::replica::context::{Context, Facts};
+use crate::replica::context::Context;
+use crate::replica::group::protocol::condition::Stall;
 use crate::replica::group::protocol::log::apply::ApplyProgress;
 use crate::replica::raft::engine::Engine;
-use crate::replica::Now;
 
 /// Far longer than a write takes on a disk that is only busy, which the other node may share.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,12 +61,8 @@ impl Watchdog {
 
     /// The component that hangs, if any.
     pub(crate) fn stall(&self, cx: &Context<'_>) -> Option<Stall> {
-        self.stall_at(cx.facts, cx.now)
-    }
-
-    pub(crate) fn stall_at(&self, facts: &Facts, now: Now) -> Option<Stall> {
         // A disk that completes other groups' writes is only busy.
-        if self.disk.is_overdue() && now.since(facts.disk_written_at) >= DISK_TIMEOUT {
+        if self.disk.is_overdue() && cx.now.since(cx.facts.disk_written_at) >= DISK_TIMEOUT {
             return Some(Stall::Disk);
         }
         self.apply.is_overdue().then_some(Stall::StateMachine)

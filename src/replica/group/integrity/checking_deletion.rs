@@ -11,27 +11,13 @@ use bequest_recovery::record::{self, Ballot, Uuid};
 
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, RETRY};
-use crate::replica::group::health::condition::Condition;
+use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::invariants;
-use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::protocol::role::{by_default, RoleEvent, RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::ReplicaRole;
 use crate::replica::Now;
-
-/// The group whose deletion would explain the error, or `None` if the replica should stop without checking. A core
-/// without reports always stops at once, as release 0.1.0 does.
-pub(crate) fn suspected_group(shared: &Shared, cx: &Context<'_>, error: &GroupError) -> Option<Uuid> {
-    if !cx.facts.sends_reports || planted!(DeletionIsDamage) {
-        return None;
-    }
-    match error {
-        GroupError::OtherGroup { local, .. } => Some(*local),
-        GroupError::Damaged { .. } | GroupError::ObjectUnreadable { .. } if shared.info.is_identified() => {
-            Some(shared.info.uuid())
-        }
-        _ => None,
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct CheckingDeletion {
@@ -50,23 +36,38 @@ enum Stage {
 }
 
 impl CheckingDeletion {
+    /// The group whose deletion would explain the error, or `None` if the replica should stop without checking. A core
+    /// without reports always stops at once, as release 0.1.0 does.
+    pub(crate) fn suspected_group(protocol: &Protocol, cx: &Context<'_>, error: &GroupError) -> Option<Uuid> {
+        if !cx.facts.sends_reports || planted!(DeletionIsDamage) {
+            return None;
+        }
+        match error {
+            GroupError::OtherGroup { local, .. } => Some(*local),
+            GroupError::Damaged { .. } | GroupError::ObjectUnreadable { .. } if protocol.info().is_identified() => {
+                Some(protocol.info().uuid())
+            }
+            _ => None,
+        }
+    }
+
     pub(crate) fn new(cx: &Context<'_>, uuid: Uuid, error: GroupError) -> Self {
         Self { uuid, error, stage: Stage::RetryAt(cx.now) }
     }
 
-    fn sync_if_due(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    fn sync_if_due(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         if cx.facts.usable() && matches!(self.stage, Stage::RetryAt(at) if cx.now >= at) {
             self.stage = Stage::Syncing;
-            let check = Op::Check { path: shared.info.paths().ballot(), version: 0 };
-            shared.info.call(cx, Urgency::Normal, RoleCall::Tombstone, Request::Multi(vec![check]));
+            let check = Op::Check { path: protocol.info().paths().ballot(), version: 0 };
+            protocol.info().call(cx, Urgency::Normal, RoleCall::Tombstone, Request::Multi(vec![check]));
         }
     }
 
     /// The error to stop with: `Deleted` if the ballot has the group's tombstone, and the original error otherwise.
-    fn cause(&self, shared: &Shared, ballot: &Outcome) -> GroupError {
+    fn cause(&self, protocol: &Protocol, ballot: &Outcome) -> GroupError {
         let Outcome::Ok(Reply::Data(Some((bytes, _)))) = ballot else { return self.error.clone() };
         if record::open::<Ballot>(bytes, None).is_ok_and(|ballot| ballot.has_tombstone(self.uuid)) {
-            return GroupError::Deleted { name: shared.info.name().to_owned(), uuid: self.uuid };
+            return GroupError::Deleted { name: protocol.info().name().to_owned(), uuid: self.uuid };
         }
         self.error.clone()
     }
@@ -78,8 +79,8 @@ impl RoleState for CheckingDeletion {
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        shared.status.set_condition(Condition::CheckingDeletion);
-        self.sync_if_due(shared, cx);
+        shared.protocol.set_condition(Condition::CheckingDeletion);
+        self.sync_if_due(&shared.protocol, cx);
     }
 
     fn absorb_failure(&mut self, _: &GroupError) -> bool {
@@ -93,37 +94,11 @@ impl RoleState for CheckingDeletion {
         }
     }
 
-    fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        self.sync_if_due(shared, cx);
-        STAY
-    }
-
-    fn outcome(
-        &mut self,
-        shared: &mut Shared,
-        cx: &mut Context<'_>,
-        _: RoleCall,
-        session: SessionNumber,
-        outcome: Outcome,
-    ) -> Step {
-        match (self.stage, &outcome) {
-            // As in a read pass, denied access is a configuration error at startup. A replica that has run waits for
-            // access.
-            (_, Outcome::Refused(Refusal { reason: Reason::NoAuth, .. })) => {
-                if !shared.log.is_running() {
-                    return Break(Transition::Halt(GroupError::Denied { path: shared.info.paths().ballot() }));
-                }
-                self.stage = Stage::RetryAt(cx.now + cx.config.poll);
-            }
-            (Stage::Syncing, Outcome::Ok(_) | Outcome::Refused(_)) => {
-                self.stage = Stage::Reading(session);
-                let read = Request::Get { path: shared.info.paths().ballot(), watch: false };
-                shared.info.call(cx, Urgency::Normal, RoleCall::Tombstone, read);
-            }
-            (Stage::Reading(synced), Outcome::Ok(_) | Outcome::Refused(_)) if synced == session => {
-                return Break(Transition::Halt(self.cause(shared, &outcome)));
-            }
-            _ => self.stage = Stage::RetryAt(cx.now + RETRY),
+    fn handle(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: RoleEvent<'_>) -> Step {
+        match event {
+            RoleEvent::Tick => self.tick(&mut shared.protocol, cx)?,
+            RoleEvent::Outcome { session, outcome, .. } => self.outcome(&mut shared.protocol, cx, session, outcome)?,
+            event => by_default(self, shared, cx, event)?,
         }
         STAY
     }
@@ -137,6 +112,43 @@ impl RoleState for CheckingDeletion {
     }
 
     fn check_invariants(&self, shared: &Shared) {
-        invariants::check_passive(shared);
+        invariants::check_passive(&shared.protocol);
+    }
+}
+
+// The handlers of events.
+impl CheckingDeletion {
+    fn tick(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) -> Step {
+        self.sync_if_due(protocol, cx);
+        STAY
+    }
+
+    fn outcome(
+        &mut self,
+        protocol: &mut Protocol,
+        cx: &mut Context<'_>,
+        session: SessionNumber,
+        outcome: Outcome,
+    ) -> Step {
+        match (self.stage, &outcome) {
+            // As in a read pass, denied access is a configuration error at startup. A replica that has run waits for
+            // access.
+            (_, Outcome::Refused(Refusal { reason: Reason::NoAuth, .. })) => {
+                if !protocol.log().is_running() {
+                    return Break(Transition::Halt(GroupError::Denied { path: protocol.info().paths().ballot() }));
+                }
+                self.stage = Stage::RetryAt(cx.now + cx.config.poll);
+            }
+            (Stage::Syncing, Outcome::Ok(_) | Outcome::Refused(_)) => {
+                self.stage = Stage::Reading(session);
+                let read = Request::Get { path: protocol.info().paths().ballot(), watch: false };
+                protocol.info().call(cx, Urgency::Normal, RoleCall::Tombstone, read);
+            }
+            (Stage::Reading(synced), Outcome::Ok(_) | Outcome::Refused(_)) if synced == session => {
+                return Break(Transition::Halt(self.cause(protocol, &outcome)));
+            }
+            _ => self.stage = Stage::RetryAt(cx.now + RETRY),
+        }
+        STAY
     }
 }

@@ -25,7 +25,8 @@ use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 
 use super::notes::{Change, NotesView, Replacement};
-use crate::replica::group::health::peer_reports::CAUSE_CHARS_MAX;
+use crate::replica::group::health::CAUSE_CHARS_MAX;
+use crate::replica::group::protocol::catch_up::Verdict;
 use crate::replica::{NodeId, Safeguard};
 
 /// What a step needs to know about the replica's state.
@@ -66,24 +67,12 @@ pub enum RestorePurpose {
     RequestedRebuild,
 }
 
-/// What a replica does next in a restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Verdict {
-    /// It asks again once the notes have been written or read.
-    Wait,
-    /// It begins the restore, or installs the snapshot.
-    Proceed,
-    /// It abandons the restore, because the snapshot has more doubt than the replica had assumed.
-    Abandon,
-}
-
 /// What the replica must do because of the steps since it last asked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Consequences {
-    /// The driver needs new details: the notes, the safeguard or the need for the file have changed.
-    pub details_changed: bool,
+    /// The driver needs new facts: the notes, the safeguard or the need for the file have changed.
+    pub facts_changed: bool,
     /// A report has begun, so a rebuild is due at once.
     pub report_began: bool,
 }
@@ -206,7 +195,7 @@ impl CorruptionReports {
         self.announce(notes, state, replacement);
         let safeguard = self.choose_safeguard(notes, replacement, doubt, members);
         self.restoring = Some(Restoring { replacement, doubt, safeguard, is_rechecked: false });
-        self.consequences.details_changed = true;
+        self.consequences.facts_changed = true;
         once_stored(notes)
     }
 
@@ -385,7 +374,7 @@ impl CorruptionReports {
         ));
         self.report = Some(cause);
         self.has_had_report = true;
-        self.consequences = Consequences { details_changed: true, report_began: true };
+        self.consequences = Consequences { facts_changed: true, report_began: true };
     }
 
     /// Puts this node's snapshots in doubt, whatever becomes of the report itself. Returns the cause if the state is lost.
@@ -394,7 +383,7 @@ impl CorruptionReports {
             return None;
         }
         let report = self.unnoted.take()?;
-        self.consequences.details_changed = true;
+        self.consequences.facts_changed = true;
         match report {
             UnnotedReport::OfPresentState => {
                 self.note(notes, Change::SnapshotsReported { until: 0 });
@@ -501,7 +490,7 @@ impl CorruptionReports {
 
     fn note(&mut self, notes: &mut NotesView, change: Change) {
         if notes.change(change) {
-            self.consequences.details_changed = true;
+            self.consequences.facts_changed = true;
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::error::GroupError;
 use crate::replica::context::Context;
-use crate::replica::group::health::condition::Condition;
+use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::invariants::{self, CHECKS_ALL};
 use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
 use crate::replica::group::shared::Shared;
@@ -32,7 +32,7 @@ impl RoleState for Failing {
     }
 
     fn start(&mut self, shared: &mut Shared, _: &mut Context<'_>) {
-        shared.status.set_condition(Condition::Failed(self.error.clone()));
+        shared.protocol.set_condition(Condition::Failed(self.error.clone()));
     }
 
     fn absorb_failure(&mut self, _: &GroupError) -> bool {
@@ -48,17 +48,17 @@ impl RoleState for Failing {
     }
 
     fn flush(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if shared.notes.are_stored() || !cx.facts.usable() || cx.now >= self.deadline {
+        if shared.integrity.notes.are_stored() || !cx.facts.usable() || cx.now >= self.deadline {
             return Break(Transition::Halt(self.error.clone()));
         }
         STAY
     }
 
     fn check_invariants(&self, shared: &Shared) {
-        invariants::check_passive(shared);
+        invariants::check_passive(&shared.protocol);
         if CHECKS_ALL {
             // If the failure were not noted yet, the replica's stop would note it, and lead back to this role.
-            assert!(shared.has_failed, "stores a failure that has not been noted");
+            assert!(shared.integrity.has_failed, "stores a failure that has not been noted");
         }
     }
 }

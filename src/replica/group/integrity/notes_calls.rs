@@ -1,59 +1,101 @@
-//! Sends the requests of a [`NotesView`] to ZooKeeper, and passes it their outcomes.
+//! Sends the requests of a [`NotesView`](super::NotesView) to ZooKeeper, and passes it their outcomes.
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::notes::Notes;
 
-use super::notes::{NotesRequest, NotesView};
+use super::notes::NotesRequest;
+use super::Integrity;
 use crate::replica::context::Refresh;
 use crate::replica::context::{Context, NotesCall};
-use crate::replica::group::protocol::stored::info::GroupInfo;
+use crate::replica::group::health::Health;
+use crate::replica::group::protocol::state::Protocol;
 
-/// Reads or writes the znode, if that is due.
-pub(crate) fn advance(notes: &mut NotesView, cx: &mut Context<'_>, info: &GroupInfo) {
-    if !cx.facts.sends_reports || !cx.facts.usable() || !info.is_identified() {
-        return;
+impl Integrity {
+    /// Whether the notes have been read, or this core does not use them.
+    pub(crate) fn knows_notes(&self, cx: &Context<'_>) -> bool {
+        self.notes.are_known(cx.facts.sends_reports)
     }
-    let Some(request) = notes.next_request() else { return };
-    let path = info.paths().notes();
-    match request {
-        // Like every transaction, this one gets a check of the group's anchor.
-        NotesRequest::Sync => info.call_notes(cx, NotesCall::Sync, Request::Multi(Vec::new())),
-        NotesRequest::Read => info.call_notes(cx, NotesCall::Read, Request::Get { path, watch: false }),
-        NotesRequest::Write => {
-            let data = notes.get().encode_for(info.uuid());
-            let write = match notes.version() {
-                Some(version) => Op::Set { path, data, version },
-                None => Op::Create { path, data, ephemeral: false },
-            };
-            info.call_notes(cx, NotesCall::Write, Request::Multi(vec![write]));
+
+    pub(crate) fn notes_version(&self) -> Option<i32> {
+        self.notes.version()
+    }
+
+    pub(crate) fn are_notes_stored(&self) -> bool {
+        self.notes.are_stored()
+    }
+
+    /// Has the notes read again at the end of the step.
+    pub(crate) fn refresh_notes(&mut self) {
+        self.notes.refresh();
+    }
+
+    /// Reads the notes now.
+    pub(crate) fn read_notes(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+        self.notes.refresh();
+        self.advance_notes(protocol, cx);
+    }
+
+    /// A peer has seen this version of the notes.
+    pub(crate) fn notes_seen(&mut self, version: Option<i32>) {
+        if version > self.notes.version() {
+            self.notes.mark_outdated();
         }
     }
-}
 
-pub(crate) fn outcome(
-    notes: &mut NotesView,
-    cx: &mut Context<'_>,
-    info: &GroupInfo,
-    call: NotesCall,
-    outcome: Outcome,
-) {
-    match (call, outcome) {
-        (NotesCall::Read, Outcome::Ok(Reply::Data(found))) => {
-            let version = found.as_ref().map(|(_, stat)| stat.version);
-            let stored = match found {
-                Some((bytes, _)) => Notes::decode_for(&bytes, info.uuid()).ok(),
-                None => Some(Notes::default()),
-            };
-            if notes.read_ended(version, stored) {
-                cx.refresh(info.number(), Refresh::Status);
+    /// Reads or writes the znode, if that is due.
+    pub(super) fn advance_notes(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+        let notes = &mut self.notes;
+        let info = protocol.info();
+        if !cx.facts.sends_reports || !cx.facts.usable() || !info.is_identified() {
+            return;
+        }
+        let Some(request) = notes.next_request() else { return };
+        let path = info.paths().notes();
+        match request {
+            // Like every transaction, this one gets a check of the group's anchor.
+            NotesRequest::Sync => info.call_notes(cx, NotesCall::Sync, Request::Multi(Vec::new())),
+            NotesRequest::Read => info.call_notes(cx, NotesCall::Read, Request::Get { path, watch: false }),
+            NotesRequest::Write => {
+                let data = notes.get().encode_for(info.uuid());
+                let write = match notes.version() {
+                    Some(version) => Op::Set { path, data, version },
+                    None => Op::Create { path, data, ephemeral: false },
+                };
+                info.call_notes(cx, NotesCall::Write, Request::Multi(vec![write]));
             }
         }
-        (
-            NotesCall::Write,
-            Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion | Reason::NodeExists, .. }),
-        ) => notes.write_ended(),
-        (NotesCall::Sync, Outcome::Ok(_)) => notes.sync_ended(),
-        (NotesCall::Sync, _) => notes.sync_failed(),
-        _ => notes.request_failed(),
+    }
+
+    pub(crate) fn notes_outcome(
+        &mut self,
+        protocol: &Protocol,
+        health: &Health,
+        cx: &mut Context<'_>,
+        call: NotesCall,
+        outcome: Outcome,
+    ) {
+        let notes = &mut self.notes;
+        let info = protocol.info();
+        match (call, outcome) {
+            (NotesCall::Read, Outcome::Ok(Reply::Data(found))) => {
+                let version = found.as_ref().map(|(_, stat)| stat.version);
+                let stored = match found {
+                    Some((bytes, _)) => Notes::decode_for(&bytes, info.uuid()).ok(),
+                    None => Some(Notes::default()),
+                };
+                if notes.read_ended(version, stored) {
+                    cx.refresh(info.number(), Refresh::Status);
+                }
+            }
+            (
+                NotesCall::Write,
+                Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion | Reason::NodeExists, .. }),
+            ) => notes.write_ended(),
+            (NotesCall::Sync, Outcome::Ok(_)) => notes.sync_ended(),
+            (NotesCall::Sync, _) => notes.sync_failed(),
+            _ => notes.request_failed(),
+        }
+        self.note_report(protocol, health, cx);
+        self.await_differing_entry(protocol, cx);
     }
 }

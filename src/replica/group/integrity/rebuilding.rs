@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use bequest_recovery::planted;
 
-use super::trust;
 use crate::replica::context::Context;
-use crate::replica::group::health::condition::Condition;
+use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::invariants::{self, CHECKS_ALL};
 use crate::replica::group::protocol::leader_watch;
-use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::protocol::role::{by_default, RoleEvent, RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{ForwardBody, FreshSnapshot};
 use crate::replica::status::ReplicaRole;
@@ -43,29 +43,31 @@ impl Rebuilding {
 
     /// Like [`new`](Self::new), but keeps a state that is sound, unless an operator or a report speaks against it.
     pub(crate) fn checked(shared: &mut Shared, cx: &mut Context<'_>) -> Self {
-        let is_outranked = shared.ballot.other_leader(cx).is_some_and(|leader| trust::prevails(shared, leader.node));
-        let is_at_risk = shared.apply.applied() > 0 && !shared.rebuild.is_requested() && !is_outranked;
+        let Shared { protocol, integrity, .. } = shared;
+        let is_outranked = protocol.ballot().other_leader(cx).is_some_and(|leader| integrity.prevails(leader.node));
+        let is_at_risk = protocol.apply().applied() > 0 && !integrity.rebuild.is_requested() && !is_outranked;
         if !is_at_risk || planted!(RebuildNeedsNoEvidence) {
             return Self::new(cx);
         }
-        let upload = shared.snapshots.next_upload_id();
-        cx.machine(shared.info.number(), MachineEffect::SnapshotTake { upload, credit: 1, compresses: false });
+        let upload = protocol.snapshots_mut().next_upload_id();
+        cx.machine(protocol.info().number(), MachineEffect::SnapshotTake { upload, credit: 1, compresses: false });
         Self { check: Some(upload), ..Self::new(cx) }
     }
 
     fn request(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        let Shared { protocol, integrity, .. } = shared;
         self.request_at = cx.now + REQUEST_INTERVAL;
         if self.check.is_some() {
-            shared.rebuild.progressed(cx);
-        } else if let Some(leader) = shared.ballot.other_leader(cx) {
-            shared.info.forward(cx, leader.node, ForwardBody::SnapshotRequest(self.nonce));
+            integrity.rebuild.progressed(cx);
+        } else if let Some(leader) = protocol.ballot().other_leader(cx) {
+            protocol.info().forward(cx, leader.node, ForwardBody::SnapshotRequest(self.nonce));
         }
     }
 }
 
 fn give_up(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) -> Step {
-    shared.rebuild.interrupt(cx, cause);
-    shared.status.clear_condition();
+    shared.integrity.rebuild.interrupt(cx, cause);
+    shared.protocol.clear_condition();
     Break(Transition::Follow)
 }
 
@@ -75,50 +77,54 @@ impl RoleState for Rebuilding {
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        shared.status.set_condition(Condition::Rebuilding);
-        shared.rebuild.progressed(cx);
+        shared.protocol.set_condition(Condition::Rebuilding);
+        shared.integrity.rebuild.progressed(cx);
         self.request(shared, cx);
     }
 
     fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if let Some(upload) = self.check.take() {
-            cx.machine(shared.info.number(), MachineEffect::SnapshotAbandon { upload });
+            cx.machine(shared.protocol.info().number(), MachineEffect::SnapshotAbandon { upload });
         }
     }
 
-    fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
+    fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
+        leader_watch::timers(&shared.protocol, cx, Some(self.request_at))
+    }
+
+    fn is_blocked(&self, _: &Protocol, _: &Context<'_>) -> bool {
+        false
+    }
+
+    fn handle(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: RoleEvent<'_>) -> Step {
         match event {
-            MachineEvent::SnapshotChunk { upload, .. } if self.check == Some(upload) => {
-                cx.machine(shared.info.number(), MachineEffect::SnapshotCredit { upload, credit: 1 });
-            }
-            MachineEvent::SnapshotEnd { upload } | MachineEvent::SnapshotFailed { upload, .. }
-                if self.check == Some(upload) =>
-            {
-                self.check = None;
-                if !shared.rebuild.has_evidence() {
-                    return give_up(shared, cx, "the state is not known to be corrupt");
-                }
-                self.request(shared, cx);
-            }
-            _ => {}
+            RoleEvent::Tick => self.tick(shared, cx)?,
+            RoleEvent::BallotChanged => self.check_leader(shared, cx)?,
+            RoleEvent::CheckLeader => self.check_leader(shared, cx)?,
+            RoleEvent::SnapshotReply(peer, reply) => self.snapshot_reply(shared, cx, peer, reply)?,
+            RoleEvent::Machine(event) => self.machine_event(shared, cx, event)?,
+            event => by_default(self, shared, cx, event)?,
         }
         STAY
     }
 
-    fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
-        leader_watch::timers(shared, cx, Some(self.request_at))
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(&shared.protocol);
+        if CHECKS_ALL {
+            // Otherwise no timeout would end the wait (I8).
+            assert!(shared.integrity.rebuild.is_running(), "waits for the snapshot of a rebuild that has ended");
+        }
     }
+}
 
-    fn is_blocked(&self, _: &Shared, _: &Context<'_>) -> bool {
-        false
-    }
-
+// The handlers of events.
+impl Rebuilding {
     fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         self.check_leader(shared, cx)?;
-        if trust::leader_is_reported(shared, cx) {
+        if shared.integrity.leader_is_reported(&shared.protocol, cx) {
             return give_up(shared, cx, "the leader's state is corrupt");
         }
-        if shared.rebuild.is_overdue(cx) {
+        if shared.integrity.rebuild.is_overdue(cx) {
             let silent = "the leader does not answer the request for a snapshot, or runs an older release";
             return give_up(shared, cx, self.problem.as_deref().unwrap_or(silent));
         }
@@ -126,10 +132,6 @@ impl RoleState for Rebuilding {
             self.request(shared, cx);
         }
         STAY
-    }
-
-    fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        self.check_leader(shared, cx)
     }
 
     fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
@@ -142,18 +144,29 @@ impl RoleState for Rebuilding {
         }
         self.problem = reply.problem.map(|problem| format!("node {} cannot publish a snapshot: {problem}", peer.0));
         if self.problem.is_none() {
-            shared.rebuild.progressed(cx);
+            shared.integrity.rebuild.progressed(cx);
         }
         let Some(index) = reply.index else { return STAY };
-        shared.rebuild.published(index);
+        shared.integrity.rebuild.published(index);
         Break(Transition::CatchUp)
     }
 
-    fn check_invariants(&self, shared: &Shared) {
-        invariants::check_passive(shared);
-        if CHECKS_ALL {
-            // Otherwise no timeout would end the wait (I8).
-            assert!(shared.rebuild.is_running(), "waits for the snapshot of a rebuild that has ended");
+    fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
+        match event {
+            MachineEvent::SnapshotChunk { upload, .. } if self.check == Some(upload) => {
+                cx.machine(shared.protocol.info().number(), MachineEffect::SnapshotCredit { upload, credit: 1 });
+            }
+            MachineEvent::SnapshotEnd { upload } | MachineEvent::SnapshotFailed { upload, .. }
+                if self.check == Some(upload) =>
+            {
+                self.check = None;
+                if !shared.integrity.rebuild.has_evidence() {
+                    return give_up(shared, cx, "the state is not known to be corrupt");
+                }
+                self.request(shared, cx);
+            }
+            _ => {}
         }
+        STAY
     }
 }

@@ -12,7 +12,7 @@ use bequest_recovery::planted;
 
 use super::repair_request::{BadZnode, RepairRequest};
 use crate::replica::context::{Context, RoleCall};
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 
 /// Decides whose reports to read. A group whose followers are up to date reads none.
 #[derive(Debug, Default)]
@@ -22,20 +22,14 @@ pub(crate) struct ReportReader {
 }
 
 impl ReportReader {
-    /// Makes the next poll read every report. A peer may have found unreadable data in a restore that was too short to
-    /// be seen as lag.
-    pub(crate) fn peer_reset(&mut self) {
-        self.is_current = false;
-    }
-
-    pub(crate) fn poll(&mut self, shared: &Shared, cx: &mut Context<'_>, acknowledged: u64) {
+    pub(crate) fn poll(&mut self, protocol: &Protocol, cx: &mut Context<'_>, acknowledged: u64) {
         let was_current = std::mem::replace(&mut self.is_current, true);
-        for peer in shared.info.peers(cx.config.node) {
-            let follows = was_current && shared.log.engine().is_up_to_date(peer, acknowledged);
+        for peer in protocol.info().peers(cx.config.node) {
+            let follows = was_current && protocol.log().engine().is_up_to_date(peer, acknowledged);
             let may_wait = if cx.facts.is_linked(peer) { !follows } else { !planted!(ReportsOnlyOfLinkedPeers) };
             if may_wait {
-                let read = RepairRequest::read_request(&shared.info, peer);
-                shared.info.call(cx, Urgency::Normal, RoleCall::RepairRequest(peer), read);
+                let read = RepairRequest::read_request(protocol.info(), peer);
+                protocol.info().call(cx, Urgency::Normal, RoleCall::RepairRequest(peer), read);
             }
         }
     }
@@ -62,7 +56,7 @@ impl ZnodeRepair {
     ///
     /// `is_taking` says that a snapshot is under way. That snapshot does not count as a replacement, because it may
     /// have reused the bad chunk.
-    pub(crate) fn reported(&mut self, shared: &Shared, archive: &mut Archive, znode: BadZnode, is_taking: bool) {
+    pub(crate) fn reported(&mut self, protocol: &Protocol, archive: &mut Archive, znode: BadZnode, is_taking: bool) {
         if self.handled.contains(&znode) {
             return;
         }
@@ -70,24 +64,24 @@ impl ZnodeRepair {
         if !planted!(ReportedChunkIsReused) {
             archive.verify_chunks_again();
         }
-        if znode.index >= shared.snapshots.previous_index() {
+        if znode.index >= protocol.snapshots().previous_index() {
             let cause =
                 format!("another node cannot read a znode: path={}; replacing it with new snapshots", znode.path);
-            let suspect = if is_taking { shared.log.last_index() } else { shared.snapshots.newest().index };
+            let suspect = if is_taking { protocol.log().last_index() } else { protocol.snapshots().newest().index };
             let floor = self.floor().unwrap_or(0).max(suspect + 1);
             self.running = Some(Replacement { cause, floor });
         }
         // Each peer has one report at a time.
-        if self.handled.len() == shared.info.voters().len() {
+        if self.handled.len() == protocol.info().voters().len() {
             self.handled.remove(0);
         }
         self.handled.push(znode);
     }
 
     /// Starts to replace the whole WAL, because the leader's append has found the segment at `path` deleted.
-    pub(crate) fn segment_lost(&mut self, shared: &Shared, path: &str) {
+    pub(crate) fn segment_lost(&mut self, protocol: &Protocol, path: &str) {
         let cause = format!("a segment was deleted from ZooKeeper: path={path}; replacing it with new snapshots");
-        self.running = Some(Replacement { cause, floor: shared.log.last_index() });
+        self.running = Some(Replacement { cause, floor: protocol.log().last_index() });
     }
 
     /// The index that both stored snapshots must reach, while a znode is being replaced.
@@ -95,8 +89,8 @@ impl ZnodeRepair {
         self.running.as_ref().map(|running| running.floor)
     }
 
-    pub(crate) fn published(&mut self, shared: &Shared) {
-        if self.floor().is_some_and(|floor| floor <= shared.snapshots.previous_index()) {
+    pub(crate) fn published(&mut self, protocol: &Protocol) {
+        if self.floor().is_some_and(|floor| floor <= protocol.snapshots().previous_index()) {
             self.running = None;
         }
     }

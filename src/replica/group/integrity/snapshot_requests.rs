@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::replica::context::Context;
 use crate::replica::group::protocol::leader::proposals::propose_no_op;
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::message::{ForwardBody, FreshSnapshot};
 use crate::replica::NodeId;
 
@@ -28,18 +28,18 @@ impl SnapshotRequests {
     /// Takes a request or its repetition, and answers it. `newest` is the index of the newest published snapshot.
     pub(crate) fn received(
         &mut self,
-        shared: &mut Shared,
+        protocol: &mut Protocol,
         cx: &mut Context<'_>,
         (peer, nonce): (NodeId, u64),
         newest: u64,
         problem: Option<String>,
     ) {
         if self.by_peer.get(&peer).is_none_or(|request| request.nonce != nonce) {
-            self.by_peer.insert(peer, Request { nonce, floor: shared.log.last_index() + 1, is_served: false });
-            propose_no_op(shared);
+            self.by_peer.insert(peer, Request { nonce, floor: protocol.log().last_index() + 1, is_served: false });
+            propose_no_op(protocol);
         }
         let index = self.by_peer[&peer].is_served.then_some(newest);
-        shared.info.forward(cx, peer, ForwardBody::SnapshotReply(FreshSnapshot { nonce, index, problem }));
+        protocol.info().forward(cx, peer, ForwardBody::SnapshotReply(FreshSnapshot { nonce, index, problem }));
     }
 
     /// The lowest index of a snapshot that would serve all open requests, or `None` if no request is open.
@@ -48,14 +48,14 @@ impl SnapshotRequests {
     }
 
     /// Answers the requests that the newest published snapshot serves.
-    pub(crate) fn published(&mut self, shared: &Shared, cx: &mut Context<'_>, newest: u64) {
+    pub(crate) fn published(&mut self, protocol: &Protocol, cx: &mut Context<'_>, newest: u64) {
         for (peer, request) in &mut self.by_peer {
             if request.is_served || request.floor > newest {
                 continue;
             }
             request.is_served = true;
             let reply = FreshSnapshot { nonce: request.nonce, index: Some(newest), problem: None };
-            shared.info.forward(cx, *peer, ForwardBody::SnapshotReply(reply));
+            protocol.info().forward(cx, *peer, ForwardBody::SnapshotReply(reply));
         }
     }
 }

@@ -10,8 +10,9 @@ use bequest_recovery::pack::ObjectName;
 use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::group::health::store_probe::ObjectFailures;
 use crate::replica::group::pacing::background_rate::BackgroundRate;
+use crate::replica::group::protocol::state::Protocol;
+use crate::replica::group::protocol::stored::object_failures::ObjectFailures;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
 use crate::replica::Now;
@@ -67,9 +68,10 @@ impl Verifier {
         }
     }
 
-    pub(crate) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, catalog: &Catalog) {
+    pub(crate) fn advance(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>, catalog: &Catalog) {
         if !matches!(self.state, State::Checking(_)) {
-            let next = self.next_reported(shared, cx.now, catalog).or_else(|| self.next_in_round(shared, cx, catalog));
+            let next =
+                self.next_reported(protocol, cx.now, catalog).or_else(|| self.next_in_round(protocol, cx, catalog));
             if let Some(name) = next {
                 self.state = State::Checking(Check {
                     name,
@@ -81,20 +83,20 @@ impl Verifier {
             }
         }
         let State::Checking(check) = &mut self.state else { return };
-        if check.send_at.is_some_and(|at| at <= cx.now) && shared.acquire_pack(cx) {
+        if check.send_at.is_some_and(|at| at <= cx.now) && protocol.acquire_pack(cx) {
             check.send_at = None;
             check.sent_at = cx.now;
-            shared.call_store(cx, StorePurpose::Verify, Request::Get(check.name));
+            protocol.call_store(cx, StorePurpose::Verify, Request::Get(check.name));
         }
     }
 
     /// Returns the next reported object that has not been checked, is in the catalog, and is not known to be bad. That
     /// object and those that are skipped count as checked from now on.
-    fn next_reported(&mut self, shared: &Shared, now: Now, catalog: &Catalog) -> Option<ObjectName> {
+    fn next_reported(&mut self, protocol: &Protocol, now: Now, catalog: &Catalog) -> Option<ObjectName> {
         let is_in_use = |name: &ObjectName| {
             let holds = |extent: &&Extent| extent.upload == name.upload && name.pack < extent.packs;
             let Some(extent) = catalog.extents().find(holds) else { return false };
-            name.group == shared.info.uuid() && shared.snapshots.bad_object(extent).is_none()
+            name.group == protocol.info().uuid() && protocol.snapshots().bad_object(extent).is_none()
         };
         for (name, checked_at) in &mut self.reported {
             if checked_at.is_some() {
@@ -109,23 +111,23 @@ impl Verifier {
     }
 
     /// Returns the next object of the round, once the pause is over and the node's budget allows the read.
-    fn next_in_round(&mut self, shared: &Shared, cx: &mut Context<'_>, catalog: &Catalog) -> Option<ObjectName> {
+    fn next_in_round(&mut self, protocol: &Protocol, cx: &mut Context<'_>, catalog: &Catalog) -> Option<ObjectName> {
         if self.due_at()? > cx.now {
             return None;
         }
-        let extents = || catalog.extents().filter(|extent| shared.snapshots.bad_object(extent).is_none());
+        let extents = || catalog.extents().filter(|extent| protocol.snapshots().bad_object(extent).is_none());
         let count: u64 = extents().map(|extent| u64::from(extent.packs)).sum();
         let mut packs = extents().flat_map(|extent| (0..extent.packs).map(move |pack| (extent, pack)));
         let (extent, pack) = packs.nth(self.position.checked_rem(count)? as usize)?;
         if matches!(self.state, State::Resting(_)) {
             self.state =
                 State::Scheduled(cx.calls.verification.reserve(cx.now, extent.bytes / u64::from(extent.packs)));
-            return self.next_in_round(shared, cx, catalog);
+            return self.next_in_round(protocol, cx, catalog);
         }
         self.position += 1;
         let left = if self.left == 0 { count } else { self.left.min(count) };
         self.left = left - 1;
-        Some(ObjectName { group: shared.info.uuid(), upload: extent.upload, pack })
+        Some(ObjectName { group: protocol.info().uuid(), upload: extent.upload, pack })
     }
 
     /// Takes the reply to a read. Returns whether the object has proved unreadable.
@@ -135,9 +137,9 @@ impl Verifier {
             Reply::Missing => "object missing".to_owned(),
             Reply::Corrupt(what) => what,
             // I6: a failure says something about the object only if the store works in between.
-            Reply::Failed(cause) if check.failures.record(&mut shared.store_probe, now) => cause,
+            Reply::Failed(cause) if check.failures.record(shared, now) => cause,
             // The probe has yet to answer.
-            Reply::Failed(_) if shared.store_probe.problem().is_none() => {
+            Reply::Failed(_) if shared.health.store_probe().problem().is_none() => {
                 check.send_at = Some(now + RETRY_DELAY);
                 return false;
             }
@@ -156,7 +158,7 @@ impl Verifier {
         check.send_at = Some(now + RETRY_DELAY);
         let is_bad = check.tries >= TRIES;
         if is_bad {
-            shared.snapshots.mark_bad(BadObject { name: check.name, what });
+            shared.protocol.snapshots_mut().mark_bad(BadObject { name: check.name, what });
             // Corruption rarely affects only one object, so a new round begins at once.
             self.state = State::Resting(now);
             self.left = 0;

@@ -11,7 +11,7 @@ use bequest_recovery::reader::Ask;
 
 use super::background_rate::{BackgroundRate, Demand, WalSize};
 use crate::replica::context::{Context, Lane, RoleCall};
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::Now;
 
 /// The requests in flight at full speed.
@@ -71,7 +71,7 @@ impl ArchiveQueue {
     }
 
     /// Sends what may go now.
-    pub(crate) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>, demand: Demand) {
+    pub(crate) fn send(&mut self, protocol: &Protocol, cx: &mut Context<'_>, demand: Demand) {
         let max = REQUESTS_MAX - self.withheld;
         let mut window = self.rate.as_ref().map_or(usize::MAX, |rate| rate.window(demand, max));
         if window > 1 {
@@ -92,12 +92,12 @@ impl ArchiveQueue {
         while self.in_flight.len() < window {
             let Some(next) = self.waiting.front() else { break };
             let is_transaction = matches!(next.request, Request::Multi(_));
-            if is_transaction && !cx.calls.cap.take_turn(shared.info.number(), Lane::Snapshots) {
+            if is_transaction && !cx.calls.cap.take_turn(protocol.info().number(), Lane::Snapshots) {
                 break;
             }
             let Ask { tag, request } = self.waiting.pop_front().expect("there is a next request");
             self.in_flight.insert(tag, (cx.now, created_bytes(&request)));
-            shared.info.call(cx, Urgency::Normal, RoleCall::Archive(tag), request);
+            protocol.info().call(cx, Urgency::Normal, RoleCall::Archive(tag), request);
         }
         if let Some(since) = self.paused_since.take() {
             self.delay += cx.now.since(since);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bequest_recovery::archive::Archive;
 
 use crate::replica::context::{Context, EarlyRule};
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::{NodeId, Now};
 
@@ -25,9 +26,9 @@ const WORK_MIN: Duration = Duration::from_secs(2);
 const WORK_NANOS_PER_BYTE: u64 = 32;
 
 /// Whether the commands since the last snapshot were so slow that one is due, however small they are.
-pub(crate) fn is_costly(shared: &Shared, archive: &Archive) -> bool {
-    let bytes = archive.newest_bytes().max(shared.apply.state_bytes());
-    shared.apply.work() > WORK_MIN.max(Duration::from_nanos(bytes.saturating_mul(WORK_NANOS_PER_BYTE)))
+pub(crate) fn is_costly(protocol: &Protocol, archive: &Archive) -> bool {
+    let bytes = archive.newest_bytes().max(protocol.apply().state_bytes());
+    protocol.apply().work() > WORK_MIN.max(Duration::from_nanos(bytes.saturating_mul(WORK_NANOS_PER_BYTE)))
 }
 
 /// The WAL after the newest snapshot.
@@ -106,37 +107,39 @@ impl EarlySnapshot {
         growth: Growth,
         can_start: bool,
     ) -> bool {
+        let Shared { protocol, integrity, .. } = shared;
         let Some(rule) = cx.calls.early.rule() else { return false };
-        let not_before = self.pace(shared, cx, rule);
+        let not_before = self.pace(protocol, cx, rule);
         self.wake_at = None;
         self.is_optional = false;
         let is_affordable = archive.catalog().is_some() || archive.newest_bytes() <= growth.allowance();
         let is_long = is_affordable && growth.replay_cost() > archive.newest_bytes().max(rule.floor_bytes);
         // While replicas differ, the log is kept for as long as it fits, because it leads to the right state.
-        if !can_start || !(is_long || is_costly(shared, archive)) || shared.notes.divergence().is_some() {
+        if !can_start || !(is_long || is_costly(protocol, archive)) || integrity.divergence().is_some() {
             return false;
         }
         let mut at = not_before;
-        if cx.now >= at && self.follower_needs_log(shared, cx) {
+        if cx.now >= at && self.follower_needs_log(protocol, cx) {
             at = *self.held_since.get_or_insert(cx.now) + rule.follower_grace();
         }
         if cx.now < at {
             self.wake_at = Some(at);
             return false;
         }
-        self.is_optional = cx.calls.early.take(shared.info.number(), cx.now);
+        self.is_optional = cx.calls.early.take(protocol.info().number(), cx.now);
         self.is_optional
     }
 
     /// Accounts for a snapshot that has ended. Returns the earliest time for the next one.
-    fn pace(&mut self, shared: &Shared, cx: &mut Context<'_>, rule: EarlyRule) -> Now {
+    fn pace(&mut self, protocol: &Protocol, cx: &mut Context<'_>, rule: EarlyRule) -> Now {
         if self.not_before.is_none() {
             // A follower that has not answered yet, such as a paused former leader, may have all of the inherited log.
-            self.followers = shared.info.peers(cx.config.node).map(|peer| (peer, shared.log.last_index())).collect();
+            self.followers =
+                protocol.info().peers(cx.config.node).map(|peer| (peer, protocol.log().last_index())).collect();
         }
         if let Some(started_at) = self.started_at.take() {
             let took = cx.now.since(started_at).saturating_sub(self.delay);
-            cx.calls.early.ended(shared.info.number(), cx.now, took);
+            cx.calls.early.ended(protocol.info().number(), cx.now, took);
             let has_failed = std::mem::take(&mut self.has_failed);
             let pause = if has_failed { rule.pause_max() } else { rule.group_pause(took).saturating_sub(self.delay) };
             self.not_before = Some(cx.now + pause);
@@ -148,12 +151,12 @@ impl EarlySnapshot {
     ///
     /// A follower that needs a restore anyway counts only while it is linked. It is restoring then, and would otherwise
     /// find the log trimmed again each time that it finishes.
-    fn follower_needs_log(&mut self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let previous = shared.snapshots.previous_index();
-        let newest = shared.snapshots.newest().index;
+    fn follower_needs_log(&mut self, protocol: &Protocol, cx: &Context<'_>) -> bool {
+        let previous = protocol.snapshots().previous_index();
+        let newest = protocol.snapshots().newest().index;
         let mut is_needed = false;
         for (peer, reach) in &mut self.followers {
-            let matched = shared.log.engine().matched(*peer);
+            let matched = protocol.log().engine().matched(*peer);
             if matched > 0 {
                 *reach = matched;
             }

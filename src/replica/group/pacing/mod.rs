@@ -15,6 +15,7 @@
 //! | `state_size.rs` | predicts the size of the next snapshot in the store |
 //! | `background_rate.rs` | sets how many requests a background job may have in flight |
 //! | `archive_queue.rs` | holds the archive's requests until that rate and the node's rate cap allow them |
+//! | `backlog_pace.rs` | decides when proposals may leave the leader's backlog |
 //! | `takeover_bound.rs` | slows writers down to the speed of a standby |
 //! | `throttle.rs` | holds back an observer's reads while the node is short of memory |
 //! | `retention.rs` | keeps trimmed entries in the leader's log for a lagging follower |
@@ -22,6 +23,7 @@
 
 pub(super) mod archive_queue;
 pub(super) mod background_rate;
+pub(super) mod backlog_pace;
 pub(super) mod disk_compaction;
 pub(super) mod early_snapshot;
 pub(super) mod offload_policy;
@@ -30,5 +32,5 @@ pub(super) mod retention;
 pub(super) mod snapshot_schedule;
 pub(super) mod snapshot_size;
 pub(super) mod state_size;
-pub(super) mod takeover_bound;
+mod takeover_bound;
 pub(super) mod throttle;

@@ -4,7 +4,7 @@
 //! The WAL is trimmed up to the previous manifest, so emptying it takes two publications.
 
 use crate::replica::context::Context;
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::{Now, ENTRY_OVERHEAD};
 
 /// A WAL of this many packs is left over from an outage or a burst, and does not wait for its age.
@@ -20,11 +20,11 @@ const OFFLOADS_PER_REPLAY_LIMIT: u64 = 8;
 const FOLLOWER_POLLS: u32 = 15;
 
 /// Whether offloads keep being cut short: a leader has left a backlog in the WAL, and the next has published none of it.
-pub(crate) fn backlog_is_overdue(shared: &Shared, cx: &Context<'_>) -> bool {
-    let log = shared.log.engine().log();
-    let first = shared.snapshots.newest().index + 1;
+pub(crate) fn backlog_is_overdue(protocol: &Protocol, cx: &Context<'_>) -> bool {
+    let log = protocol.log().engine().log();
+    let first = protocol.snapshots().newest().index + 1;
     let mut unpublished = (first..=log.last().index).rev().filter_map(|index| log.position(index));
-    let own_term = shared.ballot.current().term;
+    let own_term = protocol.ballot().current().term;
     let Some(previous) = unpublished.find(|entry| entry.term < own_term) else { return false };
     let Some(earlier) = unpublished.find(|entry| entry.term < previous.term) else { return false };
     log.bytes_between(first, earlier.index) >= BACKLOG_PACKS * cx.config.pack_bytes
@@ -39,16 +39,16 @@ pub(crate) struct Trigger {
 
 impl Trigger {
     /// Call this at the start of a term and after each publication.
-    pub(crate) fn new(shared: &Shared, now: Now) -> Self {
-        let log = shared.log.engine().log();
-        let previous = shared.snapshots.previous_index();
-        let bytes = log.bytes_behind(previous) - log.bytes_behind(shared.snapshots.newest().index);
+    pub(crate) fn new(protocol: &Protocol, now: Now) -> Self {
+        let log = protocol.log().engine().log();
+        let previous = protocol.snapshots().previous_index();
+        let bytes = log.bytes_behind(previous) - log.bytes_behind(protocol.snapshots().newest().index);
         Self { since: now, fallback_bytes: (previous == 0 || log.base().index <= previous).then_some(bytes) }
     }
 
     /// When the next manifest is due, or `None` if the WAL is too small to be worth one. `grown_bytes` is the size of
     /// the WAL after the newest manifest.
-    pub(crate) fn due_at(&self, shared: &Shared, cx: &Context<'_>, grown_bytes: u64) -> Option<Now> {
+    pub(crate) fn due_at(&self, protocol: &Protocol, cx: &Context<'_>, grown_bytes: u64) -> Option<Now> {
         let pack_bytes = cx.config.pack_bytes;
         if cx.config.replay_limit.is_some_and(|limit| grown_bytes >= limit / OFFLOADS_PER_REPLAY_LIMIT) {
             return Some(self.since);
@@ -62,8 +62,8 @@ impl Trigger {
         if grown_bytes >= pack_bytes / 4 * 3 || wal_bytes >= BACKLOG_PACKS * pack_bytes {
             return Some(self.since);
         }
-        let lags = |peer| shared.log.engine().matched(peer) < shared.snapshots.newest().index;
-        let polls = if shared.info.peers(cx.config.node).any(lags) { FOLLOWER_POLLS } else { 1 };
+        let lags = |peer| protocol.log().engine().matched(peer) < protocol.snapshots().newest().index;
+        let polls = if protocol.info().peers(cx.config.node).any(lags) { FOLLOWER_POLLS } else { 1 };
         Some(self.since + cx.config.poll * polls)
     }
 }

@@ -8,6 +8,7 @@ use bequest_recovery::backoff::Backoff;
 use super::background_rate::WalSize;
 use super::early_snapshot::{EarlySnapshot, Growth};
 use crate::replica::context::Context;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::SnapshotCause;
 use crate::replica::Now;
@@ -69,7 +70,12 @@ impl Schedule {
     }
 
     /// How far the WAL may grow during a snapshot that starts now, or `None` if somebody waits for it.
-    pub(crate) fn snapshot_room(&self, shared: &Shared, archive: &Archive, cause: SnapshotCause) -> Option<WalSize> {
+    pub(crate) fn snapshot_room(
+        &self,
+        protocol: &Protocol,
+        archive: &Archive,
+        cause: SnapshotCause,
+    ) -> Option<WalSize> {
         // A rebirth during the snapshot replays the tail, and an early snapshot is meant to keep that short.
         let tail_growth = match cause {
             SnapshotCause::WalGrowth => u64::MAX,
@@ -77,8 +83,8 @@ impl Schedule {
             _ => return None,
         };
         // A job aims at the first half of its room.
-        let planned = space_below(PLANNED_PEAK, shared, archive);
-        let room = planned.plus(planned).min(fifteenths(INTERVAL, shared));
+        let planned = space_below(PLANNED_PEAK, protocol, archive);
+        let room = planned.plus(planned).min(fifteenths(INTERVAL, protocol));
         Some(room.min(WalSize { bytes: tail_growth, segments: u64::MAX }))
     }
 
@@ -86,21 +92,21 @@ impl Schedule {
     ///
     /// What is not yet deleted still fills ZooKeeper's heap, which is sized for a full WAL. The sweep must also end
     /// before the next snapshot is due. Its size is unknown, so it pauses only during a quarter of that growth.
-    pub(crate) fn sweep_room(&self, shared: &Shared, archive: &Archive) -> WalSize {
+    pub(crate) fn sweep_room(&self, protocol: &Protocol, archive: &Archive) -> WalSize {
         let grown = WalSize { bytes: self.grown_bytes, segments: self.grown_segments };
-        fifteenths(INTERVAL, shared).minus(grown).min(space_below(15, shared, archive)).scaled(1, 4)
+        fifteenths(INTERVAL, protocol).minus(grown).min(space_below(15, protocol, archive)).scaled(1, 4)
     }
 
     /// Whether a snapshot is urgent.
-    pub(crate) fn wal_is_full(&self, shared: &Shared, archive: &Archive) -> bool {
-        self.overflowed || reaches_tenths(9, shared.log.engine().log().bytes(), shared, archive)
+    pub(crate) fn wal_is_full(&self, protocol: &Protocol, archive: &Archive) -> bool {
+        self.overflowed || reaches_tenths(9, protocol.log().engine().log().bytes(), protocol, archive)
     }
 
     /// How close writes are to being refused. Entries that the log keeps only for a follower do not count.
-    pub(crate) fn wal_use(&self, shared: &Shared, archive: &Archive) -> WalUse {
-        if self.overflowed || reaches_tenths(9, shared.wal_bytes(), shared, archive) {
+    pub(crate) fn wal_use(&self, protocol: &Protocol, archive: &Archive) -> WalUse {
+        if self.overflowed || reaches_tenths(9, protocol.wal_bytes(), protocol, archive) {
             WalUse::Full
-        } else if reaches_tenths(5, shared.wal_bytes(), shared, archive) {
+        } else if reaches_tenths(5, protocol.wal_bytes(), protocol, archive) {
             WalUse::Half
         } else {
             WalUse::Low
@@ -108,9 +114,9 @@ impl Schedule {
     }
 
     /// Whether a routine snapshot is due.
-    pub(crate) fn wal_has_grown(&self, shared: &Shared, archive: &Archive) -> bool {
-        let interval = fifteenths(INTERVAL, shared);
-        let wals_max = WALS_MAX + shared.info.number().0 as usize % WALS_SPREAD;
+    pub(crate) fn wal_has_grown(&self, protocol: &Protocol, archive: &Archive) -> bool {
+        let interval = fifteenths(INTERVAL, protocol);
+        let wals_max = WALS_MAX + protocol.info().number().0 as usize % WALS_SPREAD;
         (!self.has_published && archive.wals() > wals_max)
             || self.grown_bytes >= interval.bytes
             || self.segments(archive) >= interval.segments
@@ -127,7 +133,7 @@ impl Schedule {
         if self.is_taking() {
             return false;
         }
-        let entries = index.saturating_sub(shared.snapshots.newest().index);
+        let entries = index.saturating_sub(shared.protocol.snapshots().newest().index);
         let growth = Growth { bytes: self.grown_bytes, entries, segments: self.segments(archive) };
         let can_start = entries > 0 && self.may_start(cx.now) && archive.idle();
         self.early.take_turn(shared, cx, archive, growth, can_start)
@@ -230,21 +236,22 @@ impl Schedule {
 }
 
 /// Whether the WAL has reached this share of one of its limits.
-fn reaches_tenths(count: u64, wal_bytes: u64, shared: &Shared, archive: &Archive) -> bool {
-    let limits = shared.info.limits();
+fn reaches_tenths(count: u64, wal_bytes: u64, protocol: &Protocol, archive: &Archive) -> bool {
+    let limits = protocol.info().limits();
     wal_bytes * 10 >= limits.wal_bytes.saturating_mul(count)
         || archive.segments() * 10 >= limits.wal_segments.saturating_mul(count)
 }
 
 /// A share of the WAL's limits.
-fn fifteenths(count: u64, shared: &Shared) -> WalSize {
-    let limits = shared.info.limits();
+fn fifteenths(count: u64, protocol: &Protocol) -> WalSize {
+    let limits = protocol.info().limits();
     WalSize { bytes: limits.wal_bytes, segments: limits.wal_segments }.scaled(count, 15)
 }
 
 /// How far the WAL can grow until it holds `count` fifteenths of its limits.
-fn space_below(count: u64, shared: &Shared, archive: &Archive) -> WalSize {
-    fifteenths(count, shared).minus(WalSize { bytes: shared.log.engine().log().bytes(), segments: archive.segments() })
+fn space_below(count: u64, protocol: &Protocol, archive: &Archive) -> WalSize {
+    fifteenths(count, protocol)
+        .minus(WalSize { bytes: protocol.log().engine().log().bytes(), segments: archive.segments() })
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use bequest_recovery::archive::Archive;
 
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 
 /// A smaller snapshot does no harm, whatever the limit.
 const OVERSIZE_MIN: u64 = 4 << 20;
@@ -24,8 +24,8 @@ pub(crate) struct SnapshotSize {
 }
 
 impl SnapshotSize {
-    pub(crate) fn begin(&mut self, shared: &Shared, archive: &Archive, index: u64) {
-        let may_be_too_large = shared.apply.state_bytes() > bytes_max(shared, archive).max(self.harmless_report);
+    pub(crate) fn begin(&mut self, protocol: &Protocol, archive: &Archive, index: u64) {
+        let may_be_too_large = protocol.apply().state_bytes() > bytes_max(protocol, archive).max(self.harmless_report);
         *self = Self { index, bytes: 0, is_dry_run: self.is_refused || may_be_too_large, is_refused: false, ..*self };
     }
 
@@ -33,10 +33,10 @@ impl SnapshotSize {
         self.is_dry_run
     }
 
-    pub(crate) fn dry_run_succeeded(&mut self, shared: &Shared) {
+    pub(crate) fn dry_run_succeeded(&mut self, protocol: &Protocol) {
         self.bytes = 0;
         self.is_dry_run = false;
-        self.harmless_report = shared.apply.state_bytes();
+        self.harmless_report = protocol.apply().state_bytes();
     }
 
     /// Whether the state at `index` has already proved too large.
@@ -46,15 +46,15 @@ impl SnapshotSize {
 
     /// Counts a chunk, and fails once the snapshot is too large. Client sessions do not count as state, and only the
     /// reported size shows how much of a snapshot they are.
-    pub(crate) fn add(&mut self, shared: &Shared, archive: &Archive, chunk_bytes: usize) -> Result<(), String> {
+    pub(crate) fn add(&mut self, protocol: &Protocol, archive: &Archive, chunk_bytes: usize) -> Result<(), String> {
         self.bytes += chunk_bytes as u64;
-        let bytes = shared.apply.state_bytes().clamp(self.bytes.saturating_sub(SESSION_BYTES), self.bytes);
-        self.is_refused = bytes > bytes_max(shared, archive);
+        let bytes = protocol.apply().state_bytes().clamp(self.bytes.saturating_sub(SESSION_BYTES), self.bytes);
+        self.is_refused = bytes > bytes_max(protocol, archive);
         if !self.is_refused {
             return Ok(());
         }
-        let bytes = bytes_max(shared, archive);
-        let limit = shared.info.limits().state_bytes;
+        let bytes = bytes_max(protocol, archive);
+        let limit = protocol.info().limits().state_bytes;
         Err(format!(
             "the state is too large for zookeeper: its snapshot exceeds bytes={bytes} limit={limit}; raise the limit \
              with `bequest group limits`, or add a snapshot store"
@@ -64,6 +64,6 @@ impl SnapshotSize {
 
 /// The size of the largest allowed snapshot. One that is no larger than the last is always allowed, so that a state can
 /// shrink to a lowered limit.
-fn bytes_max(shared: &Shared, archive: &Archive) -> u64 {
-    shared.info.limits().state_bytes.saturating_mul(2).max(OVERSIZE_MIN).max(archive.newest_bytes())
+fn bytes_max(protocol: &Protocol, archive: &Archive) -> u64 {
+    protocol.info().limits().state_bytes.saturating_mul(2).max(OVERSIZE_MIN).max(archive.newest_bytes())
 }

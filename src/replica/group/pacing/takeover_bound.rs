@@ -37,10 +37,10 @@ impl TakeoverBound {
     /// Whether one more proposal may leave the backlog: some standby has room for it, or none is making progress.
     pub(crate) fn admits(&mut self, shared: &Shared, cx: &Context<'_>) -> bool {
         let Some(bound) = cx.config.takeover_bound else { return true };
-        let end = shared.log.last_index() + shared.batch.len() as u64;
+        let end = shared.protocol.log().last_index() + shared.protocol.batch().len() as u64;
         let mut limit = None;
         for peer in shared.peers_for(cx, Need::Pacing) {
-            let Some(applied) = shared.reports.applied_by(peer) else { continue };
+            let Some(applied) = shared.health.applied_by(peer) else { continue };
             let new = Standby { applied, progressed_at: cx.now, limit: end + WINDOW_MIN };
             let standby = self.standbys.entry(peer).or_insert(new);
             standby.update(cx.now, applied, end, bound);

@@ -8,7 +8,7 @@ use bequest_recovery::keeper::Urgency;
 use bequest_recovery::reader::Ask;
 
 use crate::replica::context::{Context, RoleCall};
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::Now;
 
 #[derive(Debug, Default)]
@@ -43,16 +43,16 @@ impl Throttle {
     }
 
     /// Sends as many requests as the budget allows. The pass has read `read_bytes` so far.
-    pub(crate) fn release(&mut self, shared: &Shared, cx: &mut Context<'_>, read_bytes: u64) {
+    pub(crate) fn release(&mut self, protocol: &Protocol, cx: &mut Context<'_>, read_bytes: u64) {
         self.retry_at = None;
-        let group = shared.info.number();
+        let group = protocol.info().number();
         let answer_bytes = cx.config.segment_bytes as u64;
         while let Some(ask) = self.held.pop_front() {
             let memory = &cx.calls.memory;
             let reserved = self.reserved_bytes(cx);
             // One request at a time needs no room in advance, so a short tail never waits for other groups.
             let needed = if reserved == 0 { read_bytes } else { read_bytes + reserved + answer_bytes };
-            if needed > memory.allowance() && !memory.has_overdraft(group) && !self.precedes_takeover(shared, cx) {
+            if needed > memory.allowance() && !memory.has_overdraft(group) && !self.precedes_takeover(protocol, cx) {
                 self.held.push_front(ask);
                 self.paused_at.get_or_insert(cx.now);
                 self.retry_at = Some(cx.now + cx.config.election_timeout);
@@ -61,17 +61,17 @@ impl Throttle {
             }
             self.in_flight += 1;
             cx.calls.memory.charge(group, answer_bytes);
-            shared.info.call(cx, Urgency::Normal, RoleCall::Pass(ask.tag), ask.request);
+            protocol.info().call(cx, Urgency::Normal, RoleCall::Pass(ask.tag), ask.request);
         }
     }
 
     /// Whether the group may have no leader. This replica can take over only after the pass, so it must not wait (I8).
-    fn precedes_takeover(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let detector = &shared.detector;
-        let timeout = shared.detector.timeout(cx);
+    fn precedes_takeover(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
+        let detector = protocol.detector();
+        let timeout = protocol.detector().timeout(cx);
         // A node that has just started has not had time to hear a heartbeat.
         let silence = self.paused_at.map(|at| cx.now.since(at).min(detector.silent_for(cx)));
         let is_silent = silence.is_some_and(|silence| silence >= timeout) && !detector.holder_is_unreachable(cx);
-        is_silent || detector.holder_is_gone(cx, shared.ballot.current())
+        is_silent || detector.holder_is_gone(cx, protocol.ballot().current())
     }
 }

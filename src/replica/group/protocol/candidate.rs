@@ -9,14 +9,15 @@ use bequest_recovery::reader::{Reader, Tail};
 use bequest_recovery::store;
 
 use super::catch_up::{self, CatchUp, Progress};
+use super::condition::Condition;
 use super::detector::Cause;
 use super::failover::Failover;
 use super::invariants::{self, CHECKS_ALL};
-use super::role::{or_await_repair, or_fail, RoleState, Step, Timers, Transition, STAY};
+use super::role::{by_default, or_await_repair, or_fail, RoleEvent, RoleState, Step, Timers, Transition, STAY};
+use super::state::Protocol;
 use super::stored::ballot::VersionedBallot;
 use crate::error::{GroupError, NodeError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
-use crate::replica::group::health::condition::Condition;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::{Claim, AWAITS_STATE_MACHINE};
 use crate::replica::status::{ReplicaRole, StoreStatus};
@@ -65,11 +66,12 @@ impl Candidate {
     }
 
     fn seal_refused(&mut self, shared: &mut Shared, cx: &mut Context<'_>, refusal: Refusal) -> Step {
+        let Shared { protocol, health, .. } = shared;
         let ballot = self.failover.ballot();
-        match seal_refused(shared.info.paths(), ballot.wal(), refusal) {
+        match seal_refused(protocol.info.paths(), ballot.wal(), refusal) {
             SealRefused::Moved => {
                 self.stage = Stage::CheckingWinner;
-                shared.reread_ballot(cx);
+                protocol.reread_ballot(cx);
                 STAY
             }
             SealRefused::Superseded => {
@@ -79,13 +81,13 @@ impl Candidate {
                 cx.push(Effect::Node(NodeEffect::Stop(error)));
                 STAY
             }
-            SealRefused::BallotMissing => Break(Transition::Fail(shared.info.ballot_missing())),
+            SealRefused::BallotMissing => Break(Transition::Fail(protocol.info.ballot_missing())),
             SealRefused::Wal { path } => {
                 let what = "the WAL of a term that was never won exists, or its parent is gone".to_owned();
                 Break(Transition::Fail(GroupError::Damaged { path, index: 0, what }))
             }
             SealRefused::Other { path, reason } => {
-                shared.append_failures.refused(cx.now, &Condition::SealRefused { path, reason }.to_string(), reason);
+                health.append_refused(cx.now, &Condition::SealRefused { path, reason }.to_string(), reason);
                 Break(Transition::Follow)
             }
         }
@@ -101,28 +103,28 @@ impl Candidate {
     ) -> Step {
         let catch_up = or_fail(self.failover.read(shared, cx, session, ahead))?;
         self.stage = Stage::Reading(Box::new(catch_up));
-        shared.observe_ballot(cx, self.failover.ballot().clone());
+        shared.protocol.observe_ballot(cx, self.failover.ballot().clone());
         // An even newer ballot may have been seen while the outcome was unknown.
         self.ballot_changed(shared, cx)?;
-        self.resign_if_stopping(shared, cx)
+        self.resign_if_stopping(&shared.protocol, cx)
     }
 
     /// Acts on a stop that was requested during a seal or an installation, which cannot be cancelled.
-    fn resign_if_stopping(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
-        if cx.facts.shutting_down || shared.is_leaving {
-            self.give_up_leadership(shared, cx)?;
+    fn resign_if_stopping(&mut self, protocol: &Protocol, cx: &Context<'_>) -> Step {
+        if cx.facts.shutting_down || protocol.is_leaving {
+            self.give_up_leadership()?;
         }
         STAY
     }
 
     /// Another node has taken the ballot.
-    fn lost(&mut self, shared: &mut Shared) -> Step {
+    fn lost(&mut self, protocol: &mut Protocol) -> Step {
         if let Stage::Reading(catch_up) = &mut self.stage {
             if catch_up.outlives_ballot() {
                 return Break(Transition::FinishRestore(Box::new(catch_up.take_as_observer())));
             }
             if !catch_up.is_restoring() {
-                shared.hints.set_pass_interrupted(true);
+                protocol.hints.set_pass_interrupted(true);
             }
         }
         Break(Transition::Deposed)
@@ -132,7 +134,7 @@ impl Candidate {
         if let Err(error) = self.failover.replay(shared, cx, &mut tail) {
             return Break(Transition::Stop(error));
         }
-        if !self.failover.campaign(shared, cx) {
+        if !self.failover.campaign(&mut shared.protocol, cx) {
             return Break(Transition::Resign(Condition::Ineligible));
         }
         Break(Transition::Lead(Box::new(self.failover.clone()), tail))
@@ -163,19 +165,19 @@ impl RoleState for Candidate {
         }
     }
 
-    fn claim(&self, _: &Shared, _: &Context<'_>) -> Option<Claim> {
+    fn claim(&self, _: &Protocol, _: &Context<'_>) -> Option<Claim> {
         self.catch_up().map(|catch_up| Claim::Candidate { progress: catch_up.progress() })
     }
 
     /// While the state machine works on a restore, the answer says so, because a peer with a worse state must not take
     /// the ballot then. The heartbeats still stop, so that no peer postpones its own restore for a state machine that
     /// hangs.
-    fn answer(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
+    fn answer(&self, protocol: &Protocol, cx: &Context<'_>) -> Option<Claim> {
         let catch_up = self.catch_up()?;
         if catch_up.awaits_state_machine() && !planted!(InstallingIsNoProgress) {
             return Some(Claim::Candidate { progress: AWAITS_STATE_MACHINE + catch_up.progress() });
         }
-        self.claim(shared, cx)
+        self.claim(protocol, cx)
     }
 
     fn memory(&self, cx: &Context<'_>) -> Usage {
@@ -188,14 +190,14 @@ impl RoleState for Candidate {
             self.stage = Stage::Reading(Box::new(catch_up.expect("the log was drained before the seal")));
             return;
         }
-        self.failover.send_seal(shared, cx);
+        self.failover.send_seal(&shared.protocol, cx);
         let ahead = catch_up::read_ahead(shared, cx, self.failover.authority());
         self.stage = Stage::Sealing { ahead: Some(Box::new(ahead)) };
     }
 
     fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if let Stage::Reading(catch_up) = &mut self.stage {
-            catch_up.cancel_restore(shared, cx);
+            catch_up.cancel_restore(&mut shared.protocol, cx);
         }
     }
 
@@ -207,11 +209,68 @@ impl RoleState for Candidate {
         }
     }
 
+    fn handle(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: RoleEvent<'_>) -> Step {
+        match event {
+            RoleEvent::Tick => self.tick(shared, cx)?,
+            RoleEvent::Outcome { call, session, outcome } => self.outcome(shared, cx, call, session, outcome)?,
+            RoleEvent::StoreReply { purpose, reply } => self.store_reply(shared, cx, purpose, reply)?,
+            RoleEvent::BallotChanged => self.ballot_changed(shared, cx)?,
+            RoleEvent::BallotReadEnded => self.ballot_read_ended(cx),
+            RoleEvent::GiveUpLeadership => self.give_up_leadership()?,
+            RoleEvent::Machine(event) => self.machine_event(shared, cx, event)?,
+            event => by_default(self, shared, cx, event)?,
+        }
+        STAY
+    }
+
+    /// Proposals wait for the first segment, as long as nothing but ZooKeeper's next answer delays it.
+    fn accepts_proposals(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
+        let on_fast_path = match &self.stage {
+            Stage::Sealing { .. } => true,
+            Stage::Retrying(_) | Stage::CheckingWinner => false,
+            Stage::Reading(catch_up) => !catch_up.is_restoring() && catch_up.retry_at(cx).is_none(),
+        };
+        on_fast_path && cx.facts.usable() && protocol.may_lead(cx) && protocol.log.is_running()
+    }
+
+    fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if let Stage::Reading(catch_up) = &mut self.stage {
+            catch_up.install_if_loaded(shared, cx);
+            catch_up.replay_early(&mut shared.protocol, cx);
+        }
+    }
+
+    fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        if self.catch_up().is_some_and(CatchUp::blocks_apply) {
+            return STAY;
+        }
+        or_fail(shared.protocol.process_ready(cx))
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_not_leading(&shared.protocol);
+        if CHECKS_ALL {
+            // I2: the candidate gives up when it sees a newer ballot, and reads only once its seal has won.
+            let own = self.failover.ballot().version;
+            let seen = shared.protocol.ballot.current().version;
+            match self.catch_up() {
+                Some(catch_up) => {
+                    assert_eq!(seen, own, "reads under a ballot that is not the newest");
+                    assert!(!catch_up.is_observer(), "holds the ballot, but reads as an observer");
+                }
+                None => assert!(seen < own, "still seals, although the ballot has changed: own={own} seen={seen}"),
+            }
+        }
+    }
+}
+
+// The handlers of events.
+impl Candidate {
     fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         match &mut self.stage {
             Stage::Retrying(at) if cx.now >= *at && cx.facts.usable() => {
                 self.stage = Stage::Sealing { ahead: None };
-                self.failover.send_seal(shared, cx);
+                self.failover.send_seal(&shared.protocol, cx);
             }
             Stage::Reading(catch_up) => catch_up.tick(shared, cx),
             _ => {}
@@ -241,7 +300,7 @@ impl RoleState for Candidate {
             Stage::Reading(catch_up) => {
                 match or_await_repair(catch_up.outcome(shared, cx, call, session, outcome), shared)? {
                     Progress::Pending => STAY,
-                    Progress::Fenced => self.lost(shared),
+                    Progress::Fenced => self.lost(&mut shared.protocol),
                     Progress::Denied => Break(Transition::Resign(Condition::AccessDenied { path: None })),
                     Progress::Read(tail) => {
                         self.failover.read_ended(cx, &tail);
@@ -269,9 +328,9 @@ impl RoleState for Candidate {
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         let ours = self.failover.ballot();
-        let seen = shared.ballot.current();
+        let seen = shared.protocol.ballot.current();
         if seen.version > ours.version {
-            self.lost(shared)
+            self.lost(&mut shared.protocol)
         } else if seen.version < ours.version || self.held_ballot().is_some() {
             STAY
         } else if seen.nonce == ours.nonce || planted!(AnyBallotIsOwn) {
@@ -279,7 +338,7 @@ impl RoleState for Candidate {
             // session may lag (I1).
             self.won(shared, cx, None, None)
         } else {
-            self.lost(shared)
+            self.lost(&mut shared.protocol)
         }
     }
 
@@ -290,17 +349,7 @@ impl RoleState for Candidate {
         }
     }
 
-    /// Proposals wait for the first segment, as long as nothing but ZooKeeper's next answer delays it.
-    fn accepts_proposals(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let on_fast_path = match &self.stage {
-            Stage::Sealing { .. } => true,
-            Stage::Retrying(_) | Stage::CheckingWinner => false,
-            Stage::Reading(catch_up) => !catch_up.is_restoring() && catch_up.retry_at(cx).is_none(),
-        };
-        on_fast_path && cx.facts.usable() && shared.may_lead(cx) && shared.log.is_running()
-    }
-
-    fn give_up_leadership(&mut self, _: &Shared, _: &Context<'_>) -> Step {
+    fn give_up_leadership(&mut self) -> Step {
         if self.catch_up().is_some_and(CatchUp::is_cancellable) {
             return Break(Transition::Resign(Condition::HandedOver));
         }
@@ -311,37 +360,7 @@ impl RoleState for Candidate {
         let Stage::Reading(catch_up) = &mut self.stage else { return STAY };
         match or_fail(catch_up.machine_event(shared, cx, event))? {
             Some(tail) => self.replay_and_campaign(shared, cx, tail),
-            None => self.resign_if_stopping(shared, cx),
-        }
-    }
-
-    fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        if let Stage::Reading(catch_up) = &mut self.stage {
-            catch_up.install_if_loaded(shared, cx);
-            catch_up.replay_early(shared, cx);
-        }
-    }
-
-    fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if self.catch_up().is_some_and(CatchUp::blocks_apply) {
-            return STAY;
-        }
-        or_fail(shared.process_ready(cx))
-    }
-
-    fn check_invariants(&self, shared: &Shared) {
-        invariants::check_not_leading(shared);
-        if CHECKS_ALL {
-            // I2: the candidate gives up when it sees a newer ballot, and reads only once its seal has won.
-            let own = self.failover.ballot().version;
-            let seen = shared.ballot.current().version;
-            match self.catch_up() {
-                Some(catch_up) => {
-                    assert_eq!(seen, own, "reads under a ballot that is not the newest");
-                    assert!(!catch_up.is_observer(), "holds the ballot, but reads as an observer");
-                }
-                None => assert!(seen < own, "still seals, although the ballot has changed: own={own} seen={seen}"),
-            }
+            None => self.resign_if_stopping(&shared.protocol, cx),
         }
     }
 }

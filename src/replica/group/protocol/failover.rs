@@ -13,12 +13,12 @@ use bequest_recovery::reader::{Reader, Tail};
 use bequest_recovery::record::Ballot;
 
 use super::catch_up::{self, Authority, CatchUp};
+use super::condition::Condition;
 use super::detector::{Cause, Decision};
+use super::state::Protocol;
 use super::stored::ballot::VersionedBallot;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall};
-use crate::replica::group::health::condition::Condition;
-use crate::replica::group::integrity::trust;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::SuccessionReport;
 use crate::replica::{MachineEffect, NodeId, Now};
@@ -42,16 +42,13 @@ impl Failover {
     ///
     /// Sealing is always safe, so a wrong decision costs only availability (I8).
     pub(crate) fn detect(shared: &Shared, cx: &Context<'_>) -> Decision {
+        let Shared { protocol, integrity, health } = shared;
         if !cx.facts.usable() {
             return Decision::Wait;
         }
         let Some(own) = cx.facts.incarnation() else { return Decision::Wait };
-        let may_seal = || {
-            shared.may_lead(cx)
-                && shared.reason_to_yield(cx).is_none()
-                && !shared.append_failures.delays_campaign(cx.now)
-        };
-        match shared.detector.decide(cx, shared.ballot.current(), own) {
+        let may_seal = || protocol.may_lead(cx) && health.may_seal(protocol, integrity, cx);
+        match protocol.detector.decide(cx, protocol.ballot.current(), own) {
             Decision::Seal(_) if !may_seal() => Decision::Wait,
             Decision::Wait | Decision::Challenge(_) if overtakes_holder(shared, cx) && may_seal() => {
                 Decision::Seal(Cause::HolderRestores)
@@ -64,11 +61,12 @@ impl Failover {
     ///
     /// I2: every append checks the ballot's version, so no earlier leader can append once the seal has succeeded.
     pub(crate) fn seal(shared: &mut Shared, cx: &mut Context<'_>, cause: Cause) -> Self {
+        let Shared { protocol, health, .. } = shared;
         let own = cx.facts.registered.expect("only a registered node decides to seal");
-        let old = shared.ballot.current();
-        let cause = shared.placement.refine(cx, cause, old.version);
+        let old = protocol.ballot.current();
+        let cause = health.cause_of_seal(cx, cause, old.version);
         let new = Ballot {
-            term: old.term.max(shared.log.term()) + 1,
+            term: old.term.max(protocol.log.term()) + 1,
             node: cx.config.node.0,
             incarnation: own.incarnation.0,
             nonce: cx.random.next(),
@@ -77,20 +75,20 @@ impl Failover {
             served: false,
             ..old.record.clone()
         };
-        let seal = ballot::seal(shared.info.paths(), &new, old.version, own.version);
+        let seal = ballot::seal(protocol.info.paths(), &new, old.version, own.version);
         let ballot = VersionedBallot { version: old.version + 1, record: new };
-        let report = SuccessionReport { detect: shared.detector.silent_for(cx), ..SuccessionReport::default() };
+        let report = SuccessionReport { detect: protocol.detector.silent_for(cx), ..SuccessionReport::default() };
         if matches!(cause, Cause::Silent | Cause::MissingSinceElection | Cause::Denied) {
-            shared.detector.note_contested();
+            protocol.detector.note_contested();
         }
-        shared.detector.end_challenges(&shared.info);
-        shared.status.set_condition(Condition::TakingOver(cause));
-        Self { ballot, seal, cause, is_cold: !shared.log.is_running(), step_started: cx.now, report }
+        protocol.detector.end_challenges(&protocol.info);
+        protocol.set_condition(Condition::TakingOver(cause));
+        Self { ballot, seal, cause, is_cold: !protocol.log.is_running(), step_started: cx.now, report }
     }
 
     /// Sends the seal. The candidate repeats this until the outcome is definite.
-    pub(crate) fn send_seal(&self, shared: &Shared, cx: &mut Context<'_>) {
-        shared.info.call(cx, Urgency::Urgent, RoleCall::Seal, self.seal.clone());
+    pub(crate) fn send_seal(&self, protocol: &Protocol, cx: &mut Context<'_>) {
+        protocol.info.call(cx, Urgency::Urgent, RoleCall::Seal, self.seal.clone());
     }
 
     /// Step 3, **read**: starts to read the sealed WALs.
@@ -106,7 +104,7 @@ impl Failover {
         ahead: Option<Reader>,
     ) -> Result<CatchUp, GroupError> {
         self.report.seal = self.end_step(cx);
-        shared.drain_before_pass(cx)?;
+        shared.protocol.drain_before_pass(cx)?;
         let mut catch_up = CatchUp::new(self.authority());
         match (session, ahead) {
             (Some(session), Some(ahead)) => catch_up.adopt_pass(shared, cx, ahead, session),
@@ -133,16 +131,16 @@ impl Failover {
     ) -> Result<(), GroupError> {
         catch_up::replay(shared, cx, self.authority(), tail);
         if self.is_cold || tail.snapshot.is_some() {
-            shared.apply.set_replay_end(cx, tail.end.index);
+            shared.protocol.apply.set_replay_end(cx, tail.end.index);
         }
         // An earlier pass may have found the newest snapshot corrupt, even if the last pass did not.
-        if shared.snapshots.newest_is_unreadable() {
+        if shared.protocol.snapshots.newest_is_unreadable() {
             tail.newest_is_damaged = true;
         }
         if planted!(ReadBeforeSeal) {
-            self.send_seal(shared, cx);
+            self.send_seal(&shared.protocol, cx);
         }
-        shared.process_ready(cx)?;
+        shared.protocol.process_ready(cx)?;
         self.report.replay = self.end_step(cx);
         Ok(())
     }
@@ -150,21 +148,22 @@ impl Failover {
     /// Step 5, **campaign**: makes raft-rs the leader of the ballot's term. Returns whether that succeeded.
     ///
     /// W2: the witnesses vote only here, for the holder of the ballot, whose log contains every sealed WAL.
-    pub(crate) fn campaign(&self, shared: &mut Shared, cx: &Context<'_>) -> bool {
-        shared.may_lead(cx) && shared.log.engine_mut().campaign(self.ballot.term)
+    pub(crate) fn campaign(&self, protocol: &mut Protocol, cx: &Context<'_>) -> bool {
+        protocol.may_lead(cx) && protocol.log.engine_mut().campaign(self.ballot.term)
     }
 
     /// Step 6, **first commit**: completes the failover, and returns `true`, once an entry of the new term is
     /// committed.
     ///
     /// That entry's append checked the ballot, which proves that no other node sealed or trimmed during the read (I1).
-    pub(crate) fn first_commit(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> bool {
-        if !shared.log.engine().committed_own_term() {
+    pub(crate) fn first_commit(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) -> bool {
+        if !protocol.log.engine().committed_own_term() {
             return false;
         }
         self.report.stand = cx.now.since(self.step_started);
-        shared.status.failover_completed(self.cause.into(), self.report);
-        cx.machine(shared.info.number(), MachineEffect::Leadership(true));
+        protocol.counters.failover_completed(self.cause.into(), self.report);
+        protocol.clear_condition();
+        cx.machine(protocol.info.number(), MachineEffect::Leadership(true));
         true
     }
 
@@ -177,8 +176,8 @@ impl Failover {
     }
 
     /// Whether a newer ballot than this one has been seen.
-    pub(crate) fn is_superseded(&self, shared: &Shared) -> bool {
-        shared.ballot.current().version > self.ballot.version
+    pub(crate) fn is_superseded(&self, protocol: &Protocol) -> bool {
+        protocol.ballot.current().version > self.ballot.version
     }
 
     /// Returns how long the current step has taken, and starts to time the next.
@@ -191,8 +190,9 @@ impl Failover {
 
 /// I19: whether this replica should lead instead of a holder that is still restoring a snapshot.
 fn overtakes_holder(shared: &Shared, cx: &Context<'_>) -> bool {
-    shared.detector.may_overtake_holder(cx)
-        && shared.log.is_running()
-        && trust::may_overtake(shared, cx, NodeId(shared.ballot.current().node))
+    let Shared { protocol, integrity, .. } = shared;
+    protocol.detector.may_overtake_holder(cx)
+        && protocol.log.is_running()
+        && integrity.may_overtake(cx, NodeId(protocol.ballot.current().node))
         && !planted!(RestoringHolderIsAwaited)
 }

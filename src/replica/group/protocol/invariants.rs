@@ -6,7 +6,7 @@
 //! A release build checks only rules that are cheap, and that no data of a peer or of ZooKeeper can break. Bad data must
 //! stop one group with an error, and never the whole node. The other rules are checked under [`CHECKS_ALL`].
 
-use crate::replica::group::shared::Shared;
+use super::state::Protocol;
 
 /// Whether this is a debug build or the simulator's build, which is optimized and has no debug assertions.
 pub(crate) const CHECKS_ALL: bool = cfg!(any(debug_assertions, planted));
@@ -25,16 +25,19 @@ pub(crate) fn are_enabled() -> bool {
 }
 
 /// W2: raft-rs leads only in the leader's role. Peers cannot change that, because validation drops their votes.
-pub(crate) fn check_not_leading(shared: &Shared) {
-    assert!(!shared.log.is_running() || !shared.log.engine().is_leader(), "raft-rs leads outside the leader's role");
+pub(crate) fn check_not_leading(protocol: &Protocol) {
+    assert!(
+        !protocol.log.is_running() || !protocol.log.engine().is_leader(),
+        "raft-rs leads outside the leader's role"
+    );
 }
 
 /// The rules of every role that neither leads nor campaigns.
-pub(crate) fn check_passive(shared: &Shared) {
-    check_not_leading(shared);
+pub(crate) fn check_passive(protocol: &Protocol) {
+    check_not_leading(protocol);
     if CHECKS_ALL {
         // Nothing in such a role would log these proposals or answer their callers.
-        assert!(shared.batch.is_empty() && shared.backlog.is_empty(), "proposals wait in a role that accepts none");
+        assert!(protocol.batch.is_empty() && protocol.backlog.is_empty(), "proposals wait in a role that accepts none");
     }
 }
 
@@ -42,8 +45,8 @@ pub(crate) fn check_passive(shared: &Shared) {
 ///
 /// # Panics
 /// Also if raft-rs is not running.
-pub(crate) fn check_log_order(shared: &Shared) {
-    let engine = shared.log.engine();
+pub(crate) fn check_log_order(protocol: &Protocol) {
+    let engine = protocol.log.engine();
     let delivered = engine.delivered();
     let commit = engine.commit();
     let last = engine.last();

@@ -2,12 +2,13 @@
 
 use std::ops::ControlFlow::Break;
 
+use super::condition::Condition;
 use super::detector::{Cause, Decision};
 use super::failover::Failover;
 use super::role::{Step, Timers, Transition, STAY};
+use super::state::Protocol;
 use crate::replica::context::plan::Again;
 use crate::replica::context::Context;
-use crate::replica::group::health::condition::Condition;
 use crate::replica::group::shared::Shared;
 use crate::replica::Now;
 
@@ -16,12 +17,14 @@ pub(crate) fn check(shared: &mut Shared, cx: &Context<'_>) -> Step {
     match Failover::detect(shared, cx) {
         Decision::Wait => STAY,
         Decision::Challenge(holder) => {
-            shared.detector.challenge(cx, &shared.info, holder, shared.ballot.current());
+            shared.protocol.detector.challenge(cx, &shared.protocol.info, holder, shared.protocol.ballot.current());
             STAY
         }
         // Only a read pass shows whether this replica needs a restore too. Two replicas that both need one must not
         // depose each other.
-        Decision::Seal(Cause::HolderRestores) if !shared.hints.has_caught_up_under(shared.ballot.current().version) => {
+        Decision::Seal(Cause::HolderRestores)
+            if !shared.protocol.hints.has_caught_up_under(shared.protocol.ballot.current().version) =>
+        {
             Break(Transition::CatchUp)
         }
         Decision::Seal(cause) => Break(Transition::Seal(cause)),
@@ -30,8 +33,8 @@ pub(crate) fn check(shared: &mut Shared, cx: &Context<'_>) -> Step {
 }
 
 /// When to [`check`] again, or `other` if that is earlier.
-pub(crate) fn timers(shared: &Shared, cx: &Context<'_>, other: Option<Now>) -> Timers {
-    match shared.detector.next_check(cx, shared.ballot.current()) {
+pub(crate) fn timers(protocol: &Protocol, cx: &Context<'_>, other: Option<Now>) -> Timers {
+    match protocol.detector.next_check(cx, protocol.ballot.current()) {
         Again::At(check) => Timers::at(Some(other.map_or(check, |at| at.min(check)))),
         Again::Idle(timeout) => Timers { at: other, idle: Some(timeout) },
     }

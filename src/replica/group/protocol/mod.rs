@@ -3,9 +3,10 @@
 //! Read `design.md` first. It explains the terms, and states the invariants W1, W2 and I1 to I10, which comments cite
 //! by name. `src/replica/mod.rs` follows one write and one failover through the files.
 //!
-//! A replica is in one *role* at a time. Every handler of a role receives `shared`, the state that outlives roles
-//! (`group/shared.rs`), and `cx`, the time and the node's facts. A handler does no I/O: it adds requests and effects to
-//! `cx`, and their results return as events, which `group/mod.rs` passes to the role.
+//! A replica is in one *role* at a time. The state that outlives roles has three owners, whose fields are private to
+//! their folders: `protocol` (`state.rs`), `integrity` and `health`. A function receives `protocol` alone, or `shared`
+//! if it asks one of the others. It also receives `cx`, the time and the node's facts. A handler does no I/O: it adds
+//! requests and effects to `cx`, and their results return as events, which `replica.rs` passes to the role.
 //!
 //! # Reading order
 //!
@@ -13,6 +14,7 @@
 //! |---|---|---|
 //! | `transitions.rs` | Changes roles, and has a diagram of them. | |
 //! | `role.rs` | Lists the events that a role handles, and the order of work at the end of a step. | |
+//! | `replica.rs`, `state.rs` | Route events, and hold what outlives roles. | |
 //! | `failover.rs` | Has one function for each of the six steps of a failover. | W2, I1, I2 |
 //! | `stored/ballot.rs` | Reads the ballot, and detects its rollback. | I6 |
 //! | `stored/info.rs` | Checks the group's identity, and sends its ZooKeeper requests. | I2, I6 |
@@ -32,7 +34,7 @@
 //! | `leader/snapshot.rs`, `stored/snapshots.rs` | Publish snapshots, behind which the WAL is trimmed. | I1 |
 //! | `detector.rs`, `leader_watch.rs` | Decide when to seal. Sealing is always safe. | I8 |
 //! | `leader/transfer.rs`, `leader/exit.rs`, `resigning.rs` | Give up the leadership. | I8 |
-//! | `stopped.rs` | Rejects every call after a fatal error. | I6 |
+//! | `leaving.rs`, `stopped.rs` | Stop a replica, which then rejects every call. | I6 |
 //! | `invariants.rs` | Has the assertions that several roles share. | W2, I4 |
 //!
 //! These files drive parts of the protocol that lie elsewhere, and an audit needs those too:
@@ -53,6 +55,7 @@
 //! | Forwarding, by which a call works on any node | `calls.rs`, `writes/forward/`, `follower/forward.rs`, `leader/forwarded.rs`, `leader/fragments.rs` | I5, I7 |
 //! | Group time | `leader/clock.rs` | I9 |
 //! | Versions of the state machine | `leader/version.rs` | |
+//! | What the status shows | `condition.rs`, `counters.rs` | |
 //! | Hints, which only save time | `stored/hints.rs`, `catch_up/pin.rs` | |
 //!
 //! # What the protocol asks of the other folders
@@ -62,24 +65,25 @@
 //!
 //! | Question | Answered by | What the answer can do |
 //! |---|---|---|
-//! | May this proposal enter the log now? | `pacing` (takeover bound), `health` (failing appends) | Delay it, or refuse it before it is in any log. |
-//! | May this node seal? | `health` (hangs, refused appends), `integrity` (a suspect state) | Delay the seal. |
-//! | Should this leader go on leading, and who should follow it? | `health` (hangs, lag, the store, placement), `integrity` (doubt) | Make it resign or transfer, and choose the target. |
-//! | Is the leader's disk late? | `health` (the watchdog) | Make the leader wait for a follower's disk instead of its own. |
-//! | Is a snapshot due, and how fast may it run? | `pacing`, `integrity` (repairs, rebuilds, floors) | Ask for a snapshot, delay it, or refuse one that is too large. |
-//! | May this state be published? | `integrity` | Delay or abandon the snapshot, and with it the trim. |
-//! | May this replica keep its state, and which snapshot may replace it? | `integrity` | Ask for a restore, choose its snapshot, delay it or restart it. |
-//! | May an observer read now? | `pacing` (memory) | Delay the read pass. |
-//! | Can an error be repaired, and what caused it? | `integrity` | Wait for a repair or rebuild instead of stopping, or delay the stop. |
-//! | May the version rise? | `health` (the peers' reports), `integrity` (an operator's hold) | Delay the entry that raises it. |
+//! | May this proposal enter the log now? | `BacklogPace::delay`, `Health::appends_are_failing` | Delay it, or refuse it before it is in any log. |
+//! | May this node seal? | `Health::may_seal`, `Integrity::{may_go_first, may_overtake}` | Delay the seal. |
+//! | Should this leader go on leading, and who should follow it? | `Health::{stall_to_yield_for, take_yield, peers_for}`, `integrity::replace_corrupt_state` | Make it resign or transfer, and choose the target. |
+//! | Is the leader's disk late? | `Health::is_disk_late` | Make the leader wait for a follower's disk instead of its own. |
+//! | Is a snapshot due, and how fast may it run? | `Schedule`, `Trigger`, `BackgroundRate`, `SnapshotSize`, `Integrity::snapshot_floor`, `ZnodeRepair`, `SnapshotRequests` | Ask for a snapshot, delay it, or refuse one that is too large. |
+//! | May this state be published? | `Integrity::{may_take_snapshot, withholds_snapshots, may_publish}` | Delay or abandon the snapshot, and with it the trim. |
+//! | May this replica keep its state, and which snapshot may replace it? | `Integrity::{may_catch_up, must_restore, snapshot_doubt, may_restore, may_install}` | Ask for a restore, choose its snapshot, delay it or restart it. |
+//! | May an observer read now? | `Throttle::release` | Delay the read pass. |
+//! | Can an error be repaired, and what caused it? | `Integrity::{can_be_repaired, begin_rebuild_once, note_stop}`, `CheckingDeletion::suspected_group` | Wait for a repair or rebuild instead of stopping, or delay the stop. |
+//! | May the version rise? | `Health::version_allowed`, `Integrity::version_hold` | Delay the entry that raises it. |
 //!
-//! The protocol also reports to them, for example through `shared.status`. Four further roles live in `integrity`:
+//! The other types in the table belong to `pacing` or `integrity`, and a role holds them for as long as it lasts. The
+//! protocol also reports to the owners, for example in `Health::append_refused`. Four further roles live in `integrity`:
 //! `Rebuilding`, `AwaitingRepair`, `CheckingDeletion` and `Failing`. None of them leads or appends.
 //!
 //! **No answer can commit or acknowledge a write that ZooKeeper does not have.** Every quorum needs witnesses, and
-//! nothing in those folders makes a witness vote or acknowledge, appends to the WAL, or passes an entry to the state
-//! machine. A wrong answer can cost availability (I8). One of `integrity` can also keep or spread a corrupt or diverged
-//! state, which I6, I11 and I15 to I18 forbid.
+//! those folders cannot reach raft-rs to make one vote or acknowledge. Nothing in them appends to the WAL, or passes an
+//! entry to the state machine. A wrong answer can cost availability (I8). One of `integrity` can also keep or spread a
+//! corrupt or diverged state, which I6, I11 and I15 to I18 forbid.
 //!
 //! These files do more than answer, so a complete audit includes them:
 //!
@@ -89,21 +93,26 @@
 //!   entries that the protocol would let go, and never touch the WAL.
 //! - `integrity/snapshot_requests.rs` proposes a no-op, which commits like any other entry.
 
-pub(super) mod calls;
+mod calls;
 mod candidate;
 pub(super) mod catch_up;
+pub(super) mod condition;
+pub(super) mod counters;
 pub(super) mod detector;
 mod failover;
 mod follower;
 pub(super) mod invariants;
 pub(super) mod leader;
 pub(super) mod leader_watch;
+mod leaving;
 pub(super) mod log;
-pub(super) mod peers;
+mod peers;
+pub(super) mod replica;
 mod resigning;
 pub(super) mod role;
 mod starting;
+pub(super) mod state;
 mod stopped;
 pub(super) mod stored;
-pub(super) mod transitions;
+mod transitions;
 pub(super) mod writes;

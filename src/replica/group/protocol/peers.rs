@@ -2,23 +2,23 @@
 
 use raft::eraftpb::Message;
 
+use super::state::Protocol;
 use crate::replica::context::Context;
-use crate::replica::group::shared::Shared;
 use crate::replica::message::{Body, GroupLast, Hello, RaftBytes};
 use crate::replica::raft::validate::{decode_raft, judge, Holder, Judgement};
 use crate::replica::NodeId;
 
 /// Tells a peer where the local log ends, and whether this replica has yet to read the WAL.
-pub(crate) fn greet(shared: &Shared, cx: &mut Context<'_>, peer: NodeId) {
+pub(crate) fn greet(protocol: &Protocol, cx: &mut Context<'_>, peer: NodeId) {
     let mut hello = Hello::default();
-    let list = if shared.log.is_running() { &mut hello.groups } else { &mut hello.starting };
-    list.push(GroupLast { group: shared.info.uuid().to_bytes(), last: shared.log.last_index() });
+    let list = if protocol.log.is_running() { &mut hello.groups } else { &mut hello.starting };
+    list.push(GroupLast { group: protocol.info.uuid().to_bytes(), last: protocol.log.last_index() });
     cx.send(peer, Body::Hello(hello));
 }
 
-pub(crate) fn greet_all(shared: &Shared, cx: &mut Context<'_>) {
-    for peer in shared.info.peers(cx.config.node) {
-        greet(shared, cx, peer);
+pub(crate) fn greet_all(protocol: &Protocol, cx: &mut Context<'_>) {
+    for peer in protocol.info.peers(cx.config.node) {
+        greet(protocol, cx, peer);
     }
 }
 
@@ -33,19 +33,19 @@ pub(crate) enum Rejected {
 
 /// Decodes a Raft message and checks it against the ballot and the log. raft-rs panics on impossible messages.
 pub(crate) fn validate(
-    shared: &mut Shared,
+    protocol: &mut Protocol,
     cx: &mut Context<'_>,
     peer: NodeId,
     bytes: &RaftBytes,
 ) -> Result<Message, Rejected> {
     let message = decode_raft(&bytes.message).ok_or(Rejected::Dropped)?;
-    let ballot = shared.ballot.current();
+    let ballot = protocol.ballot.current();
     let holder = Holder { term: ballot.term, node: ballot.node };
-    match judge(&message, peer, cx.config.node, shared.log.engine(), holder) {
+    match judge(&message, peer, cx.config.node, protocol.log.engine(), holder) {
         Judgement::Step => return Ok(message),
         Judgement::Long => return Err(Rejected::SenderAhead),
-        Judgement::Ahead => shared.read_ballot(cx),
-        Judgement::Short => greet(shared, cx, peer),
+        Judgement::Ahead => protocol.read_ballot(cx),
+        Judgement::Short => greet(protocol, cx, peer),
         Judgement::Drop => {}
     }
     Err(Rejected::Dropped)

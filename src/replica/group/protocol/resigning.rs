@@ -3,14 +3,15 @@
 use std::ops::ControlFlow::Break;
 
 use bequest_recovery::ballot::vacate;
-use bequest_recovery::keeper::{Outcome, Reason, Refusal, Request, SessionNumber, Urgency};
+use bequest_recovery::keeper::{Outcome, Reason, Refusal, Request, Urgency};
 
+use super::condition::Condition;
 use super::invariants::{self, CHECKS_ALL};
-use super::role::{RoleState, Step, Timers, Transition, STAY};
+use super::role::{by_default, RoleEvent, RoleState, Step, Timers, Transition, STAY};
+use super::state::Protocol;
 use super::stored::ballot::VersionedBallot;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, RETRY};
-use crate::replica::group::health::condition::Condition;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::ReplicaRole;
 use crate::replica::Now;
@@ -28,25 +29,25 @@ pub(crate) struct Resigning {
 
 impl Resigning {
     /// `served` says whether anything was committed under the ballot.
-    pub(crate) fn new(shared: &Shared, ballot: &VersionedBallot, served: bool, then: Option<Transition>) -> Self {
-        let request = vacate(shared.info.paths(), ballot, ballot.version, served);
+    pub(crate) fn new(protocol: &Protocol, ballot: &VersionedBallot, served: bool, then: Option<Transition>) -> Self {
+        let request = vacate(protocol.info.paths(), ballot, ballot.version, served);
         Self { version: ballot.version, request, in_flight: false, retry_at: None, then }
     }
 
-    fn send_if_due(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    fn send_if_due(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         if !self.in_flight && cx.facts.usable() && self.retry_at.is_none_or(|at| cx.now >= at) {
             self.in_flight = true;
             self.retry_at = None;
-            shared.info.call(cx, Urgency::Urgent, RoleCall::Vacate, self.request.clone());
+            protocol.info.call(cx, Urgency::Urgent, RoleCall::Vacate, self.request.clone());
         }
     }
 
-    fn finish(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+    fn finish(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) -> Step {
         if let Some(transition) = self.then.take() {
             return Break(transition);
         }
-        shared.detector.back_off_after_resigning(cx);
-        shared.reread_ballot(cx);
+        protocol.detector.back_off_after_resigning(cx);
+        protocol.reread_ballot(cx);
         Break(Transition::Follow)
     }
 }
@@ -57,7 +58,7 @@ impl RoleState for Resigning {
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        self.send_if_due(shared, cx);
+        self.send_if_due(&shared.protocol, cx);
     }
 
     fn absorb_failure(&mut self, error: &GroupError) -> bool {
@@ -69,28 +70,44 @@ impl RoleState for Resigning {
         Timers::at(self.retry_at)
     }
 
-    fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        self.send_if_due(shared, cx);
+    fn handle(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: RoleEvent<'_>) -> Step {
+        let Shared { protocol, .. } = shared;
+        match event {
+            RoleEvent::Tick => self.tick(protocol, cx)?,
+            RoleEvent::Outcome { outcome, .. } => self.outcome(protocol, cx, outcome)?,
+            RoleEvent::BallotChanged => self.ballot_changed(protocol, cx)?,
+            event => by_default(self, shared, cx, event)?,
+        }
         STAY
     }
 
-    fn outcome(
-        &mut self,
-        shared: &mut Shared,
-        cx: &mut Context<'_>,
-        _: RoleCall,
-        _: SessionNumber,
-        outcome: Outcome,
-    ) -> Step {
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(&shared.protocol);
+        if CHECKS_ALL {
+            // Any newer ballot ends the role.
+            assert_eq!(shared.protocol.ballot.version(), Some(self.version), "vacates a ballot that is not the newest");
+            assert!(!self.in_flight || self.retry_at.is_none(), "a retry is planned for a request in flight");
+        }
+    }
+}
+
+// The handlers of events.
+impl Resigning {
+    fn tick(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) -> Step {
+        self.send_if_due(protocol, cx);
+        STAY
+    }
+
+    fn outcome(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>, outcome: Outcome) -> Step {
         self.in_flight = false;
         let delay = match outcome {
             // Whether an earlier attempt or another node changed the ballot, this node no longer holds it.
             Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion | Reason::NoNode, .. }) => {
-                return self.finish(shared, cx);
+                return self.finish(protocol, cx);
             }
             Outcome::Unknown(_) => RETRY,
             Outcome::Refused(refusal) => {
-                shared.status.set_condition(Condition::VacateRefused(refusal.reason));
+                protocol.set_condition(Condition::VacateRefused(refusal.reason));
                 cx.config.poll
             }
         };
@@ -98,19 +115,10 @@ impl RoleState for Resigning {
         STAY
     }
 
-    fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if shared.ballot.current().version > self.version {
-            return self.finish(shared, cx);
+    fn ballot_changed(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) -> Step {
+        if protocol.ballot.current().version > self.version {
+            return self.finish(protocol, cx);
         }
         STAY
-    }
-
-    fn check_invariants(&self, shared: &Shared) {
-        invariants::check_passive(shared);
-        if CHECKS_ALL {
-            // Any newer ballot ends the role.
-            assert_eq!(shared.ballot.version(), Some(self.version), "vacates a ballot that is not the newest");
-            assert!(!self.in_flight || self.retry_at.is_none(), "a retry is planned for a request in flight");
-        }
     }
 }

@@ -1,22 +1,23 @@
-//! The interface of a role, and the transitions that a role can request.
+//! The interface of a role: its events, and the transitions that a role can request.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
 use bequest_recovery::keeper::{Outcome, SessionNumber};
+use bequest_recovery::pack::ObjectName;
 use bequest_recovery::reader::{Place, Tail};
 use bequest_recovery::store;
 
 use super::catch_up::CatchUp;
+use super::condition::Condition;
 use super::detector::Cause;
 use super::failover::Failover;
+use super::state::Protocol;
 use super::stored::ballot::VersionedBallot;
 use super::writes::forward::Tag;
 use crate::busy::Busy;
 use crate::error::{GroupError, ReadError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
-use crate::replica::group::health::condition::Condition;
-use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, Fragment, FreshSnapshot, RaftBytes};
@@ -36,13 +37,10 @@ pub(crate) fn or_fail<T>(result: Result<T, GroupError>) -> Step<T> {
 
 /// Turns an error of a [`CatchUp`] into [`Transition::AwaitRepair`] if another node could repair it, and else into `Fail`.
 pub(crate) fn or_await_repair<T>(result: Result<T, GroupError>, shared: &mut Shared) -> Step<T> {
-    let is_repairable = match &result {
-        Err(GroupError::ObjectUnreadable { .. }) => true,
-        Err(GroupError::Damaged { path, index, .. }) => shared.report_znode(path, *index),
-        _ => false,
-    };
     match result {
-        Err(error) if is_repairable && shared.info.voters().len() > 1 => Break(Transition::AwaitRepair(error)),
+        Err(error) if shared.integrity.can_be_repaired(&shared.protocol, &error) => {
+            Break(Transition::AwaitRepair(error))
+        }
         result => or_fail(result),
     }
 }
@@ -95,6 +93,36 @@ impl Timers {
     }
 }
 
+/// The role's part of the status.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RoleStatus<'a> {
+    pub(crate) kind: ReplicaRole,
+    pub(crate) error: Option<&'a GroupError>,
+    pub(crate) wal_segments: u64,
+    pub(crate) snapshot_problem: Option<&'a str>,
+    pub(crate) store_problem: Option<&'a str>,
+    /// A published object that this follower cannot read.
+    pub(crate) unreadable_object: Option<ObjectName>,
+    /// The stored data that the leader is replacing.
+    pub(crate) corruption: Option<&'a str>,
+    pub(crate) bottleneck: Option<Busy>,
+}
+
+impl RoleStatus<'_> {
+    pub(crate) fn new(kind: ReplicaRole) -> Self {
+        Self {
+            kind,
+            error: None,
+            wal_segments: 0,
+            snapshot_problem: None,
+            store_problem: None,
+            unreadable_object: None,
+            corruption: None,
+            bottleneck: None,
+        }
+    }
+}
+
 /// What a peer link has revealed about the holder of the ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HolderNews {
@@ -106,7 +134,91 @@ pub(crate) enum HolderNews {
     Dead,
 }
 
-/// The behaviour of a replica in one role. The defaults suit a role that an event does not concern.
+/// What can happen to a role.
+#[derive(Debug)]
+pub(crate) enum RoleEvent<'a> {
+    /// One of the role's [timers](RoleState::timers) may be due.
+    Tick,
+
+    // ZooKeeper and the snapshot store.
+    /// The node is registered and has a connection, for the first time or again.
+    Connected,
+    /// One of this role's requests has an outcome.
+    Outcome { call: RoleCall, session: SessionNumber, outcome: Outcome },
+    /// The snapshot store has answered one of this role's requests.
+    StoreReply { purpose: StorePurpose, reply: store::Reply },
+    /// A znode of the group, other than the ballot, may have changed.
+    ZnodeChanged(&'a str),
+    /// The ballot is being polled. A watch can be lost, so watched znodes are polled as well.
+    Poll,
+    /// A newer version of the ballot has been seen.
+    BallotChanged,
+    /// A read of the ballot has failed.
+    BallotUnreadable { denied: bool },
+    /// A read of the ballot has ended, with any result.
+    BallotReadEnded,
+
+    // Failure detection.
+    /// There is new evidence about the leader, or about this node's fitness to replace it.
+    CheckLeader,
+    /// A liveness probe of the leader has been answered, or has timed out.
+    ChallengeEnded,
+    /// Something that kept this node from leading has ended.
+    BecameEligible,
+    /// A heartbeat or a refused connection has shown what the holder of the ballot is doing.
+    HolderNews(HolderNews),
+
+    // Peers.
+    /// Only followers and leaders step Raft messages: nothing may change the log between the seal and the campaign.
+    RaftMessage(NodeId, &'a RaftBytes),
+    /// The peer may have lost entries that it acknowledged.
+    PeerReset(NodeId),
+    /// The leader cannot bring this replica up to date from its own log.
+    AskedToCatchUp,
+    /// A peer has forwarded proposals.
+    Attempts(NodeId, Attempts),
+    /// A piece of a peer's large attempt.
+    Fragment(NodeId, Fragment),
+    /// A peer asks for a read index, to serve linearizable reads from its own state machine.
+    ReadIndexRequest(NodeId, Tag),
+    /// A peer asks for a snapshot to rebuild its state from.
+    SnapshotRequest { peer: NodeId, nonce: u64 },
+    /// The leader's answer to such a request.
+    SnapshotReply(NodeId, FreshSnapshot),
+    /// A follower has answered whether it can write to the snapshot store.
+    StoreChecked { peer: NodeId, is_writable: bool },
+
+    // Callers and the state machine.
+    /// A caller or a shutdown wants this node to give up the leadership.
+    GiveUpLeadership,
+    /// Asks a leader to transfer its leadership to this peer.
+    TransferTo(NodeId),
+    /// The state machine is still working on its snapshot.
+    SnapshotProgress,
+    /// The state machine has applied entries, is silent, or has advanced a snapshot or a restore.
+    Machine(MachineEvent),
+}
+
+/// Handles an event for which a role has no rule of its own.
+pub(crate) fn by_default(
+    role: &mut (impl RoleState + ?Sized),
+    shared: &mut Shared,
+    cx: &mut Context<'_>,
+    event: RoleEvent<'_>,
+) -> Step {
+    match event {
+        RoleEvent::Connected => {
+            shared.protocol.read_ballot(cx);
+            role.handle(shared, cx, RoleEvent::Tick)?;
+        }
+        RoleEvent::BallotUnreadable { denied: true } => shared.protocol.report_ballot_denied(),
+        RoleEvent::ChallengeEnded => role.handle(shared, cx, RoleEvent::CheckLeader)?,
+        _ => {}
+    }
+    STAY
+}
+
+/// The behaviour of a replica in one role. The defaults suit a passive role.
 #[expect(unused_variables, reason = "the default methods ignore their arguments, whose names document them")]
 pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     // Queries.
@@ -133,19 +245,14 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         None
     }
 
-    /// Whether the replica holds the ballot, or is taking or vacating it.
-    fn may_hold_ballot(&self) -> bool {
-        matches!(self.kind(), ReplicaRole::Candidate | ReplicaRole::Leader | ReplicaRole::Resigning)
-    }
-
     /// The claim that this replica's heartbeats make about the held ballot. `None` invites the peers to take over.
-    fn claim(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
+    fn claim(&self, protocol: &Protocol, cx: &Context<'_>) -> Option<Claim> {
         None
     }
 
     /// The claim with which this replica answers a liveness probe.
-    fn answer(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
-        self.claim(shared, cx)
+    fn answer(&self, protocol: &Protocol, cx: &Context<'_>) -> Option<Claim> {
+        self.claim(protocol, cx)
     }
 
     /// Whether raft-rs leads, even if nothing of its term is committed yet.
@@ -159,7 +266,7 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     }
 
     /// Whether the replica is *cold*: it has yet to read the log for the first time, and could postpone that cheaply.
-    fn is_cold(&self, shared: &Shared) -> bool {
+    fn is_cold(&self, protocol: &Protocol) -> bool {
         false
     }
 
@@ -168,7 +275,7 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         Usage::default()
     }
 
-    // Lifecycle and time.
+    // Lifecycle, time and events.
 
     /// Runs when the replica has entered the role.
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {}
@@ -186,154 +293,31 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     }
 
     /// Whether a tick is useless until some event arrives.
-    fn is_blocked(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+    fn is_blocked(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
         !cx.facts.usable()
     }
 
-    fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        STAY
+    fn handle(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: RoleEvent<'_>) -> Step {
+        by_default(self, shared, cx, event)
     }
 
-    // ZooKeeper.
-
-    /// The node is registered and has a connection, for the first time or again.
-    fn connected(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        shared.read_ballot(cx);
-        self.tick(shared, cx)
-    }
-
-    /// One of this role's requests has an outcome.
-    fn outcome(
-        &mut self,
-        shared: &mut Shared,
-        cx: &mut Context<'_>,
-        call: RoleCall,
-        session: SessionNumber,
-        outcome: Outcome,
-    ) -> Step {
-        STAY
-    }
-
-    /// The snapshot store has answered one of this role's requests.
-    fn store_reply(
-        &mut self,
-        shared: &mut Shared,
-        cx: &mut Context<'_>,
-        purpose: StorePurpose,
-        reply: store::Reply,
-    ) -> Step {
-        STAY
-    }
-
-    /// A znode of the group, other than the ballot, may have changed.
-    fn znode_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>, path: &str) {}
-
-    /// The ballot is being polled. A watch can be lost, so watched znodes are polled as well.
-    fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {}
-
-    /// A newer version of the ballot has been seen.
-    fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        STAY
-    }
-
-    /// A read of the ballot has failed.
-    fn ballot_unreadable(&mut self, shared: &mut Shared, cx: &mut Context<'_>, denied: bool) -> Step {
-        if denied {
-            shared.report_ballot_denied();
-        }
-        STAY
-    }
-
-    /// A read of the ballot has ended, with any result.
-    fn ballot_read_ended(&mut self, cx: &Context<'_>) {}
-
-    // Failure detection.
-
-    /// There is new evidence about the leader, or about this node's fitness to replace it.
-    fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        STAY
-    }
-
-    /// A liveness probe of the leader has been answered, or has timed out.
-    fn challenge_ended(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        self.check_leader(shared, cx)
-    }
-
-    /// Something that kept this node from leading has ended.
-    fn became_eligible(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        STAY
-    }
-
-    // Peers.
-
-    /// A heartbeat or a refused connection has shown what the holder of the ballot is doing.
-    fn holder_news(&mut self, shared: &mut Shared, cx: &mut Context<'_>, news: HolderNews) {}
-
-    /// Only followers and leaders step Raft messages: nothing may change the log between the seal and the campaign.
-    fn raft_message(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, bytes: &RaftBytes) -> Step {
-        STAY
-    }
-
-    /// The peer may have lost entries that it acknowledged.
-    fn peer_reset(&mut self, shared: &mut Shared, peer: NodeId) {}
-
-    /// The leader cannot bring this replica up to date from its own log.
-    fn asked_to_catch_up(&mut self) -> Step {
-        STAY
-    }
-
-    /// A peer has forwarded proposals.
-    fn peer_attempts(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, attempts: Attempts) {}
-
-    /// Handles a piece of a peer's large attempt.
-    fn peer_fragment(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, fragment: Fragment) {}
-
-    /// The node `from` asks for a read index, to serve linearizable reads from its own state machine.
-    fn read_index_request(&mut self, shared: &Shared, cx: &Context<'_>, from: NodeId, request: Tag) {}
-
-    /// A peer asks for a snapshot to rebuild its state from.
-    fn snapshot_request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {}
-
-    fn snapshot_reply(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, reply: FreshSnapshot) -> Step {
-        STAY
-    }
-
-    /// A follower has answered whether it can write to the snapshot store.
-    fn store_checked(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, is_writable: bool) -> Step {
-        STAY
-    }
-
-    // Callers and the state machine.
+    // Callers.
 
     /// Whether the replica leads, or expects to as soon as ZooKeeper answers.
-    fn accepts_proposals(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+    fn accepts_proposals(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
         false
     }
 
     /// Checks that a proposal of `size` bytes is within the limits.
     fn check_capacity(&mut self, shared: &Shared, cx: &Context<'_>, size: usize) -> Result<(), Busy> {
-        shared.batch.check_in_flight(cx, shared.backlog.size(), size)?;
-        shared.check_wal_room(size)
+        let Shared { protocol, .. } = shared;
+        protocol.batch.check_in_flight(cx, protocol.backlog.size(), size)?;
+        protocol.check_wal_room(size)
     }
-
-    /// The state machine is still working on its snapshot.
-    fn snapshot_progressed(&mut self, now: Now) {}
 
     /// Starts a linearizable read.
-    fn read(&mut self, shared: &mut Shared, cx: &mut Context<'_>, token: Token) -> Result<(), ReadError> {
-        Err(ReadError::NotLeader { leader: shared.ballot.other_leader(cx) })
-    }
-
-    /// A caller or a shutdown wants this node to give up the leadership.
-    fn give_up_leadership(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
-        STAY
-    }
-
-    /// Asks a leader to transfer its leadership to `peer`.
-    fn transfer_to(&mut self, shared: &Shared, cx: &Context<'_>, peer: NodeId) {}
-
-    fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
-        STAY
+    fn read(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>, token: Token) -> Result<(), ReadError> {
+        Err(ReadError::NotLeader { leader: protocol.ballot.other_leader(cx) })
     }
 
     // The end of a step, in this order.
@@ -346,12 +330,12 @@ pub(crate) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
 
     /// Passes what raft-rs has ready to the disk and the state machine.
     fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        or_fail(shared.process_ready(cx))
+        or_fail(shared.protocol.process_ready(cx))
     }
 
     /// Sends what the step has produced.
     fn flush(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        shared.log.send_messages(cx, &shared.info, None);
+        shared.protocol.log.send_messages(cx, &shared.protocol.info, None);
         STAY
     }
 

@@ -15,16 +15,18 @@ use bequest_recovery::reader::Tail;
 use bequest_recovery::{planted, store};
 
 use super::catch_up::{self, Authority, CatchUp, Progress};
+use super::condition::Condition;
 use super::detector::Decision;
 use super::failover::Failover;
 use super::invariants::{self, CHECKS_ALL};
 use super::peers;
-use super::role::{or_await_repair, or_fail, HolderNews, RoleState, Step, Timers, Transition, STAY};
+use super::role::{
+    by_default, or_await_repair, or_fail, HolderNews, RoleEvent, RoleState, Step, Timers, Transition, STAY,
+};
+use super::state::Protocol;
 use crate::error::GroupError;
 use crate::replica::context::anchor::{self, Install, Next};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
-use crate::replica::group::health::condition::Condition;
-use crate::replica::group::integrity::{notes_calls, self_repair};
 use crate::replica::group::shared::Shared;
 use crate::replica::status::{ReplicaRole, StoreStatus};
 use crate::replica::{MachineEvent, Now};
@@ -47,10 +49,10 @@ impl Starting {
         Self::CatchingUp(Box::new(CatchUp::new(Authority::Observer)))
     }
 
-    fn request_metadata(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+    fn request_metadata(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) {
         *self = Self::Identifying { retry_at: None };
-        shared.ballot.forget_pending_read();
-        shared.info.call(cx, Urgency::Normal, RoleCall::GroupExists, anchor::probe(shared.info.paths()));
+        protocol.ballot.forget_pending_read();
+        protocol.info.call(cx, Urgency::Normal, RoleCall::GroupExists, anchor::probe(protocol.info.paths()));
     }
 
     /// Advances the startup by one request: check that the group exists, install its anchor if that is missing, and
@@ -63,7 +65,8 @@ impl Starting {
         session: SessionNumber,
         outcome: Outcome,
     ) -> Result<(), GroupError> {
-        let path = shared.info.paths().genesis().to_owned();
+        let Shared { protocol, integrity, .. } = shared;
+        let path = protocol.info.paths().genesis().to_owned();
         let is_original = matches!((call, &outcome), (RoleCall::GroupExists, Outcome::Ok(_)));
         let next = match (call, outcome) {
             // A znode that was rewritten exists too. Its checksum shows whether it is intact.
@@ -71,32 +74,33 @@ impl Starting {
                 Next::Done
             }
             (RoleCall::GroupExists, Outcome::Refused(anchor::MISSING)) => {
-                let (install, request) = Install::start(shared.info.paths(), cx.random.next());
+                let (install, request) = Install::start(protocol.info.paths(), cx.random.next());
                 Next::Send(install, request)
             }
             (RoleCall::GroupExists, Outcome::Refused(Refusal { reason: Reason::NoAuth, .. })) => {
                 return Err(GroupError::Denied { path });
             }
-            (RoleCall::Anchor(install), outcome) => install.advance(shared.info.paths(), session, outcome),
+            (RoleCall::Anchor(install), outcome) => install.advance(protocol.info.paths(), session, outcome),
             (RoleCall::Metadata { is_original }, Outcome::Ok(Reply::Data(Some((bytes, stat))))) => {
-                shared.info.identify(cx, &bytes, stat.czxid, is_original, shared.log.stored())?;
-                peers::greet_all(shared, cx);
-                shared.notes.refresh();
-                notes_calls::advance(&mut shared.notes, cx, &shared.info);
-                shared.read_ballot(cx);
+                protocol.info.identify(cx, &bytes, stat.czxid, is_original, protocol.log.stored())?;
+                peers::greet_all(protocol, cx);
+                integrity.read_notes(protocol, cx);
+                protocol.read_ballot(cx);
                 return Ok(());
             }
             _ => Next::Retry,
         };
         match next {
-            Next::Send(install, request) => shared.info.call(cx, Urgency::Normal, RoleCall::Anchor(install), request),
+            Next::Send(install, request) => {
+                protocol.info.call(cx, Urgency::Normal, RoleCall::Anchor(install), request);
+            }
             Next::Done => {
                 let request = Request::Get { path, watch: false };
-                shared.info.call(cx, Urgency::Normal, RoleCall::Metadata { is_original }, request);
+                protocol.info.call(cx, Urgency::Normal, RoleCall::Metadata { is_original }, request);
             }
             Next::Retry => *self = Self::Identifying { retry_at: Some(cx.now + RETRY) },
             Next::Blocked(cause) => {
-                shared.status.set_condition(Condition::AnchorBlocked(cause));
+                protocol.set_condition(Condition::AnchorBlocked(cause));
                 *self = Self::Identifying { retry_at: Some(cx.now + cx.config.poll) };
             }
             Next::Stop(error) => return Err(error),
@@ -106,35 +110,47 @@ impl Starting {
 
     /// Whether this replica may seal before it reads: every peer is cold too, and none has a longer log or the ballot.
     fn goes_first(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let Some(ballot) = shared.ballot.get() else { return false };
-        if !self.is_cold(shared) {
+        let Shared { protocol, integrity, .. } = shared;
+        let Some(ballot) = protocol.ballot.get() else { return false };
+        if !self.is_cold(protocol) {
             return false;
         }
         // I6: a ballot that was rolled back must be reported, and a seal would hide the evidence.
-        if shared.log.known().term > ballot.term {
+        if protocol.log.known().term > ballot.term {
             return false;
         }
         // A replica that has already failed to recover does not go first, however long its log is.
-        if shared.repair_wait.is_some() || self_repair::is_suspect(shared, cx) {
+        if !integrity.may_go_first(cx) {
             return false;
         }
-        let last = shared.log.last_index();
-        shared.info.peers(cx.config.node).all(|peer| {
-            shared.hints.cold_peer(peer).is_some_and(|cold| {
-                let holds_ballot = !ballot.vacant && shared.ballot.names_process(peer, cold.incarnation);
+        let last = protocol.log.last_index();
+        protocol.info.peers(cx.config.node).all(|peer| {
+            protocol.hints.cold_peer(peer).is_some_and(|cold| {
+                let holds_ballot = !ballot.vacant && protocol.ballot.names_process(peer, cold.incarnation);
                 cx.facts.link(peer) == Some(cold.incarnation) && cold.last <= last && !holds_ballot
             })
         })
     }
 }
 
+/// Begins to rebuild the state from the leader, if integrity allows that. Returns whether it did.
+fn begins_rebuild(shared: &mut Shared, cx: &Context<'_>) -> bool {
+    let Shared { protocol, integrity, .. } = shared;
+    let begins = integrity.begin_rebuild_once(protocol, cx);
+    if begins {
+        protocol.detector.start_listening(cx);
+    }
+    begins
+}
+
 fn replay_and_follow(catch_up: &CatchUp, shared: &mut Shared, cx: &mut Context<'_>, mut tail: Tail) -> Step {
+    let Shared { protocol, .. } = shared;
     if let Some(version) = catch_up.ballot_version() {
-        shared.hints.caught_up_under(version);
+        protocol.hints.caught_up_under(version);
     }
     // A later catch-up says nothing about the leader, so only the first one resets the timeout.
-    if !shared.log.is_running() {
-        shared.detector.start_listening(cx);
+    if !protocol.log.is_running() {
+        protocol.detector.start_listening(cx);
     }
     catch_up::replay(shared, cx, Authority::Observer, &mut tail);
     Break(Transition::CaughtUp(tail.last))
@@ -150,10 +166,10 @@ impl RoleState for Starting {
         catch_up.store_status()
     }
 
-    fn is_cold(&self, shared: &Shared) -> bool {
+    fn is_cold(&self, protocol: &Protocol) -> bool {
         match self {
-            Self::Identifying { .. } => shared.info.is_identified(),
-            Self::CatchingUp(catch_up) => !shared.log.is_running() && catch_up.is_cheap_to_restart(),
+            Self::Identifying { .. } => protocol.info.is_identified(),
+            Self::CatchingUp(catch_up) => !protocol.log.is_running() && catch_up.is_cheap_to_restart(),
         }
     }
 
@@ -172,7 +188,7 @@ impl RoleState for Starting {
 
     fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if let Self::CatchingUp(catch_up) = self {
-            catch_up.cancel_restore(shared, cx);
+            catch_up.cancel_restore(&mut shared.protocol, cx);
         }
     }
 
@@ -183,15 +199,66 @@ impl RoleState for Starting {
         }
     }
 
-    fn is_blocked(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let awaits_metadata = matches!(self, Self::Identifying { retry_at: None }) && !shared.info.is_identified();
+    fn is_blocked(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
+        let awaits_metadata = matches!(self, Self::Identifying { retry_at: None }) && !protocol.info.is_identified();
         awaits_metadata || !cx.facts.usable()
     }
 
+    fn handle(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: RoleEvent<'_>) -> Step {
+        match event {
+            RoleEvent::Tick => self.tick(shared, cx)?,
+            RoleEvent::Connected => self.connected(shared, cx)?,
+            RoleEvent::Outcome { call, session, outcome } => self.outcome(shared, cx, call, session, outcome)?,
+            RoleEvent::StoreReply { purpose, reply } => self.store_reply(shared, cx, purpose, reply)?,
+            RoleEvent::BallotChanged => self.ballot_changed(shared, cx)?,
+            RoleEvent::BallotUnreadable { denied } => self.ballot_unreadable(&mut shared.protocol, cx, denied)?,
+            RoleEvent::CheckLeader => self.check_leader(shared, cx)?,
+            RoleEvent::HolderNews(news) => self.holder_news(shared, cx, news),
+            RoleEvent::Machine(event) => self.machine_event(shared, cx, event)?,
+            event => by_default(self, shared, cx, event)?,
+        }
+        STAY
+    }
+
+    fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if let Self::CatchingUp(catch_up) = self {
+            catch_up.release_reads(&shared.protocol, cx);
+            catch_up.install_if_loaded(shared, cx);
+            catch_up.replay_early(&mut shared.protocol, cx);
+        }
+    }
+
+    fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        match self {
+            Self::CatchingUp(catch_up) if catch_up.blocks_apply() => STAY,
+            _ => or_fail(shared.protocol.process_ready(cx)),
+        }
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        let Shared { protocol, .. } = shared;
+        invariants::check_passive(protocol);
+        if CHECKS_ALL {
+            match self {
+                Self::Identifying { .. } => {
+                    assert!(!protocol.log.is_running(), "raft-rs runs before any read pass");
+                }
+                Self::CatchingUp(catch_up) => {
+                    assert!(protocol.ballot.get().is_some(), "reads the WAL without having read the ballot");
+                    // I5: only the holder of the ballot may take the end of the WAL for committed.
+                    assert!(catch_up.is_observer(), "reads as the holder of a ballot that it does not hold");
+                }
+            }
+        }
+    }
+}
+
+// The handlers of events.
+impl Starting {
     fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         match self {
             Self::Identifying { retry_at: Some(at) } if cx.now >= *at && cx.facts.usable() => {
-                self.request_metadata(shared, cx);
+                self.request_metadata(&mut shared.protocol, cx);
             }
             Self::Identifying { .. } => {}
             Self::CatchingUp(catch_up) => catch_up.tick(shared, cx),
@@ -201,9 +268,9 @@ impl RoleState for Starting {
 
     fn connected(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         match self {
-            Self::Identifying { .. } => self.request_metadata(shared, cx),
+            Self::Identifying { .. } => self.request_metadata(&mut shared.protocol, cx),
             Self::CatchingUp(catch_up) => {
-                shared.read_ballot(cx);
+                shared.protocol.read_ballot(cx);
                 catch_up.tick(shared, cx);
             }
         }
@@ -248,32 +315,35 @@ impl RoleState for Starting {
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         // The first greeting went to the initial members. The ballot has been reconfigured, so it may list others.
-        if matches!(self, Self::Identifying { .. }) && shared.ballot.current().revision() > 0 {
-            peers::greet_all(shared, cx);
+        if matches!(self, Self::Identifying { .. }) && shared.protocol.ballot.current().revision() > 0 {
+            peers::greet_all(&shared.protocol, cx);
         }
         self.check_leader(shared, cx)?;
-        if matches!(self, Self::CatchingUp(_)) || !shared.info.is_member(cx) || !shared.may_catch_up(cx) {
+        if matches!(self, Self::CatchingUp(_))
+            || !shared.protocol.info.is_member(cx)
+            || !shared.integrity.may_catch_up(cx)
+        {
             return STAY;
         }
-        let rebuilds = self_repair::is_suspect(shared, cx) && self_repair::begin_once(shared, cx);
+        let rebuilds = shared.integrity.is_suspect(cx) && begins_rebuild(shared, cx);
         Break(if rebuilds { Transition::CheckState } else { Transition::CatchUp })
     }
 
-    fn ballot_unreadable(&mut self, shared: &mut Shared, cx: &mut Context<'_>, denied: bool) -> Step {
+    fn ballot_unreadable(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>, denied: bool) -> Step {
         match self {
             // At startup, denied access to the ballot is a configuration error.
             Self::Identifying { .. } if denied => {
-                return Break(Transition::Fail(GroupError::Denied { path: shared.info.paths().ballot() }));
+                return Break(Transition::Fail(GroupError::Denied { path: protocol.info.paths().ballot() }));
             }
             Self::Identifying { retry_at } => *retry_at = Some(cx.now + RETRY),
-            Self::CatchingUp(_) if denied => shared.report_ballot_denied(),
+            Self::CatchingUp(_) if denied => protocol.report_ballot_denied(),
             Self::CatchingUp(_) => {}
         }
         STAY
     }
 
     fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if !self.goes_first(shared, cx) || !shared.may_catch_up(cx) {
+        if !self.goes_first(shared, cx) || !shared.integrity.may_catch_up(cx) {
             return STAY;
         }
         match Failover::detect(shared, cx) {
@@ -284,11 +354,11 @@ impl RoleState for Starting {
     }
 
     fn holder_news(&mut self, shared: &mut Shared, cx: &mut Context<'_>, news: HolderNews) {
-        if !self.is_cold(shared) {
+        if !self.is_cold(&shared.protocol) {
             return;
         }
         let Self::CatchingUp(catch_up) = self else { return };
-        let has_store = shared.ballot.current().snapshot_store().is_some();
+        let has_store = shared.protocol.ballot.current().snapshot_store().is_some();
         let waits = match news {
             HolderNews::Recovering => true,
             HolderNews::Restoring if planted!(RestoringHolderIsAwaited) => true,
@@ -296,7 +366,7 @@ impl RoleState for Starting {
             HolderNews::Serving | HolderNews::Dead => false,
         };
         if waits {
-            catch_up.postpone(shared, cx);
+            catch_up.postpone(&mut shared.protocol, cx);
         } else {
             catch_up.resume_if_postponed(shared, cx);
         }
@@ -305,39 +375,10 @@ impl RoleState for Starting {
     fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
         let Self::CatchingUp(catch_up) = self else { return STAY };
         let restored = catch_up.machine_event(shared, cx, event);
-        if matches!(restored, Err(GroupError::Failed { .. })) && self_repair::begin_once(shared, cx) {
+        if matches!(restored, Err(GroupError::Failed { .. })) && begins_rebuild(shared, cx) {
             return Break(Transition::Rebuild);
         }
         let Some(tail) = or_fail(restored)? else { return STAY };
         replay_and_follow(catch_up, shared, cx, *tail)
-    }
-
-    fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        if let Self::CatchingUp(catch_up) = self {
-            catch_up.release_reads(shared, cx);
-            catch_up.install_if_loaded(shared, cx);
-            catch_up.replay_early(shared, cx);
-        }
-    }
-
-    fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        match self {
-            Self::CatchingUp(catch_up) if catch_up.blocks_apply() => STAY,
-            _ => or_fail(shared.process_ready(cx)),
-        }
-    }
-
-    fn check_invariants(&self, shared: &Shared) {
-        invariants::check_passive(shared);
-        if CHECKS_ALL {
-            match self {
-                Self::Identifying { .. } => assert!(!shared.log.is_running(), "raft-rs runs before any read pass"),
-                Self::CatchingUp(catch_up) => {
-                    assert!(shared.ballot.get().is_some(), "reads the WAL without having read the ballot");
-                    // I5: only the holder of the ballot may take the end of the WAL for committed.
-                    assert!(catch_up.is_observer(), "reads as the holder of a ballot that it does not hold");
-                }
-            }
-        }
     }
 }

@@ -1,12 +1,11 @@
 //! A stopped replica rejects every call (I6), until the next join replaces it.
 
 use super::invariants::{self, CHECKS_ALL};
-use super::role::{RoleState, Step, STAY};
-use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
+use super::role::{RoleState, RoleStatus, Step, STAY};
+use super::state::Protocol;
+use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::context::Context;
-use crate::replica::group::health::status_publisher::RoleStatus;
 use crate::replica::group::shared::Shared;
-use crate::replica::group::step_end;
 use crate::replica::status::ReplicaRole;
 use crate::replica::{Effect, GroupEffect, Token};
 
@@ -35,22 +34,22 @@ impl RoleState for Stopped {
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        shared.forwarder.writes.abandon_attempts(cx);
-        shared.forwarder.writes.reject_unsent(cx, &ProposeError::Stopped(self.error.clone()));
-        shared.forwarder.reads.reject_all(cx, &ReadError::Stopped(self.error.clone()));
-        shared.rebuild.end(cx, Err(RebuildError::Stopped(self.error.clone())));
-        if shared.info.is_identified() {
-            shared.detector.end_challenges(&shared.info);
+        shared.protocol.forwarder.writes.abandon_attempts(cx);
+        shared.protocol.forwarder.writes.reject_unsent(cx, &ProposeError::Stopped(self.error.clone()));
+        shared.protocol.forwarder.reads.reject_all(cx, &ReadError::Stopped(self.error.clone()));
+        shared.integrity.replica_stopped(cx, &self.error);
+        if shared.protocol.info.is_identified() {
+            shared.protocol.detector.end_challenges(&shared.protocol.info);
         }
-        step_end::make_known(shared, cx, self);
-        cx.push(Effect::Group(shared.info.number(), GroupEffect::Stop(self.error.clone())));
+        shared.make_known(cx, self);
+        cx.push(Effect::Group(shared.protocol.info.number(), GroupEffect::Stop(self.error.clone())));
     }
 
     fn absorb_failure(&mut self, _: &GroupError) -> bool {
         true
     }
 
-    fn read(&mut self, _: &mut Shared, _: &mut Context<'_>, _: Token) -> Result<(), ReadError> {
+    fn read(&mut self, _: &mut Protocol, _: &mut Context<'_>, _: Token) -> Result<(), ReadError> {
         Err(ReadError::Stopped(self.error.clone()))
     }
 
@@ -59,11 +58,12 @@ impl RoleState for Stopped {
     }
 
     fn check_invariants(&self, shared: &Shared) {
-        invariants::check_passive(shared);
+        let Shared { protocol, integrity, .. } = shared;
+        invariants::check_passive(protocol);
         if CHECKS_ALL {
             // Nothing would ever answer these callers.
-            assert!(shared.forwarder.is_idle(), "a stopped replica holds forwarded calls");
-            assert!(!shared.rebuild.is_running(), "a stopped replica is being rebuilt");
+            assert!(protocol.forwarder.is_idle(), "a stopped replica holds forwarded calls");
+            assert!(!integrity.is_rebuilding(), "a stopped replica is being rebuilt");
         }
     }
 }

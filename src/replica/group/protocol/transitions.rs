@@ -32,19 +32,15 @@ use std::ops::{Deref, DerefMut};
 use bequest_recovery::planted;
 
 use super::candidate::Candidate;
+use super::condition::Condition;
 use super::follower::Follower;
 use super::leader::Leader;
 use super::resigning::Resigning;
-use super::role::{or_fail, RoleState, Step, Transition, STAY};
+use super::role::{or_fail, RoleEvent, RoleState, Step, Transition, STAY};
 use super::starting::Starting;
 use super::stopped::Stopped;
 use crate::replica::context::Context;
-use crate::replica::group::health::condition::Condition;
-use crate::replica::group::integrity::awaiting_repair::AwaitingRepair;
-use crate::replica::group::integrity::checking_deletion::{suspected_group, CheckingDeletion};
-use crate::replica::group::integrity::failing::Failing;
-use crate::replica::group::integrity::rebuilding::Rebuilding;
-use crate::replica::group::integrity::self_repair;
+use crate::replica::group::integrity::{AwaitingRepair, CheckingDeletion, Failing, Rebuilding};
 use crate::replica::group::shared::Shared;
 use crate::replica::status::ReplicaRole;
 
@@ -57,6 +53,17 @@ impl CurrentRole {
         Self(Box::new(Starting::new()))
     }
 
+    /// Whether the replica holds the ballot, or is taking or vacating it.
+    pub(crate) fn may_hold_ballot(&self) -> bool {
+        matches!(self.kind(), ReplicaRole::Candidate | ReplicaRole::Leader | ReplicaRole::Resigning)
+    }
+
+    /// Passes an event to the role, and carries out the transition that it returns.
+    pub(crate) fn deliver(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: RoleEvent<'_>) {
+        let step = self.handle(shared, cx, event);
+        self.advance(shared, cx, step);
+    }
+
     /// Carries out the transition that a handler has returned, and those that follow from it.
     pub(crate) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, mut step: Step) {
         while let Break(transition) = step {
@@ -67,37 +74,37 @@ impl CurrentRole {
     fn transition(&mut self, shared: &mut Shared, cx: &mut Context<'_>, transition: Transition) -> Step {
         match transition {
             Transition::CatchUp => {
-                or_fail(shared.drain_before_pass(cx))?;
+                or_fail(shared.protocol.drain_before_pass(cx))?;
                 self.enter(Starting::catching_up(), shared, cx);
             }
             Transition::CaughtUp(place) => {
-                shared.apply.set_replay_end(cx, shared.log.verified().index);
+                shared.protocol.apply.set_replay_end(cx, shared.protocol.log.verified().index);
                 self.enter(Follower::new(Some(place)), shared, cx);
-                shared.read_ballot(cx);
+                shared.protocol.read_ballot(cx);
                 // The ballot may be vacant, or name this node's previous incarnation.
-                self.check_leader(shared, cx)?;
+                self.handle(shared, cx, RoleEvent::CheckLeader)?;
             }
             Transition::Seal(cause) => {
                 // I8: a leader with the old state is better than no leader. The rebuild ends here, or this node's own
                 // snapshots would complete it.
                 if !planted!(RebuildSurvivesItsSeal) {
-                    shared.rebuild.interrupt(cx, "no other member leads, so this node takes over");
+                    shared.integrity.interrupt_rebuild(cx, "no other member leads, so this node takes over");
                 }
-                or_fail(shared.drain_before_pass(cx))?;
+                or_fail(shared.protocol.drain_before_pass(cx))?;
                 self.leave(shared, cx);
                 self.enter(Candidate::new(shared, cx, cause), shared, cx);
             }
             Transition::Lead(failover, tail) => self.enter(Leader::new(shared, cx, *failover, &tail), shared, cx),
             Transition::Deposed => {
-                shared.detector.back_off_after_loss(cx);
+                shared.protocol.detector.back_off_after_loss(cx);
                 self.follow(shared, cx);
                 // The target of a leadership transfer does not back off.
-                if shared.detector.is_transfer_target(shared.ballot.current()) {
-                    self.check_leader(shared, cx)?;
+                if shared.protocol.detector.is_transfer_target(shared.protocol.ballot.current()) {
+                    self.handle(shared, cx, RoleEvent::CheckLeader)?;
                 }
             }
             Transition::FinishRestore(catch_up) => {
-                shared.detector.back_off_after_loss(cx);
+                shared.protocol.detector.back_off_after_loss(cx);
                 // The restore continues as it is, with its requests in flight.
                 self.0 = Box::new(Starting::CatchingUp(catch_up));
             }
@@ -112,25 +119,27 @@ impl CurrentRole {
                 self.resign(shared, cx, Condition::Failed(error.clone()), Some(Transition::AwaitRepair(error)));
             }
             Transition::AwaitRepair(error) => {
-                shared.rebuild.interrupt(cx, &error.to_string());
+                shared.integrity.interrupt_rebuild(cx, &error.to_string());
                 self.enter(AwaitingRepair::new(error), shared, cx);
             }
             Transition::Fail(error) if self.absorb_failure(&error) => {}
             Transition::Fail(error) if self.held_ballot().is_some() => {
-                let why = match suspected_group(shared, cx, &error) {
+                let why = match CheckingDeletion::suspected_group(&shared.protocol, cx, &error) {
                     Some(_) => Condition::CheckingDeletion,
                     None => Condition::Failed(error.clone()),
                 };
                 self.resign(shared, cx, why, Some(Transition::Stop(error)));
             }
             Transition::Fail(error) | Transition::Stop(error) => {
-                let Some(uuid) = suspected_group(shared, cx, &error) else { return Break(Transition::Halt(error)) };
-                shared.reject_batch(cx);
+                let Some(uuid) = CheckingDeletion::suspected_group(&shared.protocol, cx, &error) else {
+                    return Break(Transition::Halt(error));
+                };
+                shared.protocol.reject_batch(cx);
                 self.enter(CheckingDeletion::new(cx, uuid, error), shared, cx);
             }
             Transition::Halt(error) => {
-                shared.reject_batch(cx);
-                if self_repair::note_stop(shared, cx, &error) {
+                shared.protocol.reject_batch(cx);
+                if shared.integrity.note_stop(&shared.protocol, &shared.health, cx, &error) {
                     self.enter(Failing::new(cx, error), shared, cx);
                 } else {
                     self.enter(Stopped::new(error), shared, cx);
@@ -143,10 +152,10 @@ impl CurrentRole {
     /// Enters the role of a replica that does not hold the ballot, which is usually `Follower`.
     fn follow(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         self.leave(shared, cx);
-        shared.reject_batch(cx);
-        if !shared.log.is_running() {
+        shared.protocol.reject_batch(cx);
+        if !shared.protocol.log.is_running() {
             self.enter(Starting::catching_up(), shared, cx);
-        } else if shared.rebuild.is_running() {
+        } else if shared.integrity.is_rebuilding() {
             self.enter(Rebuilding::checked(shared, cx), shared, cx);
         } else {
             self.enter(Follower::new(None), shared, cx);
@@ -156,19 +165,19 @@ impl CurrentRole {
     /// Stops leading, and vacates the ballot. Afterwards the replica takes the transition `then`, or else follows.
     fn resign(&mut self, shared: &mut Shared, cx: &mut Context<'_>, why: Condition, then: Option<Transition>) {
         // A follower resigns when it finds its own name in the ballot, after a seal that took effect late.
-        let ballot = self.held_ballot().unwrap_or(shared.ballot.current()).clone();
+        let ballot = self.held_ballot().unwrap_or(shared.protocol.ballot.current()).clone();
         let served = self.kind() == ReplicaRole::Leader;
-        shared.status.set_condition(why);
-        shared.log.step_down(ballot.term);
+        shared.protocol.set_condition(why);
+        shared.protocol.log.step_down(ballot.term);
         self.leave(shared, cx);
-        shared.reject_batch(cx);
-        self.enter(Resigning::new(shared, &ballot, served, then), shared, cx);
+        shared.protocol.reject_batch(cx);
+        self.enter(Resigning::new(&shared.protocol, &ballot, served, then), shared, cx);
     }
 
     /// Replaces the role. The outcomes of the old role's requests will be ignored.
     fn enter(&mut self, role: impl RoleState + 'static, shared: &mut Shared, cx: &mut Context<'_>) {
-        shared.info.ignore_pending_calls();
-        cx.calls.packs.release(shared.info.number());
+        shared.protocol.info.ignore_pending_calls();
+        cx.calls.packs.release(shared.protocol.info.number());
         self.0 = Box::new(role);
         self.start(shared, cx);
     }

@@ -5,6 +5,7 @@ use bequest_recovery::reader::Tail;
 use super::restore::Restore;
 use super::store_restore::StoreRestore;
 use crate::replica::context::Context;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::Now;
 
@@ -18,7 +19,7 @@ impl ActiveRestore {
     /// Sends the requests that are due.
     pub(super) fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         match self {
-            Self::ZooKeeper(restore) => restore.request_chunks(shared, cx),
+            Self::ZooKeeper(restore) => restore.request_chunks(&shared.protocol, cx),
             Self::Store(restore) => restore.poll(shared, cx),
         }
     }
@@ -31,27 +32,27 @@ impl ActiveRestore {
         }
     }
 
-    pub(super) fn install(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    pub(super) fn install(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         match self {
-            Self::ZooKeeper(restore) => restore.install(shared, cx),
-            Self::Store(restore) => restore.install(shared, cx),
+            Self::ZooKeeper(restore) => restore.install(protocol, cx),
+            Self::Store(restore) => restore.install(protocol, cx),
         }
     }
 
     /// Returns the tail to replay, if it has been kept.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Option<Box<Tail>> {
         // The local log may not lead to this state, so neither a restart nor a rescue could repeat the restore from it.
-        shared.log.request_flush(cx);
+        shared.protocol.log.request_flush(cx);
         match self {
             Self::ZooKeeper(restore) => Some(restore.complete(shared, cx)),
             Self::Store(restore) => restore.complete(shared, cx),
         }
     }
 
-    pub(super) fn cancel(self, shared: &Shared, cx: &mut Context<'_>) {
+    pub(super) fn cancel(self, protocol: &Protocol, cx: &mut Context<'_>) {
         match self {
-            Self::ZooKeeper(restore) => restore.cancel(shared, cx),
-            Self::Store(restore) => restore.cancel(shared, cx),
+            Self::ZooKeeper(restore) => restore.cancel(protocol, cx),
+            Self::Store(restore) => restore.cancel(protocol, cx),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use bequest_recovery::keeper::Urgency;
 
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Authority {
@@ -26,9 +26,9 @@ impl Authority {
     }
 
     /// The Raft term to replay in. A holder's campaign raises it to the term of its ballot.
-    pub(super) fn replay_term(self, shared: &Shared) -> u64 {
+    pub(super) fn replay_term(self, protocol: &Protocol) -> u64 {
         match self {
-            Self::Observer => shared.ballot.current().term,
+            Self::Observer => protocol.ballot.current().term,
             Self::Holder { term, .. } => term - 1,
         }
     }

@@ -21,12 +21,11 @@ use bequest_recovery::reader::{Reader, Tail};
 use bequest_recovery::record::{Manifest, SnapshotName};
 use bequest_recovery::{planted, store};
 
+use super::state::Protocol;
 use super::stored::snapshots::BadObject;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
-use crate::replica::group::health::condition::Condition;
-use crate::replica::group::integrity::corruption::Verdict;
-use crate::replica::group::integrity::trust;
+use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::StoreStatus;
 use crate::replica::{MachineEvent, Now};
@@ -37,6 +36,17 @@ pub(crate) use read::{read_ahead, Progress};
 pub(crate) use replay::replay;
 use restore::Restore;
 use store_restore::{check_catalog, Failure, Route, StoreRestore};
+
+/// What a replica does next in a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It asks again once the notes have been written or read.
+    Wait,
+    /// It begins the restore, or installs the snapshot.
+    Proceed,
+    /// It abandons the restore, because the snapshot has more doubt than the replica had assumed.
+    Abandon,
+}
 
 #[derive(Debug)]
 pub(crate) struct CatchUp {
@@ -81,7 +91,7 @@ impl CatchUp {
             (RoleCall::Chunk(number), Some(ActiveRestore::ZooKeeper(restore))) => {
                 if let Err(bad) = restore.chunk_outcome(shared, cx, number, outcome) {
                     let index = restore.index();
-                    self.cancel_restore(shared, cx);
+                    self.cancel_restore(&mut shared.protocol, cx);
                     self.read.snapshot_failed(shared, cx, bad.path, index, bad.problem.to_owned())?;
                 }
             }
@@ -98,7 +108,11 @@ impl CatchUp {
         tail: Box<Tail>,
     ) -> Result<Option<Box<Tail>>, GroupError> {
         let catalog = tail.snapshot.as_ref().and_then(Manifest::catalog);
-        if shared.rebuild.floor().is_some_and(|floor| !has_fresh_snapshot(shared, &tail, catalog.as_ref(), floor)) {
+        if shared
+            .integrity
+            .rebuild_floor()
+            .is_some_and(|floor| !has_fresh_snapshot(shared, &tail, catalog.as_ref(), floor))
+        {
             self.give_up_rebuild(shared, cx, "the leader's snapshot is unreadable");
             return Ok(None);
         }
@@ -106,11 +120,11 @@ impl CatchUp {
             return Ok(Some(tail));
         }
         self.has_needed_snapshot = true;
-        shared.info.ignore_pending_calls();
+        shared.protocol.info.ignore_pending_calls();
         if let Some(catalog) = catalog {
             return self.restore_from_store(shared, cx, tail, &catalog);
         }
-        if trust::may_restore(shared, cx, snapshot_at(tail.base)) {
+        if shared.integrity.may_restore(&shared.protocol, cx, snapshot_at(tail.base)) {
             self.restore = Some(ActiveRestore::ZooKeeper(Restore::start(shared, cx, tail)));
         } else {
             self.read.retry_later(cx);
@@ -120,8 +134,8 @@ impl CatchUp {
 
     /// Ends the rebuild, and catches up from the old state instead.
     fn give_up_rebuild(&mut self, shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
-        shared.rebuild.interrupt(cx, cause);
-        self.cancel_restore(shared, cx);
+        shared.integrity.interrupt_rebuild(cx, cause);
+        self.cancel_restore(&mut shared.protocol, cx);
         self.read.retry_later(cx);
     }
 
@@ -133,13 +147,13 @@ impl CatchUp {
         tail: Box<Tail>,
         catalog: &Catalog,
     ) -> Result<Option<Box<Tail>>, GroupError> {
-        shared.suspend_log(cx);
-        check_catalog(shared, catalog)?;
+        shared.protocol.suspend_log(cx);
+        check_catalog(&shared.protocol, catalog)?;
         match Route::choose(shared, cx, catalog, &tail) {
             Ok(route) if route.is_empty() => return Ok(Some(tail)),
             Ok(route) => {
                 let is_allowed = match route.snapshot() {
-                    Some(snapshot) => trust::may_restore(shared, cx, snapshot_at(snapshot.end)),
+                    Some(snapshot) => shared.integrity.may_restore(&shared.protocol, cx, snapshot_at(snapshot.end)),
                     None => true,
                 };
                 if is_allowed {
@@ -149,8 +163,8 @@ impl CatchUp {
                 }
             }
             Err(BadObject { name, what }) => {
-                shared.findings.add_object(name);
-                let object = format!("{}/{name}", shared.store_url());
+                shared.integrity.object_unreadable(name);
+                let object = format!("{}/{name}", shared.protocol.store_url());
                 let retried = self.read.snapshot_failed(shared, cx, object.clone(), tail.base.index, what.clone());
                 retried.map_err(|_| GroupError::ObjectUnreadable { object, what })?;
             }
@@ -220,17 +234,17 @@ impl CatchUp {
             }
             Err(Failure::Fatal(error)) => Err(error),
             Err(Failure::StaleEntry(index)) => {
-                self.cancel_restore(shared, cx);
-                shared.hints.set_stale_entry(index);
+                self.cancel_restore(&mut shared.protocol, cx);
+                shared.protocol.hints.set_stale_entry(index);
                 self.read.retry_later(cx);
                 Ok(None)
             }
             // The next pass finds a newer manifest or another route.
             Err(Failure::Object(bad)) => {
-                self.cancel_restore(shared, cx);
-                shared.status.set_condition(Condition::ReadRestarted(format!("{}: object={}", bad.what, bad.name)));
-                shared.findings.add_object(bad.name);
-                shared.snapshots.mark_bad(bad);
+                self.cancel_restore(&mut shared.protocol, cx);
+                shared.protocol.set_condition(Condition::ReadRestarted(format!("{}: object={}", bad.what, bad.name)));
+                shared.integrity.object_unreadable(bad.name);
+                shared.protocol.snapshots.mark_bad(bad);
                 self.read.retry_later(cx);
                 Ok(None)
             }
@@ -238,23 +252,21 @@ impl CatchUp {
     }
 
     pub(crate) fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        let Shared { protocol, integrity, .. } = shared;
         if !cx.facts.usable() {
             return;
         }
         // An observer's tail is outdated by the end of a long restore, and would occupy the node's memory until then.
         if let Some(ActiveRestore::Store(restore)) = &mut self.restore {
-            if self.read.is_observer() && restore.drop_tail_if_slow(shared) {
+            if self.read.is_observer() && restore.drop_tail_if_slow(protocol) {
                 self.read.release();
             }
         }
-        if shared.rebuild.is_running() {
+        if integrity.is_rebuilding() {
             let problem = if self.is_cancellable() { self.store_status().problem } else { None };
-            match problem {
-                None => shared.rebuild.progressed(cx),
-                Some(problem) if shared.rebuild.is_overdue(cx) => {
-                    self.give_up_rebuild(shared, cx, &format!("the snapshot store is unavailable: {problem}"));
-                }
-                Some(_) => {}
+            let is_stuck = integrity.rebuild_is_stuck(cx, problem.is_some());
+            if let (true, Some(problem)) = (is_stuck, problem) {
+                self.give_up_rebuild(shared, cx, &format!("the snapshot store is unavailable: {problem}"));
             }
         }
         match &mut self.restore {
@@ -266,27 +278,28 @@ impl CatchUp {
 
     /// Has the state machine install the snapshot that it has loaded, once the notes allow that.
     pub(crate) fn install_if_loaded(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        let Shared { protocol, integrity, .. } = shared;
         let Some(restore) = self.restore.as_mut().filter(|restore| restore.is_loaded()) else { return };
-        match trust::may_install(shared, cx) {
+        match integrity.may_install(protocol, cx) {
             Verdict::Wait => {}
-            Verdict::Proceed => restore.install(shared, cx),
+            Verdict::Proceed => restore.install(protocol, cx),
             Verdict::Abandon => {
-                self.cancel_restore(shared, cx);
+                self.cancel_restore(protocol, cx);
                 self.read.retry_later(cx);
             }
         }
     }
 
     /// Replays what the current pass has read so far, if that is safe.
-    pub(crate) fn replay_early(&self, shared: &mut Shared, cx: &mut Context<'_>) {
+    pub(crate) fn replay_early(&self, protocol: &mut Protocol, cx: &mut Context<'_>) {
         if !self.is_restoring() {
-            self.read.replay_early(shared, cx);
+            self.read.replay_early(protocol, cx);
         }
     }
 
     /// Sends the reads that have been waiting for memory, if there is some now.
-    pub(crate) fn release_reads(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        self.read.release_reads(shared, cx);
+    pub(crate) fn release_reads(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+        self.read.release_reads(protocol, cx);
     }
 
     pub(crate) fn memory(&self, cx: &Context<'_>) -> Usage {
@@ -303,14 +316,14 @@ impl CatchUp {
     }
 
     /// Stops reading for one election timeout, to leave ZooKeeper's bandwidth to the candidate.
-    pub(crate) fn postpone(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        self.cancel_restore(shared, cx);
-        self.read.postpone(cx.now + shared.detector.timeout(cx));
+    pub(crate) fn postpone(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) {
+        self.cancel_restore(protocol, cx);
+        self.read.postpone(cx.now + protocol.detector.timeout(cx));
     }
 
     /// Whether this replica is known to need a snapshot if any other does.
     pub(crate) fn needs_snapshot(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        self.has_needed_snapshot || shared.log.last_index() == 0 || read::must_restore(shared, cx)
+        self.has_needed_snapshot || shared.protocol.log.last_index() == 0 || read::must_restore(shared, cx)
     }
 
     /// The ballot's version in the last pass, unless that was sent behind a seal.
@@ -325,10 +338,10 @@ impl CatchUp {
     }
 
     /// Cancels the restore, if there is one. The state machine keeps its old state.
-    pub(crate) fn cancel_restore(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+    pub(crate) fn cancel_restore(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) {
         if let Some(restore) = self.restore.take() {
-            restore.cancel(shared, cx);
-            shared.info.ignore_pending_calls();
+            restore.cancel(protocol, cx);
+            protocol.info.ignore_pending_calls();
         }
     }
 
@@ -398,11 +411,10 @@ impl CatchUp {
 /// Records that the state machine has installed the snapshot that ends at `end`, from ZooKeeper or from the store. The
 /// applied index moves there, and the replay continues from it (I4).
 fn snapshot_installed(shared: &mut Shared, cx: &mut Context<'_>, end: Position) {
+    let Shared { protocol, integrity, .. } = shared;
     let snapshot = snapshot_at(end);
-    // The rules of corruption reports need the state that the snapshot has replaced.
-    let old = trust::local_state(shared, cx);
-    shared.apply.restored(snapshot);
-    trust::restored(shared, cx, old, snapshot);
+    integrity.restored(protocol, cx, snapshot);
+    protocol.apply.restored(snapshot);
 }
 
 fn snapshot_at(position: Position) -> SnapshotName {
@@ -410,8 +422,8 @@ fn snapshot_at(position: Position) -> SnapshotName {
 }
 
 /// How many entries up to `end` the state has not applied.
-fn unapplied_entries(shared: &Shared, end: Position) -> u64 {
-    end.index.saturating_sub(shared.apply.applied().max(shared.apply.baseline()))
+fn unapplied_entries(protocol: &Protocol, end: Position) -> u64 {
+    end.index.saturating_sub(protocol.apply.applied().max(protocol.apply.baseline()))
 }
 
 /// Whether the pass leads to a snapshot at `floor` or later. A pass falls back to an older snapshot if the newest is

@@ -7,7 +7,6 @@ use bequest_recovery::keeper::{Outcome, Urgency};
 use bequest_recovery::record::SnapshotName;
 
 use crate::replica::context::{Context, RoleCall};
-use crate::replica::group::integrity::repair_request::ReaderState;
 use crate::replica::group::shared::Shared;
 use crate::replica::Now;
 
@@ -43,10 +42,11 @@ impl Pin {
 
     /// Releases the pin until its next renewal. If the request is lost, the pin expires or the next restore replaces it.
     pub(super) fn withdraw(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let Shared { protocol, integrity, .. } = shared;
         if !self.is_withdrawn {
             self.is_withdrawn = true;
-            let request = shared.findings.write_request(&shared.info, cx, ReaderState::Done, true);
-            shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace: false }, request);
+            let request = integrity.pin_request(protocol, cx, None, true);
+            protocol.info.call(cx, Urgency::Normal, RoleCall::Pin { replace: false }, request);
         }
     }
 
@@ -63,7 +63,8 @@ impl Pin {
 
     /// The pin also carries this node's report of unreadable data.
     fn write(&self, shared: &Shared, cx: &mut Context<'_>, replace: bool) {
-        let request = shared.findings.write_request(&shared.info, cx, ReaderState::Restoring(self.snapshot), replace);
-        shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace }, request);
+        let Shared { protocol, integrity, .. } = shared;
+        let request = integrity.pin_request(protocol, cx, Some(self.snapshot), replace);
+        protocol.info.call(cx, Urgency::Normal, RoleCall::Pin { replace }, request);
     }
 }

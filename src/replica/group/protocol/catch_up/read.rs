@@ -9,10 +9,10 @@ use super::authority::Authority;
 use super::replay::replay_prefix;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, Usage, RETRY};
-use crate::replica::group::health::condition::Condition;
-use crate::replica::group::integrity::trust;
 use crate::replica::group::pacing::throttle::Throttle;
+use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::log::local_log::wal_rolled_back;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::Now;
 
@@ -58,10 +58,11 @@ pub(super) struct WalRead {
 ///
 /// A session's requests are served in order, so the answers are valid if that attempt of the seal succeeds.
 pub(crate) fn read_ahead(shared: &Shared, cx: &mut Context<'_>, authority: Authority) -> Reader {
-    let newest = shared.ballot.current().wal();
-    let places = if cx.calls.outstanding() < READ_AHEAD_REQUESTS_MAX { shared.hints.wal_end(newest) } else { &[] };
+    let newest = shared.protocol.ballot.current().wal();
+    let places =
+        if cx.calls.outstanding() < READ_AHEAD_REQUESTS_MAX { shared.protocol.hints.wal_end(newest) } else { &[] };
     let (reader, asks) = Reader::ahead(plan(shared, cx, authority), newest, places);
-    send(shared, cx, authority, asks);
+    send(&shared.protocol, cx, authority, asks);
     reader
 }
 
@@ -87,23 +88,23 @@ impl WalRead {
         let (reader, asks) = Reader::new(pass, opened);
         self.set_state(State::Reading(Box::new(reader)));
         self.passes.started();
-        shared.info.ignore_pending_calls();
-        self.send(shared, cx, asks);
+        shared.protocol.info.ignore_pending_calls();
+        self.send(&shared.protocol, cx, asks);
     }
 
     /// Sends a pass's requests. An observer holds them back while the node is short of memory. A holder never does,
     /// because a failover waits for them.
-    fn send(&mut self, shared: &Shared, cx: &mut Context<'_>, asks: Vec<Ask>) {
+    fn send(&mut self, protocol: &Protocol, cx: &mut Context<'_>, asks: Vec<Ask>) {
         if self.authority.is_holder() {
-            send(shared, cx, self.authority, asks);
+            send(protocol, cx, self.authority, asks);
         } else {
             self.throttle.push(asks);
-            self.release_reads(shared, cx);
+            self.release_reads(protocol, cx);
         }
     }
 
-    pub(super) fn release_reads(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        self.throttle.release(shared, cx, self.read_bytes());
+    pub(super) fn release_reads(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+        self.throttle.release(protocol, cx, self.read_bytes());
     }
 
     /// When to try again to send the reads that wait for memory.
@@ -138,13 +139,13 @@ impl WalRead {
     ) -> Result<Progress, GroupError> {
         let State::Reading(reader) = &mut self.state else { return Ok(Progress::Pending) };
         // A wide window can overload a slow network, so it is not used again after an interrupted pass.
-        if !shared.hints.pass_was_interrupted() {
+        if !shared.protocol.hints.pass_was_interrupted() {
             reader.widen(cx.calls.outstanding());
         }
         let (asks, end) = reader.take(tag, session, outcome);
         self.throttle.answered();
         let Some(end) = end else {
-            self.send(shared, cx, asks);
+            self.send(&shared.protocol, cx, asks);
             return Ok(Progress::Pending);
         };
         self.throttle = Throttle::default();
@@ -155,7 +156,7 @@ impl WalRead {
     fn pass_ended(&mut self, shared: &mut Shared, cx: &mut Context<'_>, end: End) -> Result<Progress, GroupError> {
         let is_holder = self.authority.is_holder();
         match end {
-            End::Done(tail) => match check_not_rolled_back(shared, &tail) {
+            End::Done(tail) => match check_not_rolled_back(&shared.protocol, &tail) {
                 Ok(()) => return Ok(Progress::Read(tail)),
                 // A later holder may have trimmed what seems to be missing.
                 Err(_) if is_holder && !self.confirm => {
@@ -165,13 +166,13 @@ impl WalRead {
                 Err(error) => return Err(error),
             },
             End::Lost => {
-                shared.reread_ballot(cx);
+                shared.protocol.reread_ballot(cx);
                 return Ok(Progress::Fenced);
             }
             End::Again(cause) => {
-                shared.hints.set_pass_interrupted(true);
-                self.replay_early(shared, cx);
-                shared.status.set_condition(Condition::ReadRestarted(cause.to_string()));
+                shared.protocol.hints.set_pass_interrupted(true);
+                self.replay_early(&mut shared.protocol, cx);
+                shared.protocol.set_condition(Condition::ReadRestarted(cause.to_string()));
                 self.retry_later(cx);
             }
             End::Damaged { path, index, what, snapshot: true } => {
@@ -184,14 +185,16 @@ impl WalRead {
                 self.retry_later(cx);
             }
             End::Behind { found } => {
-                return Err(wal_rolled_back(shared.log.verified(), format!("index {}", found.index)));
+                return Err(wal_rolled_back(shared.protocol.log.verified(), format!("index {}", found.index)));
             }
             End::Diverged { index } => {
-                return Err(wal_rolled_back(shared.log.verified(), format!("another entry at index {index}")));
+                return Err(wal_rolled_back(shared.protocol.log.verified(), format!("another entry at index {index}")));
             }
-            End::Denied { path } if !is_holder && !shared.log.is_running() => return Err(GroupError::Denied { path }),
+            End::Denied { path } if !is_holder && !shared.protocol.log.is_running() => {
+                return Err(GroupError::Denied { path })
+            }
             End::Denied { path } => {
-                shared.status.set_condition(Condition::AccessDenied { path: Some(path) });
+                shared.protocol.set_condition(Condition::AccessDenied { path: Some(path) });
                 return Ok(Progress::Denied);
             }
         }
@@ -207,22 +210,23 @@ impl WalRead {
         index: u64,
         what: String,
     ) -> Result<(), GroupError> {
+        let Shared { protocol, integrity, .. } = shared;
         let Some(next) = self.snapshot_tries.failed(index, &path) else {
             return Err(GroupError::Damaged { path, index, what });
         };
         self.snapshot = next;
         if next == SnapshotChoice::Previous {
-            shared.snapshots.mark_unreadable(index);
-            shared.report_znode(&path, index);
+            protocol.snapshots.mark_unreadable(index);
+            integrity.report_znode(protocol, &path, index);
         }
-        shared.status.set_condition(Condition::ReadRestarted(format!("{what}: path={path}")));
+        protocol.set_condition(Condition::ReadRestarted(format!("{what}: path={path}")));
         self.retry_later(cx);
         Ok(())
     }
 
-    pub(super) fn replay_early(&self, shared: &mut Shared, cx: &mut Context<'_>) {
+    pub(super) fn replay_early(&self, protocol: &mut Protocol, cx: &mut Context<'_>) {
         if let State::Reading(reader) = &self.state {
-            replay_prefix(shared, cx, self.authority, reader.so_far());
+            replay_prefix(protocol, cx, self.authority, reader.so_far());
         }
     }
 
@@ -282,20 +286,21 @@ impl WalRead {
 
 /// Describes what a pass has to read.
 fn plan(shared: &Shared, cx: &Context<'_>, authority: Authority) -> Pass {
+    let Shared { protocol, .. } = shared;
     let (mut version, sealed) = match authority {
-        Authority::Observer => (shared.ballot.current().version, None),
+        Authority::Observer => (protocol.ballot.current().version, None),
         Authority::Holder { version, term } => (version, Some(term)),
     };
     if planted!(ReadBeforeSeal) && authority.is_holder() {
         version -= 1;
     }
     Pass {
-        paths: shared.info.paths().clone(),
-        uuid: shared.info.uuid(),
+        paths: protocol.info.paths().clone(),
+        uuid: protocol.info.uuid(),
         version,
-        term: sealed.unwrap_or(shared.ballot.current().term),
+        term: sealed.unwrap_or(protocol.ballot.current().term),
         sealed,
-        committed: shared.log.verified(),
+        committed: protocol.log.verified(),
         restore: must_restore(shared, cx),
         previous: false,
         certain: false,
@@ -305,28 +310,29 @@ fn plan(shared: &Shared, cx: &Context<'_>, authority: Authority) -> Pass {
 
 /// Whether the state cannot be continued from the local log, whatever the WAL holds.
 pub(super) fn must_restore(shared: &Shared, cx: &Context<'_>) -> bool {
+    let Shared { protocol, integrity, .. } = shared;
     // The log in memory lacks the payloads of entries that the state has yet to apply.
     let is_behind_log =
-        shared.log.stored().is_some_and(|local| shared.apply.baseline() + 1 < local.entries.whole_from());
-    shared.rebuild.floor().is_some() || trust::is_discarded(shared, cx) || is_behind_log
+        protocol.log.stored().is_some_and(|local| protocol.apply.baseline() + 1 < local.entries.whole_from());
+    integrity.must_restore(protocol, cx) || is_behind_log
 }
 
-fn send(shared: &Shared, cx: &mut Context<'_>, authority: Authority, asks: Vec<Ask>) {
+fn send(protocol: &Protocol, cx: &mut Context<'_>, authority: Authority, asks: Vec<Ask>) {
     for ask in asks {
-        shared.info.call(cx, authority.urgency(), RoleCall::Pass(ask.tag), ask.request);
+        protocol.info.call(cx, authority.urgency(), RoleCall::Pass(ask.tag), ask.request);
     }
 }
 
 /// I6: checks that ZooKeeper still has everything that this node has seen there, committed or applied.
-fn check_not_rolled_back(shared: &Shared, tail: &Tail) -> Result<(), GroupError> {
-    let known = shared.log.known();
-    let term = shared.ballot.current().term;
+fn check_not_rolled_back(protocol: &Protocol, tail: &Tail) -> Result<(), GroupError> {
+    let known = protocol.log.known();
+    let term = protocol.ballot.current().term;
     if known.term > term {
         let seen = format!("term {}", known.term);
         let found = format!("term {term}");
         return Err(GroupError::WentBackwards { what: "ballot", seen, found });
     }
-    let known = shared.log.furthest_seen();
+    let known = protocol.log.furthest_seen();
     if known.index > tail.end.index {
         return Err(wal_rolled_back(known, format!("index {}", tail.end.index)));
     }
@@ -339,7 +345,7 @@ fn check_not_rolled_back(shared: &Shared, tail: &Tail) -> Result<(), GroupError>
     if hash.is_some_and(|hash| hash != known.hash) {
         return Err(wal_rolled_back(known, format!("another entry at index {}", known.index)));
     }
-    let applied = shared.apply.baseline();
+    let applied = protocol.apply.baseline();
     if applied > tail.end.index {
         let seen = format!("index {applied} (applied)");
         let found = format!("index {}", tail.end.index);

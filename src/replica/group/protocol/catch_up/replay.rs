@@ -7,6 +7,7 @@ use bequest_recovery::reader::Tail;
 use super::authority::Authority;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::log::local_log::LogParts;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::raft::engine::{conf_state, Engine};
 use crate::replica::raft::log::Log;
@@ -16,12 +17,13 @@ use crate::replica::{Apply, Entries, MachineEffect, Persist};
 ///
 /// I1: the WAL wins every conflict. Local entries beyond its end may be kept if they continue it.
 pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Authority, tail: &mut Tail) {
-    shared.log.saw_in_zookeeper(tail.end);
+    let Shared { protocol, integrity, .. } = shared;
+    protocol.log.saw_in_zookeeper(tail.end);
     let (pointer, pointer_version) = &tail.pointer;
-    shared.snapshots.reset(pointer.clone(), *pointer_version);
-    let mut persist = Persist { birth: shared.log.create_if_missing(&shared.info), ..Persist::default() };
-    let was_running = shared.log.is_running();
-    let LogParts { mut log, term, commit, mut delivered } = shared.log.take_parts(&shared.info, &shared.apply);
+    protocol.snapshots.reset(pointer.clone(), *pointer_version);
+    let mut persist = Persist { birth: protocol.log.create_if_missing(&protocol.info), ..Persist::default() };
+    let was_running = protocol.log.is_running();
+    let LogParts { mut log, term, commit, mut delivered } = protocol.log.take_parts(&protocol.info, &protocol.apply);
     if tail.snapshot.is_some() {
         assert!(
             !was_running || delivered <= tail.base.index,
@@ -30,12 +32,12 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
         );
         // I7: the snapshot may contain forwarded proposals, which must not be retried.
         if !planted!(RestoreIgnoredByAttempts) {
-            shared.forwarder.writes.abandon_attempts(cx);
+            protocol.forwarder.writes.abandon_attempts(cx);
         }
         // A state that was kept may be ahead of the manifest.
-        delivered = shared.apply.baseline();
+        delivered = protocol.apply.baseline();
         if log.position(tail.base.index) != Some(tail.base) && !planted!(RestoreKeepsTheOldLog) {
-            log = Log::new(Entries::new(tail.base), conf_state(shared.info.voters()));
+            log = Log::new(Entries::new(tail.base), conf_state(protocol.info.voters()));
             persist.reset = Some(tail.base);
         }
     } else if planted!(NoReplay) {
@@ -43,12 +45,12 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
         tail.end = log.last();
     }
     merge(&mut log, std::mem::take(&mut tail.entries), &mut persist);
-    shared.recovered.wal += persist.entries.len() as u64;
+    protocol.counters.recovered.wal += persist.entries.len() as u64;
     assert!(log.position(tail.end.index) == Some(tail.end), "log does not hold the WAL's end: {:?}", tail.end);
     // If the leader logs a state limit, the local entries beyond the WAL are dropped. A fenced leader may have accepted
     // them after the limit changed, so they must not precede the new limit. They are in no WAL, hence uncommitted, and
     // any other candidate would discard them too.
-    if authority.is_holder() && shared.ballot.current().logged_state_limit().is_some() && log.last() != tail.end {
+    if authority.is_holder() && protocol.ballot.current().logged_state_limit().is_some() && log.last() != tail.end {
         persist.truncate_from = Some(tail.end.index + 1);
         log.truncate(tail.end.index + 1);
     }
@@ -59,15 +61,15 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
     let commit = commit.max(delivered).max(log.base().index);
     assert!(commit <= log.last().index, "committed beyond the log: {commit}");
     let term = match authority {
-        Authority::Holder { .. } => authority.replay_term(shared),
-        Authority::Observer => authority.replay_term(shared).max(term),
+        Authority::Holder { .. } => authority.replay_term(protocol),
+        Authority::Observer => authority.replay_term(protocol).max(term),
     };
     persist.hard_state = Some((term, commit));
-    shared.log.persist(cx, persist);
-    shared.log.start(Engine::new(cx.config.node, log, term, commit, delivered));
-    shared.status.clear_condition();
-    shared.repair_wait = None;
-    shared.hints.set_pass_interrupted(false);
+    protocol.log.persist(cx, persist);
+    protocol.log.start(Engine::new(cx.config.node, log, term, commit, delivered));
+    protocol.clear_condition();
+    integrity.recovery_succeeded();
+    protocol.hints.set_pass_interrupted(false);
 }
 
 /// Skips the `entries` that the log already holds, and replaces the rest of the log with the others, if there are any.
@@ -88,20 +90,20 @@ fn merge(log: &mut Log, mut entries: Vec<(Entry, EntryHash)>, persist: &mut Pers
 ///
 /// The prefix is part of the log however the pass ends. The holder of the ballot also applies it.
 pub(super) fn replay_prefix(
-    shared: &mut Shared,
+    protocol: &mut Protocol,
     cx: &mut Context<'_>,
     authority: Authority,
     read: &[(Entry, EntryHash)],
 ) {
-    let Some(new) = continuation(shared, read) else { return };
-    shared.recovered.wal += new.len() as u64;
-    let term = authority.replay_term(shared);
-    let birth = shared.log.create_if_missing(&shared.info);
-    let local = shared.log.stored_mut().expect("the log exists and raft-rs is not running");
+    let Some(new) = continuation(protocol, read) else { return };
+    protocol.counters.recovered.wal += new.len() as u64;
+    let term = authority.replay_term(protocol);
+    let birth = protocol.log.create_if_missing(&protocol.info);
+    let local = protocol.log.stored_mut().expect("the log exists and raft-rs is not running");
     for (entry, hash) in new {
         local.entries.push(entry.clone(), *hash);
     }
-    let (first, last) = (shared.apply.baseline() + 1, local.entries.last());
+    let (first, last) = (protocol.apply.baseline() + 1, local.entries.last());
     // An observer can read entries of a term that it has not seen in the ballot yet.
     local.term = local.term.max(term).max(last.term);
     // Entries that are only on disk, and entries of unknown kinds, are left to the normal path.
@@ -110,31 +112,31 @@ pub(super) fn replay_prefix(
         if unapplied().all(|entry| entry.kind == 0) {
             let list = unapplied().map(|entry| Apply { entry: entry.clone(), token: None }).collect();
             local.commit = last.index;
-            shared.apply.advance_baseline(last.index);
-            cx.machine(shared.info.number(), MachineEffect::Apply(list));
+            protocol.apply.advance_baseline(last.index);
+            cx.machine(protocol.info.number(), MachineEffect::Apply(list));
         }
     }
     let hard_state = Some((local.term, local.commit));
-    shared.log.saw_in_zookeeper(last);
-    shared.log.persist(cx, Persist { birth, entries: new.to_vec(), hard_state, ..Persist::default() });
+    protocol.log.saw_in_zookeeper(last);
+    protocol.log.persist(cx, Persist { birth, entries: new.to_vec(), hard_state, ..Persist::default() });
 }
 
 /// Returns the part of `read` that continues the stored log, if it is safe to add before the pass has ended.
-fn continuation<'a>(shared: &Shared, read: &'a [(Entry, EntryHash)]) -> Option<&'a [(Entry, EntryHash)]> {
-    if shared.log.is_running() {
+fn continuation<'a>(protocol: &Protocol, read: &'a [(Entry, EntryHash)]) -> Option<&'a [(Entry, EntryHash)]> {
+    if protocol.log.is_running() {
         return None;
     }
-    let stored = shared.log.stored().map(|local| &local.entries);
+    let stored = protocol.log.stored().map(|local| &local.entries);
     let last = stored.map_or(Position::START, Entries::last);
     let (first, _) = read.first()?;
     let overlap = (last.index + 1).checked_sub(first.index)?;
     let (held, new) = read.split_at((overlap as usize).min(read.len()));
     let continues = held.last().is_none_or(|(entry, hash)| (entry.index, *hash) == (last.index, last.hash));
     // I6: a node that has seen more than its log holds must keep its data intact, in case ZooKeeper was rolled back.
-    let known = shared.log.known();
+    let known = protocol.log.known();
     let index = known.position.index;
-    let has_seen_later_term = known.term > shared.ballot.current().term;
-    let has_applied_more = shared.apply.baseline() > last.index;
+    let has_seen_later_term = known.term > protocol.ballot.current().term;
+    let has_applied_more = protocol.apply.baseline() > last.index;
     let lacks_known_entry = index > 0 && stored.and_then(|entries| entries.position(index)) != Some(known.position);
     let has_seen_more = has_seen_later_term || has_applied_more || lacks_known_entry;
     (continues && !has_seen_more && !new.is_empty()).then_some(new)

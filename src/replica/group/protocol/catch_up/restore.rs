@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::pin::Pin;
 use super::{snapshot_installed, unapplied_entries};
 use crate::replica::context::{Context, RoleCall, RETRY};
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::RESTORE_PROGRESS_MIN;
 use crate::replica::{MachineEffect, Now};
@@ -50,15 +51,15 @@ pub(super) struct Restore {
 
 impl Restore {
     pub(super) fn start(shared: &mut Shared, cx: &mut Context<'_>, tail: Box<Tail>) -> Self {
-        let id = shared.snapshots.next_restore_id();
+        let id = shared.protocol.snapshots.next_restore_id();
         cx.machine(
-            shared.info.number(),
-            MachineEffect::RestoreBegin { restore: id, save_first: shared.corruption.safeguard() },
+            shared.protocol.info.number(),
+            MachineEffect::RestoreBegin { restore: id, save_first: shared.integrity.safeguard() },
         );
         let mut restore = Self {
             id,
             pin: Pin::create(shared, cx, tail.base),
-            unapplied_entries: unapplied_entries(shared, tail.base),
+            unapplied_entries: unapplied_entries(&shared.protocol, tail.base),
             tail,
             requested: 0,
             delivered: 0,
@@ -68,31 +69,31 @@ impl Restore {
             retry_at: None,
             finishing: false,
         };
-        restore.request_chunks(shared, cx);
-        restore.deliver(shared, cx);
+        restore.request_chunks(&shared.protocol, cx);
+        restore.deliver(&shared.protocol, cx);
         restore
     }
 
-    pub(super) fn request_chunks(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    pub(super) fn request_chunks(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         let mut wanted = Vec::new();
         if self.retry_at.is_some_and(|at| at <= cx.now) {
             self.retry_at = None;
             wanted.append(&mut self.unanswered);
         }
-        let end = self.manifest().chunks.len().min(self.consumed + self.window(shared, cx)).max(self.requested);
-        cx.calls.memory.charge(shared.info.number(), (end - self.requested) as u64 * self.chunk_bytes());
+        let end = self.manifest().chunks.len().min(self.consumed + self.window(protocol, cx)).max(self.requested);
+        cx.calls.memory.charge(protocol.info.number(), (end - self.requested) as u64 * self.chunk_bytes());
         wanted.extend(self.requested..end);
         self.requested = end;
         for number in wanted {
-            let path = shared.info.paths().chunk(&self.manifest().chunks[number].hash);
-            shared.info.call(cx, Urgency::Normal, RoleCall::Chunk(number), Request::Get { path, watch: false });
+            let path = protocol.info.paths().chunk(&self.manifest().chunks[number].hash);
+            protocol.info.call(cx, Urgency::Normal, RoleCall::Chunk(number), Request::Get { path, watch: false });
         }
     }
 
     /// How many chunks may be in flight. There are fewer while the node is short of memory, unless a takeover waits for
     /// them.
-    fn window(&self, shared: &Shared, cx: &Context<'_>) -> usize {
-        if shared.detector.holder_is_gone(cx, shared.ballot.current()) {
+    fn window(&self, protocol: &Protocol, cx: &Context<'_>) -> usize {
+        if protocol.detector.holder_is_gone(cx, protocol.ballot.current()) {
             return CHUNKS_IN_FLIGHT;
         }
         (cx.calls.memory.allowance() / self.chunk_bytes().max(1)).clamp(1, CHUNKS_IN_FLIGHT as u64) as usize
@@ -115,18 +116,19 @@ impl Restore {
         number: usize,
         outcome: Outcome,
     ) -> Result<(), BadChunk> {
+        let Shared { protocol, integrity, .. } = shared;
         let name = &self.manifest().chunks[number];
         let is_refused = matches!(outcome, Outcome::Refused(_));
         let mut bad = |problem| {
-            let path = shared.info.paths().chunk(&name.hash);
-            shared.refused_chunk = is_refused.then(|| path.clone());
+            let path = protocol.info.paths().chunk(&name.hash);
+            integrity.chunk_unreadable(&path, is_refused);
             Err(BadChunk { path, problem })
         };
         match outcome {
             Outcome::Ok(Reply::Data(Some((stored, _)))) => {
                 let Some(chunk) = open_chunk(&stored, name) else { return bad("chunk damaged") };
                 self.buffered.insert(number, chunk);
-                self.deliver(shared, cx);
+                self.deliver(protocol, cx);
             }
             Outcome::Ok(Reply::Data(None)) => return bad("chunk missing"),
             Outcome::Refused(_) => return bad("chunk refused"),
@@ -139,8 +141,8 @@ impl Restore {
     }
 
     /// Passes chunks to the state machine in order.
-    fn deliver(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        let group = shared.info.number();
+    fn deliver(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+        let group = protocol.info.number();
         let restore = self.id;
         while let Some(chunk) = self.buffered.remove(&self.delivered) {
             self.delivered += 1;
@@ -153,28 +155,28 @@ impl Restore {
         self.consumed == self.manifest().chunks.len() && !self.finishing
     }
 
-    pub(super) fn install(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    pub(super) fn install(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         self.finishing = true;
-        cx.machine(shared.info.number(), MachineEffect::RestoreFinish { restore: self.id, applied: self.index() });
+        cx.machine(protocol.info.number(), MachineEffect::RestoreFinish { restore: self.id, applied: self.index() });
     }
 
     pub(super) fn chunk_consumed(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         self.consumed += 1;
         self.pin.renew_if_due(shared, cx);
-        self.request_chunks(shared, cx);
-        self.deliver(shared, cx);
+        self.request_chunks(&shared.protocol, cx);
+        self.deliver(&shared.protocol, cx);
     }
 
     /// The state machine has installed the snapshot. Returns the tail to replay.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
         snapshot_installed(shared, cx, self.tail.base);
-        shared.recovered.snapshot += self.unapplied_entries;
+        shared.protocol.counters.recovered.snapshot += self.unapplied_entries;
         self.pin.release(shared, cx);
         self.tail
     }
 
-    pub(super) fn cancel(self, shared: &Shared, cx: &mut Context<'_>) {
-        cx.machine(shared.info.number(), MachineEffect::RestoreAbandon { restore: self.id });
+    pub(super) fn cancel(self, protocol: &Protocol, cx: &mut Context<'_>) {
+        cx.machine(protocol.info.number(), MachineEffect::RestoreAbandon { restore: self.id });
     }
 
     pub(super) fn id(&self) -> u64 {

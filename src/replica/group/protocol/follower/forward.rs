@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::command::Command;
 use crate::replica::context::Context;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::writes::forward::Tag;
-use crate::replica::group::shared::Shared;
 use crate::replica::message::{Attempts, ForwardBody, Fragment, ReadIndex, FORWARDING};
 use crate::replica::NodeId;
 
@@ -18,29 +18,30 @@ const WINDOW_BYTES: usize = 4 << 20;
 /// After this long without a link to a live leader, callers are redirected instead of waiting for their deadline.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) fn send(shared: &mut Shared, cx: &mut Context<'_>) {
-    let ballot = shared.ballot.current();
+pub(super) fn send(protocol: &mut Protocol, cx: &mut Context<'_>) {
+    let ballot = protocol.ballot.current();
     let leader = NodeId(ballot.node);
     let peer = cx.facts.peers.get(&leader).filter(|peer| peer.link.is_some_and(|link| link.0 == ballot.incarnation));
     // This is `None` without a link to the holder's process, or while its features are unknown.
     let supports_forwarding = peer.and_then(|peer| peer.features).map(|features| features & FORWARDING != 0);
-    let is_cut_off = shared.detector.holder_is_unreachable(cx) && shared.detector.silent_for(cx) >= UNREACHABLE_TIMEOUT;
+    let is_cut_off =
+        protocol.detector.holder_is_unreachable(cx) && protocol.detector.silent_for(cx) >= UNREACHABLE_TIMEOUT;
     if is_cut_off {
-        shared.forwarder.redirect(cx, shared.ballot.other_leader(cx));
+        protocol.forwarder.redirect(cx, protocol.ballot.other_leader(cx));
         return;
     }
-    match (supports_forwarding, shared.forwarding_term()) {
-        (Some(true), Some(term)) => send_to(shared, cx, leader, term),
+    match (supports_forwarding, protocol.forwarding_term()) {
+        (Some(true), Some(term)) => send_to(protocol, cx, leader, term),
         // The leader runs a release without forwarding.
-        (Some(false), Some(_)) => shared.forwarder.redirect(cx, shared.ballot.other_leader(cx)),
+        (Some(false), Some(_)) => protocol.forwarder.redirect(cx, protocol.ballot.other_leader(cx)),
         (None, _) | (_, None) => {}
     }
 }
 
-fn send_to(shared: &mut Shared, cx: &mut Context<'_>, leader: NodeId, term: u64) {
-    let timeout = shared.detector.timeout(cx);
+fn send_to(protocol: &mut Protocol, cx: &mut Context<'_>, leader: NodeId, term: u64) {
+    let timeout = protocol.detector.timeout(cx);
     let sizes = cx.facts.sizes;
-    let writes = &mut shared.forwarder.writes;
+    let writes = &mut protocol.forwarder.writes;
     let attempts = |first: Tag, commands: Vec<Bytes>, waits_ms| {
         ForwardBody::Attempts(Attempts { term, origin: first.origin, first: first.number, commands, waits_ms })
     };
@@ -49,7 +50,7 @@ fn send_to(shared: &mut Shared, cx: &mut Context<'_>, leader: NodeId, term: u64)
         let Some((first, command, wait_ms)) = writes.start_attempt(cx, term) else { break };
         if sizes.is_split(command.len()) {
             for body in fragments(term, first, &command, sizes.part_bytes(), wait_ms) {
-                shared.info.forward(cx, leader, body);
+                protocol.info.forward(cx, leader, body);
             }
             continue;
         }
@@ -63,13 +64,13 @@ fn send_to(shared: &mut Shared, cx: &mut Context<'_>, leader: NodeId, term: u64)
             commands.push(command);
             waits_ms.push(wait_ms);
         }
-        shared.info.forward(cx, leader, attempts(first, commands, waits_ms));
+        protocol.info.forward(cx, leader, attempts(first, commands, waits_ms));
     }
     if let Some(probe) = writes.probe_if_due(cx, timeout) {
-        shared.info.forward(cx, leader, attempts(probe, vec![Command::Internal.encode()], Vec::new()));
+        protocol.info.forward(cx, leader, attempts(probe, vec![Command::Internal.encode()], Vec::new()));
     }
-    if let Some(Tag { origin, number }) = shared.forwarder.reads.request_if_due(cx, term, timeout) {
-        shared.info.forward(cx, leader, ForwardBody::ReadRequest(ReadIndex { origin, number, index: 0 }));
+    if let Some(Tag { origin, number }) = protocol.forwarder.reads.request_if_due(cx, term, timeout) {
+        protocol.info.forward(cx, leader, ForwardBody::ReadRequest(ReadIndex { origin, number, index: 0 }));
     }
 }
 

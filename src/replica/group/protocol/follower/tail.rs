@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::replica::context::{Context, RoleCall, RETRY};
 use crate::replica::group::protocol::log::local_log::BACKLOG_BYTES_MAX;
 use crate::replica::group::protocol::role::{or_fail, Step, Transition, STAY};
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::{NodeId, Now};
 
 #[derive(Debug)]
@@ -39,8 +39,8 @@ impl WalTail {
         self.next = None;
     }
 
-    pub(super) fn tick(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Step {
-        if !shared.detector.holder_is_unreachable(cx) {
+    pub(super) fn tick(&mut self, protocol: &Protocol, cx: &mut Context<'_>) -> Step {
+        if !protocol.detector.holder_is_unreachable(cx) {
             self.retry_at = None;
             return STAY;
         }
@@ -48,8 +48,8 @@ impl WalTail {
             return STAY;
         }
         match self.next {
-            Some(place) if place.wal == shared.ballot.current().wal() && place.index > shared.log.last_index() => {
-                self.request(shared, cx, place);
+            Some(place) if place.wal == protocol.ballot.current().wal() && place.index > protocol.log.last_index() => {
+                self.request(protocol, cx, place);
                 STAY
             }
             // The ballot has changed, or entries have arrived over the link since the place was known.
@@ -57,16 +57,16 @@ impl WalTail {
         }
     }
 
-    pub(super) fn znode_changed(&mut self, shared: &Shared, cx: &mut Context<'_>, changed: &str) {
-        let Some(place) = self.next.filter(|place| path(shared, *place) == changed) else { return };
-        if !self.in_flight && shared.detector.holder_is_unreachable(cx) {
-            self.request(shared, cx, place);
+    pub(super) fn znode_changed(&mut self, protocol: &Protocol, cx: &mut Context<'_>, changed: &str) {
+        let Some(place) = self.next.filter(|place| path(protocol, *place) == changed) else { return };
+        if !self.in_flight && protocol.detector.holder_is_unreachable(cx) {
+            self.request(protocol, cx, place);
         }
     }
 
     pub(super) fn outcome(
         &mut self,
-        shared: &mut Shared,
+        protocol: &mut Protocol,
         cx: &mut Context<'_>,
         call: RoleCall,
         outcome: Outcome,
@@ -77,47 +77,47 @@ impl WalTail {
         let Outcome::Ok(reply) = outcome else { return STAY };
         match (call, reply) {
             (RoleCall::NextSegment, Reply::Data(Some((bytes, _)))) => {
-                self.next = adopt(shared, place, &bytes);
+                self.next = adopt(protocol, place, &bytes);
                 if let Some(next) = self.next {
-                    or_fail(shared.process_ready(cx))?;
-                    self.request(shared, cx, next);
+                    or_fail(protocol.process_ready(cx))?;
+                    self.request(protocol, cx, next);
                 }
             }
             // The segment has been trimmed, so no watch would fire.
-            (RoleCall::NextSegment, _) if shared.snapshots.previous_index() >= place.index => self.next = None,
+            (RoleCall::NextSegment, _) if protocol.snapshots.previous_index() >= place.index => self.next = None,
             (RoleCall::NextSegment, _) => {
                 self.retry_at = Some(cx.now + cx.config.election_timeout);
-                let request = Request::Exists { path: path(shared, place), watch: true };
-                shared.info.call(cx, Urgency::Normal, RoleCall::WatchSegment, request);
+                let request = Request::Exists { path: path(protocol, place), watch: true };
+                protocol.info.call(cx, Urgency::Normal, RoleCall::WatchSegment, request);
             }
-            (_, Reply::Stat(Some(_))) => self.request(shared, cx, place),
+            (_, Reply::Stat(Some(_))) => self.request(protocol, cx, place),
             _ => self.retry_at = Some(cx.now + cx.config.election_timeout),
         }
         STAY
     }
 
-    fn request(&mut self, shared: &Shared, cx: &mut Context<'_>, place: Place) {
-        if is_full(shared, cx) {
+    fn request(&mut self, protocol: &Protocol, cx: &mut Context<'_>, place: Place) {
+        if is_full(protocol, cx) {
             self.retry_at = Some(cx.now + cx.config.election_timeout);
             return;
         }
         self.in_flight = true;
         self.retry_at = None;
-        let request = Request::Get { path: path(shared, place), watch: false };
-        shared.info.call(cx, Urgency::Normal, RoleCall::NextSegment, request);
+        let request = Request::Get { path: path(protocol, place), watch: false };
+        protocol.info.call(cx, Urgency::Normal, RoleCall::NextSegment, request);
     }
 }
 
-fn path(shared: &Shared, place: Place) -> String {
-    shared.info.paths().segment(place.wal, place.ordinal, place.index)
+fn path(protocol: &Protocol, place: Place) -> String {
+    protocol.info.paths().segment(place.wal, place.ordinal, place.index)
 }
 
 /// Adds a segment to the log, and returns the place of the next one. Returns `None` if the segment is invalid, ends the
 /// WAL or does not continue the log.
-fn adopt(shared: &mut Shared, place: Place, bytes: &Bytes) -> Option<Place> {
-    let segment = segment::decode(bytes, shared.info.uuid(), place.wal.term, place.index).ok()?;
+fn adopt(protocol: &mut Protocol, place: Place, bytes: &Bytes) -> Option<Place> {
+    let segment = segment::decode(bytes, protocol.info.uuid(), place.wal.term, place.index).ok()?;
     let Body::Entries(entries) = &segment.body else { return None };
-    let engine = shared.log.engine_mut();
+    let engine = protocol.log.engine_mut();
     if engine.log().position(segment.prev.index) != Some(segment.prev) || engine.term() > place.wal.term {
         return None;
     }
@@ -126,27 +126,27 @@ fn adopt(shared: &mut Shared, place: Place, bytes: &Bytes) -> Option<Place> {
     if planted!(TailIsApplied) {
         engine.learn_commit(NodeId(place.wal.node), segment.end().index);
     }
-    shared.recovered.wal += entries.len() as u64;
-    shared.log.saw_in_zookeeper(segment.end());
+    protocol.counters.recovered.wal += entries.len() as u64;
+    protocol.log.saw_in_zookeeper(segment.end());
     Some(Place { ordinal: place.ordinal + 1, index: segment.end().index + 1, ..place })
 }
 
 /// Whether the follower holds so many entries in memory that it must pause its reads.
-fn is_full(shared: &Shared, cx: &Context<'_>) -> bool {
+fn is_full(protocol: &Protocol, cx: &Context<'_>) -> bool {
     let allowance = cx.calls.memory.allowance();
-    let engine = shared.log.engine();
+    let engine = protocol.log.engine();
     // Without a link, only a snapshot commits entries. Once a snapshot lies beyond the end of the log, the follower
     // must keep reading, because only reaching that snapshot frees the entries.
-    let awaits_snapshot = engine.last() > engine.commit() && engine.last() >= shared.snapshots.newest().index;
-    backlog_bytes(shared) > allowance.min(BACKLOG_BYTES_MAX)
+    let awaits_snapshot = engine.last() > engine.commit() && engine.last() >= protocol.snapshots.newest().index;
+    backlog_bytes(protocol) > allowance.min(BACKLOG_BYTES_MAX)
         || (awaits_snapshot && engine.log().resident_bytes() > allowance)
 }
 
 /// The size of the entries that wait for the disk or the state machine.
 ///
 /// Uncommitted entries do not count: the next snapshot commits them, but only if the log reaches that far.
-fn backlog_bytes(shared: &Shared) -> u64 {
-    let engine = shared.log.engine();
+fn backlog_bytes(protocol: &Protocol) -> u64 {
+    let engine = protocol.log.engine();
     let log = engine.log();
-    log.bytes_behind(engine.persisted()) + log.bytes_between(shared.apply.applied() + 1, engine.commit())
+    log.bytes_behind(engine.persisted()) + log.bytes_between(protocol.apply.applied() + 1, engine.commit())
 }

@@ -13,7 +13,8 @@ use bequest_recovery::writer::{Writer, WriterEvent};
 use super::exit::Exit;
 use crate::error::GroupError;
 use crate::replica::context::{Context, Lane, RoleCall, RETRY};
-use crate::replica::group::health::condition::Condition;
+use crate::replica::group::protocol::condition::Condition;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::shared::Shared;
 use crate::replica::{GroupNumber, Now};
@@ -49,8 +50,8 @@ pub(super) struct Appender {
 }
 
 impl Appender {
-    pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
-        let info = &shared.info;
+    pub(super) fn new(protocol: &Protocol, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
+        let info = &protocol.info;
         let version = ballot.version;
         let bytes_min = cx.config.compression_bytes_min;
         let writer = Writer::new(info.paths().clone(), info.uuid(), ballot, version, tail.last, tail.end, bytes_min);
@@ -67,8 +68,8 @@ impl Appender {
     }
 
     /// Cuts new entries into segments and sends them, or joins the append queue.
-    pub(super) fn append(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        let log = shared.log.engine().log();
+    pub(super) fn append(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) {
+        let log = protocol.log.engine().log();
         let last = log.last().index;
         let mut asks = Vec::new();
         while self.writer.end().index < last && self.has_room(cx, true) {
@@ -84,12 +85,12 @@ impl Appender {
             asks.push(self.writer.append(entries, log.position(high).expect("high is in the log")));
         }
         if planted!(AcknowledgedBeforeZooKeeper) && !asks.is_empty() {
-            shared.log.engine_mut().acknowledge(self.writer.end().index);
+            protocol.log.engine_mut().acknowledge(self.writer.end().index);
         }
         let usual = if self.takes_turns { Lane::Writes } else { Lane::Urgent };
-        send(shared, cx, cx.calls.cap.turn_of(self.group).unwrap_or(usual), asks);
+        send(protocol, cx, cx.calls.cap.turn_of(self.group).unwrap_or(usual), asks);
 
-        let has_more = !shared.batch.is_empty() || self.writer.end().index < shared.log.last_index();
+        let has_more = !protocol.batch.is_empty() || self.writer.end().index < protocol.log.last_index();
         let is_ready = has_more && self.writer.in_flight() == 0 && self.retry_at.is_none();
         if is_ready && !self.has_turn(cx) && cx.calls.turns.enqueue(self.group) {
             self.progressed_at = cx.now;
@@ -99,8 +100,8 @@ impl Appender {
     /// I3: repeats the segments with an unknown outcome, byte for byte, before any new one.
     pub(super) fn resend(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if self.writer.must_reissue() && self.can_send(cx) {
-            shared.append_failures.retrying();
-            send(shared, cx, Lane::Urgent, self.writer.reissue());
+            shared.health.append_retried();
+            send(&shared.protocol, cx, Lane::Urgent, self.writer.reissue());
         }
     }
 
@@ -113,11 +114,11 @@ impl Appender {
     ) -> Result<(), Exit> {
         if let Outcome::Unknown(cause) = &outcome {
             let bytes = self.writer.bytes_in_flight();
-            let retry_at = shared.append_failures.unanswered(cx.now, &cause.text, bytes, cx.facts.session_timeout);
+            let retry_at = shared.health.append_unanswered(cx, &cause.text, bytes);
             self.retry_at = self.retry_at.max(Some(retry_at));
         }
         let (asks, events) = self.writer.take(tag, outcome);
-        send(shared, cx, Lane::Urgent, asks);
+        send(&shared.protocol, cx, Lane::Urgent, asks);
         for event in events {
             self.event(shared, cx, event)?;
         }
@@ -125,12 +126,13 @@ impl Appender {
     }
 
     fn event(&mut self, shared: &mut Shared, cx: &Context<'_>, event: WriterEvent) -> Result<(), Exit> {
+        let Shared { protocol, health, .. } = shared;
         match event {
             WriterEvent::Acknowledged { index } => {
                 // W1: this is the only place where the witnesses acknowledge, and nothing commits without them.
-                shared.log.engine_mut().acknowledge(index);
-                shared.log.saw_in_zookeeper(self.writer.acknowledged());
-                shared.append_failures.clear();
+                protocol.log.engine_mut().acknowledge(index);
+                protocol.log.saw_in_zookeeper(self.writer.acknowledged());
+                health.wal_progressed();
                 self.progressed_at = cx.now;
                 Ok(())
             }
@@ -139,7 +141,7 @@ impl Appender {
                 Ok(())
             }
             WriterEvent::Fenced => Err(Exit::Fenced),
-            WriterEvent::BallotMissing => Err(Exit::Fail(shared.info.ballot_missing())),
+            WriterEvent::BallotMissing => Err(Exit::Fail(protocol.info.ballot_missing())),
             WriterEvent::Conflict { path } => Err(Exit::Fail(GroupError::WalConflict { path })),
             WriterEvent::Vanished { path, index } => {
                 let what = "deleted or changed by another client".to_owned();
@@ -148,21 +150,21 @@ impl Appender {
             WriterEvent::ReadShort { path } => Err(Exit::Resign(Condition::ReadShort { path })),
             WriterEvent::Refused { path, reason } => {
                 let why = Condition::AppendRefused { path, reason };
-                shared.append_failures.refused(cx.now, &why.to_string(), reason);
+                health.append_refused(cx.now, &why.to_string(), reason);
                 Err(Exit::Resign(why))
             }
         }
     }
 
     /// Sends a fenced transaction that appends nothing.
-    pub(super) fn send_fence(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        let check = Op::Check { path: shared.info.paths().ballot(), version: self.version };
-        shared.info.call(cx, Urgency::Shared, RoleCall::ReadFence(self.writer.fence()), Request::Multi(vec![check]));
+    pub(super) fn send_fence(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+        let check = Op::Check { path: protocol.info.paths().ballot(), version: self.version };
+        protocol.info.call(cx, Urgency::Shared, RoleCall::ReadFence(self.writer.fence()), Request::Multi(vec![check]));
     }
 
     /// Finds out whether another client has changed the end of the WAL, by reading the last segment and its bucket in
     /// turn. A busy leader needs neither: every append checks the segment before it, and the bucket is soon full.
-    pub(super) fn check_end(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    pub(super) fn check_end(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         let (Some(segment), Some((bucket, segments))) = (self.writer.idle_segment(), self.writer.idle_bucket()) else {
             return;
         };
@@ -172,7 +174,7 @@ impl Appender {
             (RoleCall::LastSegment, segment)
         };
         self.checks_bucket = !self.checks_bucket;
-        shared.info.call(cx, Urgency::Normal, call, Request::Exists { path, watch: false });
+        protocol.info.call(cx, Urgency::Normal, call, Request::Exists { path, watch: false });
     }
 
     /// The number that the next fenced transaction will have.
@@ -190,15 +192,15 @@ impl Appender {
     }
 
     /// Whether the batch could be sent now. If not, it keeps growing until an outcome or this group's turn.
-    pub(super) fn has_room_for_batch(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let unsent = shared.log.engine().log().bytes_behind(self.writer.end().index);
-        self.has_room(cx, unsent + shared.batch.entry_bytes() >= cx.config.segment_bytes as u64)
+    pub(super) fn has_room_for_batch(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
+        let unsent = protocol.log.engine().log().bytes_behind(self.writer.end().index);
+        self.has_room(cx, unsent + protocol.batch.entry_bytes() >= cx.config.segment_bytes as u64)
     }
 
     /// Whether a batch from the backlog would wait for nothing but the node's append queue.
-    pub(super) fn has_room_for_backlog(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let is_full = shared.backlog.size().bytes >= cx.config.segment_bytes;
-        let is_sent = shared.batch.is_empty() && self.writer.end().index == shared.log.last_index();
+    pub(super) fn has_room_for_backlog(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
+        let is_full = protocol.backlog.size().bytes >= cx.config.segment_bytes;
+        let is_sent = protocol.batch.is_empty() && self.writer.end().index == protocol.log.last_index();
         is_sent && (self.writer.in_flight() == 0 || self.has_room(cx, is_full))
     }
 
@@ -230,8 +232,8 @@ impl Appender {
     }
 
     /// Whether appends have been waiting for so long that another node should lead (I8).
-    pub(super) fn is_stalled(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let timeout = shared.detector.timeout(cx).max(cx.facts.append_timeout());
+    pub(super) fn is_stalled(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
+        let timeout = protocol.detector.timeout(cx).max(cx.facts.append_timeout());
         let own = cx.now.since(self.progressed_at);
         let any = cx.now.since(cx.facts.appended);
         let is_queued = cx.calls.turns.is_waiting(self.group);
@@ -271,9 +273,9 @@ impl Appender {
     }
 }
 
-fn send(shared: &Shared, cx: &mut Context<'_>, lane: Lane, asks: Vec<Ask>) {
+fn send(protocol: &Protocol, cx: &mut Context<'_>, lane: Lane, asks: Vec<Ask>) {
     for ask in asks {
-        shared.info.call(cx, Urgency::Shared, RoleCall::Append(ask.tag, lane), ask.request);
+        protocol.info.call(cx, Urgency::Shared, RoleCall::Append(ask.tag, lane), ask.request);
     }
 }
 

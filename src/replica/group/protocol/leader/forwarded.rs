@@ -9,6 +9,7 @@ use crate::busy::Busy;
 use crate::command::{Control, Payload};
 use crate::error::ProposeError;
 use crate::replica::context::{Context, RETRY};
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::writes::backlog::Proposal;
 use crate::replica::group::protocol::writes::batch::Caller;
 use crate::replica::group::protocol::writes::forward::Tag;
@@ -58,21 +59,22 @@ pub(super) fn admit_remote(
     let end = first + commands.len() as u64;
     for (number, data) in (first..end).zip(commands) {
         // No correct peer forwards such a command, and it would stop every replica that applied it.
-        if !may_be_forwarded(&data, shared.info.level()) {
+        if !may_be_forwarded(&data, shared.protocol.info.level()) {
             continue;
         }
         let size = data.len();
         let caller = Caller::Forwarded(Tag { origin, number });
         let wait_ms = waits_ms.get((number - first) as usize).copied();
-        let fits = shared.check_size(cx, size).and_then(|()| shared.check_wal_capacity(size, Tag::BYTES));
+        let fits =
+            shared.protocol.check_size(cx, size).and_then(|()| shared.protocol.check_wal_capacity(size, Tag::BYTES));
         if let Err(ProposeError::ProposalTooLarge { limit, .. }) = fits {
             return Some(Refused { size_limit: Some(limit as u64), ..refusal(origin, number, end - 1, None) });
         }
         if let Err(busy) = check(shared, size + Tag::BYTES) {
-            shared.status.count_rejection(&busy.into());
+            shared.protocol.counters.rejected(&busy.into());
             return Some(refusal(origin, number, end - 1, Some(busy)));
         }
-        shared.accept(cx, Proposal { caller, node, data, wait_ms });
+        shared.protocol.accept(cx, Proposal { caller, node, data, wait_ms });
     }
     None
 }
@@ -84,22 +86,22 @@ pub(super) fn admit_local(
     term: u64,
     mut check: impl FnMut(&Shared, &Context<'_>, usize) -> Result<(), Busy>,
 ) {
-    while let Some(size) = shared.forwarder.writes.next_size() {
-        if let Err(error) = shared.check_wal_capacity(size, Tag::BYTES) {
-            shared.forwarder.writes.reject_next(cx, error);
+    while let Some(size) = shared.protocol.forwarder.writes.next_size() {
+        if let Err(error) = shared.protocol.check_wal_capacity(size, Tag::BYTES) {
+            shared.protocol.forwarder.writes.reject_next(cx, error);
             continue;
         }
         match check(shared, cx, size + Tag::BYTES) {
             Ok(()) => {
                 let (tag, data, wait_ms) =
-                    shared.forwarder.writes.start_attempt(cx, term).expect("there is a next proposal");
+                    shared.protocol.forwarder.writes.start_attempt(cx, term).expect("there is a next proposal");
                 let caller = Caller::Forwarded(tag);
                 let node = cx.config.node;
-                shared.accept(cx, Proposal { caller, node, data, wait_ms: Some(wait_ms) });
+                shared.protocol.accept(cx, Proposal { caller, node, data, wait_ms: Some(wait_ms) });
             }
             Err(busy) => {
-                shared.forwarder.writes.back_off(cx.now + RETRY, busy);
-                if !shared.forwarder.writes.overtake() {
+                shared.protocol.forwarder.writes.back_off(cx.now + RETRY, busy);
+                if !shared.protocol.forwarder.writes.overtake() {
                     return;
                 }
             }
@@ -122,11 +124,11 @@ fn may_be_forwarded(data: &Bytes, level: u32) -> bool {
 }
 
 /// Refuses proposals that were in the backlog.
-pub(super) fn refuse(shared: &mut Shared, cx: &mut Context<'_>, proposals: Vec<Proposal>, busy: Busy) {
+pub(super) fn refuse(protocol: &mut Protocol, cx: &mut Context<'_>, proposals: Vec<Proposal>, busy: Busy) {
     let error = &ProposeError::from(busy);
     let mut ranges = Vec::<(NodeId, Refused)>::new();
     for Proposal { caller, node, .. } in proposals {
-        shared.status.count_rejection(error);
+        protocol.counters.rejected(error);
         caller.reject(cx, error);
         let Caller::Forwarded(Tag { origin, number }) = caller else { continue };
         match ranges.iter_mut().rfind(|(_, range)| range.origin == origin) {
@@ -137,9 +139,9 @@ pub(super) fn refuse(shared: &mut Shared, cx: &mut Context<'_>, proposals: Vec<P
     }
     for (node, range) in ranges {
         if node == cx.config.node {
-            shared.forwarder.writes.refused(cx, &range);
+            protocol.forwarder.writes.refused(cx, &range);
         } else {
-            shared.info.forward(cx, node, ForwardBody::Refused(range));
+            protocol.info.forward(cx, node, ForwardBody::Refused(range));
         }
     }
 }

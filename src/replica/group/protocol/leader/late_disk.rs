@@ -12,32 +12,40 @@
 
 use crate::replica::context::Context;
 use crate::replica::group::protocol::log::local_log::BACKLOG_BYTES_MAX;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 
 /// Whether the leader waits for a follower's disk instead of its own. Once the leader has applied entries that its own
 /// disk lacks, it keeps bypassing that disk until the disk has caught up. Otherwise its callers would wait for all the
 /// pending writes.
 pub(crate) fn is_bypassed(shared: &Shared) -> bool {
-    let engine = shared.log.engine();
-    shared.watchdog.is_disk_late() || engine.delivered() > engine.persisted()
+    let engine = shared.protocol.log.engine();
+    shared.health.is_disk_late() || engine.delivered() > engine.persisted()
 }
 
 /// Lets the state machine have the committed entries that a follower has written, as far as memory allows.
 pub(crate) fn apply_ahead(shared: &mut Shared, cx: &Context<'_>) {
-    if cx.config.applies_ahead_of_disk && is_bypassed(shared) && unwritten_bytes(shared) < unwritten_bytes_max(cx) {
-        let written = shared.running_peers(cx).map(|peer| shared.log.engine().matched(peer)).max();
-        shared.log.engine_mut().apply_ahead_of_disk(written.unwrap_or(0));
+    if cx.config.applies_ahead_of_disk
+        && is_bypassed(shared)
+        && unwritten_bytes(&shared.protocol) < unwritten_bytes_max(cx)
+    {
+        let written = shared
+            .health
+            .running_peers(&shared.protocol, cx)
+            .map(|peer| shared.protocol.log.engine().matched(peer))
+            .max();
+        shared.protocol.log.engine_mut().apply_ahead_of_disk(written.unwrap_or(0));
     }
 }
 
 /// Whether the disk is so far behind a follower's that the leader will soon have to wait for it again.
-pub(crate) fn is_far_behind(shared: &Shared, cx: &Context<'_>) -> bool {
-    let engine = shared.log.engine();
-    engine.delivered() > engine.persisted() && unwritten_bytes(shared) >= unwritten_bytes_max(cx) / 2
+pub(crate) fn is_far_behind(protocol: &Protocol, cx: &Context<'_>) -> bool {
+    let engine = protocol.log.engine();
+    engine.delivered() > engine.persisted() && unwritten_bytes(protocol) >= unwritten_bytes_max(cx) / 2
 }
 
-fn unwritten_bytes(shared: &Shared) -> u64 {
-    let engine = shared.log.engine();
+fn unwritten_bytes(protocol: &Protocol) -> u64 {
+    let engine = protocol.log.engine();
     engine.log().bytes_behind(engine.persisted())
 }
 

@@ -9,10 +9,10 @@ use crate::busy::Busy;
 use crate::command::{Command, Control};
 use crate::error::ProposeError;
 use crate::replica::context::Context;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::protocol::writes::batch::{Caller, InFlight};
 use crate::replica::group::protocol::writes::waiters::Waiters;
-use crate::replica::group::shared::Shared;
 use crate::replica::raft::engine::MESSAGE_BYTES;
 
 /// Copying a longer command costs more than reading it in place.
@@ -45,18 +45,18 @@ impl Proposals {
     }
 
     /// Whether everything that was accepted is committed.
-    pub(super) fn are_drained(&self, shared: &Shared) -> bool {
+    pub(super) fn are_drained(&self, protocol: &Protocol) -> bool {
         self.waiters.is_empty()
-            && !shared.forwarder.writes.has_open_attempts()
-            && shared.batch.is_empty()
-            && shared.log.engine().commit() >= shared.log.last_index()
+            && !protocol.forwarder.writes.has_open_attempts()
+            && protocol.batch.is_empty()
+            && protocol.log.engine().commit() >= protocol.log.last_index()
     }
 
     /// Gives the batch to raft-rs.
-    pub(super) fn submit_batch(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        let engine = shared.log.engine_mut();
+    pub(super) fn submit_batch(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) {
+        let engine = protocol.log.engine_mut();
         // Each slice becomes one peer message, which waits until ZooKeeper has all of it. It should not span many segments.
-        for slice in shared.batch.take_slices(MESSAGE_BYTES.min(cx.config.segment_bytes as u64)) {
+        for slice in protocol.batch.take_slices(MESSAGE_BYTES.min(cx.config.segment_bytes as u64)) {
             let first = engine.last() + 1;
             let (callers, commands): (Vec<_>, Vec<_>) = slice.into_iter().unzip();
             let sizes: Vec<_> = commands.iter().map(Bytes::len).collect();
@@ -85,8 +85,8 @@ impl Proposals {
     }
 
     /// The lowest index that a snapshot taken now could have. It precedes the parts of an incomplete split command.
-    pub(super) fn snapshot_index(&self, shared: &Shared) -> u64 {
-        shared.apply.applied() - self.buffered_parts
+    pub(super) fn snapshot_index(&self, protocol: &Protocol) -> u64 {
+        protocol.apply.applied() - self.buffered_parts
     }
 
     /// I7: the next leader may or may not adopt an uncommitted entry, so its outcome is unknown.
@@ -99,17 +99,17 @@ impl Proposals {
 }
 
 /// Appends an entry that only advances the log. No limit applies to it.
-pub(crate) fn propose_no_op(shared: &mut Shared) {
-    shared.log.engine_mut().propose([Command::Internal.encode()]);
+pub(crate) fn propose_no_op(protocol: &mut Protocol) {
+    protocol.log.engine_mut().propose([Command::Internal.encode()]);
 }
 
 /// Appends the ballot's state limit, if that has ever been changed. It must precede the term's first command.
 ///
 /// The state machine enforces the limit as it applies entries, so every replay must see the change at the same index.
 /// Repeating it in each term is simpler than finding out whether an earlier leader's entry survived.
-pub(super) fn propose_state_limit(shared: &mut Shared, ballot: &VersionedBallot) {
+pub(super) fn propose_state_limit(protocol: &mut Protocol, ballot: &VersionedBallot) {
     if let Some(bytes) = ballot.logged_state_limit() {
-        shared.log.engine_mut().propose([Control::SetStateLimit(bytes).encode()]);
+        protocol.log.engine_mut().propose([Control::SetStateLimit(bytes).encode()]);
     }
 }
 

@@ -13,9 +13,9 @@ use super::exit::Exit;
 use crate::busy::Busy;
 use crate::error::ReadError;
 use crate::replica::context::{Context, Lane};
-use crate::replica::group::health::condition::Condition;
+use crate::replica::group::protocol::condition::Condition;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::writes::forward::Tag;
-use crate::replica::group::shared::Shared;
 use crate::replica::message::{ForwardBody, ReadIndex};
 use crate::replica::{Answer, MachineEffect, NodeId, Token};
 
@@ -64,19 +64,19 @@ impl Reads {
     }
 
     /// Releases the confirmed reads, and sends a check if no transaction in flight will confirm the others.
-    pub(super) fn serve(&mut self, shared: &mut Shared, cx: &mut Context<'_>, appender: &mut Appender) {
+    pub(super) fn serve(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>, appender: &mut Appender) {
         while let Some(read) = self.waiting.front().filter(|read| appender.is_confirmed(read.fence)) {
-            if read.index > shared.log.engine().delivered() && !planted!(ReadBeforeOwnTerm) {
+            if read.index > protocol.log.engine().delivered() && !planted!(ReadBeforeOwnTerm) {
                 break;
             }
             match read.reader {
                 // The state machine's queue is ordered, so the query runs after those entries.
-                Reader::Local(token) => cx.machine(shared.info.number(), MachineEffect::Query(token)),
+                Reader::Local(token) => cx.machine(protocol.info.number(), MachineEffect::Query(token)),
                 Reader::Origin(node, request) if node == cx.config.node => {
-                    shared.forwarder.reads.confirm(request, read.index);
+                    protocol.forwarder.reads.confirm(request, read.index);
                 }
                 Reader::Origin(peer, Tag { origin, number }) => {
-                    shared.info.forward(
+                    protocol.info.forward(
                         cx,
                         peer,
                         ForwardBody::ReadReply(ReadIndex { origin, number, index: read.index }),
@@ -90,15 +90,15 @@ impl Reads {
         let nothing_in_flight = appender.writer().in_flight() == 0 && self.checks_in_flight == 0;
         let needs_check = last.fence >= appender.next_fence() || nothing_in_flight;
         let has_room = self.checks_in_flight < CHECKS_IN_FLIGHT_MAX && appender.can_send(cx);
-        if needs_check && has_room && cx.calls.cap.take_turn(shared.info.number(), Lane::Checks) {
+        if needs_check && has_room && cx.calls.cap.take_turn(protocol.info.number(), Lane::Checks) {
             self.checks_in_flight += 1;
-            appender.send_fence(shared, cx);
+            appender.send_fence(protocol, cx);
         }
     }
 
     pub(super) fn fence_outcome(
         &mut self,
-        shared: &Shared,
+        protocol: &Protocol,
         cx: &Context<'_>,
         appender: &mut Appender,
         fence: u64,
@@ -110,7 +110,7 @@ impl Reads {
             Outcome::Refused(refusal) => {
                 return Err(match refusal.reason {
                     Reason::BadVersion => Exit::Fenced,
-                    Reason::NoNode => Exit::Fail(shared.info.ballot_missing()),
+                    Reason::NoNode => Exit::Fail(protocol.info.ballot_missing()),
                     reason => Exit::Resign(Condition::FenceRefused(reason)),
                 });
             }
@@ -125,8 +125,8 @@ impl Reads {
         Ok(())
     }
 
-    pub(super) fn reject(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        let error = ReadError::NotLeader { leader: shared.ballot.other_leader(cx) };
+    pub(super) fn reject(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+        let error = ReadError::NotLeader { leader: protocol.ballot.other_leader(cx) };
         for read in self.waiting.drain(..) {
             if let Reader::Local(token) = read.reader {
                 cx.answer(token, Answer::ReadFailed(error.clone()));

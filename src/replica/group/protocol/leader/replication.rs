@@ -11,7 +11,7 @@ use bequest_recovery::writer::Writer;
 
 use crate::replica::context::Context;
 use crate::replica::group::protocol::log::local_log::Leading;
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::message::Body;
 use crate::replica::{NodeId, Now};
 
@@ -53,20 +53,20 @@ impl Replication {
         }
     }
 
-    pub(super) fn send(&mut self, shared: &mut Shared, cx: &mut Context<'_>, writer: &Writer, may_delay: bool) {
+    pub(super) fn send(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>, writer: &Writer, may_delay: bool) {
         let acknowledged = writer.acknowledged().index;
         let may_delay = may_delay && self.released >= self.awaited;
         let is_small = || {
             acknowledged - self.released < DELAYED_ENTRIES_MAX
-                && shared.log.engine().log().bytes_between(self.released + 1, acknowledged)
+                && protocol.log.engine().log().bytes_between(self.released + 1, acknowledged)
                     < cx.config.segment_bytes as u64
         };
         if self.due_at(writer).is_some_and(|due| cx.now >= due || !may_delay || !is_small()) {
             self.released = acknowledged;
             self.released_at = cx.now;
         }
-        let leading = Leading { released: self.released, trimmed: shared.snapshots.trimmed_index(), writer };
-        shared.log.send_messages(cx, &shared.info, Some(leading));
+        let leading = Leading { released: self.released, trimmed: protocol.snapshots.trimmed_index(), writer };
+        protocol.log.send_messages(cx, &protocol.info, Some(leading));
     }
 
     /// When the delayed entries must be sent, if there are any.
@@ -76,10 +76,10 @@ impl Replication {
 
     /// Asks a peer to catch up from ZooKeeper, because this leader's log does not overlap with the end of the peer's
     /// log.
-    pub(super) fn ask_to_catch_up(&mut self, shared: &Shared, cx: &mut Context<'_>, peer: NodeId) {
+    pub(super) fn ask_to_catch_up(&mut self, protocol: &Protocol, cx: &mut Context<'_>, peer: NodeId) {
         if self.asked_to_catch_up.get(&peer).is_none_or(|at| cx.now.since(*at) >= CATCH_UP_INTERVAL) {
             self.asked_to_catch_up.insert(peer, cx.now);
-            cx.send(peer, Body::Fetch(shared.info.ballot_name(self.version)));
+            cx.send(peer, Body::Fetch(protocol.info.ballot_name(self.version)));
         }
     }
 }

@@ -48,15 +48,13 @@ use super::exit::Exit;
 use super::offload::Offloader;
 use super::proposals::propose_no_op;
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::group::integrity::repair::ZnodeRepair;
-use crate::replica::group::integrity::repair_request::RepairRequest;
-use crate::replica::group::integrity::snapshot_requests::SnapshotRequests;
-use crate::replica::group::integrity::trust;
+use crate::replica::group::integrity::{RepairRequest, SnapshotRequests, ZnodeRepair};
 use crate::replica::group::pacing::archive_queue::{ArchiveQueue, REQUESTS_MAX};
 use crate::replica::group::pacing::background_rate::{BackgroundRate, Demand, WalSize};
 use crate::replica::group::pacing::early_snapshot;
 use crate::replica::group::pacing::snapshot_schedule::{Schedule, WalUse};
 use crate::replica::group::pacing::snapshot_size::SnapshotSize;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::{first_cause, Notice, SnapshotCause};
@@ -96,12 +94,12 @@ pub(super) struct Snapshotter {
 }
 
 impl Snapshotter {
-    pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
-        let paths = shared.info.paths().clone();
-        let uuid = shared.info.uuid();
+    pub(super) fn new(protocol: &Protocol, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
+        let paths = protocol.info.paths().clone();
+        let uuid = protocol.info.uuid();
         let archive = Archive::new(paths, uuid, ballot.version, ballot.wal(), wal_header(ballot), tail);
-        let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(shared, cx.now, ballot)));
-        let schedule = Schedule::new(bytes_since_snapshot(shared));
+        let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(protocol, cx.now, ballot)));
+        let schedule = Schedule::new(bytes_since_snapshot(protocol));
         Self {
             term: ballot.term,
             is_compressed: ballot.is_compressed(),
@@ -160,46 +158,47 @@ impl Snapshotter {
         self.offloader.as_ref().and_then(|offloader| offloader.corruption()).or(self.znode_repair.cause())
     }
 
-    /// Takes a peer's report of unreadable data.
-    pub(super) fn report(&mut self, shared: &Shared, now: Now, report: RepairRequest) {
+    /// Takes the outcome of a read of a peer's report of unreadable data.
+    pub(super) fn report(&mut self, protocol: &Protocol, now: Now, outcome: &Outcome) {
+        let Some(report) = RepairRequest::from_outcome(&protocol.info, outcome) else { return };
         if let Some(offloader) = &mut self.offloader {
             offloader.report(now, report.objects());
         }
         if let Some(znode) = report.znode {
-            self.znode_repair.reported(shared, &mut self.archive, znode, self.schedule.is_taking());
+            self.znode_repair.reported(protocol, &mut self.archive, znode, self.schedule.is_taking());
         }
     }
 
     /// Has the objects checked that followers cannot read, although they need no restore.
     pub(super) fn check_unreadable_objects(&mut self, shared: &Shared, cx: &Context<'_>) {
         if let Some(offloader) = &mut self.offloader {
-            let peers = shared.info.peers(cx.config.node);
-            offloader.report(cx.now, peers.filter_map(|peer| shared.reports.unreadable_object(cx.facts, peer)));
+            let peers = shared.protocol.info.peers(cx.config.node);
+            offloader.report(cx.now, peers.filter_map(|peer| shared.health.unreadable_object(cx, peer)));
         }
     }
 
     /// Whether a follower that can write to its store should do so in this leader's place. One that cannot read the
     /// published objects may have a store of its own, so it takes over only once writes would stop.
     pub(super) fn may_leave_store_to(&self, shared: &Shared, cx: &Context<'_>, peer: NodeId) -> bool {
-        shared.reports.unreadable_object(cx.facts, peer).is_none()
-            || self.schedule.wal_use(shared, &self.archive) == WalUse::Full
+        shared.health.unreadable_object(cx, peer).is_none()
+            || self.schedule.wal_use(&shared.protocol, &self.archive) == WalUse::Full
     }
 
     /// Takes a peer's request for a snapshot to rebuild from.
-    pub(super) fn request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
+    pub(super) fn request(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
         let problem = self.store_problem().or(self.problem(cx)).map(str::to_owned);
-        self.requests.received(shared, cx, (peer, nonce), self.newest_state(shared), problem);
+        self.requests.received(protocol, cx, (peer, nonce), self.newest_state(protocol), problem);
     }
 
     /// The index of the newest published state. With a store, the manifest may reach further, because it also names
     /// log.
-    fn newest_state(&self, shared: &Shared) -> u64 {
-        self.archive.catalog().map_or(shared.snapshots.newest().index, |catalog| catalog.snapshot().end.index)
+    fn newest_state(&self, protocol: &Protocol) -> u64 {
+        self.archive.catalog().map_or(protocol.snapshots.newest().index, |catalog| catalog.snapshot().end.index)
     }
 
     /// The index of the oldest state that a restore may fall back to. It is exact only while the archive is idle.
-    pub(super) fn oldest_state(&self, shared: &Shared) -> u64 {
-        let previous = shared.snapshots.previous_index();
+    pub(super) fn oldest_state(&self, protocol: &Protocol) -> u64 {
+        let previous = protocol.snapshots.previous_index();
         self.archive.catalog().map_or(previous, |catalog| catalog.snapshots[0].end.index.min(previous))
     }
 
@@ -216,7 +215,11 @@ impl Snapshotter {
 
     /// If this node cannot write to the store: the size of the largest object that waits for it.
     pub(super) fn unwritable_bytes(&self, shared: &Shared, now: Now) -> Option<u64> {
-        self.offloader.as_ref()?.unwritable_bytes(shared, now, self.schedule.wal_is_full(shared, &self.archive))
+        self.offloader.as_ref()?.unwritable_bytes(
+            shared,
+            now,
+            self.schedule.wal_is_full(&shared.protocol, &self.archive),
+        )
     }
 
     pub(super) fn expedite_uploads(&mut self, now: Now) {
@@ -257,12 +260,12 @@ impl Snapshotter {
     }
 
     /// Accounts for the segments that ZooKeeper has acknowledged since the last call.
-    pub(super) fn count_segments(&mut self, shared: &Shared, appender: &mut Appender) {
+    pub(super) fn count_segments(&mut self, protocol: &Protocol, appender: &mut Appender) {
         if let Some(path) = appender.writer_mut().take_lost() {
-            self.znode_repair.segment_lost(shared, &path);
+            self.znode_repair.segment_lost(protocol, &path);
         }
         let segments = appender.writer_mut().take_done();
-        let log = shared.log.engine().log();
+        let log = protocol.log.engine().log();
         if segments.first().is_some_and(|segment| segment.ordinal == 0) {
             self.archive.marked(appender.writer().previous());
         }
@@ -276,9 +279,9 @@ impl Snapshotter {
 
     /// I15: abandons the snapshot of a state that has been reported as corrupt, and allows no other while that lasts.
     pub(super) fn withhold_reported_state(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
-        self.is_withheld = shared.corruption.withholds_snapshots(&shared.notes);
+        self.is_withheld = shared.integrity.withholds_snapshots();
         let is_affected = match &mut self.offloader {
-            Some(offloader) => offloader.withhold_snapshots(shared, cx, self.is_withheld),
+            Some(offloader) => offloader.withhold_snapshots(&shared.protocol, cx, self.is_withheld),
             None => self.is_withheld,
         };
         if !is_affected || !self.schedule.is_taking() {
@@ -293,18 +296,19 @@ impl Snapshotter {
     /// `Rebuild`, `Outdated` and `Repair` each have a *floor*: the leader takes snapshots until a stored index reaches
     /// it.
     fn due(&mut self, shared: &Shared, cx: &mut Context<'_>, index: u64, is_early: bool) -> Option<SnapshotCause> {
+        let Shared { protocol, integrity, .. } = shared;
         use SnapshotCause::{Early, Offload, Outdated, Rebuild, Repair, WalFull, WalGrowth};
         // A floor counts only once the state machine has reached it, or lacks just the one index that a no-op can add.
         let is_below = |stored: u64, floor: u64| stored < floor && floor <= index + 1;
         let mut wanted = first_cause([
             // The request has logged its own no-op.
             (self.requests.floor().is_some_and(|floor| floor <= index), Rebuild),
-            (self.archive.idle() && is_below(self.oldest_state(shared), shared.notes.get().snapshot_floor), Outdated),
+            (self.archive.idle() && is_below(self.oldest_state(protocol), integrity.snapshot_floor()), Outdated),
         ]);
         if let Some(offloader) = &mut self.offloader {
-            offloader.review(shared, cx, &self.archive);
-            offloader.measure(shared, cx, &self.archive, self.schedule.grown_bytes());
-            let is_costly = is_early && early_snapshot::is_costly(shared, &self.archive);
+            offloader.review(protocol, cx, &self.archive);
+            offloader.measure(protocol, cx, &self.archive, self.schedule.grown_bytes());
+            let is_costly = is_early && early_snapshot::is_costly(protocol, &self.archive);
             if is_costly && wanted.is_none() {
                 wanted = Some(Early);
             }
@@ -314,20 +318,23 @@ impl Snapshotter {
             return None;
         }
         wanted.or(first_cause([
-            (self.znode_repair.floor().is_some_and(|floor| is_below(shared.snapshots.previous_index(), floor)), Repair),
-            (self.schedule.wal_is_full(shared, &self.archive), WalFull),
-            (self.schedule.wal_has_grown(shared, &self.archive), WalGrowth),
+            (
+                self.znode_repair.floor().is_some_and(|floor| is_below(protocol.snapshots.previous_index(), floor)),
+                Repair,
+            ),
+            (self.schedule.wal_is_full(protocol, &self.archive), WalFull),
+            (self.schedule.wal_has_grown(protocol, &self.archive), WalGrowth),
             (is_early, Early),
         ]))
     }
 
     /// Starts a snapshot if one is due, and continues listing and trimming. `index` is the one that it would have.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
-        let group = shared.info.number();
-        let is_full = self.schedule.wal_is_full(shared, &self.archive);
+        let group = shared.protocol.info.number();
+        let is_full = self.schedule.wal_is_full(&shared.protocol, &self.archive);
         self.publish_if_attributed(shared, cx)?;
         if self.archive.idle() {
-            trust::review_snapshots(shared, cx, self.stored_states());
+            shared.integrity.review_snapshots(&shared.protocol, cx, self.stored_states());
         }
         let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
         self.next_cause = self.due(shared, cx, index, is_early);
@@ -365,20 +372,21 @@ impl Snapshotter {
         cause: SnapshotCause,
         is_full: bool,
     ) {
-        let taken = shared.snapshots.newest().index.max(self.offloader.as_deref().map_or(0, Offloader::attempted));
+        let taken =
+            shared.protocol.snapshots.newest().index.max(self.offloader.as_deref().map_or(0, Offloader::attempted));
         let can_wait = matches!(cause, SnapshotCause::WalGrowth | SnapshotCause::Early);
-        if index > taken && (is_full || cx.calls.uploads.request(shared.info.number(), cx.now)) {
+        if index > taken && (is_full || cx.calls.uploads.request(shared.protocol.info.number(), cx.now)) {
             self.start(shared, cx, index, cause);
-        } else if !can_wait && shared.log.last_index() == taken && self.archive.deletes() {
+        } else if !can_wait && shared.protocol.log.last_index() == taken && self.archive.deletes() {
             // The WAL is trimmed only up to the previous snapshot, so trimming takes one more snapshot, which needs a
             // new index. While deletions fail, the leader logs no such no-op, or it would take snapshots forever.
-            propose_no_op(shared);
+            propose_no_op(&mut shared.protocol);
         }
     }
 
     /// I16: a snapshot is published only once the notes name its author, so that a later report can find it.
     fn publish_if_attributed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
-        if !self.awaits_notes || shared.notes.has_unstored_origins() {
+        if !self.awaits_notes || !shared.integrity.may_publish() {
             return Ok(());
         }
         self.awaits_notes = false;
@@ -391,13 +399,13 @@ impl Snapshotter {
         if self.queue.is_empty() {
             return;
         }
-        let group = shared.info.number();
+        let group = shared.protocol.info.number();
         let mut demand = self.demand(shared, cx);
         // The next snapshot cannot start before the last one's sweep has ended.
         if !self.schedule.is_taking() && self.next_cause.is_some() {
             demand.is_hurried = true;
         }
-        self.queue.send(shared, cx, demand);
+        self.queue.send(&shared.protocol, cx, demand);
         let delay = self.queue.take_delay();
         self.schedule.delayed(delay);
         cx.calls.early.delayed(group, delay);
@@ -410,16 +418,17 @@ impl Snapshotter {
     }
 
     fn demand(&self, shared: &Shared, cx: &Context<'_>) -> Demand {
-        let is_awaited = self.schedule.wal_is_full(shared, &self.archive)
+        let Shared { protocol, integrity, .. } = shared;
+        let is_awaited = self.schedule.wal_is_full(protocol, &self.archive)
             || self.requests.floor().is_some()
             || self.corruption().is_some()
-            || shared.notes.get().snapshot_floor > self.oldest_state(shared)
+            || integrity.snapshot_floor() > self.oldest_state(protocol)
             || cx.calls.uploads.is_awaited(cx.now);
         Demand {
             now: cx.now,
             appended: self.schedule.appended(),
             is_hurried: is_awaited || cx.calls.has_no_callers(cx.now),
-            has_waiting_proposals: !shared.batch.is_empty(),
+            has_waiting_proposals: !protocol.batch.is_empty(),
         }
     }
 
@@ -432,11 +441,11 @@ impl Snapshotter {
         bytes_max: u64,
     ) -> BackgroundRate {
         // A snapshot may be larger than the size that the state machine reports, but hardly by half.
-        let bytes = match shared.apply.state_bytes() {
+        let bytes = match shared.protocol.apply.state_bytes() {
             0 => bytes_max,
             reported => bytes_max.min((reported.max(self.archive.newest_bytes()) / 2).saturating_mul(3)).max(reported),
         };
-        match self.schedule.snapshot_room(shared, &self.archive, cause) {
+        match self.schedule.snapshot_room(&shared.protocol, &self.archive, cause) {
             Some(room) if !self.is_overdue => {
                 BackgroundRate::new(self.demand(shared, cx), room, Some(bytes.saturating_mul(MOVES_PER_BYTE)))
             }
@@ -445,11 +454,11 @@ impl Snapshotter {
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64, cause: SnapshotCause) {
-        let group = shared.info.number();
+        let group = shared.protocol.info.number();
         let demand = self.demand(shared, cx);
-        let bytes_max = self.archive.newest_bytes() + bytes_since_snapshot(shared);
+        let bytes_max = self.archive.newest_bytes() + bytes_since_snapshot(&shared.protocol);
         if let Some(offloader) = &mut self.offloader {
-            let begins = offloader.begin(shared, cx, &self.archive, index, demand);
+            let begins = offloader.begin(&mut shared.protocol, cx, &self.archive, index, demand);
             if offloader.awaits_state_machine() && !planted!(PostponedSnapshotIsNoFault) {
                 self.is_incomplete = true;
             }
@@ -461,8 +470,8 @@ impl Snapshotter {
         } else {
             self.queue.set_rate(Some(self.background_rate(shared, cx, cause, bytes_max)));
             self.started = Some((cause, cx.now));
-            self.size.begin(shared, &self.archive, index);
-            self.request_snapshot(shared, cx);
+            self.size.begin(&shared.protocol, &self.archive, index);
+            self.request_snapshot(&mut shared.protocol, cx);
         }
         cx.calls.uploads.started(group, cx.now, bytes_max);
         self.schedule.started(cx.now);
@@ -470,9 +479,9 @@ impl Snapshotter {
 
     /// Asks the state machine for a snapshot. The snapshot counts as incomplete from now on, because the state machine
     /// first waits for any abandoned copy, and so may never begin it.
-    fn request_snapshot(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        let group = shared.info.number();
-        let upload = shared.snapshots.next_upload_id();
+    fn request_snapshot(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>) {
+        let group = protocol.info.number();
+        let upload = protocol.snapshots.next_upload_id();
         cx.machine(
             group,
             MachineEffect::SnapshotTake { upload, credit: REQUESTS_MAX as u32, compresses: self.is_compressed },
@@ -488,15 +497,15 @@ impl Snapshotter {
         let Some(offloader) = &mut self.offloader else { return Ok(()) };
         // Only a probe distinguishes a store that hangs from uploads that are slow.
         if is_full {
-            shared.store_probe.expedite();
+            shared.health.expedite_store_probe();
         }
         offloader.advance(shared, cx, &self.archive, demand);
-        if !self.schedule.is_taking() || !self.archive.idle() || shared.notes.has_unstored_origins() {
+        if !self.schedule.is_taking() || !self.archive.idle() || !shared.integrity.may_publish() {
             return Ok(());
         }
-        let output = match offloader.take_catalog(shared, cx, &self.archive, is_full) {
-            Some(catalog) => self.archive.publish(catalog, voters(shared)),
-            None if offloader.is_publishing(shared, &self.archive) => return Ok(()),
+        let output = match offloader.take_catalog(&shared.protocol, cx, &self.archive, is_full) {
+            Some(catalog) => self.archive.publish(catalog, voters(&shared.protocol)),
+            None if offloader.is_publishing(&shared.protocol, &self.archive) => return Ok(()),
             None => (Vec::new(), vec![ArchiveEvent::Failed("the upload was interrupted".to_owned())]),
         };
         self.handle(shared, cx, output)
@@ -508,9 +517,9 @@ impl Snapshotter {
         if !self.archive.idle() {
             return Ok(());
         }
-        let wal = self.schedule.wal_use(shared, &self.archive);
+        let wal = self.schedule.wal_use(&shared.protocol, &self.archive);
         let Some(reduction) = offloader.release_space(shared, cx, &mut self.archive, wal) else { return Ok(()) };
-        let output = self.archive.reduce(reduction, &voters(shared));
+        let output = self.archive.reduce(reduction, &voters(&shared.protocol));
         self.handle(shared, cx, output)
     }
 
@@ -544,9 +553,9 @@ impl Snapshotter {
         is_stored
     }
 
-    pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
+    pub(super) fn collection_outcome(&mut self, protocol: &Protocol, cx: &mut Context<'_>, outcome: &Outcome) {
         if let Some(offloader) = &mut self.offloader {
-            offloader.collection_outcome(shared, cx, outcome);
+            offloader.collection_outcome(protocol, cx, outcome);
         }
     }
 
@@ -556,11 +565,12 @@ impl Snapshotter {
         cx: &mut Context<'_>,
         event: MachineEvent,
     ) -> Result<(), Exit> {
+        let Shared { protocol, integrity, .. } = shared;
         match &event {
             MachineEvent::SnapshotTaken { upload, applied } => {
                 self.is_incomplete = true;
-                if *upload == shared.snapshots.upload_id() && !self.is_withheld {
-                    trust::snapshot_taken(shared, cx, self.term, *applied, self.newest_state(shared));
+                if *upload == protocol.snapshots.upload_id() && !self.is_withheld {
+                    integrity.snapshot_taken(protocol, cx, self.term, *applied, self.newest_state(protocol));
                 }
             }
             MachineEvent::SnapshotEnd { .. } => self.is_incomplete = false,
@@ -569,27 +579,27 @@ impl Snapshotter {
         }
         let has_failed = matches!(event, MachineEvent::SnapshotFailed { .. });
         if let Some(offloader) = &mut self.offloader {
-            offloader.machine_event(shared, cx, event);
+            offloader.machine_event(protocol, cx, event);
             return Ok(());
         }
         if !self.schedule.is_taking() {
             return Ok(());
         }
         let archive = &mut self.archive;
-        let current = shared.snapshots.upload_id();
+        let current = protocol.snapshots.upload_id();
         let output = match event {
             MachineEvent::SnapshotTaken { upload, applied } if upload == current && !self.size.is_dry_run() => {
                 let is_new = archive.pointer().newest.is_none_or(|newest| newest.index < applied);
-                match shared.log.engine().log().position(applied) {
+                match protocol.log.engine().log().position(applied) {
                     Some(base) if is_new && archive.idle() => {
-                        archive.begin(base, voters(shared));
+                        archive.begin(base, voters(protocol));
                         return Ok(());
                     }
                     _ => archive.abandon(format!("no snapshot can be made of index {applied}")),
                 }
             }
             MachineEvent::SnapshotChunk { upload, chunk } if upload == current => {
-                match self.size.add(shared, archive, chunk.plain.len()) {
+                match self.size.add(protocol, archive, chunk.plain.len()) {
                     Ok(()) if self.size.is_dry_run() => (Vec::new(), vec![ArchiveEvent::Credit(1)]),
                     Ok(()) => {
                         let bytes = chunk.plain.len() as u64;
@@ -610,8 +620,8 @@ impl Snapshotter {
                 }
             }
             MachineEvent::SnapshotEnd { upload } if upload == current && self.size.is_dry_run() => {
-                self.size.dry_run_succeeded(shared);
-                self.request_snapshot(shared, cx);
+                self.size.dry_run_succeeded(protocol);
+                self.request_snapshot(protocol, cx);
                 Default::default()
             }
             MachineEvent::SnapshotEnd { upload } if upload == current => {
@@ -638,44 +648,47 @@ impl Snapshotter {
         cx: &mut Context<'_>,
         (asks, events): (Vec<Ask>, Vec<ArchiveEvent>),
     ) -> Result<(), Exit> {
-        let group = shared.info.number();
+        let group = shared.protocol.info.number();
         self.queue.extend(asks);
         for event in events {
             match event {
                 ArchiveEvent::Credit(credit) => {
                     self.schedule.progressed(cx.now);
                     cx.calls.uploads.progressed(group, cx.now);
-                    cx.machine(group, MachineEffect::SnapshotCredit { upload: shared.snapshots.upload_id(), credit });
+                    cx.machine(
+                        group,
+                        MachineEffect::SnapshotCredit { upload: shared.protocol.snapshots.upload_id(), credit },
+                    );
                 }
                 ArchiveEvent::Published(pointer) => {
                     cx.calls.uploads.ended(group);
-                    shared.snapshots.published(pointer);
+                    shared.protocol.snapshots.published(pointer);
                     let was_overdue = std::mem::take(&mut self.is_overdue);
-                    self.schedule.published(bytes_since_snapshot(shared));
-                    let room = self.schedule.sweep_room(shared, &self.archive);
+                    self.schedule.published(bytes_since_snapshot(&shared.protocol));
+                    let room = self.schedule.sweep_room(&shared.protocol, &self.archive);
                     let rate =
                         if was_overdue { None } else { Some(BackgroundRate::new(self.demand(shared, cx), room, None)) };
                     self.queue.set_rate(rate);
                     if let Some(offloader) = &mut self.offloader {
-                        offloader.published(shared, cx);
+                        offloader.published(&shared.protocol, cx);
                     }
                     if let Some((cause, at)) = self.started.take() {
-                        let index = self.newest_state(shared);
+                        let index = self.newest_state(&shared.protocol);
                         let bytes = self.archive.newest_bytes();
                         cx.push(Effect::Group(
                             group,
                             GroupEffect::Notice(Notice::Snapshot { cause, index, bytes, took: cx.now.since(at) }),
                         ));
                     }
-                    self.znode_repair.published(shared);
-                    self.requests.published(shared, cx, self.newest_state(shared));
+                    self.znode_repair.published(&shared.protocol);
+                    self.requests.published(&shared.protocol, cx, self.newest_state(&shared.protocol));
                     if !self.is_incomplete {
-                        shared.yields.clear();
+                        shared.health.snapshot_published();
                     }
-                    shared.compact(cx);
+                    shared.protocol.compact(cx);
                 }
                 ArchiveEvent::Rewritten(pointer) => {
-                    shared.snapshots.published(pointer);
+                    shared.protocol.snapshots.published(pointer);
                     if let Some(offloader) = &mut self.offloader {
                         offloader.pointer_written();
                     }
@@ -689,12 +702,12 @@ impl Snapshotter {
                         Some(offloader) => offloader.publication_failed(),
                         None => {
                             self.is_incomplete = false;
-                            cancel_upload(shared, cx);
+                            cancel_upload(&shared.protocol, cx);
                         }
                     }
                 }
                 ArchiveEvent::Fenced => return Err(Exit::Fenced),
-                ArchiveEvent::BallotMissing => return Err(Exit::Fail(shared.info.ballot_missing())),
+                ArchiveEvent::BallotMissing => return Err(Exit::Fail(shared.protocol.info.ballot_missing())),
             }
         }
         Ok(())
@@ -702,14 +715,14 @@ impl Snapshotter {
 }
 
 /// Tells the state machine to stop sending chunks, if it is sending any.
-pub(super) fn cancel_upload(shared: &Shared, cx: &mut Context<'_>) {
-    cx.machine(shared.info.number(), MachineEffect::SnapshotAbandon { upload: shared.snapshots.upload_id() });
+pub(super) fn cancel_upload(protocol: &Protocol, cx: &mut Context<'_>) {
+    cx.machine(protocol.info.number(), MachineEffect::SnapshotAbandon { upload: protocol.snapshots.upload_id() });
 }
 
-fn voters(shared: &Shared) -> Vec<u64> {
-    shared.info.voters().iter().map(|voter| voter.0).collect()
+fn voters(protocol: &Protocol) -> Vec<u64> {
+    protocol.info.voters().iter().map(|voter| voter.0).collect()
 }
 
-fn bytes_since_snapshot(shared: &Shared) -> u64 {
-    shared.log.engine().log().bytes_behind(shared.snapshots.newest().index)
+fn bytes_since_snapshot(protocol: &Protocol) -> u64 {
+    protocol.log.engine().log().bytes_behind(protocol.snapshots.newest().index)
 }

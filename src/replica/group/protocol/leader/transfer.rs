@@ -6,8 +6,7 @@ use bequest_recovery::planted;
 
 use super::exit::Exit;
 use crate::replica::context::Context;
-use crate::replica::group::health::condition::Condition;
-use crate::replica::group::integrity::trust;
+use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{Body, TransferRequest};
@@ -36,13 +35,14 @@ impl Transfer {
 
     /// A transfer that the leader was asked for. The replica's state shows who asked.
     pub(super) fn requested(shared: &Shared, cx: &Context<'_>, target: Option<NodeId>) -> Self {
+        let Shared { protocol, integrity, health } = shared;
         let cause = first_cause([
             (cx.facts.shutting_down, StepDownCause::Shutdown),
-            (shared.is_leaving || !shared.apply.is_candidate(), StepDownCause::Withdrawn),
-            (shared.corruption.defect().is_some(), StepDownCause::Corrupt),
-            (target.is_some_and(|peer| trust::prevails(shared, peer)), StepDownCause::Rebuild),
-            (shared.rebuild.is_running(), StepDownCause::Rebuild),
-            (shared.placement.is_transferring(shared.ballot.current().version), StepDownCause::Placement),
+            (protocol.is_leaving || !protocol.apply.is_candidate(), StepDownCause::Withdrawn),
+            (integrity.defect().is_some(), StepDownCause::Corrupt),
+            (target.is_some_and(|peer| integrity.prevails(peer)), StepDownCause::Rebuild),
+            (integrity.is_rebuilding(), StepDownCause::Rebuild),
+            (health.is_placement_transfer(protocol.ballot.current().version), StepDownCause::Placement),
         ]);
         Self::new(cx, target, cause.unwrap_or(StepDownCause::Requested))
     }
@@ -55,7 +55,7 @@ impl Transfer {
         cx: &mut Context<'_>,
         ballot: &VersionedBallot,
     ) -> Result<(), Exit> {
-        let engine = shared.log.engine();
+        let engine = shared.protocol.log.engine();
         let is_target = |peer: &NodeId| self.target.is_none_or(|target| target == *peer);
         let needs = [Need::Automatic, Need::Standby, Need::Rebuild, Need::LastResort];
         let needs = if planted!(LaggingStandbyIsChosen) { &needs[3..] } else { &needs[..] };
@@ -64,9 +64,9 @@ impl Transfer {
         // The request follows the entries on the same link, so it need not wait for their acknowledgement.
         if sent == engine.last() && self.asked_at.is_none() {
             self.asked_at = Some(cx.now);
-            let group = shared.info.uuid().to_bytes();
+            let group = shared.protocol.info.uuid().to_bytes();
             let version = ballot.version;
-            let is_placement = shared.placement.is_transferring(version);
+            let is_placement = shared.health.is_placement_transfer(version);
             cx.send(peer, Body::TransferRequest(TransferRequest { group, version, is_placement }));
         }
         Ok(())

@@ -4,6 +4,7 @@ use bequest_recovery::planted;
 
 use crate::command::Control;
 use crate::replica::context::Context;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::writes::batch::Caller;
 use crate::replica::group::shared::Shared;
 use crate::state_machine::version::FIRST_VERSION;
@@ -16,31 +17,31 @@ pub(super) struct VersionRaiser {
 
 impl VersionRaiser {
     /// Starts a new group at the lowest version that this node supports. The entry must precede every command.
-    pub(super) fn start_group(&mut self, shared: &mut Shared) {
-        let lowest = *shared.apply.supported_versions().start();
-        if lowest > FIRST_VERSION && shared.info.level() >= Control::LEVEL {
+    pub(super) fn start_group(&mut self, protocol: &mut Protocol) {
+        let lowest = *protocol.apply.supported_versions().start();
+        if lowest > FIRST_VERSION && protocol.info.level() >= Control::LEVEL {
             self.logged = lowest;
-            shared.log.engine_mut().propose([Control::RaiseVersion(lowest).encode()]);
+            protocol.log.engine_mut().propose([Control::RaiseVersion(lowest).encode()]);
         }
     }
 
     /// Adds an entry that raises the version to the batch, once the running process of every member supports the new
     /// version and no operator holds it back.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &Context<'_>) {
-        let current = self.logged.max(shared.apply.version());
-        let own = *shared.apply.supported_versions().end();
-        let own = own.min(shared.notes.get().version_hold.unwrap_or(own));
-        if own <= current || shared.apply.is_replaying() || shared.info.level() < Control::LEVEL {
+        let Shared { protocol, integrity, health } = shared;
+        let current = self.logged.max(protocol.apply.version());
+        let own = *protocol.apply.supported_versions().end();
+        let own = own.min(integrity.version_hold().unwrap_or(own));
+        if own <= current || protocol.apply.is_replaying() || protocol.info.level() < Control::LEVEL {
             return;
         }
         let unknown = if planted!(VersionIgnoresSilentPeers) { own } else { FIRST_VERSION };
-        let peers = shared.info.peers(cx.config.node);
-        let common = peers
-            .map(|peer| shared.reports.version_allowed(cx.facts, &shared.notes, peer).unwrap_or(unknown))
-            .fold(own, u32::min);
+        let peers = protocol.info.peers(cx.config.node);
+        let common =
+            peers.map(|peer| health.version_allowed(integrity, cx, peer).unwrap_or(unknown)).fold(own, u32::min);
         if common > current {
             self.logged = common;
-            shared.batch.push(cx.facts.sizes, Caller::Nobody, Control::RaiseVersion(common).encode());
+            protocol.batch.push(cx.facts.sizes, Caller::Nobody, Control::RaiseVersion(common).encode());
         }
     }
 }

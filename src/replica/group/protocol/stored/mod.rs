@@ -3,4 +3,5 @@
 pub(crate) mod ballot;
 pub(crate) mod hints;
 pub(crate) mod info;
+pub(crate) mod object_failures;
 pub(crate) mod snapshots;

@@ -8,7 +8,8 @@ use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::group::health::store_probe::ObjectFailures;
+use crate::replica::group::protocol::state::Protocol;
+use crate::replica::group::protocol::stored::object_failures::ObjectFailures;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
 use crate::replica::Now;
@@ -52,9 +53,9 @@ impl Download {
     }
 
     /// Sends the requests that are due. `in_use` is the number of returned packs that are still in memory.
-    pub(super) fn request(&mut self, shared: &Shared, cx: &mut Context<'_>, in_use: usize) {
-        shared.hold_packs(cx, self.slots.len() + in_use);
-        while self.slots.len() < (self.objects.len() - self.taken).min(WINDOW - in_use) && shared.acquire_pack(cx) {
+    pub(super) fn request(&mut self, protocol: &Protocol, cx: &mut Context<'_>, in_use: usize) {
+        protocol.hold_packs(cx, self.slots.len() + in_use);
+        while self.slots.len() < (self.objects.len() - self.taken).min(WINDOW - in_use) && protocol.acquire_pack(cx) {
             self.slots.push_back(Slot {
                 state: State::RetryAt(cx.now),
                 defects: 0,
@@ -65,7 +66,7 @@ impl Download {
         for (place, slot) in (self.taken..).zip(&mut self.slots) {
             if matches!(slot.state, State::RetryAt(at) if at <= cx.now) {
                 slot.state = State::Requested;
-                shared.call_store(cx, StorePurpose::Get(place), Request::Get(self.objects[place]));
+                protocol.call_store(cx, StorePurpose::Get(place), Request::Get(self.objects[place]));
             }
         }
     }
@@ -90,7 +91,7 @@ impl Download {
             Reply::Corrupt(what) => what,
             Reply::Failed(cause) if planted!(OutageIsDamage) => cause,
             Reply::Failed(cause) => {
-                slot.failures.record(&mut shared.store_probe, now);
+                slot.failures.record(shared, now);
                 if slot.failures.count() >= FAILURES_MAX {
                     slot.state = State::Done(Err(cause));
                 } else {

@@ -28,8 +28,9 @@ use super::pin::Pin;
 use super::{snapshot_installed, unapplied_entries};
 use crate::error::GroupError;
 use crate::replica::context::Context;
-use crate::replica::group::health::condition::Condition;
+use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::log::local_log::wal_rolled_back;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::RESTORE_PROGRESS_MIN;
@@ -115,10 +116,10 @@ impl StoreRestore {
                 Stage::Proving { index, packs_left: extent.packs }
             }
             Origin::Snapshot(snapshot) => {
-                let id = shared.snapshots.next_restore_id();
+                let id = shared.protocol.snapshots.next_restore_id();
                 cx.machine(
-                    shared.info.number(),
-                    MachineEffect::RestoreBegin { restore: id, save_first: shared.corruption.safeguard() },
+                    shared.protocol.info.number(),
+                    MachineEffect::RestoreBegin { restore: id, save_first: shared.integrity.safeguard() },
                 );
                 Stage::Loading { id, snapshot, packs_left: snapshot.packs }
             }
@@ -126,9 +127,11 @@ impl StoreRestore {
         let mut restore = Self {
             pin: Pin::create(shared, cx, tail.base),
             end: tail.base,
-            unapplied_entries: unapplied_entries(shared, tail.base),
+            unapplied_entries: unapplied_entries(&shared.protocol, tail.base),
             tail: Some(tail),
-            download: Download::new(route.extents().flat_map(|extent| extent.objects(shared.info.uuid())).collect()),
+            download: Download::new(
+                route.extents().flat_map(|extent| extent.objects(shared.protocol.info.uuid())).collect(),
+            ),
             stage,
             log_ends: route.logs.iter().map(|log| log.end).collect(),
             queued: VecDeque::new(),
@@ -144,11 +147,11 @@ impl StoreRestore {
     /// Sends the requests that are due, and reports the progress.
     pub(super) fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         self.polled_at = cx.now;
-        self.download.request(shared, cx, self.queued.len());
+        self.download.request(&shared.protocol, cx, self.queued.len());
         self.update_pin(shared, cx);
         let percent = self.progress.percent();
         let total_mib = self.progress.total_bytes.div_ceil(1 << 20);
-        shared.status.set_condition(match self.problem() {
+        shared.protocol.set_condition(match self.problem() {
             Some(cause) => Condition::StoreUnavailable(cause.to_owned()),
             None => Condition::Restoring { percent, total_mib, phase: self.progress().phase.as_str() },
         });
@@ -163,7 +166,7 @@ impl StoreRestore {
     /// progress until it ends. A restore that has read nothing, on a node without the store, has nothing to lose.
     fn update_pin(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         let has_advanced = self.progressed_at > self.pin.written_at() || self.is_finishing();
-        let lacks_store = self.problem().is_some() && shared.store_probe.problem().is_some();
+        let lacks_store = self.problem().is_some() && shared.health.store_probe().problem().is_some();
         if has_advanced || planted!(StalledRestoreKeepsItsPin) {
             self.pin.renew_if_due(shared, cx);
         } else if lacks_store && self.progress.done_bytes == 0 {
@@ -197,8 +200,8 @@ impl StoreRestore {
             }
             (MachineEvent::Restored { restore }, Stage::Installing { id, end }) if restore == id => {
                 snapshot_installed(shared, cx, end);
-                record_history(shared, cx, end, end);
-                shared.apply.replayed_to(end);
+                record_history(&mut shared.protocol, cx, end, end);
+                shared.protocol.apply.replayed_to(end);
                 self.stage = Stage::Replaying { position: end, source: Source::Store };
             }
             (
@@ -218,9 +221,9 @@ impl StoreRestore {
         matches!(self.stage, Stage::Loading { packs_left: 0, .. }) && self.queued.is_empty()
     }
 
-    pub(super) fn install(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    pub(super) fn install(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         if let Stage::Loading { id, snapshot: Extent { end, .. }, .. } = self.stage {
-            cx.machine(shared.info.number(), MachineEffect::RestoreFinish { restore: id, applied: end.index });
+            cx.machine(protocol.info.number(), MachineEffect::RestoreFinish { restore: id, applied: end.index });
             self.stage = Stage::Installing { id, end };
         }
     }
@@ -238,7 +241,7 @@ impl StoreRestore {
                         continue;
                     }
                     let (name, pack) = next.map_err(Failure::Object)?;
-                    self.deliver(shared, cx, name, pack)?;
+                    self.deliver(&mut shared.protocol, cx, name, pack)?;
                 }
             }
         }
@@ -248,7 +251,7 @@ impl StoreRestore {
 
     fn deliver(
         &mut self,
-        shared: &mut Shared,
+        protocol: &mut Protocol,
         cx: &mut Context<'_>,
         name: ObjectName,
         pack: Pack,
@@ -259,7 +262,7 @@ impl StoreRestore {
             (Pack::Chunks(chunks), Stage::Loading { id, packs_left, .. }) => {
                 *packs_left -= 1;
                 self.queued.push_back(chunks.len() as u64);
-                let group = shared.info.number();
+                let group = protocol.info.number();
                 let restore = *id;
                 for chunk in chunks {
                     cx.machine(group, MachineEffect::RestoreChunk { restore, chunk });
@@ -270,20 +273,20 @@ impl StoreRestore {
                 let packs_left = packs_left - 1;
                 self.stage =
                     if packs_left > 0 { Stage::Proving { index, packs_left } } else { Stage::Locating { index } };
-                history::check_pack(shared, &log).map_err(Failure::Fatal)
+                history::check_pack(protocol, &log).map_err(Failure::Fatal)
             }
             (Pack::Log(log), &mut Stage::Locating { index }) if log.end.index < index => {
-                history::check_pack(shared, &log).map_err(Failure::Fatal)
+                history::check_pack(protocol, &log).map_err(Failure::Fatal)
             }
             (Pack::Log(log), &mut Stage::Locating { index }) if log.prev.index <= index => {
                 let applied = log.entries.iter().take_while(|entry| entry.index <= index);
                 let position = applied.fold(log.prev, |reached, entry| reached.next(entry));
                 self.stage = Stage::Replaying { position, source: Source::Store };
-                self.apply(shared, cx, name, log, (position, Source::Store))
+                self.apply(protocol, cx, name, log, (position, Source::Store))
             }
             (Pack::Log(_), Stage::Locating { .. }) => Err(unexpected_object(name, "object does not continue the log")),
             (Pack::Log(log), &mut Stage::Replaying { position, source }) => {
-                self.apply(shared, cx, name, log, (position, source))
+                self.apply(protocol, cx, name, log, (position, source))
             }
             _ => Err(unexpected_object(name, "object holds the wrong kind of pack")),
         }
@@ -292,7 +295,7 @@ impl StoreRestore {
     /// I4: only entries that continue the state's own history, by hash, are applied. All of them are committed.
     fn apply(
         &mut self,
-        shared: &mut Shared,
+        protocol: &mut Protocol,
         cx: &mut Context<'_>,
         name: ObjectName,
         log: LogPack,
@@ -312,7 +315,7 @@ impl StoreRestore {
         } else {
             position
         };
-        let agrees_with_local_log = history::check_pack(shared, &log);
+        let agrees_with_local_log = history::check_pack(protocol, &log);
         let entries = match (log.after(position), source) {
             (Some(entries), _) => entries,
             (None, Source::Log) if leaves_no_gap => return Err(Failure::StaleEntry(position.index)),
@@ -325,10 +328,10 @@ impl StoreRestore {
         agrees_with_local_log.map_err(Failure::Fatal)?;
         if !entries.is_empty() {
             let extent_end = self.log_ends.iter().find(|extent_end| extent_end.index >= end.index);
-            record_history(shared, cx, end, extent_end.copied().unwrap_or(end));
+            record_history(protocol, cx, end, extent_end.copied().unwrap_or(end));
             let list = entries.into_iter().map(|entry| Apply { entry, token: None }).collect();
-            cx.machine(shared.info.number(), MachineEffect::Apply(list));
-            shared.apply.replayed_to(end);
+            cx.machine(protocol.info.number(), MachineEffect::Apply(list));
+            protocol.apply.replayed_to(end);
             self.queued.push_back(end.index);
             self.stage = Stage::Replaying { position: end, source: Source::Store };
         }
@@ -341,8 +344,8 @@ impl StoreRestore {
     }
 
     /// Drops the tail if the restore will take long. Returns whether it did.
-    pub(super) fn drop_tail_if_slow(&mut self, shared: &Shared) -> bool {
-        let is_slow = self.progress.total_bytes > shared.info.limits().wal_bytes || self.problem().is_some();
+    pub(super) fn drop_tail_if_slow(&mut self, protocol: &Protocol) -> bool {
+        let is_slow = self.progress.total_bytes > protocol.info.limits().wal_bytes || self.problem().is_some();
         if !is_slow {
             return false;
         }
@@ -351,17 +354,17 @@ impl StoreRestore {
 
     /// Returns the tail to replay, if it has been kept.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Option<Box<Tail>> {
-        shared.recovered.store += self.unapplied_entries;
-        cx.calls.packs.release(shared.info.number());
+        shared.protocol.counters.recovered.store += self.unapplied_entries;
+        cx.calls.packs.release(shared.protocol.info.number());
         self.pin.release(shared, cx);
         self.tail
     }
 
     /// Entries that have been passed on stay applied, and the next restore continues after them.
-    pub(super) fn cancel(self, shared: &Shared, cx: &mut Context<'_>) {
-        cx.calls.packs.release(shared.info.number());
+    pub(super) fn cancel(self, protocol: &Protocol, cx: &mut Context<'_>) {
+        cx.calls.packs.release(protocol.info.number());
         if let Stage::Loading { id, .. } | Stage::Installing { id, .. } = self.stage {
-            cx.machine(shared.info.number(), MachineEffect::RestoreAbandon { restore: id });
+            cx.machine(protocol.info.number(), MachineEffect::RestoreAbandon { restore: id });
         }
     }
 
@@ -405,9 +408,9 @@ impl StoreRestore {
 ///
 /// `ahead` replaces the earlier record only once the restore has passed that record, and so has compared it with the
 /// store where it could (I6).
-fn record_history(shared: &mut Shared, cx: &mut Context<'_>, reached: Position, ahead: Position) {
-    if reached.index > shared.log.furthest_seen().index {
-        shared.log.record_seen(cx, &shared.info, ahead);
+fn record_history(protocol: &mut Protocol, cx: &mut Context<'_>, reached: Position, ahead: Position) {
+    if reached.index > protocol.log.furthest_seen().index {
+        protocol.log.record_seen(cx, &protocol.info, ahead);
     }
 }
 

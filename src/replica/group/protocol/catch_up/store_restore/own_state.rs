@@ -10,7 +10,7 @@ use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
 
 use super::history;
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 
 /// What is known about the last entry that the state machine has received.
 #[derive(Clone, Copy, Debug)]
@@ -25,10 +25,10 @@ pub(super) enum OwnState {
 
 impl OwnState {
     /// Returns `None` if nothing can show that the state lies on the history of the catalog.
-    pub(super) fn find(shared: &Shared, catalog: &Catalog, tail: &Tail) -> Option<Self> {
-        let index = shared.apply.baseline();
-        let state = match Self::from_records(shared, index)? {
-            Self::Covered { .. } => Self::Covered { index, proof: proof(shared, catalog, index) },
+    pub(super) fn find(protocol: &Protocol, catalog: &Catalog, tail: &Tail) -> Option<Self> {
+        let index = protocol.apply.baseline();
+        let state = match Self::from_records(protocol, index)? {
+            Self::Covered { .. } => Self::Covered { index, proof: proof(protocol, catalog, index) },
             state => state,
         };
         // A state before the tail is compared with the first pack.
@@ -44,23 +44,23 @@ impl OwnState {
     }
 
     /// What this node's own records say about the state at `index`, or `None` if they say nothing.
-    fn from_records(shared: &Shared, index: u64) -> Option<Self> {
-        if let Some(position) = shared.apply.replayed() {
+    fn from_records(protocol: &Protocol, index: u64) -> Option<Self> {
+        if let Some(position) = protocol.apply.replayed() {
             return Some(Self::Verified(position));
         }
-        let logged = shared.log.stored().and_then(|local| local.entries.position(index));
+        let logged = protocol.log.stored().and_then(|local| local.entries.position(index));
         if let Some(position) = logged {
-            if index <= shared.log.verified().index {
+            if index <= protocol.log.verified().index {
                 return Some(Self::Verified(position));
             }
         }
         if planted!(RestartForgetsTheCatchUp) {
             return None;
         }
-        if (1..=shared.log.furthest_seen().index).contains(&index) {
+        if (1..=protocol.log.furthest_seen().index).contains(&index) {
             return Some(Self::Covered { index, proof: None });
         }
-        if shared.hints.is_stale_entry(index) {
+        if protocol.hints.is_stale_entry(index) {
             return None;
         }
         logged.map(Self::Logged)
@@ -76,11 +76,11 @@ impl OwnState {
 
 /// The extent that holds the recorded position, unless the read pass or the catalog has already confirmed a position
 /// at or beyond `index`.
-fn proof(shared: &Shared, catalog: &Catalog, index: u64) -> Option<Extent> {
+fn proof(protocol: &Protocol, catalog: &Catalog, index: u64) -> Option<Extent> {
     let is_confirmed =
-        |extent: &Extent| extent.end.index >= index && history::seen_at(shared, extent.end.index).is_some();
+        |extent: &Extent| extent.end.index >= index && history::seen_at(protocol, extent.end.index).is_some();
     if catalog.extents().any(is_confirmed) || planted!(CoveredStateNeedsNoProof) {
         return None;
     }
-    catalog.logs_after(shared.log.furthest_seen().index)?.first().copied()
+    catalog.logs_after(protocol.log.furthest_seen().index)?.first().copied()
 }

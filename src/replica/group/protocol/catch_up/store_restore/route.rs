@@ -7,8 +7,8 @@ use bequest_recovery::reader::Tail;
 
 use super::own_state::OwnState;
 use crate::replica::context::Context;
-use crate::replica::group::integrity::trust;
 use crate::replica::group::protocol::catch_up::snapshot_at;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
 
@@ -35,23 +35,28 @@ impl Route {
                 return Ok(route);
             }
         }
-        let from_state = if trust::is_discarded(shared, cx) { None } else { Self::from_state(shared, catalog, tail) };
+        let from_state = if shared.integrity.is_discarded(&shared.protocol, cx) {
+            None
+        } else {
+            Self::from_state(&shared.protocol, catalog, tail)
+        };
         let from_snapshot =
             |snapshot: &Extent| Self { origin: Origin::Snapshot(*snapshot), logs: catalog.route(snapshot).to_vec() };
         // The previous manifest can still name a snapshot of a side that was discarded.
-        let floor = shared.notes.get().resolved.min(catalog.snapshot().end.index);
+        let floor = shared.integrity.resolved_index().min(catalog.snapshot().end.index);
         let snapshots = catalog.snapshots.iter().filter(|snapshot| snapshot.end.index >= floor);
         let mut routes = Vec::from_iter(from_state);
         routes.extend(snapshots.map(from_snapshot));
         if planted!(NoOlderSnapshot) {
             routes.drain(..routes.len() - 1);
         }
-        let notes = shared.notes.get();
-        let own = notes.state_doubt(cx.config.node.0);
-        let applied = shared.apply.applied().max(shared.apply.baseline());
-        let discount = state_discount(shared.apply.installations());
-        sort(&mut routes, own, applied, discount, |snapshot| notes.snapshot_doubt(snapshot_at(snapshot.end)));
-        let defect = |route: &Self| route.extents().find_map(|extent| shared.snapshots.bad_object(extent)).cloned();
+        let integrity = &shared.integrity;
+        let own = integrity.state_doubt(cx.config.node);
+        let applied = shared.protocol.apply.applied().max(shared.protocol.apply.baseline());
+        let discount = state_discount(shared.protocol.apply.installations());
+        sort(&mut routes, own, applied, discount, |snapshot| integrity.snapshot_doubt(snapshot_at(snapshot.end)));
+        let defect =
+            |route: &Self| route.extents().find_map(|extent| shared.protocol.snapshots.bad_object(extent)).cloned();
         let mut first_defect = None;
         for route in routes {
             let Some(bad) = defect(&route) else { return Ok(route) };
@@ -60,17 +65,17 @@ impl Route {
         Err(first_defect.expect("a catalog has a snapshot"))
     }
 
-    fn from_state(shared: &Shared, catalog: &Catalog, tail: &Tail) -> Option<Self> {
-        let state = OwnState::find(shared, catalog, tail)?;
+    fn from_state(protocol: &Protocol, catalog: &Catalog, tail: &Tail) -> Option<Self> {
+        let state = OwnState::find(protocol, catalog, tail)?;
         Some(Self { origin: Origin::State(state), logs: catalog.logs_after(state.index())?.to_vec() })
     }
 
     /// The route from the snapshot that a rebuild has asked for, unless it is known to be unreadable.
     pub(crate) fn for_rebuild(shared: &Shared, catalog: &Catalog) -> Option<Self> {
-        let floor = shared.rebuild.floor()?;
+        let floor = shared.integrity.rebuild_floor()?;
         let snapshot = catalog.snapshot();
         let route = Self { origin: Origin::Snapshot(*snapshot), logs: catalog.route(snapshot).to_vec() };
-        let is_readable = route.extents().all(|extent| shared.snapshots.bad_object(extent).is_none());
+        let is_readable = route.extents().all(|extent| shared.protocol.snapshots.bad_object(extent).is_none());
         (snapshot.end.index >= floor && is_readable).then_some(route)
     }
 

@@ -16,8 +16,8 @@ use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request, DELETE_NAMES_MAX};
 
 use crate::replica::context::{Context, RoleCall, StorePurpose};
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
-use crate::replica::group::shared::Shared;
 use crate::replica::Now;
 
 /// The longest time between two listings. They also find late PUTs, and an outage while the group is idle.
@@ -42,12 +42,12 @@ pub(super) struct Keep {
 
 impl Keep {
     /// Records the published objects that the listing lacks, and returns the garbage in it.
-    fn examine(&self, shared: &mut Shared, names: &BTreeSet<ObjectName>) -> Vec<ObjectName> {
-        let group = shared.info.uuid();
+    fn examine(&self, protocol: &mut Protocol, names: &BTreeSet<ObjectName>) -> Vec<ObjectName> {
+        let group = protocol.info.uuid();
         // The published objects were stored before the listing began, so the listing must have them.
         for extent in &self.published {
             if let Some(name) = extent.objects(group).find(|name| !names.contains(name)) {
-                shared.snapshots.mark_bad(BadObject { name, what: "object missing".to_owned() });
+                protocol.snapshots.mark_bad(BadObject { name, what: "object missing".to_owned() });
             }
         }
         names.iter().filter(|name| name.group == group && self.is_garbage(name)).copied().collect()
@@ -125,10 +125,10 @@ impl Collector {
         matches!(self.state, State::Waiting(at) if at <= now || (self.has_garbage && self.failure.is_none()))
     }
 
-    pub(super) fn list(&mut self, shared: &Shared, cx: &mut Context<'_>, keep: Keep) {
+    pub(super) fn list(&mut self, protocol: &Protocol, cx: &mut Context<'_>, keep: Keep) {
         self.state = State::Listing(keep);
         self.has_garbage = false;
-        shared.call_store(cx, StorePurpose::List, Request::List(shared.info.uuid()));
+        protocol.call_store(cx, StorePurpose::List, Request::List(protocol.info.uuid()));
     }
 
     /// Tries the round again shortly. The leader skips a round while the contents of a manifest are unknown, because
@@ -138,19 +138,19 @@ impl Collector {
         self.has_garbage = false;
     }
 
-    pub(super) fn reply(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, reply: Reply) {
+    pub(super) fn reply(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>, archive: &Archive, reply: Reply) {
         let state = std::mem::replace(&mut self.state, State::Waiting(cx.now + INTERVAL));
         match (state, reply) {
             (State::Listing(keep), Reply::Names(names)) => {
-                let garbage = keep.examine(shared, &names.into_iter().collect());
+                let garbage = keep.examine(protocol, &names.into_iter().collect());
                 if garbage.is_empty() || planted!(CollectionUnconfirmed) {
-                    self.delete(shared, cx, garbage);
+                    self.delete(protocol, cx, garbage);
                 } else {
                     self.state = State::Confirming(garbage);
-                    shared.info.call(cx, Urgency::Normal, RoleCall::Collect, archive.confirmation());
+                    protocol.info.call(cx, Urgency::Normal, RoleCall::Collect, archive.confirmation());
                 }
             }
-            (State::Deleting(rest), Reply::Done) => self.delete(shared, cx, rest),
+            (State::Deleting(rest), Reply::Done) => self.delete(protocol, cx, rest),
             (state, reply) => {
                 let Reply::Failed(cause) = reply else {
                     self.skip(cx.now);
@@ -166,21 +166,21 @@ impl Collector {
         }
     }
 
-    pub(super) fn confirmation(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
+    pub(super) fn confirmation(&mut self, protocol: &Protocol, cx: &mut Context<'_>, outcome: &Outcome) {
         let state = std::mem::replace(&mut self.state, State::Waiting(cx.now + RETRY_DELAY));
         if let (State::Confirming(garbage), Outcome::Ok(_)) = (state, outcome) {
-            self.delete(shared, cx, garbage);
+            self.delete(protocol, cx, garbage);
         }
     }
 
-    fn delete(&mut self, shared: &Shared, cx: &mut Context<'_>, mut garbage: Vec<ObjectName>) {
+    fn delete(&mut self, protocol: &Protocol, cx: &mut Context<'_>, mut garbage: Vec<ObjectName>) {
         let batch = garbage.split_off(garbage.len().saturating_sub(DELETE_NAMES_MAX));
         if batch.is_empty() {
             self.state = State::Waiting(cx.now + INTERVAL);
             self.failure = None;
         } else {
             self.state = State::Deleting(garbage);
-            shared.call_store(cx, StorePurpose::Delete, Request::Delete(batch));
+            protocol.call_store(cx, StorePurpose::Delete, Request::Delete(batch));
         }
     }
 

@@ -8,7 +8,6 @@ use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::group::health::store_probe::unused_name;
 use crate::replica::group::pacing::snapshot_schedule::WalUse;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::{first_cause, Relief};
@@ -38,6 +37,7 @@ impl FullStore {
     /// Collects evidence, and returns whether the store is full. `refused_at` is the time of the last refused write, if a
     /// refused pack is still waiting.
     pub(super) fn judge(&mut self, shared: &Shared, cx: &mut Context<'_>, refused_at: Option<Now>) -> bool {
+        let Shared { protocol, health, .. } = shared;
         let Some(refused_at) = refused_at else {
             self.reconsider();
             self.refusals = 0;
@@ -51,7 +51,11 @@ impl FullStore {
             Deletion::Answered { .. } | Deletion::InFlight => return self.refusals == REFUSALS,
         }
         self.deletion = Deletion::InFlight;
-        shared.call_store(cx, StorePurpose::TestDelete, Request::Delete(vec![unused_name(cx, &shared.info)]));
+        protocol.call_store(
+            cx,
+            StorePurpose::TestDelete,
+            Request::Delete(vec![health.store_probe().unused_name(cx, &protocol.info)]),
+        );
         self.refusals == REFUSALS
     }
 

@@ -12,7 +12,7 @@ use bequest_recovery::catalog::Extent;
 use bequest_recovery::planted;
 
 use crate::replica::context::Context;
-use crate::replica::group::shared::Shared;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::{NodeId, Now};
 
 /// A follower has no pin between two restores, while it reads the WAL. This covers a read that is slow or is repeated.
@@ -40,12 +40,12 @@ impl HeldLog {
     }
 
     /// Returns the index after which a follower still needs the log. The archive must be idle.
-    pub(super) fn needed_after(&mut self, shared: &Shared, cx: &Context<'_>, archive: &Archive) -> Option<u64> {
+    pub(super) fn needed_after(&mut self, protocol: &Protocol, cx: &Context<'_>, archive: &Archive) -> Option<u64> {
         self.checked_at = cx.now;
-        let engine = shared.log.engine();
+        let engine = protocol.log.engine();
         let has_caught_up = |peer, hold: &Hold| engine.matched(peer) >= hold.index.max(engine.log().base().index);
         self.holds.retain(|peer, hold| cx.now.since(hold.seen_at) < PIN_GAP_MAX && !has_caught_up(*peer, hold));
-        for peer in shared.info.peers(cx.config.node) {
+        for peer in protocol.info.peers(cx.config.node) {
             if let Some(index) = archive.pinned_index(peer.0) {
                 self.holds.insert(peer, Hold { index, seen_at: cx.now });
             }

@@ -43,14 +43,15 @@ impl LogUpload {
 
     /// Fills at most one pack, which keeps the step short.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        if self.filling.is_none() && self.packed.index < self.last && self.packs.reserve(shared, cx, WINDOW) {
-            let log = shared.log.engine().log();
+        let Shared { protocol, .. } = shared;
+        if self.filling.is_none() && self.packed.index < self.last && self.packs.reserve(protocol, cx, WINDOW) {
+            let log = protocol.log.engine().log();
             let last = log.reach(self.packed.index + 1, self.last, cx.config.pack_bytes);
             self.filling = log.position(last).map(|end| Filling { entries: Vec::new(), end });
         }
         if let Some(Filling { entries, end }) = &mut self.filling {
             let next = |entries: &[Entry]| self.packed.index + 1 + entries.len() as u64;
-            shared.log.read_committed(cx, next(entries), end.index, entries);
+            protocol.log.read_committed(cx, next(entries), end.index, entries);
             if next(entries) > end.index {
                 let pack = LogPack { prev: self.packed, entries: std::mem::take(entries), end: *end };
                 self.packed = pack.end;

@@ -53,19 +53,19 @@ use std::time::Duration;
 use bequest_recovery::archive::{Archive, Reduction};
 use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::keeper::Outcome;
-use bequest_recovery::notes::Doubt;
 use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 use bequest_recovery::store::Reply;
 
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::group::integrity::verifier::Verifier;
+use crate::replica::group::integrity::Verifier;
 use crate::replica::group::pacing::background_rate::{BackgroundRate, Demand, WalSize};
 use crate::replica::group::pacing::offload_policy::{self, Policy};
 use crate::replica::group::pacing::offload_trigger::{self, Trigger};
 use crate::replica::group::pacing::snapshot_schedule::WalUse;
 use crate::replica::group::pacing::state_size::StateSize;
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
@@ -136,11 +136,11 @@ struct Needs {
 }
 
 impl Offloader {
-    pub(super) fn new(shared: &Shared, now: Now, ballot: &VersionedBallot) -> Self {
+    pub(super) fn new(protocol: &Protocol, now: Now, ballot: &VersionedBallot) -> Self {
         let (term, nonce) = if planted!(ObjectNamesReused) { (0, 0) } else { (ballot.term, ballot.nonce) };
         Self {
             next_upload: UploadId { term, nonce, number: 0 },
-            trigger: Trigger::new(shared, now),
+            trigger: Trigger::new(protocol, now),
             due_at: None,
             log: None,
             open_log: None,
@@ -171,9 +171,9 @@ impl Offloader {
 
     /// Sets when the next manifest is due, given the size of the WAL after the newest one. Without a catalog to extend,
     /// none is due, because only a snapshot can shorten the WAL.
-    pub(super) fn measure(&mut self, shared: &Shared, cx: &Context<'_>, archive: &Archive, grown_bytes: u64) {
-        let has_base = self.base_catalog(shared, archive).is_some();
-        self.due_at = if has_base { self.trigger.due_at(shared, cx, grown_bytes) } else { None };
+    pub(super) fn measure(&mut self, protocol: &Protocol, cx: &Context<'_>, archive: &Archive, grown_bytes: u64) {
+        let has_base = self.base_catalog(protocol, archive).is_some();
+        self.due_at = if has_base { self.trigger.due_at(protocol, cx, grown_bytes) } else { None };
     }
 
     /// Whether a manifest should be published, however far the WAL is from its limits.
@@ -194,14 +194,14 @@ impl Offloader {
     }
 
     /// Sets whether only the log is offloaded. Returns whether that has dropped a snapshot.
-    pub(super) fn withhold_snapshots(&mut self, shared: &Shared, cx: &mut Context<'_>, withholds: bool) -> bool {
+    pub(super) fn withhold_snapshots(&mut self, protocol: &Protocol, cx: &mut Context<'_>, withholds: bool) -> bool {
         self.withholds_snapshots = withholds;
         if withholds {
             self.resume_log();
         }
         let drops = withholds && self.snapshot.is_some();
         if drops {
-            self.drop_snapshot(shared, cx);
+            self.drop_snapshot(protocol, cx);
             self.is_stale = true;
         }
         drops
@@ -212,26 +212,27 @@ impl Offloader {
     /// The archive must be idle, and `index` applied and above every published or attempted manifest.
     pub(super) fn begin(
         &mut self,
-        shared: &mut Shared,
+        protocol: &mut Protocol,
         cx: &mut Context<'_>,
         archive: &Archive,
         index: u64,
         demand: Demand,
     ) -> bool {
-        let catalog = self.base_catalog(shared, archive);
-        let expected_bytes = shared.apply.reported_bytes().and_then(|bytes| self.state_size.expected_bytes(bytes));
+        let catalog = self.base_catalog(protocol, archive);
+        let expected_bytes = protocol.apply.reported_bytes().and_then(|bytes| self.state_size.expected_bytes(bytes));
         let has_shrunk = |old: &Catalog| expected_bytes.is_some_and(|bytes| offload_policy::has_shrunk(old, bytes));
-        let is_due = catalog
-            .is_none_or(|old| policy(shared, cx).snapshot_is_due(old, unpacked_bytes(shared, old)) || has_shrunk(old));
+        let is_due = catalog.is_none_or(|old| {
+            policy(protocol, cx).snapshot_is_due(old, unpacked_bytes(protocol, old)) || has_shrunk(old)
+        });
         let may_start_snapshot = self.snapshot.is_none() && self.may_retry_snapshot(cx.now);
         if may_start_snapshot && (self.needs.snapshot.is_some() || is_due) {
             let cause = self.needs.snapshot.unwrap_or(SnapshotCause::Offload);
-            if !shared.acquire_pack(cx) {
+            if !protocol.acquire_pack(cx) {
                 return false;
             }
             let id = self.open_upload();
-            let rate = self.background_rate(shared, cx, catalog, cause, demand);
-            self.snapshot = Some(SnapshotUpload::start(shared, cx, id, cause, rate));
+            let rate = self.background_rate(protocol, cx, catalog, cause, demand);
+            self.snapshot = Some(SnapshotUpload::start(protocol, cx, id, cause, rate));
         }
         let Some(catalog) = catalog else { return self.snapshot.is_some() };
         // A full catalog waits for the snapshot that will shorten it.
@@ -239,7 +240,7 @@ impl Offloader {
             return false;
         }
         let last = index.max(self.snapshot.as_ref().and_then(SnapshotUpload::index).unwrap_or(0));
-        self.log = Some(match self.take_open_log(shared, catalog) {
+        self.log = Some(match self.take_open_log(protocol, catalog) {
             Some(extent) => LogUpload::continuing(extent, last),
             None => LogUpload::new(self.open_upload(), catalog.end(), last),
         });
@@ -249,7 +250,7 @@ impl Offloader {
     /// The speed of a snapshot that starts now. The WAL does not wait for it, since the log is offloaded meanwhile.
     fn background_rate(
         &self,
-        shared: &Shared,
+        protocol: &Protocol,
         cx: &Context<'_>,
         catalog: Option<&Catalog>,
         cause: SnapshotCause,
@@ -262,29 +263,29 @@ impl Offloader {
             return BackgroundRate::default();
         }
         let Some(catalog) = catalog else { return BackgroundRate::default() };
-        let policy = policy(shared, cx);
+        let policy = policy(protocol, cx);
         let room =
-            WalSize { bytes: policy.snapshot_room(catalog, unpacked_bytes(shared, catalog)), segments: u64::MAX };
+            WalSize { bytes: policy.snapshot_room(catalog, unpacked_bytes(protocol, catalog)), segments: u64::MAX };
         BackgroundRate::new(demand, room, Some(policy.state_bytes(catalog)))
     }
 
     /// The catalog's last extent, if the next packs should be added to it.
-    fn take_open_log(&mut self, shared: &Shared, catalog: &Catalog) -> Option<Extent> {
+    fn take_open_log(&mut self, protocol: &Protocol, catalog: &Catalog) -> Option<Extent> {
         let open = if planted!(AnyExtentIsContinued) { catalog.logs.last().copied() } else { self.open_log.take() }?;
         // A restore reads whole extents, so one that reaches a snapshot is closed.
         let snapshot = self.snapshot.as_ref().and_then(SnapshotUpload::index).unwrap_or(catalog.snapshot().end.index);
         let is_last = catalog.logs.last() == Some(&open) && snapshot <= open.after;
-        let has_room = offload_policy::has_room(catalog, &open, shared.info.limits().wal_bytes);
-        (is_last && has_room && is_readable(shared, &open)).then_some(open)
+        let has_room = offload_policy::has_room(catalog, &open, protocol.info.limits().wal_bytes);
+        (is_last && has_room && is_readable(protocol, &open)).then_some(open)
     }
 
     /// Continues the uploads, the verification and the collection.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, demand: Demand) {
         let log_packs = self.log.as_ref().map_or(0, LogUpload::held);
         let snapshot_packs = self.snapshot.as_ref().map_or(0, SnapshotUpload::held);
-        shared.hold_packs(cx, log_packs + snapshot_packs + self.verifier.held());
+        shared.protocol.hold_packs(cx, log_packs + snapshot_packs + self.verifier.held());
         if self.upload_problem().is_some() {
-            shared.store_probe.expedite();
+            shared.health.expedite_store_probe();
         }
         if self.snapshot_is_stalled(cx.now) {
             self.resume_log();
@@ -297,12 +298,14 @@ impl Offloader {
             snapshot.advance(shared, cx, demand);
         }
         if let Some(catalog) = archive.catalog() {
-            self.verifier.advance(shared, cx, catalog);
+            self.verifier.advance(&mut shared.protocol, cx, catalog);
         }
         if archive.idle() && self.collector.is_due(cx.now) {
             let published = archive.catalog().into_iter().flat_map(Catalog::extents).copied().collect();
             match self.needed(archive) {
-                Some(needed) => self.collector.list(shared, cx, Keep { next: self.next_upload, needed, published }),
+                Some(needed) => {
+                    self.collector.list(&shared.protocol, cx, Keep { next: self.next_upload, needed, published });
+                }
                 None => self.collector.skip(cx.now),
             }
         }
@@ -318,9 +321,9 @@ impl Offloader {
         wal: WalUse,
     ) -> Option<Reduction> {
         let Some(relief) = self.relief(shared, cx, archive, wal) else {
-            return self.check_readers(shared, cx, archive);
+            return self.check_readers(&shared.protocol, cx, archive);
         };
-        cx.push(Effect::Group(shared.info.number(), GroupEffect::Notice(Notice::StoreFull(relief))));
+        cx.push(Effect::Group(shared.protocol.info.number(), GroupEffect::Notice(Notice::StoreFull(relief))));
         self.full_store.reconsider();
         self.is_stale = true;
         match relief {
@@ -329,7 +332,7 @@ impl Offloader {
                 Some(Reduction::HeldLog(u64::MAX))
             }
             Relief::Log => {
-                self.skip_log(shared, cx);
+                self.skip_log(&shared.protocol, cx);
                 None
             }
             Relief::Fallback => Some(Reduction::Fallback),
@@ -340,23 +343,23 @@ impl Offloader {
     fn relief(&mut self, shared: &Shared, cx: &mut Context<'_>, archive: &Archive, wal: WalUse) -> Option<Relief> {
         let pack_failed_at = self.uploads().filter_map(Packs::failed_at).max();
         // A refused pack waits for a successful probe.
-        let refused_at = pack_failed_at.map(|at| at.max(shared.store_probe.failed_at().unwrap_or(at)));
+        let refused_at = pack_failed_at.map(|at| at.max(shared.health.store_probe().failed_at().unwrap_or(at)));
         if !self.full_store.judge(shared, cx, refused_at) || self.is_stale || !self.collector.is_done() {
             return None;
         }
         self.collector.expedite(cx.now);
         let catalog = archive.catalog()?;
-        let can_skip_log = self.log.is_some() && self.prefers_snapshot(shared, cx, catalog);
+        let can_skip_log = self.log.is_some() && self.prefers_snapshot(&shared.protocol, cx, catalog);
         let is_certain = self.uploads().any(Packs::lacks_space);
         Shortage { wal, is_certain, can_skip_log, is_newest_sound: is_newest_sound(shared, catalog) }.relief(archive)
     }
 
     /// Whether a snapshot may be taken, and would be smaller than the log since the last one. Writes wait for a snapshot
     /// that replaces the log, so it must also be smaller than the WAL.
-    fn prefers_snapshot(&self, shared: &Shared, cx: &Context<'_>, catalog: &Catalog) -> bool {
+    fn prefers_snapshot(&self, protocol: &Protocol, cx: &Context<'_>, catalog: &Catalog) -> bool {
         let is_possible = self.may_retry_snapshot(cx.now) && !self.snapshot_is_stalled(cx.now);
-        let log_bytes = catalog.log_bytes() + unpacked_bytes(shared, catalog);
-        is_possible && policy(shared, cx).state_bytes(catalog) < log_bytes.min(shared.info.limits().wal_bytes)
+        let log_bytes = catalog.log_bytes() + unpacked_bytes(protocol, catalog);
+        is_possible && policy(protocol, cx).state_bytes(catalog) < log_bytes.min(protocol.info.limits().wal_bytes)
     }
 
     fn snapshot_is_stalled(&self, now: Now) -> bool {
@@ -364,14 +367,14 @@ impl Offloader {
     }
 
     /// Abandons the upload of the log. A snapshot under way stays if it can be the next manifest by itself.
-    fn skip_log(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    fn skip_log(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         self.skips_log = self.upload_problem().map(|cause| format!("it has refused the log: {cause}"));
         self.log = None;
         self.open_log = None;
         self.collector.packs_abandoned();
-        let taken = self.attempted.max(shared.snapshots.newest().index);
+        let taken = self.attempted.max(protocol.snapshots.newest().index);
         if self.snapshot.as_ref().and_then(SnapshotUpload::index).is_none_or(|index| index <= taken) {
-            self.drop_snapshot(shared, cx);
+            self.drop_snapshot(protocol, cx);
         }
     }
 
@@ -382,11 +385,11 @@ impl Offloader {
     }
 
     /// Each publication reads the pins, and drops the log that they no longer hold. This does the same in a quiet group.
-    fn check_readers(&mut self, shared: &Shared, cx: &Context<'_>, archive: &Archive) -> Option<Reduction> {
+    fn check_readers(&mut self, protocol: &Protocol, cx: &Context<'_>, archive: &Archive) -> Option<Reduction> {
         if !self.held_log.is_check_due(cx.now) {
             return None;
         }
-        let held_after = self.held_log.needed_after(shared, cx, archive);
+        let held_after = self.held_log.needed_after(protocol, cx, archive);
         if !full_store::is_held(archive) {
             return None;
         }
@@ -397,13 +400,13 @@ impl Offloader {
     /// Returns the next catalog, once all its objects are stored. The archive must be idle, and must then publish it.
     pub(super) fn take_catalog(
         &mut self,
-        shared: &Shared,
+        protocol: &Protocol,
         cx: &Context<'_>,
         archive: &Archive,
         is_urgent: bool,
     ) -> Option<Catalog> {
         let snapshot = self.finished_snapshot();
-        let catalog = match (self.base_catalog(shared, archive), &self.log) {
+        let catalog = match (self.base_catalog(protocol, archive), &self.log) {
             (Some(catalog), Some(log)) => {
                 let is_small = |running: &SnapshotUpload| {
                     running.packs.count() <= SMALL_SNAPSHOT_PACKS && cx.now.since(running.started_at) < SNAPSHOT_WAIT
@@ -411,12 +414,12 @@ impl Offloader {
                 let waits = snapshot.is_none() && self.snapshot.as_ref().is_some_and(is_small) && !is_urgent;
                 // Published log stays until a snapshot replaces it, so it must not take the room that the snapshot lacks.
                 let is_refused = self.snapshot.as_ref().is_some_and(|running| running.packs.problem().is_some());
-                if waits || (is_refused && self.prefers_snapshot(shared, cx, catalog)) {
+                if waits || (is_refused && self.prefers_snapshot(protocol, cx, catalog)) {
                     return None;
                 }
                 let log = log.extent()?;
-                let held_after = self.held_log.needed_after(shared, cx, archive);
-                extended(shared, cx, catalog, log, snapshot, held_after)
+                let held_after = self.held_log.needed_after(protocol, cx, archive);
+                extended(protocol, cx, catalog, log, snapshot, held_after)
             }
             (None, None) => Catalog::new(snapshot?),
             _ => return None,
@@ -428,19 +431,19 @@ impl Offloader {
     }
 
     /// The pointer has moved to a new manifest.
-    pub(super) fn published(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    pub(super) fn published(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         let included = self.finished_snapshot().filter(|extent| self.maybe_published.contains(&extent.upload));
         if let (Some(upload), Some(Extent { end, bytes, .. })) = (&self.snapshot, included) {
             let cause = upload.cause;
             let took = cx.now.since(upload.started_at);
             cx.push(Effect::Group(
-                shared.info.number(),
+                protocol.info.number(),
                 GroupEffect::Notice(Notice::Snapshot { cause, index: end.index, bytes, took }),
             ));
             self.state_size.snapshot_published(bytes);
             self.is_overdue = false;
         }
-        self.trigger = Trigger::new(shared, cx.now);
+        self.trigger = Trigger::new(protocol, cx.now);
         self.due_at = None;
         self.log = None;
         self.skips_log = None;
@@ -461,24 +464,24 @@ impl Offloader {
     }
 
     /// Whether the uploads under way will lead to a manifest. The archive must be idle.
-    pub(super) fn is_publishing(&self, shared: &Shared, archive: &Archive) -> bool {
-        match self.base_catalog(shared, archive) {
+    pub(super) fn is_publishing(&self, protocol: &Protocol, archive: &Archive) -> bool {
+        match self.base_catalog(protocol, archive) {
             Some(_) => self.log.is_some(),
             None => self.snapshot.is_some() && self.log.is_none(),
         }
     }
 
-    pub(super) fn machine_event(&mut self, shared: &Shared, cx: &mut Context<'_>, event: MachineEvent) {
+    pub(super) fn machine_event(&mut self, protocol: &Protocol, cx: &mut Context<'_>, event: MachineEvent) {
         let Some(snapshot) = &mut self.snapshot else { return };
         let current = snapshot.number();
         match event {
             MachineEvent::SnapshotTaken { upload, applied } if upload == current => {
-                let Some(end) = shared.log.engine().log().position(applied) else {
-                    self.snapshot_failed(shared, cx, &format!("no snapshot can be made of index {applied}"));
+                let Some(end) = protocol.log.engine().log().position(applied) else {
+                    self.snapshot_failed(protocol, cx, &format!("no snapshot can be made of index {applied}"));
                     return;
                 };
                 snapshot.taken(end);
-                self.state_size.snapshot_taken(shared.apply.reported_bytes());
+                self.state_size.snapshot_taken(protocol.apply.reported_bytes());
                 if let Some(log) = &mut self.log {
                     log.extend_to(applied);
                 }
@@ -486,7 +489,7 @@ impl Offloader {
             MachineEvent::SnapshotChunk { upload, chunk } if upload == current => snapshot.chunk(cx, chunk.plain),
             MachineEvent::SnapshotEnd { upload } if upload == current => snapshot.ended(),
             MachineEvent::SnapshotFailed { upload, message } if upload == current => {
-                self.snapshot_failed(shared, cx, &message);
+                self.snapshot_failed(protocol, cx, &message);
             }
             _ => {}
         }
@@ -528,7 +531,7 @@ impl Offloader {
             self.expedite(cx.now);
         }
         let StorePurpose::Put { upload, pack } = purpose else {
-            self.collector.reply(shared, cx, archive, reply);
+            self.collector.reply(&mut shared.protocol, cx, archive, reply);
             if purpose == StorePurpose::List {
                 self.is_stale = true;
             }
@@ -555,8 +558,8 @@ impl Offloader {
         [self.verifier.due_at(), self.due_at, snapshot].into_iter().flatten().filter(|at| *at > now).min()
     }
 
-    pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
-        self.collector.confirmation(shared, cx, outcome);
+    pub(super) fn collection_outcome(&mut self, protocol: &Protocol, cx: &mut Context<'_>, outcome: &Outcome) {
+        self.collector.confirmation(protocol, cx, outcome);
     }
 
     /// Whether nothing needs a timer. An idle leader still ticks when it polls the ballot.
@@ -575,8 +578,8 @@ impl Offloader {
 
     /// If this node cannot write to the store: the size of the largest object that waits for it.
     pub(super) fn unwritable_bytes(&self, shared: &Shared, now: Now, wal_is_full: bool) -> Option<u64> {
-        let hangs = wal_is_full && shared.store_probe.pending_for(now) >= PROBE_TIMEOUT;
-        let fails = hangs || shared.store_probe.problem().or(self.upload_problem()).is_some();
+        let hangs = wal_is_full && shared.health.store_probe().pending_for(now) >= PROBE_TIMEOUT;
+        let fails = hangs || shared.health.store_probe().problem().or(self.upload_problem()).is_some();
         fails.then(|| self.uploads().map(Packs::largest_pending_bytes).max().unwrap_or(0))
     }
 
@@ -602,35 +605,35 @@ impl Offloader {
     }
 
     /// Recomputes what the manifests need, after a new pointer, a failed attempt or a listing.
-    pub(super) fn review(&mut self, shared: &Shared, cx: &mut Context<'_>, archive: &Archive) {
+    pub(super) fn review(&mut self, protocol: &Protocol, cx: &mut Context<'_>, archive: &Archive) {
         if !archive.idle() || !self.is_stale {
             return;
         }
         self.is_stale = false;
-        let catalog = self.base_catalog(shared, archive);
+        let catalog = self.base_catalog(protocol, archive);
         let is_obsolete = |index: u64| match catalog {
             Some(catalog) => index <= catalog.snapshot().end.index || catalog.logs_after(index).is_none(),
-            None => index <= shared.snapshots.newest().index,
+            None => index <= protocol.snapshots.newest().index,
         };
         if self.snapshot.as_ref().and_then(SnapshotUpload::index).is_some_and(is_obsolete) {
-            self.drop_snapshot(shared, cx);
+            self.drop_snapshot(protocol, cx);
             self.snapshot_failure = None;
             self.snapshot_failures = 0;
         }
-        let defect = |catalog: Option<&Catalog>| catalog?.extents().find_map(|it| shared.snapshots.bad_object(it));
+        let defect = |catalog: Option<&Catalog>| catalog?.extents().find_map(|it| protocol.snapshots.bad_object(it));
         let newest = defect(catalog);
         let previous = defect(archive.previous_catalog());
-        let term = shared.ballot.current().term;
+        let term = protocol.ballot.current().term;
         let logs_max = cx.config.log_extents_max;
         self.is_overdue =
-            catalog.is_some_and(|catalog| policy(shared, cx).snapshot_is_overdue(catalog, term, logs_max));
-        self.is_backlog_overdue = offload_trigger::backlog_is_overdue(shared, cx);
-        let nears_limit = |catalog| policy(shared, cx).nears_replay_limit(catalog, unpacked_bytes(shared, catalog));
+            catalog.is_some_and(|catalog| policy(protocol, cx).snapshot_is_overdue(catalog, term, logs_max));
+        self.is_backlog_overdue = offload_trigger::backlog_is_overdue(protocol, cx);
+        let nears_limit = |catalog| policy(protocol, cx).nears_replay_limit(catalog, unpacked_bytes(protocol, catalog));
         let is_needed = catalog.is_none_or(nears_limit) || self.is_overdue;
         let causes = [(newest.is_some(), SnapshotCause::Repair), (is_needed, SnapshotCause::Offload)];
         self.needs = Needs { snapshot: first_cause(causes), publication: archive.keeps_chunks() || previous.is_some() };
         self.corruption = newest.or(previous).map(|BadObject { name, what }| {
-            let url = shared.store_url();
+            let url = protocol.store_url();
             format!("unreadable in the snapshot store: object={url}/{name} {what}; replacing it with a new snapshot")
         });
         if let Some(needed) = self.needed(archive) {
@@ -639,11 +642,11 @@ impl Offloader {
     }
 
     /// The catalog that the next one extends, if the local log continues it and the store has room for that.
-    fn base_catalog<'a>(&self, shared: &Shared, archive: &'a Archive) -> Option<&'a Catalog> {
+    fn base_catalog<'a>(&self, protocol: &Protocol, archive: &'a Archive) -> Option<&'a Catalog> {
         if self.skips_log.is_some() {
             return None;
         }
-        let log = shared.log.engine().log();
+        let log = protocol.log.engine().log();
         archive.catalog().filter(|catalog| log.position(catalog.end().index) == Some(catalog.end()))
     }
 
@@ -690,17 +693,17 @@ impl Offloader {
             && self.snapshot_failure.as_ref().is_none_or(|(at, _)| now.since(*at) >= SNAPSHOT_RETRY_DELAY)
     }
 
-    fn snapshot_failed(&mut self, shared: &Shared, cx: &mut Context<'_>, cause: &str) {
-        self.drop_snapshot(shared, cx);
+    fn snapshot_failed(&mut self, protocol: &Protocol, cx: &mut Context<'_>, cause: &str) {
+        self.drop_snapshot(protocol, cx);
         self.snapshot_failure = Some((cx.now, format!("snapshot failed: {cause}")));
         self.snapshot_failures += 1;
         self.resume_log();
         self.is_stale = true;
     }
 
-    fn drop_snapshot(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    fn drop_snapshot(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         if let Some(snapshot) = self.snapshot.take() {
-            cx.machine(shared.info.number(), MachineEffect::SnapshotAbandon { upload: snapshot.number() });
+            cx.machine(protocol.info.number(), MachineEffect::SnapshotAbandon { upload: snapshot.number() });
         }
     }
 }
@@ -709,25 +712,25 @@ impl Offloader {
 fn is_newest_sound(shared: &Shared, catalog: &Catalog) -> bool {
     let snapshot = catalog.snapshot();
     let name = SnapshotName { index: snapshot.end.index, term: snapshot.end.term };
-    let is_trusted = shared.notes.get().snapshot_doubt(name) == Doubt::NONE && shared.notes.divergence().is_none();
-    is_trusted && catalog.route(snapshot).iter().chain([snapshot]).all(|extent| is_readable(shared, extent))
+    let is_trusted = shared.integrity.is_sound(name);
+    is_trusted && catalog.route(snapshot).iter().chain([snapshot]).all(|extent| is_readable(&shared.protocol, extent))
 }
 
-fn is_readable(shared: &Shared, extent: &Extent) -> bool {
-    shared.snapshots.bad_object(extent).is_none()
+fn is_readable(protocol: &Protocol, extent: &Extent) -> bool {
+    protocol.snapshots.bad_object(extent).is_none()
 }
 
-fn unpacked_bytes(shared: &Shared, catalog: &Catalog) -> u64 {
-    shared.log.engine().log().bytes_behind(catalog.end().index)
+fn unpacked_bytes(protocol: &Protocol, catalog: &Catalog) -> u64 {
+    protocol.log.engine().log().bytes_behind(catalog.end().index)
 }
 
-fn policy(shared: &Shared, cx: &Context<'_>) -> Policy {
-    Policy { reported_bytes: shared.apply.state_bytes(), replay_limit: cx.config.replay_limit }
+fn policy(protocol: &Protocol, cx: &Context<'_>) -> Policy {
+    Policy { reported_bytes: protocol.apply.state_bytes(), replay_limit: cx.config.replay_limit }
 }
 
 /// Adds the uploads to a catalog, and drops the log that neither a snapshot nor the followers after `held_after` need.
 fn extended(
-    shared: &Shared,
+    protocol: &Protocol,
     cx: &Context<'_>,
     catalog: &Catalog,
     log: Extent,
@@ -742,13 +745,13 @@ fn extended(
     catalog.logs = catalog.route(&catalog.snapshots[0]).to_vec();
     let fits = |snapshot: &Extent| (catalog.snapshot().end.index + 1..=log.end.index).contains(&snapshot.end.index);
     if let Some(snapshot) = snapshot.filter(fits) {
-        catalog.add_snapshot(snapshot, |extent| is_readable(shared, extent));
+        catalog.add_snapshot(snapshot, |extent| is_readable(protocol, extent));
     }
     if catalog.logs.len() > logs_max {
         catalog.drop_fallback();
     }
     if let Some(index) = held_after {
-        let held = held_extents(&all_logs, &catalog.logs, index, logs_max, |extent| is_readable(shared, extent));
+        let held = held_extents(&all_logs, &catalog.logs, index, logs_max, |extent| is_readable(protocol, extent));
         catalog.logs = [held, &catalog.logs].concat();
     }
     catalog

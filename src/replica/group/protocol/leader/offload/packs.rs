@@ -11,6 +11,7 @@ use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::Now;
 
@@ -67,8 +68,8 @@ impl Packs {
     }
 
     /// Takes the memory for one more pack. Returns `false` if `window` or the node's budget does not allow another.
-    pub(super) fn reserve(&self, shared: &Shared, cx: &mut Context<'_>, window: usize) -> bool {
-        self.pending.len() < window && shared.acquire_pack(cx)
+    pub(super) fn reserve(&self, protocol: &Protocol, cx: &mut Context<'_>, window: usize) -> bool {
+        self.pending.len() < window && protocol.acquire_pack(cx)
     }
 
     pub(super) fn push(&mut self, pack: Pack) {
@@ -81,23 +82,24 @@ impl Packs {
     /// Sends the packs that are due. A repeated request has the same contents, so it does not matter which attempt
     /// takes effect, or when.
     pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let Shared { protocol, health, .. } = shared;
         for (&pack, pending) in &mut self.pending {
             // The back-off is meant for a store that accepts probes but no packs. After a full outage, the packs go out
             // without one.
-            if shared.store_probe.problem().is_some() {
+            if health.store_probe().problem().is_some() {
                 pending.failures = 0;
                 if pending.send_at.is_some() {
                     pending.send_at = Some(cx.now);
                 }
             }
             let may_work = pending.failure.as_ref().is_none_or(|(at, _)| {
-                shared.store_probe.has_succeeded_since(*at) || cx.now.since(*at) >= PROBE_WAIT_MAX
+                health.store_probe().has_succeeded_since(*at) || cx.now.since(*at) >= PROBE_WAIT_MAX
             });
             if may_work && pending.send_at.is_some_and(|at| at <= cx.now) {
                 pending.send_at = None;
-                let name = ObjectName { group: shared.info.uuid(), upload: self.id, pack };
+                let name = ObjectName { group: protocol.info.uuid(), upload: self.id, pack };
                 let purpose = StorePurpose::Put { upload: self.id, pack };
-                shared.call_store(cx, purpose, Request::Put(name, pending.pack.clone()));
+                protocol.call_store(cx, purpose, Request::Put(name, pending.pack.clone()));
             }
         }
     }

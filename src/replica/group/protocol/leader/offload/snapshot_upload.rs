@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::packs::{Packs, WINDOW};
 use crate::replica::context::Context;
 use crate::replica::group::pacing::background_rate::{BackgroundRate, Demand};
+use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::SnapshotCause;
 use crate::replica::{MachineEffect, Now};
@@ -48,15 +49,15 @@ pub(super) struct SnapshotUpload {
 impl SnapshotUpload {
     /// Asks the state machine for a snapshot. The caller has acquired the first pack.
     pub(super) fn start(
-        shared: &mut Shared,
+        protocol: &mut Protocol,
         cx: &mut Context<'_>,
         id: UploadId,
         cause: SnapshotCause,
         rate: BackgroundRate,
     ) -> Self {
-        let number = shared.snapshots.next_upload_id();
+        let number = protocol.snapshots.next_upload_id();
         cx.machine(
-            shared.info.number(),
+            protocol.info.number(),
             MachineEffect::SnapshotTake { upload: number, credit: CREDIT, compresses: false },
         );
         Self {
@@ -128,7 +129,7 @@ impl SnapshotUpload {
             self.rate.completed(cx.now, cx.now.since(self.reserved_at), stored - self.counted_bytes);
             self.counted_bytes = stored;
         }
-        if !self.is_reserved && self.packs.reserve(shared, cx, self.rate.window(demand, WINDOW)) {
+        if !self.is_reserved && self.packs.reserve(&shared.protocol, cx, self.rate.window(demand, WINDOW)) {
             self.is_reserved = true;
             self.reserved_at = cx.now;
         }
@@ -136,7 +137,7 @@ impl SnapshotUpload {
             self.progressed_at = cx.now;
         } else if self.spent > 0 {
             let credit = std::mem::take(&mut self.spent);
-            cx.machine(shared.info.number(), MachineEffect::SnapshotCredit { upload: self.number, credit });
+            cx.machine(shared.protocol.info.number(), MachineEffect::SnapshotCredit { upload: self.number, credit });
         }
     }
 
