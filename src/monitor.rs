@@ -31,6 +31,6 @@ pub use crate::driver::monitor::failovers::{Failover, Takeover};
 pub use crate::driver::net::counters::PeerCounters;
 #[doc(inline)]
 pub use crate::replica::status::{
-    Divergence, FailoverCause, RecoveredEntries, RestorePhase, RestoreProgress, StoreContents, StoreStatus,
-    SuccessionReport as FailoverReport,
+    Divergence, FailoverCause, FailoverReport, RecoveredEntries, RestorePhase, RestoreProgress, StoreContents,
+    StoreStatus,
 };

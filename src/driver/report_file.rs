@@ -83,6 +83,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_stored_report_is_found_under_its_released_name() {
+        let dir = tempfile::tempdir().expect("creates");
+        std::fs::create_dir(dir.path().join("diverged")).expect("creates");
+        std::fs::write(dir.path().join("diverged/kv.0a0a0a0a.report"), "bad page").expect("writes");
+        let report = ReportFile::new(dir.path(), "kv", &[10; 16]).read().expect("there is a report");
+        assert_eq!(crate::replica::ReportCustody::default().take(report), "bad page");
+    }
+
+    #[test]
     fn the_end_of_a_report_leaves_the_file_to_a_later_one() {
         let dir = tempfile::tempdir().expect("creates");
         let file = ReportFile::new(dir.path(), "group", &[7; 16]);

@@ -65,8 +65,7 @@ fn each_documented_crate_hides_only_its_module_unstable() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = ["src", "storage/src"].map(|folder| sources(&root.join(folder))).concat();
     assert!(files.len() > 50, "only {} files were found", files.len());
-    // Only `unstable` leads to the core.
-    let is_checked = |file: &&PathBuf| !file.ends_with("src/lib.rs") && !file.starts_with(root.join("src/replica"));
+    let is_checked = |file: &&PathBuf| !file.ends_with("src/lib.rs");
     let mut found = Vec::new();
     for file in files.iter().filter(is_checked) {
         let source = std::fs::read_to_string(file).expect("a readable file");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::latency::latency_histogram;
-use crate::replica::status::{FailoverCause, Mode, ReplicaRole, Status, SuccessionReport};
+use crate::replica::status::{FailoverCause, FailoverReport, Mode, ReplicaRole, Status};
 
 const RECENT_MAX: usize = 16;
 const CAUSES: [FailoverCause; 8] = [
@@ -40,13 +40,13 @@ pub struct Failover {
 pub struct Takeover {
     /// Why it took over.
     pub cause: FailoverCause,
-    report: SuccessionReport,
+    report: FailoverReport,
 }
 
 impl Takeover {
     /// Returns the name and duration of each phase, in order.
     pub fn phases(&self) -> [(&'static str, Duration); 5] {
-        let SuccessionReport { detect, seal, read, replay, stand, .. } = self.report;
+        let FailoverReport { detect, seal, read, replay, stand, .. } = self.report;
         // In a transfer, the old leader was still serving after its last heartbeat.
         let is_transfer = matches!(self.cause, FailoverCause::Transfer | FailoverCause::NearZooKeeper);
         let detect = if is_transfer { Duration::ZERO } else { detect };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Serialize, Serializer};
 
 use super::advice::DIVERGED_REMEDY;
-use crate::replica::status::{Mode, StoreStatus, SuccessionReport};
+use crate::replica::status::{FailoverReport, Mode, StoreStatus};
 use crate::replica::status::{ReplicaRole, Status};
 
 /// Builds an anonymous struct. Unlike `json!`, it suits every format and needs no further dependency.
@@ -110,7 +110,7 @@ impl Serialize for StoreStatus {
     }
 }
 
-fn failover(report: SuccessionReport) -> impl Serialize {
+fn failover(report: FailoverReport) -> impl Serialize {
     object! {
         entries: report.entries,
         bytes: report.bytes,

@@ -74,7 +74,7 @@ pub enum Mode {
 
 /// The duration of each step of the last failover to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct SuccessionReport {
+pub struct FailoverReport {
     /// Entries replayed from WALs.
     pub entries: u64,
     /// Bytes replayed from WALs and snapshots.

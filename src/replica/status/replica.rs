@@ -2,7 +2,7 @@
 
 use bequest_recovery::record::{Limits, Uuid};
 
-use super::{Divergence, Mode, ReasonCode, RecoveredEntries, StoreStatus, SuccessionReport};
+use super::{Divergence, FailoverReport, Mode, ReasonCode, RecoveredEntries, StoreStatus};
 use crate::busy::BusyCause;
 use crate::error::{GroupError, Leader};
 use crate::state_machine::version::FIRST_VERSION;
@@ -111,7 +111,7 @@ pub struct Status {
     /// The failovers to this node since the join.
     pub failovers: u64,
     /// The steps of the last of them.
-    pub last_failover: SuccessionReport,
+    pub last_failover: FailoverReport,
     /// The entries that this replica has recovered since the join, before a seal or after it.
     pub recovered: RecoveredEntries,
 }
@@ -147,7 +147,7 @@ impl Status {
             zk_bytes_per_second: None,
             zk_transactions_per_second: None,
             failovers: 0,
-            last_failover: SuccessionReport::default(),
+            last_failover: FailoverReport::default(),
             recovered: RecoveredEntries::default(),
         }
     }

@@ -31,7 +31,6 @@ use crate::replica::{NodeId, Safeguard};
 
 /// What a step needs to know about the replica's state.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct LocalState {
     /// The last index that the state machine has reported as applied.
     pub applied: u64,
@@ -57,7 +56,6 @@ impl LocalState {
 
 /// Why a replica restores a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum RestorePurpose {
     /// The WAL does not suffice to bring the state up to date.
     CatchUp,
@@ -69,7 +67,6 @@ pub enum RestorePurpose {
 
 /// What the replica must do because of the steps since it last asked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct Consequences {
     /// The driver needs new facts: the notes, the safeguard or the need for the file have changed.
     pub facts_changed: bool,
@@ -100,7 +97,6 @@ struct Restoring {
 
 /// What one replica knows against its own state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct CorruptionReports {
     /// The cause of the open report. No check of a copy can refute it.
     report: Option<String>,

@@ -118,7 +118,6 @@ enum SyncStep {
 
 /// A request to ZooKeeper about the notes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum NotesRequest {
     /// An empty transaction, after which the server no longer lags.
     Sync,
@@ -130,7 +129,6 @@ pub enum NotesRequest {
 
 /// The notes as one replica knows them. It has at most one request in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct NotesView {
     own: NodeId,
     /// The stored notes, with the unstored changes applied.

@@ -1,7 +1,7 @@
 //! What a replica has done since its join, for the status.
 
 use crate::error::ProposeError;
-use crate::replica::status::{FailoverCause, RecoveredEntries, SuccessionReport};
+use crate::replica::status::{FailoverCause, FailoverReport, RecoveredEntries};
 
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
@@ -12,7 +12,7 @@ pub(crate) struct Counters {
     /// The failovers to this node.
     pub(crate) failovers: u64,
     /// The cause and the steps of the last of them.
-    pub(crate) last_failover: Option<(FailoverCause, SuccessionReport)>,
+    pub(crate) last_failover: Option<(FailoverCause, FailoverReport)>,
     /// The entries that this replica did not get from a leader, by their source.
     pub(crate) recovered: RecoveredEntries,
 }
@@ -24,7 +24,7 @@ impl Counters {
         }
     }
 
-    pub(super) fn failover_completed(&mut self, cause: FailoverCause, report: SuccessionReport) {
+    pub(super) fn failover_completed(&mut self, cause: FailoverCause, report: FailoverReport) {
         self.failovers += 1;
         self.last_failover = Some((cause, report));
     }

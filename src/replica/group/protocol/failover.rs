@@ -20,7 +20,7 @@ use super::stored::ballot::VersionedBallot;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall};
 use crate::replica::group::shared::Shared;
-use crate::replica::status::SuccessionReport;
+use crate::replica::status::FailoverReport;
 use crate::replica::{MachineEffect, NodeId, Now};
 
 /// One attempt of this node to become the leader.
@@ -34,7 +34,7 @@ pub(crate) struct Failover {
     /// The replica has sealed before it ever followed.
     is_cold: bool,
     step_started: Now,
-    report: SuccessionReport,
+    report: FailoverReport,
 }
 
 impl Failover {
@@ -77,7 +77,7 @@ impl Failover {
         };
         let seal = ballot::seal(protocol.info.paths(), &new, old.version, own.version);
         let ballot = VersionedBallot { version: old.version + 1, record: new };
-        let report = SuccessionReport { detect: protocol.detector.silent_for(cx), ..SuccessionReport::default() };
+        let report = FailoverReport { detect: protocol.detector.silent_for(cx), ..FailoverReport::default() };
         if matches!(cause, Cause::Silent | Cause::MissingSinceElection | Cause::Denied) {
             protocol.detector.note_contested();
         }
