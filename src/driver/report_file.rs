@@ -85,8 +85,8 @@ mod tests {
     #[test]
     fn a_stored_report_is_found_under_its_released_name() {
         let dir = tempfile::tempdir().expect("creates");
-        std::fs::create_dir(dir.path().join("diverged")).expect("creates");
-        std::fs::write(dir.path().join("diverged/kv.0a0a0a0a.report"), "bad page").expect("writes");
+        fs::create_dir(dir.path().join("diverged")).expect("creates");
+        fs::write(dir.path().join("diverged/kv.0a0a0a0a.report"), "bad page").expect("writes");
         let report = ReportFile::new(dir.path(), "kv", &[10; 16]).read().expect("there is a report");
         assert_eq!(crate::replica::ReportCustody::default().take(report), "bad page");
     }

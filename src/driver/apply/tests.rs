@@ -203,7 +203,7 @@ impl Bench {
         loop {
             match self.inputs.recv_timeout(LIMIT).expect("an event") {
                 Delivery::Core(Input::Machine(_, MachineEvent::SnapshotChunk { chunk, .. })) => {
-                    chunks.push(chunk.plain)
+                    chunks.push(chunk.plain);
                 }
                 Delivery::Core(Input::Machine(_, MachineEvent::SnapshotEnd { .. })) => return chunks,
                 _ => {}

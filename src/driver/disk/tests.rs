@@ -70,7 +70,7 @@ fn a_disk_failure_stops_the_node_even_without_writes() {
     store.condemn("a block cannot be read");
     match inputs.recv_timeout(LIMIT).expect("it is told") {
         Delivery::Fatal(NodeError::Disk { message }) => {
-            assert!(message.contains("a block cannot be read"), "{message}")
+            assert!(message.contains("a block cannot be read"), "{message}");
         }
         _ => panic!("nothing was asked for"),
     }

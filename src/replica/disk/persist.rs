@@ -15,7 +15,7 @@ pub struct Known {
 /// A write to the local log. A group's writes have ascending numbers, and are executed in order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Persist {
-    /// The number that [`Input::Persisted`](super::Event::Persisted) will report.
+    /// The number that [`DiskEvent::Persisted`](crate::replica::DiskEvent::Persisted) will report.
     pub number: u64,
     /// The group's identity. Set in its first write.
     pub birth: Option<Birth>,

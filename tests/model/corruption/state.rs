@@ -184,14 +184,15 @@ pub struct Node {
 
 impl Node {
     pub fn local_state(&self) -> LocalState {
-        let mut local = LocalState::default();
-        local.applied = self.process.applied;
-        local.reached = self.process.applied;
-        local.log_end = self.log_end;
-        local.was_recovered = self.process.was_recovered;
-        local.has_restored = self.process.has_restored;
-        local.uses_notes = true;
-        local
+        LocalState {
+            applied: self.process.applied,
+            reached: self.process.applied,
+            delivered: 0,
+            log_end: self.log_end,
+            was_recovered: self.process.was_recovered,
+            has_restored: self.process.has_restored,
+            uses_notes: true,
+        }
     }
 
     /// The present state, and the one that can return.

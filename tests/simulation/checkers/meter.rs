@@ -41,7 +41,7 @@ impl Meter {
                 Effect::Store(StoreCall { request: store::Request::Get(_), .. }) => self.store_reads += 1,
                 Effect::Machine(_, MachineEffect::SnapshotTake { .. }) => self.snapshots.push(now),
                 Effect::Disk(DiskEffect::Persist(_, persist)) => {
-                    self.disk_compactions += usize::from(persist.compact.is_some())
+                    self.disk_compactions += usize::from(persist.compact.is_some());
                 }
                 Effect::Answer(_, Answer::ProposalFailed(error)) => self.refusals.push(error.clone()),
                 _ => {}

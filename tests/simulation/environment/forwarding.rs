@@ -66,7 +66,7 @@ impl CallChecker {
                     counts.add("forwarded write committed", answered.count() as u64);
                 }
                 Effect::Machine(_, MachineEffect::Query(token)) if self.deadlines.remove(token).is_some() => {
-                    counts.one("forwarded read")
+                    counts.one("forwarded read");
                 }
                 Effect::Answer(token, Answer::ProposalFailed(error)) => {
                     let Some(deadline) = self.deadlines.remove(token) else { continue };
@@ -85,7 +85,7 @@ impl CallChecker {
                     self.failed.insert(*token);
                 }
                 Effect::Group(group, GroupEffect::Status(update)) => {
-                    self.role_reported(now, *group, update.status.role)
+                    self.role_reported(now, *group, update.status.role);
                 }
                 Effect::Node(NodeEffect::Stop(_)) => return,
                 _ => {}

@@ -431,16 +431,16 @@ impl World {
                 self.submit(pid, id, urgency, request);
             }
             Effect::Peer(PeerEffect::Dial { peer, incarnation, address }) => {
-                self.order_link(pid, peer, incarnation, address)
+                self.order_link(pid, peer, incarnation, address);
             }
             Effect::Peer(PeerEffect::Probe { address }) => self.probe(pid, &address),
             Effect::Peer(PeerEffect::Send { peer, message }) => self.send(pid, peer, message),
             Effect::Disk(DiskEffect::Identity(cluster)) => {
-                self.disks.entry(process.place).or_default().identify(cluster)
+                self.disks.entry(process.place).or_default().identify(cluster);
             }
             Effect::Disk(DiskEffect::Persist(group, persist)) => self.push_disk(pid, group, DiskJob::Persist(persist)),
             Effect::Disk(DiskEffect::Fetch { group, low, high }) => {
-                self.push_disk(pid, group, DiskJob::Fetch { low, high })
+                self.push_disk(pid, group, DiskJob::Fetch { low, high });
             }
             Effect::Machine(group, effect) => self.carry_out_on_machine(pid, group, effect),
             Effect::Keeper(KeeperEffect::Unwatch(_)) | Effect::Group(_, GroupEffect::Notice(_)) => {}
@@ -634,7 +634,7 @@ impl World {
                     self.counts.one(&format!("succession: {}", status.reason));
                 }
                 ReplicaRole::Candidate if before == Some(ReplicaRole::Starting) => {
-                    self.counts.one("ballot taken before reading")
+                    self.counts.one("ballot taken before reading");
                 }
                 ReplicaRole::Resigning => {
                     // The end marker is the last line of defence. Unless a test tampers with ZooKeeper, no leader may

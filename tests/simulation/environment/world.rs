@@ -364,7 +364,7 @@ impl World {
             SimEvent::Late => self.serve_late(),
             SimEvent::Dial(pid, peer, serial) => self.dial(pid, peer, serial),
             SimEvent::LinkProgress(pid, peer, progress) => {
-                self.enqueue(pid, Input::Link(peer, LinkEvent::Progress(progress)))
+                self.enqueue(pid, Input::Link(peer, LinkEvent::Progress(progress)));
             }
             SimEvent::LinkUp(pid, peer, link) => self.link_up(pid, peer, link),
             SimEvent::LinkDown(pid, peer, link) => self.link_down(pid, peer, link),

@@ -18,7 +18,7 @@
 //! a restore, because the report may concern the restored state and not the one that is back.
 //!
 //! [`CorruptionReports`] knows no role, time or I/O, so `tests/model/corruption` checks this very type. `trust.rs`
-//! connects it to a replica, and [`Trust`] is the stored form of its decisions.
+//! connects it to a replica, and [`Notes`](bequest_recovery::notes::Notes) is the stored form of its decisions.
 
 use bequest_recovery::notes::Doubt;
 use bequest_recovery::planted;
