@@ -66,9 +66,7 @@ impl Flusher {
 
 fn report(inbox: &Inbox, group: GroupNumber, flushed: Result<u64, GroupError>) {
     match flushed {
-        Ok(index) => {
-            inbox.machine(group, MachineEvent::Flushed(index));
-        }
+        Ok(index) => inbox.machine(group, MachineEvent::Flushed(index)),
         Err(error) => inbox.machine(group, MachineEvent::Failed(error)),
     }
 }

@@ -238,8 +238,9 @@ impl Group {
     }
 
     fn publish(&mut self, update: StatusUpdate) {
-        // Such a status must not complete a join.
+        // Such a status must not complete a join. Load balancers still need the rest of the update.
         if self.has_failed && update.status.stopped.is_none() {
+            self.status.update(StatusUpdate { status: self.status.last(), is_news: false, ..update });
             return;
         }
         if update.is_news {

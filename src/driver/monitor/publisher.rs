@@ -60,11 +60,14 @@ impl Publisher {
     pub(crate) fn update(&self, update: StatusUpdate) {
         let StatusUpdate { mut status, is_news, members, failover_cause, version_min, bottleneck, marks, service } =
             update;
-        let previous = self.sender.borrow().reported.clone();
-        self.log_changes(&previous, &status);
-        let has_new_role = previous.role != status.role;
-        let wakes = is_news || (previous.version, previous.divergence) != (status.version, status.divergence);
+        self.log_progress(&status);
+        if is_news {
+            self.log_news(&self.last(), &status);
+        }
+        let has_new_role = self.sender.borrow().reported.role != status.role;
         self.sender.send_if_modified(|current| {
+            let previous = &current.reported;
+            let wakes = is_news || (previous.version, previous.divergence) != (status.version, status.divergence);
             current.statistics.failovers.observe(&status, failover_cause);
             if status.snapshot_index != previous.snapshot_index {
                 current.statistics.snapshot_seen = Instant::now();
@@ -86,7 +89,7 @@ impl Publisher {
         }
     }
 
-    fn log_changes(&self, previous: &Status, status: &Status) {
+    fn log_progress(&self, status: &Status) {
         let group = self.name.as_str();
         if let Some(store) = &status.store {
             let line = lock(&self.restore_log).observe(Instant::now(), store);
@@ -94,9 +97,14 @@ impl Publisher {
                 line.log(group, &store.url);
             }
         }
-        if status.version > previous.version {
+        let known = self.sender.borrow().reported.version;
+        if status.version > known {
             tracing::info!(group, version = status.version, "state machine reached a new version");
         }
+    }
+
+    fn log_news(&self, previous: &Status, status: &Status) {
+        let group = self.name.as_str();
         if previous.role != status.role {
             log_role(group, status);
         }
@@ -109,6 +117,11 @@ impl Publisher {
             (Some(_), None) if code.can_serve() => tracing::info!(group, "group recovered"),
             _ => {}
         }
+    }
+
+    /// The status as it was last published.
+    pub(crate) fn last(&self) -> Status {
+        self.sender.borrow().reported.clone()
     }
 
     pub(crate) fn members(&self) -> Vec<MemberLink> {
