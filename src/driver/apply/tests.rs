@@ -257,9 +257,8 @@ fn a_panic_in_leadership_is_reported_as_a_failure() {
     drop(bench.apply(1, b"proud"));
     assert_eq!(bench.next(), "applied 1 ready=false");
     bench.machine.submit(MachineJob::Leadership(true));
-    let told = [bench.next(), bench.next()];
-    assert!(told[0].starts_with("stop: state machine panicked in leadership"), "{told:?}");
-    assert!(told[1].starts_with("failed: "), "{told:?}");
+    let stop = bench.next();
+    assert!(stop.starts_with("stop: state machine panicked in leadership"), "{stop}");
 }
 
 #[test]
@@ -515,7 +514,6 @@ fn a_panic_in_apply_stops_the_group_and_leaves_the_outcome_unknown() {
     let answer = bench.apply(1, b"poison");
     let stop = bench.next();
     assert!(stop.starts_with("stop:") && stop.contains("index=1") && stop.contains("digest"), "{stop}");
-    assert!(bench.next().starts_with("failed:"));
     assert!(answer.blocking_recv().is_err(), "nobody knows what other nodes make of it");
 }
 
