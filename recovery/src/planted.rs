@@ -207,6 +207,7 @@ mod chosen {
         HeldLogIsDeletedButNamed: "a leader deletes the held log, and leaves it in the manifests",
         BacklogMustFitTheStore: "a leader uploads the whole WAL although the store only has room for a snapshot",
         FallbackOutranksWrites: "a leader keeps the older snapshot although the store and the WAL are full",
+        LogTakesTheLastRoom: "a leader without a fallback publishes log before it knows that its snapshot fits too",
         AnyRefusalDropsTheFallback: "a leader deletes the older snapshot although the store has not said that it is full",
         OutageIsAFullStore: "a leader gives up stored data because the store is unreachable",
         StandbyOnlyWrites: "a follower does not test that it can read what the leader has published",

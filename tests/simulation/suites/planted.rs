@@ -187,6 +187,7 @@ fn by(bug: Bug) -> By {
         OutageIsAFullStore => By::Schedule("neither_a_brief_refusal_nor_an_outage_costs_stored_data"),
         AnyRefusalDropsTheFallback => By::Schedule("a_store_that_refuses_uploads_for_another_reason_keeps_the_fallback"),
         FallbackOutranksWrites => By::Schedule("the_fallback_goes_only_when_writes_would_stop"),
+        LogTakesTheLastRoom => By::Schedule("the_log_leaves_the_last_room_to_a_slower_snapshot"),
         OldManifestIsBelieved => By::Schedule("a_follower_does_not_report_an_object_that_has_become_obsolete"),
         BacklogMustFitTheStore | StandbyOnlyWrites => By::Misconfigurations,
         BacklogOutOfOrder => By::RunsOf("caps"),

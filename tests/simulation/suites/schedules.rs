@@ -257,6 +257,7 @@ schedules! {
     full_store::writes_outrank_the_held_log,
     full_store::neither_a_brief_refusal_nor_an_outage_costs_stored_data,
     full_store::a_snapshot_replaces_a_backlog_that_does_not_fit,
+    full_store::the_log_leaves_the_last_room_to_a_slower_snapshot,
     full_store::the_fallback_goes_only_when_writes_would_stop,
     full_store::a_store_that_refuses_uploads_for_another_reason_keeps_the_fallback,
     full_store::room_is_made_whenever_the_leader_dies_or_loses_its_connection,

@@ -156,6 +156,35 @@ pub fn a_snapshot_replaces_a_backlog_that_does_not_fit() {
     });
 }
 
+/// The log is stored before the store answers the upload of the snapshot. With room for both, both are published.
+pub fn the_log_leaves_the_last_room_to_a_slower_snapshot() {
+    for fits_both in [false, true] {
+        stage(&ROOMY, |stage| {
+            stage.start_with_store();
+            stage.play("pass 5s");
+            stage.fill_store();
+            while stage.count("store: fallback dropped") == 0 {
+                stage.overwrite();
+            }
+            let old = *stage.catalog().snapshot();
+            stage.until("a snapshot replaces the log", |stage| *stage.catalog().snapshot() != old);
+            stage.0.store.setup.quota = None;
+            stage.hold_snapshots(1);
+            stage.play("pass 5s");
+            assert!(stage.0.store.is_holding(), "no snapshot is under way");
+            if !fits_both {
+                let quota = stage.0.store.bucket.bytes() - stage.catalog().snapshot().bytes / 2;
+                stage.0.store.setup.quota = Some(quota);
+            }
+            let skipped = stage.count("store: log skipped");
+            stage.0.release_store();
+            stage.must_write(500);
+            assert_eq!(stage.count("store: log skipped") == skipped, fits_both);
+            stage.must_be_reborn();
+        });
+    }
+}
+
 pub fn the_fallback_goes_only_when_writes_would_stop() {
     stage(&ROOMY, |stage| {
         stage.start_with_store();

@@ -39,6 +39,7 @@
 //! | `is_backlog_overdue` | Even the log's uploads keep being cut short. | The status reports it. |
 //! | `withholds_snapshots` | The state has been reported as corrupt (I15). | A snapshot under way is dropped, and only the log is offloaded. |
 //! | `skips_log` | The store has had no room for the log. | The next manifest extends no catalog. The status reports it. |
+//! | `has_made_room` | This leader has found the store full. | While the catalog has no fallback, the log waits for a smaller snapshot. |
 
 mod collector;
 mod full_store;
@@ -111,6 +112,7 @@ pub(super) struct Offloader {
     withholds_snapshots: bool,
     /// How the store has refused the log, while a snapshot is uploaded in its place.
     skips_log: Option<String>,
+    has_made_room: bool,
     full_store: FullStore,
     /// The uploads of manifests that may have been published, or may still be, since the pointer last moved.
     maybe_published: BTreeSet<UploadId>,
@@ -152,6 +154,7 @@ impl Offloader {
             is_backlog_overdue: false,
             withholds_snapshots: false,
             skips_log: None,
+            has_made_room: false,
             full_store: FullStore::default(),
             maybe_published: BTreeSet::new(),
             attempted: 0,
@@ -262,7 +265,7 @@ impl Offloader {
         if !can_wait {
             return BackgroundRate::default();
         }
-        let Some(catalog) = catalog else { return BackgroundRate::default() };
+        let Some(catalog) = catalog.filter(|it| !self.lacks_reserve(it)) else { return BackgroundRate::default() };
         let policy = policy(protocol, cx);
         let room =
             WalSize { bytes: policy.snapshot_room(catalog, unpacked_bytes(protocol, catalog)), segments: u64::MAX };
@@ -324,6 +327,7 @@ impl Offloader {
             return self.check_readers(&shared.protocol, cx, archive);
         };
         cx.push(Effect::Group(shared.protocol.info.number(), GroupEffect::Notice(Notice::StoreFull(relief))));
+        self.has_made_room = true;
         self.full_store.reconsider();
         self.is_stale = true;
         match relief {
@@ -360,6 +364,11 @@ impl Offloader {
         let is_possible = self.may_retry_snapshot(cx.now) && !self.snapshot_is_stalled(cx.now);
         let log_bytes = catalog.log_bytes() + unpacked_bytes(protocol, catalog);
         is_possible && policy(protocol, cx).state_bytes(catalog) < log_bytes.min(protocol.info.limits().wal_bytes)
+    }
+
+    /// Whether the store has been full, and holds no older snapshot and log whose deletion could make room again.
+    fn lacks_reserve(&self, catalog: &Catalog) -> bool {
+        self.has_made_room && catalog.snapshots.len() == 1 && !planted!(LogTakesTheLastRoom)
     }
 
     fn snapshot_is_stalled(&self, now: Now) -> bool {
@@ -414,7 +423,8 @@ impl Offloader {
                 let waits = snapshot.is_none() && self.snapshot.as_ref().is_some_and(is_small) && !is_urgent;
                 // Published log stays until a snapshot replaces it, so it must not take the room that the snapshot lacks.
                 let is_refused = self.snapshot.as_ref().is_some_and(|running| running.packs.problem().is_some());
-                if waits || (is_refused && self.prefers_snapshot(protocol, cx, catalog)) {
+                let may_be_refused = self.snapshot.is_some() && snapshot.is_none() && self.lacks_reserve(catalog);
+                if waits || ((is_refused || may_be_refused) && self.prefers_snapshot(protocol, cx, catalog)) {
                     return None;
                 }
                 let log = log.extent()?;
