@@ -253,7 +253,7 @@ fn core_config(settings: &Settings, address: &Address, sync: DiskSync) -> Config
         proposals_in_flight: settings.proposals_in_flight,
         reads_in_flight: settings.reads_in_flight,
         log_cache_bytes: settings.log_cache_bytes,
-        log_memory: Some(settings.log_memory()),
+        log_memory: settings.log_memory(),
         rate_cap: RateCap { chroot_bytes: address.chroot.len(), ..settings.rate_cap },
         ..defaults
     }

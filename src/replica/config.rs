@@ -46,8 +46,6 @@ pub struct Config {
     pub lead_near_zookeeper: bool,
     /// Evens out how many groups each node leads, among those that have this on. It overrides `lead_near_zookeeper`.
     pub spread_leaders: bool,
-    /// Makes replicas tell their peers whether they have stopped, and what their state machines report.
-    pub replica_reports: bool,
     /// Makes leaders answer without their local write while the disk is late, once a follower has the entry.
     pub applies_ahead_of_disk: bool,
     /// Makes leaders slow writers down while a live standby would need longer than this to take over.
@@ -79,7 +77,7 @@ pub struct Config {
     /// The memory budget, per group, for entries that are applied and persisted.
     pub log_cache_bytes: u64,
     /// The budget in bytes for the log entries that all groups together hold in memory.
-    pub log_memory: Option<u64>,
+    pub log_memory: u64,
     /// Limits what the node sends to ZooKeeper.
     pub rate_cap: RateCap,
 
@@ -111,7 +109,6 @@ impl Config {
             poll: Duration::from_secs(2),
             lead_near_zookeeper: false,
             spread_leaders: false,
-            replica_reports: true,
             applies_ahead_of_disk: true,
             takeover_bound: None,
             early_snapshot_interval: Some(Duration::from_secs(1)),
@@ -127,7 +124,7 @@ impl Config {
             proposals_in_flight: 8192,
             reads_in_flight: 8192,
             log_cache_bytes: 8 << 20,
-            log_memory: Some(Self::LOG_MEMORY),
+            log_memory: Self::LOG_MEMORY,
             rate_cap: RateCap::default(),
             entry_bytes_max: PROPOSAL_BYTES_MAX,
             pack_bytes: PACK_BYTES,

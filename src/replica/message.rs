@@ -403,7 +403,7 @@ pub(crate) struct GroupVersion {
 
 impl Envelope {
     pub(crate) fn new(from: Incarnation, to: Incarnation, body: Body) -> Self {
-        Self { from: from.0, to: to.0, body: Some(body), features: FORWARDING }
+        Self { from: from.0, to: to.0, body: Some(body), features: FORWARDING | REPORTS | SUBSTITUTES }
     }
 
     pub(crate) fn encoded(&self) -> Bytes {

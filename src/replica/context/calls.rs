@@ -183,12 +183,10 @@ pub(crate) struct Calls {
 
 impl Calls {
     pub(super) fn new(config: &Config) -> Self {
-        let mut calls = Self { cap: Cap::new(config.rate_cap), ..Self::default() };
+        let mut calls =
+            Self { cap: Cap::new(config.rate_cap), memory: Memory::new(config.log_memory), ..Self::default() };
         if let Some(interval) = config.early_snapshot_interval {
             calls.early.enable(EarlyRule { floor_bytes: config.early_snapshot_floor_bytes, interval });
-        }
-        if let Some(bytes) = config.log_memory {
-            calls.memory.set_budget(bytes);
         }
         calls
     }

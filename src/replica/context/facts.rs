@@ -121,8 +121,6 @@ pub(crate) struct Facts {
     pub(crate) shutting_down: bool,
     /// The number of replicas that have not been released.
     pub(crate) groups: u32,
-    /// Whether replicas report their condition to their peers.
-    pub(crate) sends_reports: bool,
     pub(crate) fast: FastTimers,
     pub(crate) sizes: Sizes,
     /// When the current connection to ZooKeeper was established.
@@ -138,7 +136,7 @@ const OUTDATED: Duration = Duration::from_secs(10);
 
 impl Facts {
     pub(super) fn new(config: &Config) -> Self {
-        Self { sends_reports: config.replica_reports, sizes: Sizes::new(config.entry_bytes_max), ..Self::default() }
+        Self { sizes: Sizes::new(config.entry_bytes_max), ..Self::default() }
     }
 
     /// Samples the latency of a completed write. It is smoothed like a round-trip time (RFC 6298), with a weight of

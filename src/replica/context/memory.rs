@@ -44,7 +44,7 @@ struct Account {
 
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    budget: Option<u64>,
+    budget: u64,
     accounts: BTreeMap<GroupNumber, Account>,
     total: u64,
     /// The part of the total that belongs to groups with an unfinished read pass.
@@ -62,8 +62,8 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    pub(crate) fn set_budget(&mut self, bytes: u64) {
-        self.budget = Some(bytes);
+    pub(crate) fn new(budget: u64) -> Self {
+        Self { budget, ..Self::default() }
     }
 
     pub(crate) fn total(&self) -> u64 {
@@ -76,14 +76,13 @@ impl Memory {
 
     /// The limit on one group's cache. It leaves that group room for a backlog.
     pub(crate) fn cache_bytes(&self, configured: u64) -> u64 {
-        self.budget.map_or(configured, |budget| configured.min(budget / 8))
+        configured.min(self.budget / 8)
     }
 
     /// How many bytes any one group may hold now.
     pub(crate) fn allowance(&self) -> u64 {
-        let Some(budget) = self.budget else { return u64::MAX };
-        let share = budget / 4 / self.accounts.len().max(1) as u64;
-        (budget / 4 * 3).saturating_sub(self.total).max(share)
+        let share = self.budget / 4 / self.accounts.len().max(1) as u64;
+        (self.budget / 4 * 3).saturating_sub(self.total).max(share)
     }
 
     /// Counts bytes at once, so that the events of one step cannot all claim the same room.
@@ -106,7 +105,7 @@ impl Memory {
         if usage.last_index != before.last_index {
             account.logged_at = now;
         }
-        if usage.has_cache && self.budget.is_some() && !account.is_in_caches {
+        if usage.has_cache && !account.is_in_caches {
             account.is_in_caches = true;
             self.caches.push_back((group, now));
         }
@@ -125,7 +124,7 @@ impl Memory {
 
     /// Returns the next group that must drop its cache, and then be recorded again.
     pub(crate) fn next_eviction(&mut self, now: Now) -> Option<GroupNumber> {
-        let is_short = self.total > self.budget? / 4;
+        let is_short = self.total > self.budget / 4;
         loop {
             let (group, queued_at) = *self.caches.front()?;
             if !is_short && now.since(queued_at) < CACHE_IDLE {
@@ -182,10 +181,9 @@ impl Memory {
     /// Whether the next overdraft must wait for state machines and disks to free some of the `draining` bytes.
     ///
     /// It waits while those bytes exceed half of the budget, but at most for [`DRAIN_TIMEOUT`]. The bytes then count as
-    /// stuck, and no later overdraft waits for them. Without a budget, no overdraft is ever granted.
+    /// stuck, and no later overdraft waits for them.
     fn must_wait_for_drain(&mut self, now: Now, draining: u64) -> bool {
-        let Some(budget) = self.budget else { return true };
-        if draining - self.stuck <= budget / 2 {
+        if draining - self.stuck <= self.budget / 2 {
             return false;
         }
         let draining_since = *self.draining_since.get_or_insert(now);
@@ -203,10 +201,9 @@ mod tests {
 
     #[test]
     fn paused_reads_wait_for_stuck_memory_only_once() {
-        let mut memory = Memory::default();
+        let mut memory = Memory::new(1000);
         let at = |seconds| Now(Duration::from_secs(seconds));
         let [hung, first, second] = [1, 2, 3].map(GroupNumber);
-        memory.set_budget(1000);
         memory.record(hung, at(0), Usage { bytes: 900, ..Usage::default() });
         for group in [first, second] {
             memory.record(group, at(0), Usage { bytes: 100, is_reading: true, ..Usage::default() });

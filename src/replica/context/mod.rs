@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bequest_recovery::keeper::{Request, Urgency};
 
-use super::message::{Body, Envelope, REPORTS, SUBSTITUTES};
+use super::message::{Body, Envelope};
 use crate::replica::{
     Answer, Config, Effect, GroupNumber, KeeperEffect, MachineEffect, NodeId, Now, PeerEffect, StoreCall, Token,
 };
@@ -131,10 +131,7 @@ impl Context<'_> {
     /// Sends a message to a peer, or drops it if the link is down.
     pub(crate) fn send(&mut self, peer: NodeId, body: Body) {
         if let (Some(own), Some(theirs)) = (self.facts.incarnation(), self.facts.link(peer)) {
-            let mut envelope = Envelope::new(own, theirs, body);
-            if self.facts.sends_reports {
-                envelope.features |= REPORTS | SUBSTITUTES;
-            }
+            let envelope = Envelope::new(own, theirs, body);
             self.push(Effect::Peer(PeerEffect::Send { peer, message: envelope.encoded() }));
         }
     }

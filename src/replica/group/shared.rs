@@ -39,12 +39,10 @@ impl Shared {
     pub(super) fn make_known(&mut self, cx: &mut Context<'_>, state: &dyn RoleState) {
         let Self { protocol, integrity, health } = self;
         let role = state.status(cx);
-        if cx.facts.sends_reports {
-            health.update_lag(protocol, cx, role.kind);
-            let readiness = health.readiness(protocol, integrity, cx, role.kind);
-            integrity.update_notes(protocol, health, cx, &role, readiness);
-            health.report_to_peers(protocol, integrity, cx, &role, readiness);
-        }
+        health.update_lag(protocol, cx, role.kind);
+        let readiness = health.readiness(protocol, integrity, cx, role.kind);
+        integrity.update_notes(protocol, health, cx, &role, readiness);
+        health.report_to_peers(protocol, integrity, cx, &role, readiness);
         health.publish_status(protocol, integrity, cx, state, role);
     }
 }

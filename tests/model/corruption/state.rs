@@ -165,7 +165,7 @@ impl Process {
     }
 
     pub fn knows_notes(&self) -> bool {
-        self.notes.are_known(true)
+        self.notes.are_known()
     }
 }
 
@@ -191,7 +191,6 @@ impl Node {
             log_end: self.log_end,
             was_recovered: self.process.was_recovered,
             has_restored: self.process.has_restored,
-            uses_notes: true,
         }
     }
 

@@ -78,10 +78,9 @@ impl World {
 
     /// What `Replica::finish_step` does after every input, in its order.
     fn finish_step(&mut self, node: usize) {
-        let state = self.nodes[node].local_state();
         let Process { reports, notes, custody, restore, tenure, request, removal, .. } = &mut self.nodes[node].process;
         if let Some(loaded @ Restore { phase: Phase::Loaded, .. }) = restore {
-            match reports.may_install(notes, state) {
+            match reports.may_install(notes) {
                 RestoreVerdict::Wait => {}
                 RestoreVerdict::Proceed => loaded.phase = Phase::Installing,
                 _ => *restore = None,
@@ -233,7 +232,7 @@ impl World {
         let state = replica.local_state();
         let Process { reports, notes, tenure, .. } = &mut replica.process;
         let tenure = tenure.as_mut().expect("it leads");
-        reports.snapshot_taken(notes, state, tenure.term, state.applied, tenure.newest);
+        reports.snapshot_taken(notes, tenure.term, state.applied, tenure.newest);
         if holds_ballot {
             tenure.taken = Some(Snapshot { name: self.commit, author: node, facts: replica.state.facts.of_snapshot() });
         }

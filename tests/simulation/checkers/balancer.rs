@@ -63,7 +63,7 @@ impl Process {
 
 impl World {
     pub fn check_balancer(&mut self) {
-        if self.now < self.balancer.check_at || self.mix.is_legacy {
+        if self.now < self.balancer.check_at {
             return;
         }
         self.balancer.check_at = self.now + CHECK_INTERVAL;

@@ -104,7 +104,7 @@ impl World {
             _ if !configurations.is_upgraded() => Change::Upgrade,
             _ if moves => Change::MoveToStore(store::location()),
             _ if deletes => Change::Delete(bootstrap::uuid(0)),
-            1..9 if compresses && !self.mix.is_legacy => Change::Compress,
+            1..9 if compresses => Change::Compress,
             0 => Change::SetLimits(Limits { wal_bytes: 64 << 10, wal_segments: 100, state_bytes: node << 20 }),
             1..7 => Change::Add(node),
             _ => Change::Remove(node),

@@ -84,14 +84,11 @@ pub struct ApplyThread {
 }
 
 impl ApplyThread {
-    /// Opens the state machine on the disk's state. With a `release`, it supports versions up to that one, and records
-    /// digests.
-    pub fn new(durable: bool, uses_time: bool, release: Option<u32>, disk: &State) -> Self {
-        let (machine, probe) = Lists::new(durable, uses_time, release.unwrap_or(VERSION_MAX), disk);
+    /// Opens the state machine on the disk's state. It supports versions up to `version_max`.
+    pub fn new(durable: bool, uses_time: bool, version_max: u32, disk: &State) -> Self {
+        let (machine, probe) = Lists::new(durable, uses_time, version_max, disk);
         let mut applier = Applier::recover(Box::new(machine)).expect("the machine's own state is whole");
-        if release.is_some() {
-            applier.record_digests();
-        }
+        applier.record_digests();
         let version = applier.version();
         Self {
             applier,
@@ -111,7 +108,8 @@ impl ApplyThread {
 
     /// Creates a volatile state machine from a snapshot.
     pub fn restored(uses_time: bool, chunks: Vec<Bytes>, applied: u64) -> Self {
-        let mut machine = Self { restore: Some((0, chunks)), ..Self::new(false, uses_time, None, &State::default()) };
+        let mut machine =
+            Self { restore: Some((0, chunks)), ..Self::new(false, uses_time, VERSION_MAX, &State::default()) };
         machine.finish(0, applied);
         machine
     }

@@ -35,12 +35,12 @@ pub fn create_as(zoo: &mut ZooModel, mix: &Mix, uuid: impl Fn(usize) -> Uuid) {
     cluster.extend(cluster_parents());
     let session = zoo.connect(0);
     // Administrators raise the level and turn compression on themselves.
-    let needs_level_2 = mix.administration == Administration::Off && (!mix.is_legacy || mix.store.is_some());
+    let needs_level_2 = mix.administration == Administration::Off;
     let groups = (0..mix.groups).map(|number| {
         let mut group = NewGroup::new(uuid(number), &voters, limits.clone());
         group.level = if needs_level_2 { 2 } else { 1 };
         group.config.snapshot_store = mix.store.map(|_| store::location().to_string()).unwrap_or_default();
-        group.config.is_compressed = !mix.is_legacy;
+        group.config.is_compressed = true;
         Request::Multi(group.transaction(&name(number)))
     });
     for request in std::iter::once(Request::Multi(cluster)).chain(groups) {

@@ -11,7 +11,7 @@ use crate::environment::rng::{Component, StreamId};
 use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::faults::crash::Termination;
 use crate::faults::mix::{Micros, MILLI, SECOND};
-use crate::suites::golden::peers::without_features;
+use crate::suites::golden::peers::{has_digests, without_features};
 
 /// How one node fails to reach another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -155,7 +155,7 @@ impl World {
         let round_trip = 2 * self.network.distance;
         // The kernel accepts connections for a paused process.
         let is_paused = there.and_then(|there| self.processes.get(&there)).is_some_and(|process| process.paused);
-        if is_paused && to.is_none() && back.is_none() && !self.mix.is_legacy {
+        if is_paused && to.is_none() && back.is_none() {
             self.after(1 + round_trip, SimEvent::LinkProgress(pid, peer, LinkProgress::Accepted));
         }
         if let Some(there) = handshake {
@@ -241,6 +241,9 @@ impl World {
         }
         let Some(mut rng) = self.rng_of(pid, Component::Link(peer.0)) else { return };
         self.counts.one("message");
+        if has_digests(&bytes) {
+            self.counts.one("digests sent");
+        }
         let delay = self.network.distance + self.draw_latency(&mut rng, self.mix.network);
         let dropped = self.draw_hit(pid, &mut rng, FaultHit::MessageDropped, self.mix.dropped);
         let reordered = self.draw_hit(pid, &mut rng, FaultHit::MessageLate, self.mix.reordered);

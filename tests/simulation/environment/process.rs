@@ -243,17 +243,11 @@ impl World {
             compression_bytes_min: Some(COMPRESSION_BYTES_MIN),
             ..Config::new(NodeId(place.node))
         };
-        if mix.is_legacy {
-            config.replica_reports = false;
-            config.applies_ahead_of_disk = false;
-            config.early_snapshot_interval = None;
-            config.log_memory = None;
-        }
         if let Some(interval) = mix.early_snapshots {
             config.early_snapshot_interval = Some(Duration::from_micros(interval));
             config.early_snapshot_floor_bytes = 16 << 10;
         }
-        config.log_memory = mix.log_memory.or(config.log_memory);
+        config.log_memory = mix.log_memory.unwrap_or(config.log_memory);
         (config.rate_cap.bytes_per_second, config.rate_cap.transactions_per_second) = mix.rate_cap.unzip();
         config.entry_bytes_max = mix.entry_bytes_max.unwrap_or(config.entry_bytes_max);
         config.pack_bytes = mix.store.map_or(config.pack_bytes, |store| store.pack_bytes.min(config.pack_bytes));
@@ -356,7 +350,7 @@ impl World {
         let inputs =
             inputs.into_iter().chain(inspected.map(|replica| Input::Group(replica.number, GroupInput::Inspect)));
         // The driver's timer may ask for this in any step.
-        let output = process.core.step(now, inputs.chain((!self.mix.is_legacy).then_some(Input::ForgetPeers)));
+        let output = process.core.step(now, inputs.chain([Input::ForgetPeers]));
         process.meter.record(self.now, &output);
         let Output { mut effects, wake_at, .. } = output;
         // Faults hit single effects only in the other phases.

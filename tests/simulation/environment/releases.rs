@@ -27,14 +27,18 @@ pub struct Service {
 
 impl World {
     /// The highest version that a process of this node supports if it starts now.
-    pub fn installed_release(&self, node: u64) -> Option<u32> {
+    pub fn installed_release(&self, node: u64) -> u32 {
         let by_time = (1 + self.now / RELEASE_INTERVAL).saturating_sub(node - 1).clamp(1, VERSION_MAX.into()) as u32;
         let version = if self.is_manual { self.service.installed.get(&node).copied().unwrap_or(1) } else { by_time };
-        (!self.mix.is_legacy).then_some(if self.mix.has_releases { version } else { 1 })
+        if self.mix.has_releases {
+            version
+        } else {
+            1
+        }
     }
 
     pub fn report_version(&mut self, pid: Pid, group: usize) {
-        let Some(process) = self.processes.get(&pid).filter(|_| !self.mix.is_legacy) else { return };
+        let Some(process) = self.processes.get(&pid) else { return };
         let reported = self.service.reported.entry(process.place.node).or_default();
         *reported = process.replicas[group].machine.version_max().max(*reported);
         let version = process.replicas[group].machine.version();

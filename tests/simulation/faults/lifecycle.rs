@@ -85,7 +85,7 @@ impl World {
             return self.after(5 * MILLI, SimEvent::Rejoin(pid, group));
         }
         let state = self.disks.entry(process.place).or_default().group(group).machine;
-        let release = (!self.mix.is_legacy).then(|| old.machine.version_max());
+        let release = old.machine.version_max();
         let machine = ApplyThread::new(self.durable, self.mix.uses_time, release, &state).sized_for(self.mix);
         let mut new = Replica::new(GroupNumber(old.number.0 + GROUPS_MAX), machine);
         // Calls that are still in the inbox are answered in the old replica's name.

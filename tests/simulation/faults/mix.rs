@@ -166,8 +166,6 @@ pub struct Mix {
     pub servers: usize,
     pub machines: Machines,
     pub clients: u64,
-    /// Whether the cores start from no options instead of a node's defaults, and groups are created at level 1.
-    pub is_legacy: bool,
     pub forwarding: Forwarding,
     pub administration: Administration,
     /// Whether nodes withdraw their candidacy and transfer the leadership to chosen nodes.
@@ -250,18 +248,8 @@ pub struct Mix {
     pub adjust: fn(&mut Config),
 }
 
-impl Mix {
-    /// The same runs without anything that was added after release 0.1.0.
-    pub const fn legacy(self) -> Self {
-        Self { is_legacy: true, forwarding: Forwarding::Off, fast_timeout: None, early_snapshots: None, ..self }
-    }
-}
-
-/// A mix by its name. The prefix `legacy-` selects its [legacy form](Mix::legacy).
+/// A mix by its name.
 pub fn named(name: &str) -> Option<&'static Mix> {
-    if let Some(base) = name.strip_prefix("legacy-") {
-        return Some(Box::leak(Box::new(Mix { name: name.to_owned().leak(), ..named(base)?.legacy() })));
-    }
     [MIXES, EXTENSIONS, STORES, SITES, CAPS, SURGES, SPREADS, COPIES, ENGINES]
         .into_iter()
         .flatten()

@@ -198,7 +198,7 @@ impl PeerReports {
         let is_due = self.has_news || self.standing != standing || cx.now >= self.repeat_at || error.is_some();
         self.has_news = false;
         self.standing = standing;
-        if !is_due || !cx.facts.sends_reports || !info.is_identified() {
+        if !is_due || !info.is_identified() {
             return;
         }
         // Every poll of the ballot ends here, so no timer is needed.
@@ -265,8 +265,7 @@ impl PeerReports {
         if !facts.is_linked(node) || self.stopped(facts, node).is_some() {
             return None;
         }
-        let reported = if facts.sends_reports { self.reported_unready(facts, node) } else { None };
-        let unready = reported.or(integrity.distrust(node));
+        let unready = self.reported_unready(facts, node).or(integrity.distrust(node));
         Some(Readiness { unready, takeover_time: self.takeover_time(facts, node).unwrap_or_default() })
     }
 

@@ -53,9 +53,6 @@ pub(super) fn judge(
 ) -> Option<Obstacle> {
     let evidence = Evidence { health, protocol, integrity };
     let obstacle = evidence.obstacle(cx, role);
-    if !cx.facts.sends_reports {
-        return obstacle;
-    }
     let before = health.service.service;
     health.service.service.presence = if role == ReplicaRole::Stopped { Presence::Stopped } else { Presence::Running };
     if !protocol.info().is_identified() {

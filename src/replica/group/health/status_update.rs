@@ -94,7 +94,7 @@ impl Health {
     ) -> MemberLink {
         if node == cx.config.node {
             let readiness = self.readiness(protocol, integrity, cx, role.kind());
-            let shows_readiness = cx.facts.sends_reports && role.error().is_none();
+            let shows_readiness = role.error().is_none();
             return MemberLink {
                 node,
                 addresses: Some(cx.config.addresses.clone()),

@@ -81,8 +81,8 @@ impl Health {
             (late_disk::is_far_behind(protocol, cx), StepDownCause::DiskStalled),
             (fails_snapshots, StepDownCause::SnapshotFailing),
         ]);
-        let may_yield = cause.is_some() && cx.facts.sends_reports;
-        let standby = if may_yield { self.peers_for(protocol, integrity, cx, Need::Automatic).next() } else { None };
+        let standby =
+            if cause.is_some() { self.peers_for(protocol, integrity, cx, Need::Automatic).next() } else { None };
         let (Some(cause), Some(standby)) = (cause, standby) else {
             self.leadership.may_yield_since = None;
             return None;

@@ -36,10 +36,9 @@ enum Stage {
 }
 
 impl CheckingDeletion {
-    /// The group whose deletion would explain the error, or `None` if the replica should stop without checking. A core
-    /// without reports always stops at once, as release 0.1.0 does.
-    pub(crate) fn suspected_group(protocol: &Protocol, cx: &Context<'_>, error: &GroupError) -> Option<Uuid> {
-        if !cx.facts.sends_reports || planted!(DeletionIsDamage) {
+    /// The group whose deletion would explain the error, or `None` if the replica should stop without checking.
+    pub(crate) fn suspected_group(protocol: &Protocol, error: &GroupError) -> Option<Uuid> {
+        if planted!(DeletionIsDamage) {
             return None;
         }
         match error {

@@ -44,14 +44,6 @@ pub struct LocalState {
     pub was_recovered: bool,
     /// A snapshot has replaced the state since the join.
     pub has_restored: bool,
-    /// The replica reads and writes the notes. A core without replica reports does not.
-    pub uses_notes: bool,
-}
-
-impl LocalState {
-    fn knows(&self, notes: &NotesView) -> bool {
-        notes.are_known(self.uses_notes)
-    }
 }
 
 /// Why a replica restores a snapshot.
@@ -162,9 +154,9 @@ impl CorruptionReports {
     ///
     /// The leader publishes the snapshot only once the notes have [stored that](NotesView::has_unstored_origins), so
     /// that a later report finds it (I16).
-    pub fn snapshot_taken(&mut self, notes: &mut NotesView, state: LocalState, term: u64, index: u64, newest: u64) {
+    pub fn snapshot_taken(&mut self, notes: &mut NotesView, term: u64, index: u64, newest: u64) {
         // Overwriting corrupt notes would hide from the operator that a divergence may have been lost with them.
-        if state.uses_notes && index > newest && !notes.are_corrupt() {
+        if index > newest && !notes.are_corrupt() {
             self.note(notes, Change::Authored { term, index, newest });
         }
     }
@@ -188,7 +180,7 @@ impl CorruptionReports {
         }
         let is_requested = purpose == RestorePurpose::RequestedRebuild;
         let replacement = Replacement { snapshot, applied: state.reached, is_requested };
-        self.announce(notes, state, replacement);
+        self.announce(notes, replacement);
         let safeguard = self.choose_safeguard(notes, replacement, doubt, members);
         self.restoring = Some(Restoring { replacement, doubt, safeguard, is_rechecked: false });
         self.consequences.facts_changed = true;
@@ -199,11 +191,8 @@ impl CorruptionReports {
     ///
     /// A restore can take hours, so the notes are read again before the old state is given up. If the snapshot's doubt
     /// has grown, the restore starts over, because the state may now need a copy.
-    pub fn may_install(&mut self, notes: &mut NotesView, state: LocalState) -> Verdict {
+    pub fn may_install(&mut self, notes: &mut NotesView) -> Verdict {
         let Some(restoring) = &mut self.restoring else { return Verdict::Proceed };
-        if !state.uses_notes {
-            return Verdict::Proceed;
-        }
         if !restoring.is_rechecked {
             restoring.is_rechecked = true;
             notes.sync();
@@ -216,7 +205,7 @@ impl CorruptionReports {
         if replaces_a_state && notes.get().snapshot_doubt(replacement.snapshot) > doubt {
             return Verdict::Abandon;
         }
-        self.announce(notes, state, replacement);
+        self.announce(notes, replacement);
         // A crash can bring the old state back. The next start must then know that a report may concern the new one.
         let is_known_corrupt = own_doubt(notes).is_reported && !has_taken_over(notes);
         if replaces_a_state && !is_known_corrupt && !notes.are_corrupt() {
@@ -375,7 +364,7 @@ impl CorruptionReports {
 
     /// Puts this node's snapshots in doubt, whatever becomes of the report itself. Returns the cause if the state is lost.
     fn doubt_own_snapshots(&mut self, notes: &mut NotesView, state: LocalState) -> Option<String> {
-        if !state.knows(notes) {
+        if !notes.are_known() {
             return None;
         }
         let report = self.unnoted.take()?;
@@ -411,7 +400,7 @@ impl CorruptionReports {
         let noted = noted_report(notes);
         if let Some(cause) = self.report.clone() {
             let is_missing = noted.is_none_or(|noted| noted != cause && is_only_a_warning(notes));
-            if !state.knows(notes) || !is_missing {
+            if !notes.are_known() || !is_missing {
                 return None;
             }
             self.note(notes, Change::Reported { cause: cause.clone(), index: state.applied });
@@ -441,8 +430,8 @@ impl CorruptionReports {
         self.defect = None;
     }
 
-    fn announce(&mut self, notes: &mut NotesView, state: LocalState, replacement: Replacement) {
-        if state.uses_notes && !planted!(RestoreIsNotAnnounced) {
+    fn announce(&mut self, notes: &mut NotesView, replacement: Replacement) {
+        if !planted!(RestoreIsNotAnnounced) {
             self.note(notes, Change::Restoring(replacement));
         }
     }

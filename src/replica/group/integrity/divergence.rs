@@ -13,12 +13,12 @@ impl Integrity {
     /// hours, and may not give the chosen side.
     pub(super) fn await_differing_entry(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         let Some(first) = self.notes.get().divergence() else { return };
-        let state = local_state(protocol, cx);
+        let state = local_state(protocol);
         if state.applied >= first.index || planted!(DivergenceEndsDuringAReplay) {
             return;
         }
         // A discarded state does not replay that entry, and the notes already have the side of the snapshot that it needs.
-        if self.notes.get().is_trusted(cx.config.node.0) && !self.is_discarded(protocol, cx) {
+        if self.notes.get().is_trusted(cx.config.node.0) && !self.is_discarded(protocol) {
             self.note(protocol, cx, Change::SideLost);
         }
         if state.reached.max(state.delivered) >= first.index && !planted!(ReplayKeepsItsSide) {

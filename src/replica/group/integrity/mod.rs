@@ -135,8 +135,8 @@ impl Integrity {
 
     /// Whether the notes show a starting replica if it may continue from its state. A divergence could still end before
     /// they have the loss of its side, and that end would discard the state.
-    pub(crate) fn may_catch_up(&self, cx: &Context<'_>) -> bool {
-        self.knows_notes(cx) && !self.notes.has_unstored_loss_of_side()
+    pub(crate) fn may_catch_up(&self) -> bool {
+        self.knows_notes() && !self.notes.has_unstored_loss_of_side()
     }
 
     /// The index below which a snapshot may be of a side that was discarded.

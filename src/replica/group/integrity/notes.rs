@@ -193,10 +193,10 @@ impl NotesView {
         self.version
     }
 
-    /// Whether the notes have been read, or are not used. A replica restores nothing before this, because its state may
+    /// Whether the notes have been read. A replica restores nothing before this, because its state may
     /// be the only right one.
-    pub fn are_known(&self, are_used: bool) -> bool {
-        self.has_read || !are_used
+    pub fn are_known(&self) -> bool {
+        self.has_read
     }
 
     /// Whether the last [`refresh`](Self::refresh) has completed.

@@ -11,9 +11,9 @@ use crate::replica::group::health::Health;
 use crate::replica::group::protocol::state::Protocol;
 
 impl Integrity {
-    /// Whether the notes have been read, or this core does not use them.
-    pub(crate) fn knows_notes(&self, cx: &Context<'_>) -> bool {
-        self.notes.are_known(cx.facts.sends_reports)
+    /// Whether the notes have been read.
+    pub(crate) fn knows_notes(&self) -> bool {
+        self.notes.are_known()
     }
 
     pub(crate) fn notes_version(&self) -> Option<i32> {
@@ -46,7 +46,7 @@ impl Integrity {
     pub(super) fn advance_notes(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         let notes = &mut self.notes;
         let info = protocol.info();
-        if !cx.facts.sends_reports || !cx.facts.usable() || !info.is_identified() {
+        if !cx.facts.usable() || !info.is_identified() {
             return;
         }
         let Some(request) = notes.next_request() else { return };

@@ -36,7 +36,7 @@ pub(crate) fn replace_corrupt_state(
     shared: &mut Shared,
     cx: &mut Context<'_>,
 ) -> Step {
-    if !cx.facts.sends_reports || !shared.integrity.corruption.is_in_doubt(&shared.integrity.notes) {
+    if !shared.integrity.corruption.is_in_doubt(&shared.integrity.notes) {
         return STAY;
     }
     if role.kind() == ReplicaRole::Leader {
@@ -55,7 +55,7 @@ pub(crate) fn replace_corrupt_state(
         shared.integrity.rebuild.transfer_succeeded();
     }
     let helps = shared.integrity.corruption.fails_verification() || shared.integrity.prevails(leader);
-    if helps && shared.integrity.may_rebuild_itself(cx) && shared.integrity.rebuild.take_retry(cx.now) {
+    if helps && shared.integrity.may_rebuild_itself() && shared.integrity.rebuild.take_retry(cx.now) {
         shared.integrity.rebuild.begin(cx, None);
         return Break(Transition::Follow);
     }

@@ -36,7 +36,7 @@ impl Integrity {
                 error,
                 GroupError::UnknownEntry { .. } | GroupError::Damaged { .. } | GroupError::ObjectUnreadable { .. }
             );
-        if !is_noted || !cx.facts.sends_reports || !self.knows_notes(cx) || self.has_failed {
+        if !is_noted || !self.knows_notes() || self.has_failed {
             return false;
         }
         self.has_failed = true;
@@ -100,9 +100,9 @@ impl Integrity {
     }
 
     /// Whether this replica may begin a rebuild without an operator now.
-    pub(super) fn may_rebuild_itself(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn may_rebuild_itself(&self) -> bool {
         let is_safe = self.notes.divergence().is_none() || planted!(DivergedStateIsRepaired);
-        cx.facts.sends_reports && is_safe && !self.rebuild.is_running()
+        is_safe && !self.rebuild.is_running()
     }
 
     /// Begins a rebuild for a starting replica, and returns whether it did. Each leader is asked once, so that a node in a
@@ -111,7 +111,7 @@ impl Integrity {
         let term = protocol.ballot().current().term;
         let tried = self.failure(cx).map_or(0, |failure| failure.rebuild_term).max(self.rebuild.automatic_term());
         let has_source = protocol.ballot().other_leader(cx).is_some() && !self.leader_is_reported(protocol, cx);
-        let begins = self.may_rebuild_itself(cx) && tried < term && has_source;
+        let begins = self.may_rebuild_itself() && tried < term && has_source;
         if begins {
             self.rebuild.begin_automatic(cx, term);
         }

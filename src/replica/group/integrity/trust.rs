@@ -18,7 +18,7 @@ use crate::replica::group::protocol::state::Protocol;
 use crate::replica::status::Need;
 use crate::replica::NodeId;
 
-pub(super) fn local_state(protocol: &Protocol, cx: &Context<'_>) -> LocalState {
+pub(super) fn local_state(protocol: &Protocol) -> LocalState {
     let apply = protocol.apply();
     LocalState {
         applied: apply.applied(),
@@ -27,7 +27,6 @@ pub(super) fn local_state(protocol: &Protocol, cx: &Context<'_>) -> LocalState {
         log_end: protocol.log().last_index(),
         was_recovered: apply.was_recovered(),
         has_restored: apply.last_restored().index > 0,
-        uses_notes: cx.facts.sends_reports,
     }
 }
 
@@ -53,7 +52,7 @@ impl Integrity {
 
     /// Takes a report from before the join.
     pub(crate) fn report_found(&mut self, protocol: &Protocol, health: &Health, cx: &mut Context<'_>, cause: &str) {
-        let state = local_state(protocol, cx);
+        let state = local_state(protocol);
         self.corruption.find(&self.notes, state, cause);
         self.carry_out_consequences(protocol, cx);
         self.note_report(protocol, health, cx);
@@ -61,7 +60,7 @@ impl Integrity {
 
     /// Makes the replica and the notes agree. Returns the cause if the report was new to either.
     pub(super) fn reconcile(&mut self, protocol: &Protocol, cx: &mut Context<'_>) -> Option<String> {
-        let state = local_state(protocol, cx);
+        let state = local_state(protocol);
         let cause = self.corruption.reconcile(&mut self.notes, state);
         self.carry_out_consequences(protocol, cx);
         cause
@@ -88,8 +87,7 @@ impl Integrity {
         index: u64,
         newest: u64,
     ) {
-        let state = local_state(protocol, cx);
-        self.corruption.snapshot_taken(&mut self.notes, state, term, index, newest);
+        self.corruption.snapshot_taken(&mut self.notes, term, index, newest);
         self.carry_out_consequences(protocol, cx);
     }
 
@@ -106,7 +104,7 @@ impl Integrity {
 
     /// Announces a restore of `snapshot`, and returns whether it may begin now.
     pub(crate) fn may_restore(&mut self, protocol: &Protocol, cx: &mut Context<'_>, snapshot: SnapshotName) -> bool {
-        let state = local_state(protocol, cx);
+        let state = local_state(protocol);
         let purpose = self.rebuild.restore_purpose();
         let verdict =
             self.corruption.begin_restore(&mut self.notes, state, snapshot, purpose, protocol.info().voters());
@@ -119,8 +117,7 @@ impl Integrity {
 
     /// Decides what to do with a snapshot that the state machine has loaded.
     pub(crate) fn may_install(&mut self, protocol: &Protocol, cx: &mut Context<'_>) -> Verdict {
-        let state = local_state(protocol, cx);
-        let verdict = self.corruption.may_install(&mut self.notes, state);
+        let verdict = self.corruption.may_install(&mut self.notes);
         self.carry_out_consequences(protocol, cx);
         verdict
     }
@@ -128,7 +125,7 @@ impl Integrity {
     /// The state machine has installed a snapshot, so the state has that snapshot's side and doubt. Call this before the
     /// applied index moves there, because the rules need the state that the snapshot has replaced.
     pub(crate) fn restored(&mut self, protocol: &Protocol, cx: &mut Context<'_>, snapshot: SnapshotName) {
-        let old = local_state(protocol, cx);
+        let old = local_state(protocol);
         let purpose = self.rebuild.restore_purpose();
         let was_requested_or_reported = self.rebuild.is_requested() || self.corruption.is_reported();
         if self.corruption.defect().is_some() {
@@ -145,13 +142,13 @@ impl Integrity {
     }
 
     /// Whether the replica has started with a state that was discarded, and must restore a snapshot.
-    pub(crate) fn is_discarded(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
-        CorruptionReports::is_discarded(&self.notes, local_state(protocol, cx))
+    pub(crate) fn is_discarded(&self, protocol: &Protocol) -> bool {
+        CorruptionReports::is_discarded(&self.notes, local_state(protocol))
     }
 
     /// Whether the state must be replaced, whatever the WAL holds.
-    pub(crate) fn must_restore(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
-        self.rebuild.floor().is_some() || self.is_discarded(protocol, cx)
+    pub(crate) fn must_restore(&self, protocol: &Protocol) -> bool {
+        self.rebuild.floor().is_some() || self.is_discarded(protocol)
     }
 
     /// Whether others can be rebuilt from a member.

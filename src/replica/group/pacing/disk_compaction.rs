@@ -28,8 +28,8 @@ pub(crate) struct DiskCompaction {
     obsolete_bytes: u64,
     /// The state was at least this far when the last compaction started a flush.
     last_flush: Option<Position>,
-    /// The state is durable up to this index. It is `None` if the driver runs no flushes.
-    flushed: Option<u64>,
+    /// The state is durable up to this index.
+    flushed: u64,
     /// The compactions that wait for a flush, oldest first.
     waiting: VecDeque<Compaction>,
 }
@@ -57,10 +57,6 @@ impl DiskCompaction {
         Some(Compaction { base, bytes })
     }
 
-    pub(crate) fn awaits_flushes(&self) -> bool {
-        self.flushed.is_some()
-    }
-
     /// Adds a compaction, and returns how far the disk may be compacted now. A flush that hangs must not fill the disk,
     /// so no more than the WAL limit waits.
     pub(crate) fn add(&mut self, compaction: Compaction, wal_bytes: u64) -> Option<Position> {
@@ -70,7 +66,7 @@ impl DiskCompaction {
 
     /// The state is durable up to `index`. Returns how far the disk may be compacted now.
     pub(crate) fn flushed(&mut self, index: u64) -> Option<Position> {
-        self.flushed = Some(index);
+        self.flushed = index;
         self.release(u64::MAX)
     }
 
@@ -84,7 +80,7 @@ impl DiskCompaction {
     fn release(&mut self, waiting_bytes_max: u64) -> Option<Position> {
         let mut base = None;
         while let Some(oldest) = self.waiting.front() {
-            let is_covered = self.flushed.is_none_or(|flushed| flushed >= oldest.base.index);
+            let is_covered = self.flushed >= oldest.base.index;
             let waiting_bytes: u64 = self.waiting.iter().map(|compaction| compaction.bytes).sum();
             if !is_covered && waiting_bytes <= waiting_bytes_max && !planted!(FlushIsNotAwaited) {
                 break;
@@ -117,7 +113,6 @@ mod tests {
     fn compactions_wait_for_a_flush_until_they_exceed_the_wal_limit() {
         let mut disk = DiskCompaction::default();
         let add = |disk: &mut DiskCompaction, index| disk.add(Compaction { base: at(index), bytes: 100 }, 400);
-        assert_eq!(add(&mut disk, 10), Some(at(10)), "this driver runs no flushes");
         disk.flushed(10);
         assert_eq!([20, 30, 40].map(|index| add(&mut disk, index)), [None; 3]);
         assert_eq!(disk.flushed(35), Some(at(30)));

@@ -107,7 +107,7 @@ impl Failover {
         shared.protocol.drain_before_pass(cx)?;
         let mut catch_up = CatchUp::new(self.authority());
         match (session, ahead) {
-            (Some(session), Some(ahead)) => catch_up.adopt_pass(shared, cx, ahead, session),
+            (Some(session), Some(ahead)) => catch_up.adopt_pass(shared, ahead, session),
             _ => catch_up.start_pass(shared, cx, session),
         }
         Ok(catch_up)
@@ -131,7 +131,7 @@ impl Failover {
     ) -> Result<(), GroupError> {
         catch_up::replay(shared, cx, self.authority(), tail);
         if self.is_cold || tail.snapshot.is_some() {
-            shared.protocol.apply.set_replay_end(cx, tail.end.index);
+            shared.protocol.apply.set_replay_end(tail.end.index);
         }
         // An earlier pass may have found the newest snapshot corrupt, even if the last pass did not.
         if shared.protocol.snapshots.newest_is_unreadable() {

@@ -183,16 +183,16 @@ impl Replica {
     /// Takes the outcome of a request for the notes. A starting replica waits for the notes as it does for the ballot,
     /// so the role hears of them through its handlers for the ballot.
     fn notes_outcome(&mut self, cx: &mut Context<'_>, call: NotesCall, outcome: Outcome) {
-        let was_waiting = !self.shared.integrity.may_catch_up(cx);
+        let was_waiting = !self.shared.integrity.may_catch_up();
         let is_refused = matches!(outcome, Outcome::Refused(_));
         self.shared.integrity.notes_outcome(&self.shared.protocol, &self.shared.health, cx, call, outcome);
         self.run(cx, |role, shared, cx| {
-            let are_known = shared.integrity.knows_notes(cx);
+            let are_known = shared.integrity.knows_notes();
             if !are_known && is_refused {
                 Break(Transition::Fail(GroupError::Denied { path: shared.protocol.info.paths().notes() }))
             } else if !are_known {
                 role.handle(shared, cx, RoleEvent::BallotUnreadable { denied: false })
-            } else if was_waiting && shared.integrity.may_catch_up(cx) && shared.protocol.ballot.get().is_some() {
+            } else if was_waiting && shared.integrity.may_catch_up() && shared.protocol.ballot.get().is_some() {
                 role.handle(shared, cx, RoleEvent::BallotChanged)
             } else {
                 STAY
@@ -303,7 +303,7 @@ impl Replica {
                 }
                 self.shared.health.set_machine_silent(false);
             }
-            MachineEvent::Silent => self.shared.health.set_machine_silent(cx.facts.sends_reports),
+            MachineEvent::Silent => self.shared.health.set_machine_silent(true),
             MachineEvent::SnapshotTaken { applied, .. } => {
                 self.shared.health.snapshot_taken(&self.shared.protocol, applied);
                 self.shared.protocol.apply.clear_work();

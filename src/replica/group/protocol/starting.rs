@@ -321,7 +321,7 @@ impl Starting {
         self.check_leader(shared, cx)?;
         if matches!(self, Self::CatchingUp(_))
             || !shared.protocol.info.is_member(cx)
-            || !shared.integrity.may_catch_up(cx)
+            || !shared.integrity.may_catch_up()
         {
             return STAY;
         }
@@ -343,7 +343,7 @@ impl Starting {
     }
 
     fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if !self.goes_first(shared, cx) || !shared.integrity.may_catch_up(cx) {
+        if !self.goes_first(shared, cx) || !shared.integrity.may_catch_up() {
             return STAY;
         }
         match Failover::detect(shared, cx) {
@@ -362,7 +362,7 @@ impl Starting {
         let waits = match news {
             HolderNews::Recovering => true,
             HolderNews::Restoring if planted!(RestoringHolderIsAwaited) => true,
-            HolderNews::Restoring => !has_store && catch_up.needs_snapshot(shared, cx),
+            HolderNews::Restoring => !has_store && catch_up.needs_snapshot(shared),
             HolderNews::Serving | HolderNews::Dead => false,
         };
         if waits {

@@ -61,9 +61,7 @@ pub(crate) struct Protocol {
 impl Protocol {
     pub(crate) fn new(cx: &mut Context<'_>, join: Join) -> Self {
         let mut log = LocalLog::new(join.group, join.local);
-        if cx.config.replica_reports {
-            log.flushed(cx, join.applied);
-        }
+        log.flushed(cx, join.applied);
         Self {
             info: GroupInfo::new(join.group, join.name, join.uuid),
             ballot: BallotView::default(),

@@ -78,7 +78,7 @@ impl CurrentRole {
                 self.enter(Starting::catching_up(), shared, cx);
             }
             Transition::CaughtUp(place) => {
-                shared.protocol.apply.set_replay_end(cx, shared.protocol.log.verified().index);
+                shared.protocol.apply.set_replay_end(shared.protocol.log.verified().index);
                 self.enter(Follower::new(Some(place)), shared, cx);
                 shared.protocol.read_ballot(cx);
                 // The ballot may be vacant, or name this node's previous incarnation.
@@ -124,14 +124,14 @@ impl CurrentRole {
             }
             Transition::Fail(error) if self.absorb_failure(&error) => {}
             Transition::Fail(error) if self.held_ballot().is_some() => {
-                let why = match CheckingDeletion::suspected_group(&shared.protocol, cx, &error) {
+                let why = match CheckingDeletion::suspected_group(&shared.protocol, &error) {
                     Some(_) => Condition::CheckingDeletion,
                     None => Condition::Failed(error.clone()),
                 };
                 self.resign(shared, cx, why, Some(Transition::Stop(error)));
             }
             Transition::Fail(error) | Transition::Stop(error) => {
-                let Some(uuid) = CheckingDeletion::suspected_group(&shared.protocol, cx, &error) else {
+                let Some(uuid) = CheckingDeletion::suspected_group(&shared.protocol, &error) else {
                     return Break(Transition::Halt(error));
                 };
                 shared.protocol.reject_batch(cx);

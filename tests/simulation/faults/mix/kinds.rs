@@ -91,7 +91,6 @@ const TWO: Mix = Mix {
     servers: 3,
     machines: Machines::Any,
     clients: 3,
-    is_legacy: false,
     forwarding: Forwarding::Sometimes,
     administration: Administration::Off,
     steers_elections: false,
@@ -166,7 +165,7 @@ const BACKWARDS: Mix = Mix {
 pub const MIXES: &[Mix] = &[
     TWO,
     Mix { name: "embedded", share: 2, fast_timeout: None, ..TWO },
-    Mix { name: "legacy", share: 2, ..TWO.legacy() },
+    Mix { name: "leader-only", share: 2, forwarding: Forwarding::Off, fast_timeout: None, ..TWO },
     // Frequent crashes and lost disks, and little else.
     Mix {
         name: "rebirth",

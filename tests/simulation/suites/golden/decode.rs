@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use bequest_recovery::compression::plain_record;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Request};
-use bequest_recovery::path::{number, WalName, GROUPS, NODES};
+use bequest_recovery::path::{number, GroupPaths, WalName, GROUPS, NODES};
 use bequest_recovery::record::{self, Answer, Ballot, Manifest, Pin, Pointer, Record, Registration, Segment};
 use bytes::Bytes;
 
@@ -67,8 +68,18 @@ pub fn span(first: u64, last: u64) -> String {
     }
 }
 
-fn open<R: Record>(data: &Bytes) -> Option<R> {
-    record::open(data, None).ok()
+/// Whether a request only reads or writes the notes. A transaction that checks just the anchor precedes such a read.
+pub fn is_about_notes(request: &Request) -> bool {
+    let notes = GroupPaths::new(&bootstrap::name(0)).notes();
+    match request {
+        Request::Multi(ops) => ops.iter().all(|op| checks_an_anchor(op) || op.path() == notes),
+        Request::Get { path, .. } | Request::Exists { path, .. } | Request::Children { path, .. } => *path == notes,
+    }
+}
+
+/// Decodes a record, which may be compressed.
+pub fn open<R: Record>(data: &Bytes) -> Option<R> {
+    record::open(&plain_record(data)?, None).ok()
 }
 
 impl Place {

@@ -15,7 +15,7 @@ struct Envelope {
     from: u64,
     #[prost(uint64, tag = "2")]
     to: u64,
-    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     body: Option<Body>,
 }
 
@@ -39,6 +39,10 @@ enum Body {
     StoreChecked(Vec<u8>),
     #[prost(bytes = "vec", tag = "11")]
     LeadRequest(Vec<u8>),
+    #[prost(bytes = "vec", tag = "12")]
+    Report(Vec<u8>),
+    #[prost(bytes = "vec", tag = "13")]
+    Digests(Vec<u8>),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -79,7 +83,7 @@ struct RaftBytes {
     message: Vec<u8>,
 }
 
-/// Describes a message, and returns whether it is only a heartbeat.
+/// Describes a message, and returns whether it is routine: a heartbeat, a report or digests.
 pub fn message(bytes: &Bytes) -> (String, bool) {
     let Some(body) = Envelope::decode(bytes.clone()).ok().and_then(|envelope| envelope.body) else {
         return ("a message nobody understands".to_owned(), false);
@@ -96,8 +100,20 @@ pub fn message(bytes: &Bytes) -> (String, bool) {
         Body::StoreCheck(_) => ("store check".to_owned(), false),
         Body::StoreChecked(_) => ("result of a store check".to_owned(), false),
         Body::LeadRequest(_) => ("request to lead".to_owned(), false),
+        Body::Report(_) => ("report".to_owned(), true),
+        Body::Digests(_) => ("digests".to_owned(), true),
         Body::Forward(forward) => (forward_message(forward), false),
     }
+}
+
+/// Whether a message carries digests.
+pub fn has_digests(bytes: &Bytes) -> bool {
+    #[derive(prost::Message)]
+    struct Digests {
+        #[prost(bytes = "bytes", optional, tag = "13")]
+        body: Option<Bytes>,
+    }
+    Digests::decode(bytes.clone()).is_ok_and(|digests| digests.body.is_some())
 }
 
 /// Returns a Raft heartbeat with its term replaced, or `None` for any other message.

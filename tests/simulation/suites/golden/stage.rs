@@ -3,9 +3,10 @@
 use bequest::unstable::replica::status::ReplicaRole;
 use bequest::unstable::replica::{GroupInput, Input};
 use bequest_recovery::path::GroupPaths;
-use bequest_recovery::record::{self, Segment, Uuid};
+use bequest_recovery::record::{Segment, Uuid};
 use bytes::Bytes;
 
+use super::decode::open;
 use super::script::{Command, Condition, End, Failure, Script, Step, Target};
 use super::transcript::Transcript;
 use crate::environment::bootstrap;
@@ -33,9 +34,6 @@ pub const CALM: Mix = Mix {
     ..QUIET
 };
 
-/// Golden scripts and the model's traces cover the protocol alone, without reports and notes.
-const RECORDED: Mix = CALM.legacy();
-
 // The longest wait for a condition.
 const TIMEOUT: Micros = 60 * SECOND;
 // Longer than three heartbeat intervals.
@@ -51,7 +49,7 @@ const fn fixed(delay: Micros) -> Delay {
 /// If the script is invalid, or a command cannot be executed.
 pub fn play(text: &str) -> Result<String, Failure> {
     let script: Script = text.parse()?;
-    let mut stage = Stage { mix: RECORDED, world: None };
+    let mut stage = Stage { mix: CALM, world: None };
     let mut played = Vec::new();
     for block in &script.blocks {
         let mut lines = block.head.clone();
@@ -116,7 +114,7 @@ impl Stage {
 
 /// Creates a world without randomness, which is driven by [`World::execute`].
 pub fn empty() -> World {
-    calm(&RECORDED)
+    calm(&CALM)
 }
 
 fn calm(mix: &'static Mix) -> World {
@@ -282,7 +280,7 @@ impl World {
             }
             Target::Segment(index) => {
                 let holds = |data: &Bytes| {
-                    record::open::<Segment>(data, None).is_ok_and(|segment| {
+                    open::<Segment>(data).is_some_and(|segment| {
                         let last = segment.prev_index + segment.entries.len() as u64;
                         (segment.prev_index + 1..=last).contains(&index)
                     })

@@ -1,9 +1,9 @@
 //! The transcript of a run, in the protocol's terms. Each step of a core is one line: its inputs, an arrow, and its
 //! effects in order.
 //!
-//! The transcript omits heartbeats, polls that find nothing new, and unimportant inputs. It never omits a change to
-//! ZooKeeper, a disk or a state machine, or a reply to a client. A transaction whose response never reaches its sender
-//! gets a line of its own.
+//! The transcript omits heartbeats, polls that find nothing new, and unimportant inputs. It also omits the peer reports,
+//! the digests and the notes, which have their own suites. It omits no other change to ZooKeeper, a disk or a state
+//! machine, and no reply to a client. A transaction whose response never reaches its sender gets a line of its own.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use bequest::unstable::replica::{
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, RequestId};
 use bequest_recovery::model::{Change, ZooModel};
 
-use super::decode::{span, Decoder, Kind};
+use super::decode::{is_about_notes, span, Decoder, Kind};
 use super::line::{push_once, render, EffectText, Importance, Line};
 use super::peers;
 use crate::environment::apply_thread::Output;
@@ -125,6 +125,7 @@ impl Transcript {
         for effect in effects {
             let at = (self.lines.len() - 1, self.lines[self.lines.len() - 1].effect_texts.len());
             let effect_text = match effect {
+                Effect::Keeper(KeeperEffect::Submit { request, .. }) if is_about_notes(request) => None,
                 Effect::Keeper(KeeperEffect::Submit { id, request, .. }) => {
                     let (words, kind) = self.decoder.request(request);
                     let read = matches!(kind, Kind::Read | Kind::Poll);
@@ -160,8 +161,8 @@ impl Transcript {
             Input::Link(peer, LinkEvent::Down) => (High, format!("link to {} down", peers::node(*peer))),
             Input::Link(peer, LinkEvent::Refused) => (Normal, format!("{} refuses a connection", peers::node(*peer))),
             Input::Link(peer, LinkEvent::Message(bytes)) => {
-                let (words, is_heartbeat) = peers::message(bytes);
-                (if is_heartbeat { Low } else { Normal }, format!("{} says {words}", peers::node(*peer)))
+                let (words, is_routine) = peers::message(bytes);
+                (if is_routine { Low } else { Normal }, format!("{} says {words}", peers::node(*peer)))
             }
             Input::Probed { nonce } => {
                 let own = self.names.get(&pid).map(|(_, own)| *own);
@@ -177,7 +178,7 @@ impl Transcript {
                 let index = |entry: Option<&bequest_recovery::entry::Entry>| entry.map_or(0, |entry| entry.index);
                 (Normal, format!("log fetched {}", span(index(entries.first()), index(entries.last()))))
             }
-            Input::Machine(_, event) => return Some(machine_cause(event)),
+            Input::Machine(_, event) => return machine_cause(event),
             Input::Join(join) => {
                 let Join { local, applied, .. } = &**join;
                 let log = local.as_ref().map_or("no log".to_owned(), |log| {
@@ -358,9 +359,11 @@ impl Transcript {
     }
 }
 
-fn machine_cause(event: &MachineEvent) -> (Importance, String) {
+fn machine_cause(event: &MachineEvent) -> Option<(Importance, String)> {
     use Importance::{High, Normal};
-    match event {
+    Some(match event {
+        MachineEvent::Version(_) | MachineEvent::Digests(_) => return None,
+        MachineEvent::Flushed(index) => (Normal, format!("flushed {index}")),
         MachineEvent::Silent => (High, "machine silent".to_owned()),
         MachineEvent::Applied { index, .. } => (Normal, format!("applied {index}")),
         MachineEvent::SnapshotTaken { applied, .. } => (Normal, format!("snapshot taken at {applied}")),
@@ -372,7 +375,7 @@ fn machine_cause(event: &MachineEvent) -> (Importance, String) {
         MachineEvent::RestoreFailed { message, .. } => (High, format!("restore failed: {message}")),
         MachineEvent::Failed(message) => (High, format!("machine failed: {message}")),
         other => (High, format!("{other:?}")),
-    }
+    })
 }
 
 fn persisted(persist: &Persist) -> String {
@@ -407,8 +410,9 @@ impl World {
             let who = owner.map_or_else(|| "an operator".to_owned(), |pid| transcript.name(pid));
             match &transaction.change {
                 Change::Multi(ops) => {
-                    let (words, kind) = transcript.decoder.request(&Request::Multi(ops.clone()));
-                    if kind == Kind::Write {
+                    let request = Request::Multi(ops.clone());
+                    let (words, kind) = transcript.decoder.request(&request);
+                    if kind == Kind::Write && !is_about_notes(&request) {
                         transcript.line(self.now, "zk".to_owned(), format!("{who}'s {words} takes effect, unanswered"));
                         if let Some(pid) = owner {
                             transcript.unanswered.push((pid, ops.clone(), transcript.lines.len() - 1));

@@ -149,11 +149,11 @@ fn in_a_rebirth_only_one_node_seals_before_reading() {
 
 #[test]
 fn frequent_writes_are_replicated_in_batches() {
-    // Simulated state machines report digests after every batch, which would be counted too.
-    const WITHOUT_DIGESTS: Mix = ROOMY.legacy();
-    let mut world = serving(&WITHOUT_DIGESTS);
+    let mut world = serving(&ROOMY);
     let (leader, _) = world.leader_and_follower();
-    let so_far = |world: &World| (world.groups[0].clients.acknowledged, world.counts.get("message"));
+    // Unlike a real one, a simulated state machine reports its digests after every batch.
+    let messages = |world: &World| world.counts.get("message") - world.counts.get("digests sent");
+    let so_far = |world: &World| (world.groups[0].clients.acknowledged, messages(world));
     let (before, mut next) = (so_far(&world), world.now);
     world.run(u64::MAX, world.now + SECOND, |world| {
         if world.now >= next {

@@ -11,7 +11,6 @@ use bytes::Bytes;
 
 use super::{stage, Stage};
 use crate::environment::bootstrap;
-use crate::faults::mix::Mix;
 use crate::suites::golden::stage::CALM;
 
 const NEW_UUID: Uuid = Uuid([0x77; 16]);
@@ -34,7 +33,7 @@ impl Stage {
         all.filter(|path| path.starts_with(&paths().anchor_parent())).collect()
     }
 
-    /// Gives the group the layout of release 0.1.0.
+    /// Gives the group the layout that release 0.1.0 stored.
     fn remove_anchor(&mut self) {
         self.0.zoo.tamper(&paths().anchor_parent(), None);
     }
@@ -74,9 +73,8 @@ impl Stage {
 
 /// Delays the requests that `commands` cause on `node` until the group is re-created.
 fn delayed_requests_have_no_effect(node: u64, commands: &str) {
-    const LEGACY: Mix = CALM.legacy();
-    for (mix, created_with_anchor) in [(&CALM, true), (&CALM, false), (&LEGACY, true), (&LEGACY, false)] {
-        stage(mix, |stage| {
+    for created_with_anchor in [true, false] {
+        stage(&CALM, |stage| {
             if !created_with_anchor {
                 stage.remove_anchor();
             }
@@ -87,9 +85,8 @@ fn delayed_requests_have_no_effect(node: u64, commands: &str) {
             let successes =
                 |stage: &Stage| (stage.0.groups[0].clients.acknowledged, stage.0.groups[0].clients.answered);
             let (znodes, answers) = (stage.znodes(), successes(stage));
-            // A replica with notes tries for 2 s to store why it stops.
-            let time = if mix.is_legacy { "20ms" } else { "2100ms" };
-            stage.play(&format!("release n{node} requests; pass {time}"));
+            // A replica tries for 2 s to store why it stops.
+            stage.play(&format!("release n{node} requests; pass 2100ms"));
             assert!(stage.znodes() == znodes, "I2: the old group wrote to the new one");
             assert_eq!(successes(stage), answers, "I2: the old group served a client");
             assert_eq!(stage.role(node), ReplicaRole::Stopped);

@@ -68,8 +68,8 @@ impl CatchUp {
     }
 
     /// Continues the pass that [`read_ahead`] started, now that the seal has succeeded on `session`.
-    pub(crate) fn adopt_pass(&mut self, shared: &Shared, cx: &Context<'_>, ahead: Reader, session: SessionNumber) {
-        self.read.adopt_pass(shared, cx, ahead, session);
+    pub(crate) fn adopt_pass(&mut self, shared: &Shared, ahead: Reader, session: SessionNumber) {
+        self.read.adopt_pass(shared, ahead, session);
     }
 
     pub(crate) fn outcome(
@@ -322,8 +322,8 @@ impl CatchUp {
     }
 
     /// Whether this replica is known to need a snapshot if any other does.
-    pub(crate) fn needs_snapshot(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        self.has_needed_snapshot || shared.protocol.log.last_index() == 0 || read::must_restore(shared, cx)
+    pub(crate) fn needs_snapshot(&self, shared: &Shared) -> bool {
+        self.has_needed_snapshot || shared.protocol.log.last_index() == 0 || read::must_restore(shared)
     }
 
     /// The ballot's version in the last pass, unless that was sent behind a seal.

@@ -61,7 +61,7 @@ pub(crate) fn read_ahead(shared: &Shared, cx: &mut Context<'_>, authority: Autho
     let newest = shared.protocol.ballot.current().wal();
     let places =
         if cx.calls.outstanding() < READ_AHEAD_REQUESTS_MAX { shared.protocol.hints.wal_end(newest) } else { &[] };
-    let (reader, asks) = Reader::ahead(plan(shared, cx, authority), newest, places);
+    let (reader, asks) = Reader::ahead(plan(shared, authority), newest, places);
     send(&shared.protocol, cx, authority, asks);
     reader
 }
@@ -83,7 +83,7 @@ impl WalRead {
 
     pub(super) fn start_pass(&mut self, shared: &mut Shared, cx: &mut Context<'_>, opened: Option<SessionNumber>) {
         let previous = self.snapshot == SnapshotChoice::Previous;
-        let pass = Pass { previous, certain: self.confirm, ..plan(shared, cx, self.authority) };
+        let pass = Pass { previous, certain: self.confirm, ..plan(shared, self.authority) };
         self.version = Some(pass.version);
         let (reader, asks) = Reader::new(pass, opened);
         self.set_state(State::Reading(Box::new(reader)));
@@ -124,8 +124,8 @@ impl WalRead {
         reader.memory_bytes()
     }
 
-    pub(super) fn adopt_pass(&mut self, shared: &Shared, cx: &Context<'_>, mut ahead: Reader, session: SessionNumber) {
-        ahead.open(plan(shared, cx, self.authority), session);
+    pub(super) fn adopt_pass(&mut self, shared: &Shared, mut ahead: Reader, session: SessionNumber) {
+        ahead.open(plan(shared, self.authority), session);
         self.set_state(State::Reading(Box::new(ahead)));
     }
 
@@ -285,7 +285,7 @@ impl WalRead {
 }
 
 /// Describes what a pass has to read.
-fn plan(shared: &Shared, cx: &Context<'_>, authority: Authority) -> Pass {
+fn plan(shared: &Shared, authority: Authority) -> Pass {
     let Shared { protocol, .. } = shared;
     let (mut version, sealed) = match authority {
         Authority::Observer => (protocol.ballot.current().version, None),
@@ -301,7 +301,7 @@ fn plan(shared: &Shared, cx: &Context<'_>, authority: Authority) -> Pass {
         term: sealed.unwrap_or(protocol.ballot.current().term),
         sealed,
         committed: protocol.log.verified(),
-        restore: must_restore(shared, cx),
+        restore: must_restore(shared),
         previous: false,
         certain: false,
         accepts_lost_end: false,
@@ -309,12 +309,12 @@ fn plan(shared: &Shared, cx: &Context<'_>, authority: Authority) -> Pass {
 }
 
 /// Whether the state cannot be continued from the local log, whatever the WAL holds.
-pub(super) fn must_restore(shared: &Shared, cx: &Context<'_>) -> bool {
+pub(super) fn must_restore(shared: &Shared) -> bool {
     let Shared { protocol, integrity, .. } = shared;
     // The log in memory lacks the payloads of entries that the state has yet to apply.
     let is_behind_log =
         protocol.log.stored().is_some_and(|local| protocol.apply.baseline() + 1 < local.entries.whole_from());
-    integrity.must_restore(protocol, cx) || is_behind_log
+    integrity.must_restore(protocol) || is_behind_log
 }
 
 fn send(protocol: &Protocol, cx: &mut Context<'_>, authority: Authority, asks: Vec<Ask>) {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bequest_recovery::entry::Position;
 use bequest_recovery::record::SnapshotName;
 
-use crate::replica::context::Context;
 use crate::state_machine::version::FIRST_VERSION;
 
 #[derive(Debug)]
@@ -124,8 +123,8 @@ impl ApplyProgress {
         self.ready_to_lead
     }
 
-    pub(crate) fn set_replay_end(&mut self, cx: &Context<'_>, index: u64) {
-        self.replay_end = if cx.facts.sends_reports { index } else { 0 };
+    pub(crate) fn set_replay_end(&mut self, index: u64) {
+        self.replay_end = index;
     }
 
     /// Whether the state machine has yet to apply entries that the last catch-up has read.

@@ -427,9 +427,7 @@ impl LocalLog {
 
     /// Has the state machine make its state durable, behind the entries that it has been given so far.
     pub(crate) fn request_flush(&self, cx: &mut Context<'_>) {
-        if self.disk_compaction.awaits_flushes() {
-            cx.machine(self.group, MachineEffect::Flush);
-        }
+        cx.machine(self.group, MachineEffect::Flush);
     }
 
     fn compact_disk(&mut self, cx: &mut Context<'_>, compact: Option<Position>) {

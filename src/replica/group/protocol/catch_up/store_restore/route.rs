@@ -35,7 +35,7 @@ impl Route {
                 return Ok(route);
             }
         }
-        let from_state = if shared.integrity.is_discarded(&shared.protocol, cx) {
+        let from_state = if shared.integrity.is_discarded(&shared.protocol) {
             None
         } else {
             Self::from_state(&shared.protocol, catalog, tail)
