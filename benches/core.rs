@@ -52,7 +52,7 @@ impl Rig {
         let record = cluster_record(Uuid([0xc1; 16]));
         let mut cluster = vec![Op::Create { path: "/".to_owned(), data: record, ephemeral: false }];
         cluster.extend(cluster_parents());
-        let group = NewGroup { level: 1, ..NewGroup::new(Uuid([7; 16]), &[1], limits) };
+        let group = NewGroup::new(Uuid([7; 16]), &[1], limits);
         for request in [cluster, group.transaction(NAME)].map(Request::Multi) {
             let outcome = zoo.execute(session, &request);
             assert!(matches!(outcome, Outcome::Ok(_)), "founding was refused: {outcome:?}");

@@ -13,9 +13,6 @@
 //! # }
 //! ```
 //!
-//! Only a group at *level* 2 can be changed or deleted. That is the default. Every release can join a group at
-//! [level 1](GroupBuilder::level), and [`Admin::upgrade`] raises it.
-//!
 //! Do not delete znodes by hand while nodes run: unlike a replica's transactions, a node's registration does not check
 //! the group's UUID. Calls that list groups read the deleted ones too, at up to 64 per request, and measure each under
 //! a quota.

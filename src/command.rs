@@ -16,7 +16,7 @@ pub const COMMAND_OVERHEAD_BYTES_MAX: usize = 64;
 /// Encoded commands up to this size, such as lease renewals, may overtake larger ones.
 pub(crate) const SMALL_BYTES_MAX: usize = 4096 + COMMAND_OVERHEAD_BYTES_MAX;
 
-/// The maximum size of a command in a group of level 2, in bytes. See `Client::proposal_bytes_max`.
+/// The maximum size of a command, in bytes. See `Client::proposal_bytes_max`.
 pub const LARGE_PROPOSAL_BYTES_MAX: usize = 8 << 20;
 
 /// The maximum size of an encoded command that is logged in parts.
@@ -35,7 +35,7 @@ pub enum Command {
     Internal,
 }
 
-/// A command that only a group at level 2 or above may log, because nodes of level 1 stop at it.
+/// A command for the library itself, which the state machine does not receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Control {
@@ -65,15 +65,15 @@ pub struct Part {
     pub data: Bytes,
 }
 
-/// The data of an entry at any level.
+/// The data of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Payload {
-    /// Allowed at every level.
+    /// A caller's command.
     Command(Command),
-    /// Allowed from level 2.
+    /// The library's own command.
     Control(Control),
-    /// Allowed from level 2.
+    /// A part of a large command.
     Part(Part),
 }
 
@@ -218,9 +218,6 @@ impl Command {
 }
 
 impl Control {
-    /// The lowest level of a group that may log these commands.
-    pub const LEVEL: u32 = 2;
-
     /// Returns the data of an entry, which is never empty.
     pub fn encode(self) -> Bytes {
         let kind = match self {

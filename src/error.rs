@@ -30,7 +30,7 @@ pub enum ProposeError {
         /// A description of the limit.
         reason: &'static str,
     },
-    /// The command is larger than the group's level and WAL limit allow. It had no effect. Split it.
+    /// The command is larger than the group's WAL limit allows. It had no effect. Split it.
     #[error("proposal too large: size={size} limit={limit}; split it")]
     ProposalTooLarge {
         /// The command's size in bytes.
@@ -87,14 +87,6 @@ pub enum ProposeError {
         expected: Uuid,
         /// The UUID of the group that the request was addressed to.
         found: Uuid,
-    },
-    /// The group's level does not allow this operation, because older nodes could not apply it. The call had no effect.
-    #[error("group level too low: level={level} required={required}; upgrade every node, then run `bequest upgrade`")]
-    LevelTooLow {
-        /// The group's level, as this node last saw it.
-        level: u32,
-        /// The level that the operation needs.
-        required: u32,
     },
 }
 

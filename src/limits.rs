@@ -17,13 +17,13 @@ pub use heap::{
     zookeeper_heap_bytes_with_store, HeapTooSmall,
 };
 
-/// The maximum size of a command at level 1 and in the key-value store, in bytes. See `Client::proposal_bytes_max`.
+/// The maximum size of a command that fits one log entry, and of any in the key-value store, in bytes. See `Client::proposal_bytes_max`.
 pub const PROPOSAL_BYTES_MAX: usize = crate::replica::PROPOSAL_BYTES_MAX - crate::command::COMMAND_OVERHEAD_BYTES_MAX;
 
 /// The maximum number of nodes in a group.
 ///
 /// With seven witnesses beside them, one node and ZooKeeper are a majority.
-pub const VOTERS_MAX: usize = bequest_recovery::level::MEMBERS_MAX;
+pub const VOTERS_MAX: usize = bequest_recovery::configuration::MEMBERS_MAX;
 
 /// Returns the limits that a new group gets by default.
 pub fn default_limits() -> bequest_recovery::record::Limits {

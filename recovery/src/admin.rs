@@ -1,4 +1,4 @@
-//! Changes the members, limits, level, compression and snapshot store of a group, and deletes it.
+//! Changes the members, limits, compression and snapshot store of a group, and deletes it.
 //!
 //! A change is one compare-and-set that writes a vacant ballot with the new configuration. It fences the leader, so the
 //! configuration is constant within a term, and there is no intermediate state to crash in. Every quorum contains

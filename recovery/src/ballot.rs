@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-pub use crate::format::level::Configuration;
+pub use crate::format::configuration::Configuration;
 use crate::format::path::{self, GroupPaths, WalName};
 use crate::format::record::{self, Ballot, WalHeader, FORMAT};
 use crate::planted;

@@ -2,10 +2,10 @@
 
 pub mod catalog;
 pub mod compression;
+pub mod configuration;
 pub mod entry;
 pub mod epoch;
 pub mod kind;
-pub mod level;
 pub mod notes;
 pub mod pack;
 pub mod path;

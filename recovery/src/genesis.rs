@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use crate::ballot::wal_header;
+use crate::format::configuration::Configuration;
 use crate::format::entry::{Entry, Position};
 use crate::format::epoch::first_index;
-use crate::format::level::{Configuration, LEVEL_MAX};
 use crate::format::path::{self, GroupPaths, WalName};
 use crate::format::record::{self, Ballot, Genesis, Limits, Pointer, Uuid, FORMAT};
 use crate::format::segment;
@@ -37,8 +37,6 @@ pub fn cluster_parents() -> Vec<Op> {
 pub struct NewGroup {
     /// Its UUID.
     pub uuid: Uuid,
-    /// Its level. At level 1 the ballot has no configuration, so only the members and the initial limits count.
-    pub level: u32,
     /// Its API label, if it has one.
     pub api: Option<String>,
     /// The limits in its genesis. They differ from those of the configuration only in a restored group.
@@ -48,10 +46,10 @@ pub struct NewGroup {
 }
 
 impl NewGroup {
-    /// Returns a plain group of the highest level, without a label or a store. `members` must be in ascending order.
+    /// Returns a plain group without a label or a store. `members` must be in ascending order.
     pub fn new(uuid: Uuid, members: &[u64], limits: Limits) -> Self {
         let config = Configuration::new(members, limits.clone());
-        Self { uuid, level: LEVEL_MAX, api: None, initial_limits: limits, config }
+        Self { uuid, api: None, initial_limits: limits, config }
     }
 
     /// The transaction that creates the group under a name that has never been used: its metadata, a vacant ballot at
@@ -60,8 +58,7 @@ impl NewGroup {
     /// It is atomic, so a crash leaves no partial group.
     pub fn transaction(&self, name: &str) -> Vec<Op> {
         let paths = GroupPaths::new(name);
-        let config = (self.level > 1).then(|| self.config.clone());
-        let ballot = first_ballot(self.uuid, config, 0);
+        let ballot = first_ballot(self.uuid, self.config.clone(), 0);
         let mut ops = vec![create(paths.genesis(), self.genesis()), create(paths.ballot(), record::seal(&ballot))];
         ops.extend(paths.parents().map(|parent| create(parent, Bytes::new())));
         ops.extend([create(paths.wal(WalName::ROOT), wal_header(&ballot)), create_pointer(&paths, self.uuid)]);
@@ -80,12 +77,8 @@ impl NewGroup {
     }
 }
 
-pub(crate) fn first_ballot(uuid: Uuid, config: Option<Configuration>, term: u64) -> Ballot {
-    let ballot = Ballot { format: FORMAT, uuid: uuid.to_bytes(), term, vacant: true, ..Ballot::default() };
-    match config {
-        Some(config) => ballot.configured(config),
-        None => ballot,
-    }
+pub(crate) fn first_ballot(uuid: Uuid, config: Configuration, term: u64) -> Ballot {
+    Ballot { uuid: uuid.to_bytes(), term, vacant: true, ..Ballot::default() }.configured(config)
 }
 
 pub(crate) fn create_pointer(paths: &GroupPaths, uuid: Uuid) -> Op {

@@ -62,7 +62,6 @@ impl Caller {
 }
 
 pub(super) async fn close_session(group: &Group, caller: Caller, session: u64) -> Result<(), ProposeError> {
-    group.require_level(Control::LEVEL)?;
     let caller = Caller { flow: Flow::Session(session), ..caller };
     write_encoded(group, caller, Control::CloseSession(session).encode()).await.map(drop)
 }

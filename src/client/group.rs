@@ -16,7 +16,7 @@ use super::quota::Quota;
 use super::replica_calls::ReplicaCalls;
 use super::reporter::Reporter;
 use crate::busy::{Busy, BusyCause};
-use crate::command::{Command, Control, COMMAND_OVERHEAD_BYTES_MAX};
+use crate::command::{Command, COMMAND_OVERHEAD_BYTES_MAX};
 use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::Observations;
@@ -26,7 +26,6 @@ use crate::limits::PROPOSAL_BYTES_MAX;
 use crate::replica::status::ReplicaRole;
 use crate::replica::GroupNumber;
 use crate::state_machine::stamp::Stamp;
-use crate::state_machine::version::FIRST_VERSION;
 
 // Maximum stale reads queued for the state machine.
 const STALE_READS_MAX: usize = 4096;
@@ -57,7 +56,6 @@ pub(crate) struct Shared {
     pub(crate) has_rate_cap: bool,
     pub(crate) election_timeout: Duration,
     pub(crate) machine: Machine,
-    pub(crate) uses_time: bool,
     /// The largest command that this kind of state machine is given, whatever the group allows.
     pub(crate) command_bytes_max: usize,
     pub(crate) stale_reads: Arc<Semaphore>,
@@ -150,7 +148,7 @@ impl Group {
 
     pub(super) fn command_bytes_max(&self) -> usize {
         let status = self.shared.status.borrow();
-        let encoded = crate::replica::proposal_bytes_max(status.level(), status.limits().wal_bytes);
+        let encoded = crate::replica::proposal_bytes_max(status.limits().wal_bytes);
         encoded.saturating_sub(COMMAND_OVERHEAD_BYTES_MAX).min(self.shared.command_bytes_max)
     }
 
@@ -269,11 +267,6 @@ impl Group {
             request.check().map_err(|field| ProposeError::BadSessionRequest { field })?;
         }
         let declared = self.shared.machine.declared();
-        // Ticks and rises of the version are control entries. Without ticks, the command's deadlines would never be
-        // reached. Without a rise, the command would run at version 1.
-        if self.shared.uses_time || *declared.versions.start() > FIRST_VERSION {
-            self.require_level(Control::LEVEL)?;
-        }
         let size = command.carried_bytes();
         if size > PROPOSAL_BYTES_MAX {
             let limit = self.command_bytes_max().max(PROPOSAL_BYTES_MAX);
@@ -282,15 +275,6 @@ impl Group {
             }
         }
         Ok(command.encode_stamped(declared.uses_stamps.then(stamp)))
-    }
-
-    /// Fails if the group's level is below `required`. A level never decreases, and raising it fences the leader, so a
-    /// later proposal cannot commit at a lower level.
-    pub(super) fn require_level(&self, required: u32) -> Result<(), ProposeError> {
-        match self.shared.status.borrow().level() {
-            level if level < required => Err(ProposeError::LevelTooLow { level, required }),
-            _ => Ok(()),
-        }
     }
 
     /// Runs a linearizable query: the result reflects every command acknowledged before this call.

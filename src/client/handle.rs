@@ -81,7 +81,7 @@ impl Client {
     /// - `Unknown`: while it was in flight, the timeout passed, or this replica stopped or had to restore a snapshot.
     /// - `Busy`: it could not start in time. [`busy_cause`](ProposeError::busy_cause) says why.
     /// - `NotLeader`: no leader served before the timeout, or the named one is unreachable or runs an older release.
-    /// - `ProposalTooLarge`, `LevelTooLow`, `Stopped` and `ShuttingDown`: see [`ProposeError`].
+    /// - `ProposalTooLarge`, `Stopped` and `ShuttingDown`: see [`ProposeError`].
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Committed, ProposeError> {
         forward::write(&self.group, self.caller, Command::Plain(command.into())).await
     }
@@ -111,8 +111,7 @@ impl Client {
     /// Its later requests and retries fail with `SessionGone`, so wait for those in flight first.
     ///
     /// # Errors
-    /// `LevelTooLow` at [level](Status::level) 1, where sessions end only by eviction. Otherwise as for
-    /// [`propose`](Self::propose). It is always safe to retry.
+    /// As for [`propose`](Self::propose). It is always safe to retry.
     pub async fn close_session(&self, session: u64) -> Result<(), ProposeError> {
         forward::close_session(&self.group, self.caller, session).await
     }
@@ -264,9 +263,8 @@ impl Client {
 
     /// The size of the largest command that the group accepts now, in bytes.
     ///
-    /// At [level](Status::level) 2 it is half of the WAL limit, between
-    /// [`PROPOSAL_BYTES_MAX`](crate::limits::PROPOSAL_BYTES_MAX) and
-    /// [`LARGE_PROPOSAL_BYTES_MAX`](crate::limits::LARGE_PROPOSAL_BYTES_MAX). At level 1 and in the key-value store it is
+    /// It is half of the WAL limit, between [`PROPOSAL_BYTES_MAX`](crate::limits::PROPOSAL_BYTES_MAX) and
+    /// [`LARGE_PROPOSAL_BYTES_MAX`](crate::limits::LARGE_PROPOSAL_BYTES_MAX). In the key-value store it is
     /// `PROPOSAL_BYTES_MAX`. A command must also fit the WAL.
     pub fn proposal_bytes_max(&self) -> usize {
         self.group.command_bytes_max()

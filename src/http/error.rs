@@ -20,7 +20,7 @@ use crate::{GroupError, ProposeError, ReadError, TypedError};
 /// | 500 | `AnswerLost` | Yes, so it must not be repeated |
 /// | 500 | `WrongMachine` | Possibly |
 /// | 500 | `Query`, if the query panicked | No |
-/// | 503 | `NotLeader`, `Busy`, `Stopped`, `ShuttingDown`, `LevelTooLow`, `Unreadable`, an empty [slot](super::ClientSlot) | No |
+/// | 503 | `NotLeader`, `Busy`, `Stopped`, `ShuttingDown`, `Unreadable`, an empty [slot](super::ClientSlot) | No |
 /// | 504 | `Unknown` | Possibly |
 /// | 507 | `StateFull` | No |
 ///
@@ -87,10 +87,9 @@ impl From<ProposeError> for HttpError {
         let status = match error {
             ProposeError::Stopped(cause) => return Self::stopped(ProposeError::Stopped, cause),
             ProposeError::Unknown => StatusCode::GATEWAY_TIMEOUT,
-            ProposeError::NotLeader { .. }
-            | ProposeError::Busy { .. }
-            | ProposeError::ShuttingDown
-            | ProposeError::LevelTooLow { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            ProposeError::NotLeader { .. } | ProposeError::Busy { .. } | ProposeError::ShuttingDown => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             ProposeError::SessionGone { .. }
             | ProposeError::Superseded { .. }
             | ProposeError::SequenceReused { .. }

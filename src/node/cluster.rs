@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bequest_recovery::address::Address;
-use bequest_recovery::admin::{self, AdminError, GroupView, Transport};
+use bequest_recovery::admin::{self, AdminError, Change, GroupView, Transport};
 use bequest_recovery::keeper::{Fault, Op, Outcome, Reason, Reply, Request};
 use bequest_recovery::path::{GroupPaths, NODES};
 use bequest_recovery::record::{self, Genesis, Uuid};
@@ -117,6 +117,22 @@ pub(super) fn check_membership(view: &GroupView, node: u64, stored: Option<Uuid>
         None => Err(GroupError::NotAVoter { node, voters: members }),
         Some(local) if local == view.uuid => Err(GroupError::Removed { node, members }),
         Some(local) => Err(GroupError::OtherGroup { name: view.name.clone(), local, found: view.uuid }),
+    }
+}
+
+/// Raises a group that is stored at level 1, before its replica starts. That fences the leader, which may run at level 1.
+pub(super) async fn migrate(requester: &Requester, view: &GroupView) -> Result<(), GroupError> {
+    if view.ballot.config.is_some() {
+        return Ok(());
+    }
+    match Box::pin(admin::change(requester, &view.name, &Change::Upgrade, rand::random())).await {
+        Ok(_) => {
+            tracing::info!(group = view.name, "migrated the group from level 1 to level 2");
+            Ok(())
+        }
+        Err(AdminError::Deleted { name }) => Err(GroupError::Deleted { name, uuid: view.uuid }),
+        Err(AdminError::Refused { path, reason: Reason::NoAuth }) => Err(GroupError::Denied { path }),
+        Err(error) => Err(GroupError::Failed { message: format!("cannot migrate the group to level 2: {error}") }),
     }
 }
 

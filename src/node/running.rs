@@ -260,14 +260,17 @@ impl Node {
             let given = runs.api().map(str::to_owned);
             return Err(JoinError::OtherApi { name: name.to_owned(), given, found: genesis.api });
         }
-        let (Some(kind), Some(view)) = (runs.kind(), view) else { return Ok((uuid, genesis)) };
+        let Some(view) = view else { return Ok((uuid, genesis)) };
         let stored = self.cleaner.stored(name);
-        // Such a join fails later, with the more general mistake, and must leave no record.
-        let is_foreign = view.is_recreated || stored.is_some_and(|local| local != uuid);
-        if !is_foreign {
+        // Such a join fails later, with the more general mistake, and must change nothing.
+        if view.is_recreated || stored.is_some_and(|local| local != uuid) {
+            return Ok((uuid, genesis));
+        }
+        if let Some(kind) = runs.kind() {
             let joiner = Joiner { kind, is_typed: runs.is_typed(), has_log: stored.is_some() };
             kind::admit(&self.requester, &self.settings.credentials, &view, joiner).await?;
         }
+        cluster::migrate(&self.requester, &view).await?;
         Ok((uuid, genesis))
     }
 
@@ -393,7 +396,6 @@ impl Node {
             has_rate_cap: self.settings.rate_cap.is_on(),
             election_timeout: self.settings.election_timeout,
             machine,
-            uses_time,
             command_bytes_max,
             stale_reads: Group::stale_reads(),
             status,

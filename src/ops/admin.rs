@@ -26,7 +26,7 @@ pub struct GroupInfo {
     pub name: String,
     /// Distinguishes the group from earlier and later ones of the same name.
     pub uuid: Uuid,
-    /// The group's level: 1 or 2.
+    /// The group's [level](Admin::upgrade): 1 or 2.
     pub level: u32,
     /// The group's [API label](GroupBuilder::api), if it has one.
     pub api: Option<String>,
@@ -183,7 +183,7 @@ impl Admin {
     /// Adds a member. The node can then [`join`](crate::Node::join); it catches up and becomes a candidate by itself.
     ///
     /// # Errors
-    /// If the group is at level 1 or is full, the id is invalid, or the node was last started with an older release.
+    /// If the group is full, the id is invalid, or the node was last started with a release before 0.1.8.
     /// For a group with a snapshot store, also if it was last started without the feature `object-store`.
     pub async fn add_member(&self, name: &str, node: u64) -> Result<bool, AdminError> {
         self.grow(name, Change::Add(node)).await
@@ -195,7 +195,7 @@ impl Admin {
     /// even if no other member is running, but the group is then unavailable.
     ///
     /// # Errors
-    /// If the group is at level 1, the id is invalid, or the node is the last member.
+    /// If the id is invalid, or the node is the last member.
     pub async fn remove_member(&self, name: &str, node: u64) -> Result<bool, AdminError> {
         self.change(name, Change::Remove(node)).await
     }
@@ -206,7 +206,7 @@ impl Admin {
     /// 1 GiB, or 1 TiB with a snapshot store.
     ///
     /// # Errors
-    /// If the group is at level 1, or a limit is out of range.
+    /// If a limit is out of range.
     pub async fn set_limits(&self, name: &str, limits: Limits) -> Result<bool, AdminError> {
         self.grow(name, Change::SetLimits(limits)).await
     }
@@ -217,7 +217,7 @@ impl Admin {
     /// then uploads a snapshot to the store, which [`move_progress`](Self::move_progress) shows.
     ///
     /// # Errors
-    /// If the URL is malformed, the store fails the test, the group is at level 1 or has another store, or a member was
+    /// If the URL is malformed, the store fails the test, the group has another store, or a member was
     /// last started without the feature `object-store`.
     pub async fn move_to_store(&self, name: &str, url: &str) -> Result<bool, AdminError> {
         let store = Location::parse(url)?;
@@ -243,14 +243,15 @@ impl Admin {
         admin::move_progress(&zk, &view).await.map(Some)
     }
 
-    /// Makes a group compress its WAL and snapshots in ZooKeeper, irreversibly: nodes and tools of release 0.1.5 and
-    /// earlier can no longer read it. A new group [has this setting](GroupBuilder::compression) by default.
+    /// Makes a group compress its WAL and snapshots in ZooKeeper, irreversibly.
+    ///
+    /// A new group [has this setting](GroupBuilder::compression) by default.
     ///
     /// The group keeps serving. What it has stored shrinks with its next two snapshots. Its limits keep counting the
     /// bytes before compression, and objects in a snapshot store stay plain.
     ///
     /// # Errors
-    /// If the group is at level 1, or a member was last started with an older release.
+    /// If a member was last started with a release before 0.1.8.
     pub async fn compress(&self, name: &str) -> Result<bool, AdminError> {
         self.change(name, Change::Compress).await
     }
@@ -312,13 +313,12 @@ impl Admin {
         Box::pin(kind::set(self, name, kind, kind::Change::Forced)).await
     }
 
-    /// Raises a group to level 2. This is irreversible: older releases can no longer join it.
+    /// Migrates a group that is stored at *level* 1 to level 2, irreversibly. Every new group is at level 2.
     ///
-    /// If the group has no anchor yet, this creates one without the extra check that a node makes. A group that is
-    /// deleted and re-created by hand meanwhile could receive the old group's anchor.
+    /// A join and every other change migrate the group too, so this call only chooses the time of the failover.
     ///
     /// # Errors
-    /// If a member was last started with an older release. A member that has never been started is no obstacle.
+    /// If the group has been deleted.
     pub async fn upgrade(&self, name: &str) -> Result<bool, AdminError> {
         self.change(name, Change::Upgrade).await
     }
@@ -333,7 +333,7 @@ impl Admin {
     /// The group's objects in its snapshot store are deleted last. Its name cannot be reused before that has succeeded.
     ///
     /// # Errors
-    /// If the group is at level 1 or has another UUID. After [`AdminError::ObjectsRemain`] the group is deleted: repeat
+    /// If the group has another UUID. After [`AdminError::ObjectsRemain`] the group is deleted: repeat
     /// the call, or use [`delete_group_keeping_objects`](Self::delete_group_keeping_objects).
     pub async fn delete_group(&self, name: &str, uuid: Uuid) -> Result<bool, AdminError> {
         let is_changed = self.change(name, Change::Delete(uuid)).await?;
@@ -357,7 +357,7 @@ impl Admin {
     /// Whatever is below `<store>/<uuid>` is yours to delete. It cannot be restored from.
     ///
     /// # Errors
-    /// If the group is at level 1 or has another UUID.
+    /// If the group has another UUID.
     pub async fn delete_group_keeping_objects(&self, name: &str, uuid: Uuid) -> Result<bool, AdminError> {
         let is_changed = self.change(name, Change::Delete(uuid)).await?;
         admin::release_store(&self.connection.operation(), name, uuid).await?;

@@ -108,7 +108,6 @@ pub(crate) struct NewGroup<'a> {
     limits: Limits,
     /// The limits that satisfy the request. An earlier call may have chosen others than this one would.
     range: LimitRange,
-    level: u32,
     api: Option<&'a str>,
     store: Option<Location>,
     wants_compression: bool,
@@ -117,7 +116,6 @@ pub(crate) struct NewGroup<'a> {
 impl<'a> NewGroup<'a> {
     pub(crate) fn new(group: &'a GroupBuilder) -> Result<Self, BootstrapError> {
         let name = group.name.as_str();
-        let level = group.level;
         let api = group.api.as_deref();
         let store = group.store.clone().transpose().map_err(BootstrapError::StoreUrl)?;
         let limits = match &group.limits {
@@ -137,9 +135,6 @@ impl<'a> NewGroup<'a> {
         if let Some(api) = api.filter(|api| !is_valid_api(api)) {
             return Err(BootstrapError::Api { api: api.to_owned() });
         }
-        if !matches!((level, api, &store), (1, None, None) | (2, _, _)) {
-            return Err(BootstrapError::Level { level });
-        }
         let voters = check_voters(&group.members)?;
         match store {
             Some(_) => admin::check_limits_with_store(&limits).map_err(bad_limit)?,
@@ -149,16 +144,13 @@ impl<'a> NewGroup<'a> {
         let range = LimitRange::new(&combine(&group.limits_min, &lowest, u64::max), limits.clone());
         // With a store, the WAL is the buffer for its outages, whatever the size of the state.
         let limits = if store.is_some() { limits } else { range.scaled_to_state() };
-        let wants_compression = group.wants_compression && level > 1;
-        Ok(Self { name, uuid: random_uuid(), voters, limits, range, level, api, store, wants_compression })
+        let wants_compression = group.wants_compression;
+        Ok(Self { name, uuid: random_uuid(), voters, limits, range, api, store, wants_compression })
     }
 
     /// Describes the group as a backup would. Equal requests give equal descriptions, so a restore can be repeated.
-    pub(super) fn into_metadata(self) -> Result<Metadata, BootstrapError> {
-        if self.level < 2 {
-            return Err(BootstrapError::Level { level: self.level });
-        }
-        Ok(Metadata {
+    pub(super) fn into_metadata(self) -> Metadata {
+        Metadata {
             name: self.name.to_owned(),
             uuid: Uuid([0; 16]).to_bytes(),
             api: self.api.map(str::to_owned),
@@ -167,7 +159,7 @@ impl<'a> NewGroup<'a> {
             limits: self.limits,
             snapshot_store: self.store.as_ref().map(Location::to_string),
             ..Metadata::default()
-        })
+        }
     }
 
     /// Creates the group, and the cluster if its `address` is given.
@@ -267,7 +259,6 @@ impl<'a> NewGroup<'a> {
     /// Returns what to create. The group is compressed only if all its members can read that.
     async fn describe(&self, zk: &Connection) -> Result<genesis::NewGroup, BootstrapError> {
         let mut group = genesis::NewGroup::new(self.uuid, &self.voters, self.limits.clone());
-        group.level = self.level;
         group.api = self.api.map(str::to_owned);
         group.config.snapshot_store = self.store.as_ref().map(Location::to_string).unwrap_or_default();
         if self.wants_compression {
@@ -439,15 +430,6 @@ mod tests {
         assert_eq!(check_voters(&[2, 1]), Ok(vec![1, 2]));
         for bad in [&[][..], &[1, 1], &[0], &[1 << 63], &[1, 2, 3, 4, 5, 6, 7, 8]] {
             assert_eq!(check_voters(bad), Err(BootstrapError::Voters { voters: bad.to_vec() }));
-        }
-    }
-
-    #[test]
-    fn level_one_takes_no_label_and_no_store() {
-        let at = |level| GroupBuilder::new("orders", &[1]).level(level);
-        assert_eq!(NewGroup::new(&at(1)).err(), None);
-        for group in [at(0), at(3), at(1).api("ledger"), at(1).snapshot_store("file:///store")] {
-            assert_eq!(NewGroup::new(&group).err(), Some(BootstrapError::Level { level: group.level }));
         }
     }
 }

@@ -23,7 +23,6 @@ pub struct GroupBuilder {
     pub(super) limits: Option<Limits>,
     /// How far `limits` may be lowered.
     pub(super) limits_min: Limits,
-    pub(super) level: u32,
     pub(super) api: Option<String>,
     /// Parsed at once, so that credentials in a refused URL are not kept.
     pub(super) store: Option<Result<Location, LocationError>>,
@@ -42,7 +41,6 @@ impl GroupBuilder {
             members,
             limits: None,
             limits_min: Limits::default(),
-            level: 2,
             api: None,
             store: None,
             wants_compression: true,
@@ -55,13 +53,6 @@ impl GroupBuilder {
     /// ZooKeeper. Limits that are set here are never lowered.
     pub fn limits(self, limits: Limits) -> Self {
         with_limits_between(self, limits.clone(), limits)
-    }
-
-    /// Sets the [level](crate::admin) of a new group. The default is 2. Choose 1 only if nodes of release 0.1.0 must join.
-    ///
-    /// An existing group keeps its level, and one that reuses the name of a deleted group is always at level 2.
-    pub fn level(self, level: u32) -> Self {
-        Self { level, ..self }
     }
 
     /// Sets the *API label*, which names the group's state machine and never changes. It has the form of a group's name.

@@ -249,7 +249,7 @@ pub(crate) struct Attempts {
     pub(crate) waits_ms: Vec<u32>,
 }
 
-/// A piece of an attempt that is too large for one message. Sent only in groups of level 2.
+/// A piece of an attempt that is too large for one message.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Fragment {
     #[prost(uint64, tag = "1")]

@@ -3,7 +3,7 @@
 //! The header is a magic string, a format byte and little-endian `u64`: the applied index and the length of the rows.
 //! Format 2 adds the state limit. Format 3 adds the group time in nanoseconds, and then the state limit if there is one.
 //! Format 4 has the state machine's version as a little-endian `u32`, and continues with the format byte of one of the
-//! others. The lowest format that fits is written. The limit, the time and the version are set by entries of level 2.
+//! others. The lowest format that fits is written.
 //!
 //! Each of these chunks ends with a CRC32C. The snapshot store also verifies a hash of each chunk, but the CRC covers the
 //! path between this process's memory and the store too.

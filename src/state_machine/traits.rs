@@ -117,7 +117,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// A group begins at the lowest version of its first leader. Its version rises through the log once every member is
     /// running and supports a higher one, and never falls. Until then, the state machine must behave as before. A replica
-    /// stops at an entry or a snapshot of a version that it does not support. Versions need a group of level 2.
+    /// stops at an entry or a snapshot of a version that it does not support.
     ///
     /// Called once, after [`recover`](Self::recover).
     fn supported_versions(&self) -> RangeInclusive<u32> {
@@ -169,10 +169,9 @@ pub trait StateMachine: Send + 'static {
         let _ = bytes;
     }
 
-    /// Returns whether the state machine needs [group time](Self::advance_time), which requires a group of level 2.
+    /// Returns whether the state machine needs [group time](Self::advance_time).
     ///
-    /// Called once, after [`recover`](Self::recover). At level 1, proposals for such a state machine fail with
-    /// [`LevelTooLow`](crate::ProposeError::LevelTooLow).
+    /// Called once, after [`recover`](Self::recover).
     fn uses_time(&self) -> bool {
         false
     }

@@ -139,7 +139,7 @@ pub(crate) fn builder(id: u64, url: &str, dir: PathBuf) -> Result<NodeBuilder> {
 /// Creates groups of the nodes 1 and 2.
 pub(crate) async fn init_groups(url: &str, names: Vec<String>, limits: Limits) -> Result<()> {
     let create = |(url, names, limits): (String, Arc<Vec<String>>, Limits), at| async move {
-        let group = GroupBuilder::new(&names[at as usize], &[1, 2]).limits(limits).level(1);
+        let group = GroupBuilder::new(&names[at as usize], &[1, 2]).limits(limits);
         Admin::connect(&url).await?.create(group).await.map(drop).context("cannot create a group")
     };
     let (count, state) = (names.len() as u64, (url.to_owned(), Arc::new(names), limits));

@@ -15,8 +15,8 @@ use super::error::AdminError;
 use super::rules::Change;
 use super::transport::{children, get, refused_path, transact, Transport};
 use super::view::{read, GroupView, ATTEMPTS_MAX};
+use crate::format::configuration::Configuration;
 use crate::format::entry::Position;
-use crate::format::level::Configuration;
 use crate::format::record::{self, Uuid};
 use crate::genesis::{create_first_wal, create_pointer, first_ballot, first_term, NewGroup};
 use crate::planted;
@@ -25,7 +25,7 @@ use crate::zk::keeper::{Op, Reason, Refusal};
 /// Deletions per transaction. This stays far below ZooKeeper's request size limit.
 const BATCH_MAX: usize = 128;
 
-/// Replaces a deleted group by a new one. That has level 2 in any case, because it inherits the tombstones.
+/// Replaces a deleted group by a new one. That inherits the tombstones.
 ///
 /// Returns `false` if `view` is not, or no longer, that of a deleted group. The caller should then read the group
 /// again: if a reply was lost, the group already has the new UUID.
@@ -52,7 +52,7 @@ pub async fn reuse_name(zk: &impl Transport, view: &GroupView, group: &NewGroup)
     let config = Configuration { tombstones: old.tombstones.clone(), ..group.config.clone() };
     // A restore begins its log later. Until then the old term stays, so its epoch is known if the restore is discarded.
     let term = if is_restoring { view.ballot.term } else { first_term(0, view.version) };
-    let ballot = first_ballot(uuid, Some(config), term);
+    let ballot = first_ballot(uuid, config, term);
     let mut refusals = 0;
     loop {
         purge(zk, view).await?;

@@ -1,7 +1,7 @@
 //! Errors from administering groups.
 
+use crate::format::configuration::{MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::kind::GroupKind;
-use crate::format::level::{MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::record::{RecordError, Uuid};
 use crate::store::LocationError;
 use crate::zk::address::AddressError;
@@ -81,12 +81,6 @@ pub enum AdminError {
         expected: Uuid,
         /// The UUID in ZooKeeper.
         found: Uuid,
-    },
-    /// The group is at level 1, which cannot be changed or deleted.
-    #[error("group is at level 1: name={name}; run this release on every member, then run `bequest upgrade`")]
-    UpgradeRequired {
-        /// The name.
-        name: String,
     },
     /// A node was last started with a release that does not support the level.
     #[error("node runs an older release: node={node} level={level} required={required}; start it with this release, then try again")]

@@ -7,7 +7,7 @@ use super::error::AdminError;
 use super::rules::Change;
 use super::transport::{conflict, get, refused_path, Transport};
 use super::view::{read, registration, unreadable, GroupView, ATTEMPTS_MAX};
-use crate::format::level::Configuration;
+use crate::format::configuration::Configuration;
 use crate::format::path;
 use crate::format::record::{self, Ballot, Cluster, Genesis, Registration};
 use crate::genesis::create_anchor;

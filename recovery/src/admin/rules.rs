@@ -2,7 +2,7 @@
 
 use super::error::AdminError;
 use super::view::GroupView;
-use crate::format::level::{is_node_id, Configuration, MEMBERS_MAX, STATE_BYTES_MAX};
+use crate::format::configuration::{is_node_id, Configuration, MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::record::{Limits, Uuid};
 use crate::store::Location;
 
@@ -19,7 +19,7 @@ const TOMBSTONES_MAX: usize = 16;
 /// A change of a group's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Raises the group to level 2, which all other changes require.
+    /// Gives a group at level 1 its configuration. Every other change does that too.
     Upgrade,
     /// Adds a member.
     Add(u64),
@@ -70,15 +70,13 @@ impl Change {
     /// Returns the next configuration. The change must not be in force yet.
     pub(super) fn apply(&self, view: &GroupView, change_id: u64) -> Result<Configuration, AdminError> {
         let name = view.name.clone();
-        let mut config = match &view.ballot.config {
-            Some(_) if view.ballot.is_deleted() => return Err(AdminError::Deleted { name }),
-            Some(_) if view.ballot.is_restoring() && !matches!(self, Self::Delete(_)) => {
-                return Err(AdminError::Restoring { name });
-            }
-            Some(config) => config.clone(),
-            None if *self == Self::Upgrade => Configuration::new(view.members(), view.limits()),
-            None => return Err(AdminError::UpgradeRequired { name }),
-        };
+        if view.ballot.is_deleted() {
+            return Err(AdminError::Deleted { name });
+        }
+        if view.ballot.is_restoring() && !matches!(self, Self::Delete(_)) {
+            return Err(AdminError::Restoring { name });
+        }
+        let mut config = view.configuration();
         match *self {
             Self::Upgrade => {}
             Self::Add(_) if config.members.len() >= MEMBERS_MAX => {
@@ -117,12 +115,13 @@ impl Change {
         Ok(Configuration { revision: config.revision + 1, change_id, ..config })
     }
 
-    /// The nodes that this change exposes to a ballot format that they may not know.
+    /// The nodes whose last start must have shown that they can run the changed group.
     pub(super) fn new_readers<'a>(&'a self, view: &'a GroupView) -> &'a [u64] {
         match self {
-            Self::Upgrade | Self::MoveToStore(_) | Self::Compress => view.members(),
+            Self::MoveToStore(_) | Self::Compress => view.members(),
             Self::Add(node) => std::slice::from_ref(node),
-            Self::Remove(_) | Self::SetLimits(_) | Self::Delete(_) => &[],
+            // A stopped member's registration must not block the upgrade, which each join needs.
+            Self::Upgrade | Self::Remove(_) | Self::SetLimits(_) | Self::Delete(_) => &[],
         }
     }
 }

@@ -5,6 +5,7 @@ use futures::future::join_all;
 
 use super::error::AdminError;
 use super::transport::{children, exists, get, transact, Transport};
+use crate::format::configuration::Configuration;
 use crate::format::path::{self, valid_group_name, GroupPaths, GROUPS};
 use crate::format::record::{self, Addresses, Ballot, Genesis, Limits, RecordError, Registration, Uuid};
 use crate::format::replicas::{self, ReplicaReport};
@@ -33,7 +34,7 @@ pub struct GroupView {
     /// such a group.
     pub is_recreated: bool,
     genesis_version: i32,
-    /// A group lacks its anchor until a node of a release that uses anchors has joined it.
+    /// A group at level 1 may lack its anchor.
     pub(super) has_anchor: bool,
 }
 
@@ -47,6 +48,11 @@ impl GroupView {
     pub fn limits(&self) -> Limits {
         let configured = self.ballot.config.as_ref().map(|config| &config.limits);
         configured.or(self.genesis.limits.as_ref()).cloned().unwrap_or(DEFAULT_LIMITS)
+    }
+
+    /// The current configuration. At level 1 it is made from the genesis.
+    pub(crate) fn configuration(&self) -> Configuration {
+        self.ballot.config.clone().unwrap_or_else(|| Configuration::new(self.members(), self.limits()))
     }
 
     /// The URL of the snapshot store, if the group has one.

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use crate::admin::GroupView;
+use crate::format::configuration::{are_limits, are_members};
 use crate::format::kind::GroupKind;
-use crate::format::level::{are_limits, are_members};
 use crate::format::notes::{trust, Difference, Notes};
 use crate::format::path::valid_group_name;
 use crate::format::record::{is_valid_api, Limits, SnapshotName, Uuid};

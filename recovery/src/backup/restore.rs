@@ -26,10 +26,10 @@ use crate::admin::transport::{refused_path, transact};
 use crate::admin::{self, AdminError, GroupView, Transport};
 use crate::export::{ObjectStore, StoreError};
 use crate::format::catalog::{Catalog, Extent};
+use crate::format::configuration::{are_members, Configuration, MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::entry::{EntryHash, Position};
 use crate::format::epoch::{epoch_of, first_index, EPOCH_MAX};
 use crate::format::kind::KindRecord;
-use crate::format::level::{are_members, Configuration, LEVEL_MAX, MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::pack::{UploadId, PACK_BYTES};
 use crate::format::path::valid_group_name;
 use crate::format::record::{self, Limits, Manifest, Pointer, SnapshotName, Uuid, FORMAT};
@@ -335,7 +335,7 @@ impl Plan {
         let metadata = &self.file.metadata;
         let name = || self.name.clone();
         let initial_limits = metadata.initial_limits.clone();
-        let group = NewGroup { uuid, level: LEVEL_MAX, api: metadata.api.clone(), initial_limits, config };
+        let group = NewGroup { uuid, api: metadata.api.clone(), initial_limits, config };
         loop {
             let view = match admin::read(zk, &self.name).await {
                 Err(AdminError::NoSuchGroup { .. }) => {
@@ -402,7 +402,7 @@ impl Plan {
         let uuid = view.uuid.to_bytes();
         let base = self.base(view);
         let first = base.index;
-        let config = view.ballot.config.clone().map(|config| Configuration { is_restoring: false, ..config });
+        let config = Configuration { is_restoring: false, ..view.configuration() };
         let ballot = first_ballot(view.uuid, config, first_term(self.epoch, view.version));
         let newest = Some(SnapshotName { index: first, term: first });
         let pointer = Pointer { format: FORMAT, uuid, newest, previous: None };

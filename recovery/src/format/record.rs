@@ -8,8 +8,8 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 
 use crate::format::catalog::{StoredExtent, CATALOG_FORMAT};
+use crate::format::configuration::{Configuration, COMPRESSED_BALLOT_FORMAT};
 use crate::format::entry::{Entry, Position};
-use crate::format::level::{Configuration, COMPRESSED_BALLOT_FORMAT};
 use crate::format::path::valid_group_name;
 
 /// The format of every record, except for a [`Ballot`] with a configuration and a [`Manifest`] with a catalog.
@@ -368,7 +368,7 @@ records! {
         /// Whether the holder had served as leader before it resigned.
         #[prost(bool, tag = "9")]
         served: bool,
-        /// The group's configuration, from level 2 on. Change it with [`configured`](Self::configured), because it
+        /// The group's configuration, unless it is at level 1. Change it with [`configured`](Self::configured), because it
         /// determines the format.
         #[prost(message, optional, tag = "10")]
         config: Option<Configuration>,

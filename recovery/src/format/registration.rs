@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::level::LEVEL_MAX;
+use super::configuration::LEVEL;
 use super::record::{Registration, Uuid, FORMAT};
 
 const RELEASE_BYTES_MAX: usize = 64;
@@ -13,7 +13,7 @@ impl Registration {
         Self {
             format: FORMAT,
             uuid: cluster.to_bytes(),
-            level: LEVEL_MAX,
+            level: LEVEL,
             has_store_client,
             reads_compressed: true,
             release: Bytes::from_static(env!("CARGO_PKG_VERSION").as_bytes()),
@@ -23,7 +23,7 @@ impl Registration {
 
     /// Returns the registration that an administrator creates for a node that has never been started.
     pub(crate) fn placeholder(cluster: Bytes) -> Self {
-        Self { format: FORMAT, uuid: cluster, level: LEVEL_MAX, has_store_client: true, ..Self::default() }
+        Self { format: FORMAT, uuid: cluster, level: LEVEL, has_store_client: true, ..Self::default() }
     }
 
     /// Whether the node has ever been started. Until then, its registration is a placeholder.

@@ -1,4 +1,4 @@
-//! Level-2 formats, and administration under lost replies, races and crashes, on the ZooKeeper model.
+//! The formats of a group's configuration, and administration under lost replies, races and crashes, on the ZooKeeper model.
 
 mod compression;
 mod release;
@@ -11,10 +11,10 @@ use std::task::{Context, Poll, Waker};
 use bequest_recovery::admin::{self, AdminError, Change, GroupView, MoveProgress, Transport};
 use bequest_recovery::ballot::vacate;
 use bequest_recovery::catalog::{Catalog, Extent};
+use bequest_recovery::configuration::Configuration;
 use bequest_recovery::entry::{EntryHash, Position};
 use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup, DEFAULT_LIMITS};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
-use bequest_recovery::level::Configuration;
 use bequest_recovery::model::{SessionId, ZooModel};
 use bequest_recovery::pack::UploadId;
 use bequest_recovery::path::{self, GroupPaths, WalName};
@@ -51,8 +51,15 @@ impl Transport for Zoo {
 }
 
 impl Zoo {
-    fn at_level(level: u32) -> Self {
-        Self::with_group(NewGroup { level, ..NewGroup::new(UUID, &[1, 2], DEFAULT_LIMITS) })
+    fn new() -> Self {
+        Self::with_group(NewGroup::new(UUID, &[1, 2], DEFAULT_LIMITS))
+    }
+
+    fn at_level_1() -> Self {
+        let zoo = Self::new();
+        let ballot = Ballot { format: 1, config: None, ..zoo.view().ballot };
+        zoo.put(GroupPaths::new("g").ballot(), record::seal(&ballot));
+        zoo
     }
 
     fn with_store() -> Self {
@@ -234,7 +241,7 @@ fn a_mutated_ballot_is_refused_or_survives_a_round_trip() {
 
 #[test]
 fn refused_and_redundant_changes_leave_the_ballot_alone() {
-    let zoo = Zoo::at_level(2);
+    let zoo = Zoo::new();
     (3..=7).for_each(|node| assert_eq!(zoo.change(Change::Add(node)), Ok(true)));
     let no_state = Limits { state_bytes: 0, ..DEFAULT_LIMITS };
     for (change, expected) in [
@@ -251,20 +258,37 @@ fn refused_and_redundant_changes_leave_the_ballot_alone() {
 
 #[test]
 fn an_older_release_that_registers_during_a_change_blocks_it() {
-    for (level, change, node) in [(1, Change::Upgrade, 1), (1, Change::Upgrade, 2), (2, Change::Add(3), 3)] {
-        let zoo = Zoo::at_level(level);
-        zoo.put(path::node(1), record::seal(&registration(false)));
-        let result = zoo.change_with(change, |request| {
-            zoo.put(path::node(node), record::seal(&Registration { level: 0, ..registration(false) }));
-            zoo.execute(request)
-        });
-        assert_eq!((result, zoo.view().version), (Err(AdminError::OlderRelease { node, level: 1, required: 2 }), 0));
+    let zoo = Zoo::new();
+    let result = zoo.change_with(Change::Add(3), |request| {
+        zoo.put(path::node(3), record::seal(&Registration { level: 0, ..registration(false) }));
+        zoo.execute(request)
+    });
+    assert_eq!((result, zoo.view().version), (Err(AdminError::OlderRelease { node: 3, level: 1, required: 2 }), 0));
+}
+
+#[test]
+fn every_change_migrates_a_group_from_level_1() {
+    let limits = Limits { state_bytes: 1 << 20, ..DEFAULT_LIMITS };
+    let changes = [Change::Add(3), Change::Remove(2), Change::SetLimits(limits), move_to(STORE), Change::Compress];
+    for change in changes.into_iter().chain([Change::Delete(UUID)]) {
+        let (old, new) = (Zoo::at_level_1(), Zoo::new());
+        assert_eq!([old.change(change.clone()), new.change(change)], [Ok(true), Ok(true)]);
+        assert_eq!(old.view().ballot, new.view().ballot);
     }
 }
 
 #[test]
+fn a_stopped_member_of_the_first_release_does_not_block_the_migration() {
+    let zoo = Zoo::at_level_1();
+    zoo.put(path::node(2), record::seal(&Registration { level: 0, ..registration(false) }));
+    assert_eq!([zoo.change(Change::Upgrade), zoo.change(Change::Upgrade)], [Ok(true), Ok(false)]);
+    let view = zoo.view();
+    assert_eq!((view.ballot.level(), view.members(), view.limits()), (2, &[1, 2][..], DEFAULT_LIMITS));
+}
+
+#[test]
 fn a_member_that_has_never_been_started_gets_a_placeholder_that_blocks_nothing() {
-    let zoo = Zoo::at_level(2);
+    let zoo = Zoo::new();
     for change in [Change::Add(3), Change::Remove(3), Change::Add(3), move_to(STORE)] {
         assert_eq!(zoo.change(change), Ok(true));
     }
@@ -283,7 +307,7 @@ fn a_name_is_reused_whenever_the_purge_of_an_older_release_removes_its_parents()
     let parents = [paths.wals(), paths.chunks(), paths.manifests(), paths.pins()];
     for removed in 1..=parents.len() {
         for step in 0.. {
-            let (zoo, requests) = (Zoo::at_level(2), Cell::new(0));
+            let (zoo, requests) = (Zoo::new(), Cell::new(0));
             zoo.change(Change::Delete(UUID)).expect("deleted");
             let racing = Via(|request: Request| {
                 if requests.replace(requests.get() + 1) == step {
@@ -307,7 +331,7 @@ fn a_name_is_reused_whenever_the_purge_of_an_older_release_removes_its_parents()
 fn the_next_group_inherits_neither_late_notes_nor_what_a_stale_listing_hides() {
     let paths = GroupPaths::new("g");
     for step in 0.. {
-        let (zoo, requests) = (Zoo::at_level(2), Cell::new(0));
+        let (zoo, requests) = (Zoo::new(), Cell::new(0));
         zoo.change(Change::Delete(UUID)).expect("deleted");
         let left = [paths.wal(WalName { term: 7, node: 1 }), paths.chunk(&[1; 32]), paths.manifest(1, 1)];
         left.iter().for_each(|path| zoo.put(path.clone(), Bytes::new()));
@@ -337,7 +361,7 @@ fn the_next_group_inherits_neither_late_notes_nor_what_a_stale_listing_hides() {
 
 #[test]
 fn an_upgrade_installs_a_missing_anchor() {
-    let (zoo, paths) = (Zoo::at_level(1), GroupPaths::new("g"));
+    let (zoo, paths) = (Zoo::at_level_1(), GroupPaths::new("g"));
     zoo.model.borrow_mut().tamper(&paths.anchor_parent(), None);
     assert_eq!(zoo.change(Change::Upgrade), Ok(true));
     assert!(zoo.group_znodes().contains(&paths.anchor(UUID)));
@@ -352,7 +376,7 @@ fn a_change_whose_reply_is_lost_never_undoes_a_later_one() {
         (false, Some(Change::Remove(1)), Ok(true), &[2, 3]),
         (true, Some(Change::Remove(3)), Err(AdminError::Conflict { name: "g".into() }), &[1, 2]),
     ] {
-        let zoo = Zoo::at_level(2);
+        let zoo = Zoo::new();
         let result = zoo.change_with(Change::Add(3), |request| {
             if is_applied {
                 zoo.write(request.clone());
@@ -370,7 +394,7 @@ fn a_change_whose_reply_is_lost_never_undoes_a_later_one() {
 fn a_deletion_resumes_after_any_crash_and_its_late_requests_spare_the_next_group() {
     let paths = GroupPaths::new("g");
     for crash_at in 0.. {
-        let zoo = Zoo::at_level(2);
+        let zoo = Zoo::new();
         for ordinal in 100..300 {
             zoo.put(paths.bucket(WalName::ROOT, ordinal), Bytes::new());
             zoo.put(paths.segment(WalName::ROOT, ordinal, ordinal), Bytes::new());
@@ -416,8 +440,7 @@ fn records_with_a_store_match_their_fixtures() {
 
 #[test]
 fn a_store_is_set_once_and_survives_other_changes() {
-    assert_eq!(Zoo::at_level(1).change(move_to(STORE)), Err(AdminError::UpgradeRequired { name: "g".into() }));
-    let moved = Zoo::at_level(2);
+    let moved = Zoo::new();
     assert_eq!(moved.change(move_to(STORE)), Ok(true));
     for zoo in [moved, Zoo::with_store()] {
         let version = zoo.view().version;
@@ -434,8 +457,7 @@ fn a_store_is_set_once_and_survives_other_changes() {
 #[test]
 fn a_node_without_a_store_client_blocks_a_move_and_its_addition_even_if_it_registers_meanwhile() {
     for (is_move, node) in [(true, 1), (true, 2), (false, 3)] {
-        let (zoo, change) =
-            if is_move { (Zoo::at_level(2), move_to(STORE)) } else { (Zoo::with_store(), Change::Add(3)) };
+        let (zoo, change) = if is_move { (Zoo::new(), move_to(STORE)) } else { (Zoo::with_store(), Change::Add(3)) };
         zoo.put(path::node(1), record::seal(&registration(true)));
         let refused = zoo.change_with(change.clone(), |request| {
             zoo.put(path::node(node), record::seal(&registration(false)));
@@ -450,7 +472,7 @@ fn a_node_without_a_store_client_blocks_a_move_and_its_addition_even_if_it_regis
 
 #[test]
 fn of_two_concurrent_moves_one_wins() {
-    let zoo = Zoo::at_level(2);
+    let zoo = Zoo::new();
     let lost = zoo.change_with(move_to("s3://bucket/other"), |_| {
         assert_eq!(zoo.change(move_to(STORE)), Ok(true));
         Outcome::Unknown("lost".into())
@@ -461,7 +483,7 @@ fn of_two_concurrent_moves_one_wins() {
 
 #[test]
 fn a_store_raises_the_largest_state_limit_to_one_tib() {
-    let zoo = Zoo::at_level(2);
+    let zoo = Zoo::new();
     let set = |state_bytes| zoo.change(Change::SetLimits(Limits { state_bytes, ..DEFAULT_LIMITS }));
     let refusal = |max: u64| AdminError::Limit { what: "state_bytes", given: max + 1, min: 1, max };
     assert_eq!((set(1 << 30), set((1 << 30) + 1)), (Ok(true), Err(refusal(1 << 30))));

@@ -7,7 +7,7 @@ use bequest::Limits;
 
 use crate::limits::{self, as_flags, Snapshots};
 use crate::logging::print;
-use crate::options::{Api, Init, Level};
+use crate::options::{Api, Init};
 use crate::store;
 
 /// The heap that `zkServer.sh` uses unless `ZK_SERVER_HEAP` is set.
@@ -28,12 +28,7 @@ pub(crate) async fn init(options: Init) -> Result<()> {
                 let api = &options.api;
                 print(&format!("Only a service with the API label {api} can join it. `bequest serve` runs kv or etcd."));
             }
-            let GroupInfo { limits, is_compressed, .. } = admin.group(group).await?;
-            if is_compressed {
-                print("It is compressed, so nodes and tools of release 0.1.5 and earlier cannot read it.");
-            } else if matches!(options.level, Level::Two) && options.compression {
-                print("It is not compressed, because a member may run an older release. After upgrading, run `bequest group compress`.");
-            }
+            let GroupInfo { limits, .. } = admin.group(group).await?;
             store::report_settings(store, &limits);
             snapshots.heap_mib(&limits)
         }
@@ -71,21 +66,16 @@ fn built_in(options: &Init) -> Option<Api> {
 fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
     let group = &options.place.group;
     let voters = options.voters.concat();
-    if let (Level::Two, Some(Api::Etcd)) = (options.level, built_in(options)) {
-        limits::check_for_etcd(&limits)?;
-    }
-    let mut builder = match (options.level, built_in(options), &options.snapshot_store) {
-        (Level::One, Some(Api::Etcd) | None, _) => {
-            bail!("--api {} needs a group of level 2; omit --level 1", options.api)
-        }
-        (Level::One, _, Some(_)) => bail!("--snapshot-store needs a group of level 2; omit --level 1"),
-        (Level::One, Some(Api::KeyValue), None) => GroupBuilder::new(group, &voters).level(1),
-        (Level::Two, Some(Api::KeyValue), _) => GroupBuilder::new(group, &voters),
-        (Level::Two, None, _) if strsim::osa_distance(&options.api.to_lowercase(), Api::Etcd.name()) == 1 => {
+    let mut builder = match built_in(options) {
+        Some(Api::KeyValue) => GroupBuilder::new(group, &voters),
+        None if strsim::osa_distance(&options.api.to_lowercase(), Api::Etcd.name()) == 1 => {
             bail!("--api {:?} looks like a misspelt etcd; correct it, or use Admin::create for that label", options.api)
         }
-        (Level::Two, None, _) => GroupBuilder::new(group, &voters).api(&options.api),
-        (Level::Two, Some(Api::Etcd), _) => bequest::etcd::group_builder(group, &voters),
+        None => GroupBuilder::new(group, &voters).api(&options.api),
+        Some(Api::Etcd) => {
+            limits::check_for_etcd(&limits)?;
+            bequest::etcd::group_builder(group, &voters)
+        }
     };
     if let Some(url) = &options.snapshot_store {
         builder = builder.snapshot_store(url);
@@ -100,17 +90,11 @@ async fn existing_snapshots(admin: &Admin, group: &str) -> Snapshots {
 }
 
 /// Prints the settings, which may have changed since the group was created. Returns the heap that they need, in MiB.
-async fn report_existing(admin: &Admin, Init { place, level: wanted, compression, .. }: &Init) -> Result<u64> {
-    let GroupInfo { name, members, level, limits, snapshot_store, is_compressed, .. } =
-        admin.group(&place.group).await?;
+async fn report_existing(admin: &Admin, Init { place, compression, .. }: &Init) -> Result<u64> {
+    let GroupInfo { name, members, limits, snapshot_store, is_compressed, .. } = admin.group(&place.group).await?;
     print(&format!("group {name} is there already, with nodes {members:?}; nothing changed"));
-    match (wanted, level) {
-        (Level::Two, 1) => print("It stays at level 1. To change its members or limits, run `bequest upgrade` first."),
-        (Level::One, 2..) => print(&format!("It stays at level {level}. Nodes that only support level 1 cannot join.")),
-        _ => {}
-    }
     if is_compressed && !compression {
-        print("It stays compressed. Release 0.1.5 and earlier cannot read it.");
+        print("It stays compressed.");
     }
     store::report(admin, &name, snapshot_store.as_deref(), &limits).await;
     Ok(Snapshots::of(snapshot_store.as_deref()).heap_mib(&limits))

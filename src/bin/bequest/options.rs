@@ -21,7 +21,7 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-pub(crate) use admin::{Api, Delete, Format, Group, Init, Leader, Level, LimitOptions, Member, MemberChange, Store};
+pub(crate) use admin::{Api, Delete, Format, Group, Init, Leader, LimitOptions, Member, MemberChange, Store};
 pub(crate) use backup::{Backup, Entries, Restore};
 pub(crate) use gateway::Gateway;
 pub(crate) use maintenance::{CanStop, Part, Transfer};
@@ -102,8 +102,7 @@ pub(crate) enum Command {
     /// List or delete groups, change their limits, or move them to an object store.
     #[command(subcommand)]
     Group(Group),
-    /// Raise the group to level 2, so that its members and limits can change. Cannot be undone, and is refused while a
-    /// member runs an older release.
+    /// Migrate a group that is stored at level 1 to level 2 now, instead of at the next start of a node. Cannot be undone.
     Upgrade(Place),
     /// Restrict the cluster's znodes to the current ZooKeeper credentials, or rotate them. Nodes keep running. Safe to
     /// repeat.

@@ -68,10 +68,6 @@ impl Observations {
         self.reported.role
     }
 
-    pub(crate) fn level(&self) -> u32 {
-        self.reported.level
-    }
-
     pub(crate) fn limits(&self) -> &Limits {
         &self.reported.limits
     }

@@ -45,7 +45,7 @@ pub async fn create_from(
     group: GroupBuilder,
     machine: impl StateMachine,
 ) -> Result<Bootstrapped, BackupError> {
-    let metadata = NewGroup::new(&group)?.into_metadata()?;
+    let metadata = NewGroup::new(&group)?.into_metadata();
     let log = ProgressLog::new(&metadata.name);
     log.during(Box::pin(create(admin, &group, metadata, machine, &log))).await
 }

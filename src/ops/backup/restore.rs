@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bequest_recovery::admin::{self, AdminError};
 use bequest_recovery::backup::{Plan, Random, RestoreError, Restored};
-use bequest_recovery::level::STATE_BYTES_MAX;
+use bequest_recovery::configuration::STATE_BYTES_MAX;
 use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{Location, LocationError};
 use bytes::Bytes;
@@ -36,7 +36,7 @@ pub async fn verify(input: impl Into<PathBuf>) -> Result<BackupInfo, BackupError
 
 /// Creates a new group from a backup file, and its cluster if that does not exist.
 ///
-/// The group has a new UUID and is at level 2. Its nodes must start with empty data directories and states. Its indexes
+/// The group has a new UUID. Its nodes must start with empty data directories and states. Its indexes
 /// and terms continue at `epoch << 52`, so fencing tokens do not go back. Client sessions are dropped.
 ///
 /// With the `etcd` feature, the file may also be one of `etcdctl snapshot save`. If etcd itself wrote it, the defaults

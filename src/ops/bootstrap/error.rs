@@ -159,13 +159,6 @@ pub enum BootstrapError {
     /// The remains of a deleted group of this name are corrupt, or its objects have not been removed.
     #[error("cannot replace the deleted group: {0}")]
     Replace(AdminError),
-    /// No group can be created at this level with these options.
-    #[error("bad level: level={level}; 2, or 1 for a group without an API label and without a snapshot store")]
-    #[non_exhaustive]
-    Level {
-        /// The level.
-        level: u32,
-    },
 }
 
 /// Names an API label in a message.

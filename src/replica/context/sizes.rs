@@ -2,7 +2,7 @@
 
 use bequest_recovery::segment::ENTRY_BYTES_MAX;
 
-use crate::command::{Control, COMMAND_OVERHEAD_BYTES_MAX, LARGE_PROPOSAL_BYTES_MAX};
+use crate::command::{COMMAND_OVERHEAD_BYTES_MAX, LARGE_PROPOSAL_BYTES_MAX};
 
 /// The size of the largest proposal that fits one entry, in bytes. It leaves room for the entry's other fields.
 pub const PROPOSAL_BYTES_MAX: usize = ENTRY_BYTES_MAX - 1024;
@@ -37,11 +37,8 @@ impl Sizes {
         self.entry_bytes_max / 2
     }
 
-    /// The limit on proposals at this level. A WAL that is smaller than one entry lowers it further.
-    pub(crate) fn proposal_bytes_max(self, level: u32, wal_bytes: u64) -> usize {
-        if level < Control::LEVEL {
-            return self.entry_bytes_max;
-        }
+    /// The limit on proposals. A WAL that is smaller than one entry lowers it further.
+    pub(crate) fn proposal_bytes_max(self, wal_bytes: u64) -> usize {
         let command = (wal_bytes / WAL_SHARE).min(LARGE_PROPOSAL_BYTES_MAX as u64) as usize;
         self.entry_bytes_max.max(command + COMMAND_OVERHEAD_BYTES_MAX)
     }

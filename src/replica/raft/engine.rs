@@ -18,7 +18,7 @@ use crate::replica::{Entries, NodeId};
 /// The number of witnesses in every group, whatever its size.
 const WITNESSES: u64 = 7;
 /// The maximum number of nodes in a group. The nodes alone must never be a majority.
-pub const NODES_MAX: usize = bequest_recovery::level::MEMBERS_MAX;
+pub const NODES_MAX: usize = bequest_recovery::configuration::MEMBERS_MAX;
 /// The bit that distinguishes a witness's Raft ID from a node's.
 const WITNESS_BIT: u64 = 1 << 63;
 const LAST_WITNESS: u64 = WITNESS_BIT | WITNESSES;

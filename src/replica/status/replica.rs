@@ -1,5 +1,6 @@
 //! The status of one replica, as a caller sees it.
 
+use bequest_recovery::configuration::LEVEL;
 use bequest_recovery::record::{Limits, Uuid};
 
 use super::{Divergence, FailoverReport, Mode, ReasonCode, RecoveredEntries, StoreStatus};
@@ -69,7 +70,7 @@ pub struct Status {
     pub(crate) mode: Mode,
     /// Why the replica has stopped, unless it runs or its node was shut down.
     pub stopped: Option<GroupError>,
-    /// The group's [level](crate::admin), as this node last saw it in ZooKeeper. It never decreases.
+    /// The group's [level](crate::Admin::upgrade). It is always 2, because a join raises it.
     pub level: u32,
     /// The [version](crate::StateMachine::supported_versions) of the state machine at the applied index. Every member
     /// supported it when it was reached.
@@ -127,7 +128,7 @@ impl Status {
             reason: String::new(),
             mode: Mode::Recovering,
             stopped: None,
-            level: 1,
+            level: LEVEL,
             version: FIRST_VERSION,
             version_hold: None,
             divergence: None,

@@ -184,11 +184,9 @@ impl Mirror {
         Some(part)
     }
 
-    /// Checks the last entry: only level 2 has ticks and parts, and only a new term interrupts a run.
+    /// Checks the last entry: only a new term interrupts a run.
     fn check_last_entry(&self, counts: &mut Counts) {
         let (entry, _) = self.log.last().expect("an entry was appended");
-        let needs_level_2 = matches!(Payload::decode(&entry.data), Ok(Payload::Control(_) | Payload::Part(_)));
-        assert!(!needs_level_2 || self.configurations.is_upgraded(), "entry {} is too new for level 1", entry.index);
         let expected = self.part(entry.index - 1).map_or(0, |before| (before.number + 1) % before.count);
         match self.part(entry.index) {
             Some(part) => {

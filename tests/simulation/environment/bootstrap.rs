@@ -3,7 +3,8 @@
 use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup};
 use bequest_recovery::keeper::{Op, Outcome, Request};
 use bequest_recovery::model::ZooModel;
-use bequest_recovery::record::{Limits, Uuid};
+use bequest_recovery::path::GroupPaths;
+use bequest_recovery::record::{self, Ballot, Limits, Uuid, FORMAT};
 
 use crate::environment::store;
 use crate::faults::mix::{Administration, Mix};
@@ -34,14 +35,15 @@ pub fn create_as(zoo: &mut ZooModel, mix: &Mix, uuid: impl Fn(usize) -> Uuid) {
     let mut cluster = vec![Op::Create { path: "/".to_owned(), data: cluster_record(CLUSTER), ephemeral: false }];
     cluster.extend(cluster_parents());
     let session = zoo.connect(0);
-    // Administrators raise the level and turn compression on themselves.
-    let needs_level_2 = mix.administration == Administration::Off;
     let groups = (0..mix.groups).map(|number| {
         let mut group = NewGroup::new(uuid(number), &voters, limits.clone());
-        group.level = if needs_level_2 { 2 } else { 1 };
         group.config.snapshot_store = mix.store.map(|_| store::location().to_string()).unwrap_or_default();
         group.config.is_compressed = true;
-        Request::Multi(group.transaction(&name(number)))
+        let mut ops = group.transaction(&name(number));
+        if mix.administration != Administration::Off {
+            store_at_level_1(&mut ops, &GroupPaths::new(&name(number)));
+        }
+        Request::Multi(ops)
     });
     for request in std::iter::once(Request::Multi(cluster)).chain(groups) {
         let outcome = zoo.execute(session, &request);
@@ -51,4 +53,13 @@ pub fn create_as(zoo: &mut ZooModel, mix: &Mix, uuid: impl Fn(usize) -> Uuid) {
     for server in 0..zoo.servers() {
         zoo.catch_up(server);
     }
+}
+
+/// Removes the configuration from a new group's ballot. Administrators then migrate the group while its nodes run, as a
+/// join does beside a leader of 0.1.8. They also give it a store and compress it.
+fn store_at_level_1(ops: &mut [Op], paths: &GroupPaths) {
+    let created = ops.iter_mut().find(|op| op.path() == paths.ballot());
+    let Some(Op::Create { data, .. }) = created else { panic!("no ballot is created") };
+    let ballot: Ballot = record::open(data, None).expect("a ballot");
+    *data = record::seal(&Ballot { format: FORMAT, config: None, ..ballot });
 }

@@ -99,7 +99,6 @@ fn by(bug: Bug) -> By {
         RollbackIsBridged => By::Schedule("a_leader_does_not_take_a_rollback_for_deleted_segments"),
         LostWalIgnored => By::Schedule("a_rebirth_refuses_a_server_that_has_lost_the_last_wal"),
         CompressesUnasked => By::RunsOf("deletion"),
-        LevelInFormatOne => By::Schedule("an_older_release_cannot_erase_the_configuration"),
         TickSampledEarly | ClockRunsBeforeTheTerm | SnapshotWithoutTime => By::RunsOf("time"),
         SnapshotWithoutVersion => By::RunsOf("releases"),
         VersionIgnoresSilentPeers => By::Schedule("the_version_waits_for_every_member"),

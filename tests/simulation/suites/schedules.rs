@@ -159,7 +159,7 @@ schedules! {
     membership::a_removed_node_does_not_win_with_a_delayed_seal,
     membership::a_delayed_vacate_does_not_change_a_group_that_reuses_the_name,
     membership::a_starting_node_stops_when_the_name_is_reused,
-    membership::an_older_release_cannot_erase_the_configuration,
+    membership::any_change_migrates_a_group_and_fences_its_leader,
     service::the_version_waits_for_every_member,
     service::the_report_of_a_dead_process_raises_no_version,
     service::a_stop_is_reported_although_messages_are_lost,

@@ -5,6 +5,7 @@ use serde_json::json;
 use crate::support::http::{get_until, send};
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{check, command, json_of};
+use crate::support::zookeeper::store_at_level_1;
 use crate::support::zookeeper::ZooKeeper;
 
 async fn assert_exits(node: &Member, message: &str) {
@@ -44,25 +45,25 @@ async fn all_members_are_replaced_and_the_data_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_level_1_group_changes_only_after_an_upgrade() {
-    let single = ProcessCluster::single(&["--level", "1"]).await;
-    let zk = &single.zk;
+async fn a_level_1_group_is_migrated_on_demand() {
+    let mut single = ProcessCluster::single(&["--level", "2", "--compression=false"]).await;
+    let zk = &single.zk.clone();
     assert_eq!(send(single.http(), "PUT", "/kv/x", &[], b"kept").await.status, 200);
+    single.nodes[0].kill().await;
+    store_at_level_1(zk, "kv").await;
     for (line, code, output) in [
-        ("init --voters 1,2", 0, "stays at level 1"),
+        ("init --voters 1,2", 0, "nothing changed"),
         ("group list", 0, "name=kv level=1 members=[1,2]"),
         ("group limits", 0, "-Xmx"),
         ("member list", 0, "node=2 leader=false live=false"),
-        ("member add 3", 1, "upgrade"),
-        ("group limits --state-bytes 1MiB", 1, "upgrade"),
         ("upgrade", 0, "upgraded group kv to level 2"),
         ("upgrade", 0, "nothing changed"),
-        ("init --voters 1,2 --level 1", 0, "stays at level 2"),
         ("member add 3", 0, "added node 3"),
         ("group list", 0, "name=kv level=2 members=[1,2,3]"),
     ] {
         check(command(zk, line), code, output).await;
     }
+    single.nodes[0].start();
     get_until(single.http(), "/kv/x", |read| read.text() == "kept").await;
 }
 
@@ -121,7 +122,7 @@ async fn a_mistaken_command_changes_nothing() {
         ("group limits --wal-bytes 1", 1, "bad limit"),
         ("group limits --zk-heap 1GiB --state-bytes 512MiB", 1, "do not fit"),
         ("group delete", 2, "<NAME>"),
-        ("init --group other --voters 1 --level 3", 2, "expected 1 or 2"),
+        ("init --group other --voters 1 --level 1", 2, "every new group is at level 2; omit --level"),
     ] {
         check(command(zk, line), code, output).await;
     }

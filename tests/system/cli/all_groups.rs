@@ -100,15 +100,13 @@ async fn a_node_is_replaced_in_every_group_although_some_fail_at_first() -> Test
     let cluster = sharded().await?;
     let (_one, (two, _)) = (serve(cluster.builder(1), 1).await?, serve(cluster.builder(2), 2).await?);
     let run = async |line, code, part| check(command(&cluster.url, line), code, part).await;
-    cluster.create(GroupBuilder::new("ancient", &[1]).level(1)).await?;
+    cluster.create(GroupBuilder::new("ancient", &[1])).await?;
     let (zookeeper, ballot) = (cluster.zookeeper_client().await?, GroupPaths::new("ancient").ballot());
     let (intact, _) = zookeeper.get_data(&ballot).await?;
     zookeeper.set_data(&ballot, b"corrupt", None).await?;
     let output = run("member add 3 --all-groups", 1, "name=ancient error=\"cannot read znode").await;
     assert_eq!(output.matches("changed=true").count(), 3, "{output}");
     zookeeper.set_data(&ballot, &intact, None).await?;
-    run("member add 3 --all-groups", 1, "name=ancient error=\"group is at level 1").await;
-    run("upgrade --group ancient", 0, "upgraded").await;
     let (three, _) = serve(cluster.builder(3), 3).await?;
 
     run("member remove 1 --all-groups", 1, "name=ancient error=\"cannot remove the last member").await;

@@ -54,7 +54,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_under_load_restores_a_prefix_with_every_earlier_write() {
-    let source = ProcessCluster::single(&["--level", "1", "--wal-bytes", "64KiB"]).await;
+    let source = ProcessCluster::single(&["--wal-bytes", "64KiB"]).await;
     let dir = tempfile::tempdir().expect("a directory");
     let (zk, written, is_done) = (&source.zk, AtomicU64::new(0), AtomicBool::new(false));
     let load = async {

@@ -109,9 +109,7 @@ async fn a_group_keeps_its_api_until_it_is_deleted() {
     for (line, code, output) in [
         ("init --voters 1,2 --api ETCD", 0, "nothing changed"),
         ("init --voters 1,2", 1, "given=kv found=etcd"),
-        ("init --voters 1,2 --level 1", 1, "given=kv found=etcd"),
         ("init --voters 1 --group other --api a/b", 1, "a/b"),
-        ("init --voters 1 --group other --api etcd --level 1", 1, "level 2"),
         ("init --voters 1 --group other --api etcd --wal-bytes 1MiB", 1, "--wal-bytes 1MiB; set at least"),
         ("group limits --wal-bytes 1MiB", 1, "too small for etcd"),
         ("member add 3", 0, "added node 3"),

@@ -71,7 +71,7 @@ async fn a_watch_that_is_cut_off_reports_no_leader_after_the_granted_timeout() {
     let [zk, proxied] = [zookeeper.address(), proxy.address()].map(|address| format!("zk://{address}/cut"));
     check(command(&zk, "leader"), 1, "no such group").await;
     check(command(&zk, "leader --session-timeout 1ms"), 1, "bad session timeout").await;
-    check(command(&zk, "init --voters 1 --level 1"), 0, "is created").await;
+    check(command(&zk, "init --voters 1"), 0, "is created").await;
     // The requested timeout is longer than this test waits.
     let mut watch = Watch::start(&proxied, &["--session-timeout", "90s"]);
     assert_eq!(watch.next().await, "no leader");
@@ -93,7 +93,7 @@ async fn the_detector_reports_no_older_ballot_and_no_former_incarnation() {
     let zookeeper = ZooKeeper::shared().await;
     let address = format!("{}{}", zookeeper.address(), zookeeper.chroot());
     let zk = &format!("zk://{address}");
-    check(command(zk, "init --voters 1 --level 1"), 0, "is created").await;
+    check(command(zk, "init --voters 1"), 0, "is created").await;
     let client = Client::connect(&address).await.expect("a session");
     let path = GroupPaths::new("kv").ballot();
     let initial: Ballot =

@@ -75,7 +75,6 @@ async fn init_tests_the_store_and_compares_it_when_repeated() {
     check(with_store(""), 1, &format!("no group was created: snapshot store {url} is not usable")).await;
     check(command(zk, "group list"), 1, "no such cluster").await;
     store.recover();
-    check(with_store("--level 1"), 1, "omit --level 1").await;
     check(with_store("--state-bytes 1025GiB"), 1, "1 to 1099511627776").await;
     check(with_store("--api etcd --wal-bytes 1MiB"), 1, "too small for etcd").await;
     check(init("--api ectd"), 1, "misspelt etcd").await;
@@ -108,13 +107,10 @@ async fn init_tests_the_store_and_compares_it_when_repeated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_moves_once_and_is_then_reborn_from_the_store() {
-    let (mut single, store) =
-        (ProcessCluster::single_on(ZooKeeper::own().await, &["--level", "1"]).await, Store::new());
+    let (mut single, store) = (ProcessCluster::single_on(ZooKeeper::own().await, &[]).await, Store::new());
     let (zk, url) = (&single.zk.clone(), &store.url);
     let move_there = || command(zk, "group store").arg(url);
     assert_eq!(send(single.http(), "PUT", "/kv/x", &[], b"kept").await.status, 200);
-    check(move_there(), 1, "bequest upgrade").await;
-    check(command(zk, "upgrade"), 0, "upgraded").await;
     store.fail();
     check(move_there(), 1, "group was not moved").await;
     store.recover();
@@ -125,7 +121,7 @@ async fn a_group_moves_once_and_is_then_reborn_from_the_store() {
     assert!(moved.contains("All snapshots are in the store") && files_in(&store.dir) > 1, "{moved}");
     check(move_there(), 0, "nothing changed").await;
     check(command(zk, "group store file:///elsewhere"), 1, "`bequest backup` and `bequest restore`").await;
-    check(command(zk, "init --voters 1,2 --level 1"), 0, &format!("snapshot store: {url}")).await;
+    check(command(zk, "init --voters 1,2"), 0, &format!("snapshot store: {url}")).await;
     check(command(zk, "group limits --state-bytes 8GiB"), 0, "-Xmx1514m").await;
     let (_, diagnosis) = run(command(zk, "doctor")).await;
     assert!(diagnosis.contains("can need 1514 MiB"), "{diagnosis}");

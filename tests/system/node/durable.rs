@@ -137,8 +137,7 @@ async fn rows_dropped_during_or_after_a_restore_are_detected() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_without_a_group_row_opens_if_no_session_was_lost() -> TestResult {
-    // The release that wrote no group row had only level 1.
-    let cluster = Cluster::start_with(small_group("upgraded").level(1)).await?;
+    let cluster = Cluster::start_with(small_group("upgraded")).await?;
     let counter = Counter::default();
     let (node, client) = lead(&cluster, "upgraded", &counter).await?;
     let request = client.open_session().await?.request("x")?;

@@ -1,24 +1,49 @@
-//! Groups at level 1, and the entries that need level 2: closing a session, state limits, ticks and large commands.
+//! The migration of a group from level 1, and the entries that it then gets: closing a session, state limits, ticks and large commands.
 
 use std::time::Duration;
 
+use bequest::admin::GroupKind;
 use bequest::limits::{default_limits, LARGE_PROPOSAL_BYTES_MAX, PROPOSAL_BYTES_MAX};
 use bequest::storage::KvCommand;
-use bequest::{Client, KvClient, KvClientError, Limits, ProposeError, Typed, TypedStateMachine};
+use bequest::{JoinError, KvClient, KvClientError, Limits, ProposeError, Typed, TypedStateMachine};
+use bequest_recovery::path::GroupPaths;
 use serde::{Deserialize, Serialize};
 
-use crate::support::embedded::{await_status, group_of, Cluster, Replica};
+use crate::support::embedded::{group_of, Cluster, Replica, GROUP};
 use crate::support::wait::TIMEOUT;
+use crate::support::zookeeper::store_at_level_1;
 use crate::support::TestResult;
 
-async fn reaches_level_2(client: &Client) {
-    await_status(client, "level 2", |status| status.level >= 2).await;
+/// Returns the cluster and the version of its group's ballot.
+async fn at_level_1(limits: Limits) -> TestResult<(Cluster, i32)> {
+    let cluster = Cluster::start_with(group_of(&[1, 2]).limits(limits).compression(false)).await?;
+    let version = store_at_level_1(&cluster.url, GROUP).await;
+    Ok((cluster, version))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_level_1_group_fails_over_and_is_reborn_from_its_snapshot_and_wal() -> TestResult {
+async fn concurrent_joins_migrate_a_group_once_and_a_refused_join_changes_nothing() -> TestResult {
+    let (cluster, version) = at_level_1(default_limits()).await?;
+    let admin = cluster.admin().await?;
+    admin.set_kind(GROUP, GroupKind::KeyValue).await?;
+    let (one, two, stranger) = tokio::try_join!(cluster.open(1), cluster.open(2), cluster.open(3))?;
+    assert!(stranger.join_key_value(GROUP).await.is_err());
+    let other_kind = one.join(GROUP, Typed::new(Stopwatch::default())).await;
+    assert!(matches!(other_kind, Err(JoinError::OtherKind { .. })));
+    let (_, ballot) = cluster.zookeeper_client().await?.get_data(&GroupPaths::new(GROUP).ballot()).await?;
+    assert_eq!((admin.group(GROUP).await?.level, ballot.version), (1, version));
+
+    let (first, _second) = tokio::try_join!(one.join_key_value(GROUP), two.join_key_value(GROUP))?;
+    KvClient::new(first.client().with_timeout(TIMEOUT)).put("key", "value").await?;
+    let group = admin.group(GROUP).await?;
+    assert_eq!((group.level, group.revision, group.members), (2, 1, vec![1, 2]));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migrated_group_fails_over_and_is_reborn_from_its_snapshot_and_wal() -> TestResult {
     let limits = Limits { wal_bytes: 64 << 10, ..default_limits() };
-    let cluster = Cluster::start_with(group_of(&[1, 2]).level(1).limits(limits)).await?;
+    let (cluster, _) = at_level_1(limits).await?;
     let (one, two) = cluster.counters().await?;
     let request = two.client.open_session().await?.request("x")?;
     request.send().await?;
@@ -34,22 +59,18 @@ async fn a_level_1_group_fails_over_and_is_reborn_from_its_snapshot_and_wal() ->
         assert_eq!(request.send_to(replica.group()).await?, "1");
         assert_eq!(replica.client.read("").await?, "300002");
         assert!(replica.machine.disk().restores > 0);
-        assert_eq!(replica.client.status().level, 1);
+        assert_eq!(replica.client.status().limits, Limits { wal_bytes: 64 << 10, ..default_limits() });
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_is_closed_on_any_node_but_only_at_level_2() -> TestResult {
-    let cluster = Cluster::start_with(group_of(&[1, 2]).level(1)).await?;
+async fn a_session_is_closed_on_any_node() -> TestResult {
+    let (cluster, _) = at_level_1(default_limits()).await?;
     let (_first, leader) = cluster.lead(1).await?;
     let (_second, follower) = cluster.join(2).await?;
     let clients = [leader, follower];
     let sessions = [clients[0].open_session().await?, clients[1].open_session().await?];
-    assert_eq!(sessions[1].close().await, Err(ProposeError::LevelTooLow { level: 1, required: 2 }));
-    sessions[1].propose(KvCommand::put("key", "open")).await?;
-
-    cluster.admin().await?.upgrade("orders").await?;
     for session in sessions {
         session.propose(KvCommand::put("key", "open")).await?;
         session.close().await?;
@@ -74,7 +95,7 @@ async fn a_replay_applies_each_write_under_the_state_limit_of_its_time() -> Test
         assert_eq!(store.put(key, "value").await.err(), full_at.map(|bytes| KvClientError::StateFull { bytes, limit }));
         assert_eq!((client.status().limits, client.status().state_bytes_limit), (limits(limit), limit));
     }
-    assert_eq!(client.proposal_bytes_max(), PROPOSAL_BYTES_MAX, "the key-value store keeps its limit at level 2");
+    assert_eq!(client.proposal_bytes_max(), PROPOSAL_BYTES_MAX, "the key-value store has a lower limit");
     admin.set_limits("orders", limits(200)).await?;
     drop(first);
 
@@ -86,19 +107,12 @@ async fn a_replay_applies_each_write_under_the_state_limit_of_its_time() -> Test
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_commands_fit_zookeeper_but_need_level_2() -> TestResult {
-    let cluster = Cluster::start_with(group_of(&[1, 2]).level(1)).await?;
+async fn large_commands_fit_zookeeper() -> TestResult {
+    let (cluster, _) = at_level_1(default_limits()).await?;
     let (_one, two) = cluster.counters().await?;
-    let (size, limit) = (LARGE_PROPOSAL_BYTES_MAX, PROPOSAL_BYTES_MAX);
-    assert_eq!(two.client.proposal_bytes_max(), limit);
-    for size in [limit + 1, size] {
-        assert_eq!(two.client.propose(vec![7; size]).await, Err(ProposeError::ProposalTooLarge { size, limit }));
-    }
+    let (size, limit) = (LARGE_PROPOSAL_BYTES_MAX + 1, LARGE_PROPOSAL_BYTES_MAX);
+    assert_eq!(two.client.propose(vec![7; size]).await, Err(ProposeError::ProposalTooLarge { size, limit }));
     assert_eq!(two.client.propose(vec![7; limit]).await?.answer, limit.to_string());
-
-    cluster.admin().await?.upgrade("orders").await?;
-    reaches_level_2(&two.client).await;
-    assert_eq!(two.client.propose(vec![7; size]).await?.answer, (limit + size).to_string());
     Ok(())
 }
 
@@ -128,15 +142,11 @@ impl TypedStateMachine for Stopwatch {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_machine_that_uses_time_takes_commands_only_at_level_2() -> TestResult {
-    let cluster = Cluster::start_with(group_of(&[1, 2]).level(1)).await?;
+async fn a_state_machine_that_uses_time_gets_it_from_its_first_command() -> TestResult {
+    let (cluster, _) = at_level_1(default_limits()).await?;
     let node = cluster.open(1).await?;
     let client = node.join("orders", Typed::new(Stopwatch::default())).await?.client().with_timeout(TIMEOUT);
     let command = Typed::<Stopwatch>::encode_command(&())?;
-    assert_eq!(client.propose(command.clone()).await, Err(ProposeError::LevelTooLow { level: 1, required: 2 }));
-
-    cluster.admin().await?.upgrade("orders").await?;
-    reaches_level_2(&client).await;
     assert!(Typed::<Stopwatch>::decode_answer(&client.propose(command).await?.answer)?.is_some());
     Ok(())
 }

@@ -99,8 +99,8 @@ async fn every_member_is_replaced_under_load_without_losing_a_write() -> TestRes
     let members = admin.members(GROUP).await?;
     let roles: Vec<_> = members.iter().map(|member| (member.node, member.level, member.is_leader)).collect();
     assert_eq!((roles, members[1].is_live), (vec![(3, Some(2), false), (4, Some(2), true)], true));
-    for (voters, level) in [([1, 2], 1), ([3, 4], 1), ([1, 2], 2), ([3, 4], 2)] {
-        let repeated = admin.create(group_of(&voters).limits(small_limits()).level(level)).await?;
+    for voters in [[1, 2], [3, 4]] {
+        let repeated = admin.create(group_of(&voters).limits(small_limits())).await?;
         assert_eq!(repeated, Bootstrapped::AlreadyThere);
     }
     assert_eq!(admin.group(GROUP).await?.members, [3, 4]);
@@ -109,15 +109,10 @@ async fn every_member_is_replaced_under_load_without_losing_a_write() -> TestRes
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_leader_cannot_write_or_rejoin_until_it_is_added_again() -> TestResult {
-    let cluster = Cluster::start_with(group_of(&[1, 2]).level(1)).await?;
+    let cluster = Cluster::start().await?;
     let admin = cluster.admin().await?;
     let (node, client) = cluster.join(1).await?;
     assert!(put(&client, "before", 1).await);
-    assert_eq!(admin.remove_member(GROUP, 1).await, Err(AdminError::UpgradeRequired { name: GROUP.into() }));
-    // Node 2 has never registered.
-    assert_eq!((client.status().level, admin.upgrade(GROUP).await?, admin.upgrade(GROUP).await?), (1, true, false));
-    assert!(put(&client, "upgraded", 1).await);
-    assert_eq!(client.status().level, 2);
 
     assert!(admin.remove_member(GROUP, 1).await?);
     client.group().propose(KvCommand::put("removed", "x")).await.expect_err("the leader is fenced");
@@ -131,7 +126,7 @@ async fn a_removed_leader_cannot_write_or_rejoin_until_it_is_added_again() -> Te
 
     assert!(admin.add_member(GROUP, 1).await?);
     let client = node.join_key_value(GROUP).await?.client();
-    assert!(has(&client, "before").await && has(&client, "upgraded").await);
+    assert!(has(&client, "before").await);
     Ok(())
 }
 
@@ -167,7 +162,7 @@ async fn a_deleted_group_is_erased_everywhere_and_its_name_can_be_reused() -> Te
     running.shutdown().await?;
     assert_eq!((stored_groups(&cluster, 1), stored_groups(&cluster, 2)), (0, 1));
 
-    assert_eq!(admin.create(group_of(&[2, 3]).level(1)).await?, Bootstrapped::Created);
+    assert_eq!(admin.create(group_of(&[2, 3])).await?, Bootstrapped::Created);
     let client = idle.join_key_value(GROUP).await?.client();
     assert!(put(&client, "new", 1).await);
     assert!(!admin.delete_group(GROUP, uuid).await?);

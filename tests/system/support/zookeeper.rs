@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bequest_harness::{ZooKeeperServer, ZooKeeperServerBuilder};
+use bequest_recovery::path::GroupPaths;
+use bequest_recovery::record::{self, Ballot};
 use tokio::sync::OnceCell;
 
 /// Returns a ZooKeeper address at which nothing responds, and the socket that reserves it.
@@ -79,4 +81,15 @@ fn remove_at_exit(dir: &Path) {
     command.args(["-c", r#"read -r _; sleep 1; rm -rf "$0""#]).arg(dir).process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
     std::mem::forget(command.spawn().expect("sh starts"));
+}
+
+/// Removes the configuration from the ballot of a plain group whose nodes do not run, and returns the ballot's version.
+pub(crate) async fn store_at_level_1(url: &str, group: &str) -> i32 {
+    let client = zookeeper_client::Client::connect(url.trim_start_matches("zk://")).await.expect("a session");
+    let path = GroupPaths::new(group).ballot();
+    let (data, _) = client.get_data(&path).await.expect("a znode");
+    let ballot: Ballot = record::open(&data.into(), None).expect("a ballot");
+    assert_eq!((ballot.format, ballot.revision()), (2, 0), "level 1 cannot express this configuration");
+    let data = record::seal(&Ballot { format: 1, config: None, ..ballot });
+    client.set_data(&path, &data, None).await.expect("the ballot is written").version
 }

@@ -23,7 +23,7 @@ fn entry(index: u64, data: Bytes) -> Entry {
 
 /// Returns a compressed group whose leader has appended one segment for each of these commands, and their paths.
 fn with_segments(commands: impl IntoIterator<Item = Bytes>) -> (Zoo, Vec<String>) {
-    let (zoo, paths) = (Zoo::at_level(2), GroupPaths::new("g"));
+    let (zoo, paths) = (Zoo::new(), GroupPaths::new("g"));
     assert_eq!(zoo.change(Change::Compress), Ok(true));
     let view = zoo.view();
     let ballot = Ballot { term: WAL.term, node: WAL.node, vacant: false, ..view.ballot.clone() };
@@ -124,7 +124,6 @@ fn the_plain_size_of_a_wal_is_exact_in_any_mix_of_forms_and_after_any_trim() {
 
 #[test]
 fn an_older_release_blocks_compression_and_its_addition_even_if_it_registers_meanwhile() {
-    assert_eq!(Zoo::at_level(1).change(Change::Compress), Err(AdminError::UpgradeRequired { name: "g".into() }));
     let zoo = Zoo::with_store();
     for (change, node) in [(Change::Compress, 2), (Change::Add(3), 3)] {
         let version = zoo.view().version;

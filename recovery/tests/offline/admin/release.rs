@@ -6,7 +6,7 @@ use super::*;
 fn a_member_shows_the_release_of_its_last_start_if_it_recorded_one() {
     let of_release = |release: &str| Registration { release: release.to_owned().into(), ..own_registration(true) };
     assert_matches_fixture(of_release("0.1.8"), "release registration");
-    let zoo = Zoo::at_level(2);
+    let zoo = Zoo::new();
     for (stored, expected) in [
         (fixture("release registration"), Some("0.1.8")),
         (fixture("compression registration"), None),

@@ -10,12 +10,12 @@ use bequest_recovery::backup::{
     verify, FileError, FileReader, FileWriter, Item, Metadata, Plan, Random, RestoreError, Restored, Survivor,
 };
 use bequest_recovery::ballot::seal;
+use bequest_recovery::configuration::STATE_BYTES_MAX;
 use bequest_recovery::entry::Entry;
 use bequest_recovery::epoch::{first_index, EPOCH_MAX};
 use bequest_recovery::export::{ObjectStore, StoreError};
 use bequest_recovery::genesis::DEFAULT_LIMITS;
 use bequest_recovery::keeper::{Outcome, Reply, Request};
-use bequest_recovery::level::STATE_BYTES_MAX;
 use bequest_recovery::record::{self, Ballot, Limits, Uuid};
 use bequest_recovery::replay::{ReplayChunk, ReplayHeader};
 use bequest_recovery::store::{self, Location};

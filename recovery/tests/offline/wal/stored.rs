@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bequest_recovery::admin::{self, AdminError, Transport};
 use bequest_recovery::catalog::{Catalog, Extent};
+use bequest_recovery::configuration::Configuration;
 use bequest_recovery::entry::Position;
 use bequest_recovery::export::{ExportError, ObjectStore, Session, StoreError, Summary};
 use bequest_recovery::genesis::DEFAULT_LIMITS;
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request, SessionNumber};
-use bequest_recovery::level::Configuration;
 use bequest_recovery::pack::{self, LogPack, ObjectName, Pack, UploadId};
 use bequest_recovery::path::WalName;
 use bequest_recovery::record::{self, Manifest, Pin, Pointer, SnapshotName, FORMAT};

@@ -36,7 +36,7 @@ impl World {
         let mut cluster = vec![create("/", cluster_record(UUID))];
         cluster.extend(cluster_parents());
         let limits = Limits { wal_bytes: 1 << 20, wal_segments: 1000, state_bytes: 1 << 20 };
-        let group = NewGroup { level: 1, ..NewGroup::new(UUID, &[1, 2], limits) };
+        let group = NewGroup::new(UUID, &[1, 2], limits);
         for request in [cluster, group.transaction("g")].map(Request::Multi) {
             assert_eq!(zoo.execute(session, &request), Outcome::Ok(Reply::Done));
         }

@@ -19,9 +19,9 @@ pub(crate) struct Init {
     pub(crate) voters: Vec<values::NodeIds>,
     #[command(flatten)]
     pub(crate) limits: LimitOptions,
-    /// Format level of a new group. At level 2, members and limits can change. Nodes of the first release need level 1.
-    #[arg(long, value_name = "LEVEL", default_value = "2", value_parser = level, env = "BEQUEST_LEVEL")]
-    pub(crate) level: Level,
+    /// Level of a new group. It must be 2.
+    #[arg(long, value_name = "LEVEL", value_parser = level, env = "BEQUEST_LEVEL", hide = true)]
+    level: Option<()>,
     /// API that the group's nodes serve: kv (keys over HTTP), etcd (etcd's v3 API), or the API label of a service that
     /// embeds the library. It cannot change.
     #[arg(long, value_name = "API", default_value = "kv", value_parser = values::text, env = "BEQUEST_API")]
@@ -50,12 +50,6 @@ impl Api {
             Self::Etcd => bequest::etcd::API,
         }
     }
-}
-
-#[derive(Clone, Copy)]
-pub(crate) enum Level {
-    One,
-    Two,
 }
 
 #[derive(Args)]
@@ -271,10 +265,9 @@ fn version(text: &str) -> Result<u32, String> {
     version.map(u32::from).ok_or_else(|| format!("expected 1 to {}", u16::MAX))
 }
 
-fn level(text: &str) -> Result<Level, String> {
+fn level(text: &str) -> Result<(), String> {
     match values::text(text)?.as_str() {
-        "1" => Ok(Level::One),
-        "2" => Ok(Level::Two),
-        _ => Err("expected 1 or 2".to_owned()),
+        "2" => Ok(()),
+        _ => Err("every new group is at level 2; omit --level and BEQUEST_LEVEL".to_owned()),
     }
 }

@@ -8,8 +8,7 @@ use super::server::Reached;
 pub(super) async fn check(server: &Reached, view: &GroupView) -> Finding {
     let check = Check::new("compression").group(&view.name);
     if !view.ballot.is_compressed() {
-        let upgrade = if view.ballot.level() < 2 { "`bequest upgrade` and " } else { "" };
-        return check.ok(format!("is off; to shrink the group in ZooKeeper, run {upgrade}`bequest group compress`"));
+        return check.ok("is off; to shrink the group in ZooKeeper, run `bequest group compress`");
     }
     match measure(server, view).await {
         Ok((bytes, stored)) => {

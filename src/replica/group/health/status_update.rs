@@ -66,7 +66,6 @@ impl Health {
             ..self.status.published().clone()
         };
         if protocol.ballot().get().is_some() {
-            status.level = info.level();
             status.limits = info.limits().clone();
             status.state_bytes_limit = status.limits.state_bytes;
         }

@@ -270,13 +270,13 @@ impl Protocol {
         self.log.running().map_or(0, |engine| self.retention.wal_bytes(engine.log()))
     }
 
-    /// Checks that a command which needs several segments is within the limit of the group's level and WAL size.
+    /// Checks that a command which needs several segments is within the limit that the WAL's size allows.
     pub(super) fn check_size(&self, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
         if !cx.facts.sizes.is_split(size) {
             return Ok(());
         }
         let wal_bytes = if self.info.is_identified() { self.info.limits().wal_bytes } else { 0 };
-        match cx.facts.sizes.proposal_bytes_max(self.info.level(), wal_bytes) {
+        match cx.facts.sizes.proposal_bytes_max(wal_bytes) {
             limit if size > limit => Err(ProposeError::ProposalTooLarge { size, limit }),
             _ => Ok(()),
         }

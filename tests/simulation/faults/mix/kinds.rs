@@ -439,7 +439,7 @@ pub const EXTENSIONS: &[Mix] = &[
         ..FORWARDING
     },
     // Both at once, in a group that starts at level 1.
-    Mix { name: "level-2", nodes: 3, entry_bytes_max: Some(160), administration: Administration::Membership, ..TIME },
+    Mix { name: "migration", nodes: 3, entry_bytes_max: Some(160), administration: Administration::Membership, ..TIME },
     // Most snapshots are early ones, and the node has memory for a few entries only.
     Mix {
         name: "budgets",

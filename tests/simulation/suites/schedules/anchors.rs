@@ -42,7 +42,7 @@ impl Stage {
     fn recreate_group(&mut self) {
         let paths = paths();
         let limits = bequest::limits::default_limits();
-        let group = NewGroup { level: 1, ..NewGroup::new(NEW_UUID, &[1, 2], limits) };
+        let group = NewGroup::new(NEW_UUID, &[1, 2], limits);
         let mut ops = group.transaction(&bootstrap::name(0));
         for (path, _, version) in self.znodes() {
             if path == paths.ballot() {

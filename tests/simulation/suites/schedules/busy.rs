@@ -71,7 +71,7 @@ pub fn small_writes_do_not_starve_the_largest_command() {
     for node in [1, 2] {
         stage(&Mix { wal_bytes: 16 << 10, ..ROOMY }, |stage| {
             stage.play(&format!("{START}; submit n1; submit n1; submit n1; submit n1; until answered"));
-            stage.submit_sized(node, bequest::unstable::replica::proposal_bytes_max(1, 16 << 10) - 8, 1_000);
+            stage.submit_sized(node, bequest::unstable::replica::proposal_bytes_max(16 << 10) - 8, 1_000);
             (0..600).for_each(|_| stage.play(&format!("submit n{node}; pass 2ms")));
             stage.play("until answered");
             assert_eq!(stage.busy_causes(node), []);

@@ -2,11 +2,8 @@
 
 use bequest::limits::default_limits;
 use bequest_recovery::admin::{self, AdminError, Change, GroupView};
-use bequest_recovery::ballot;
 use bequest_recovery::genesis::NewGroup;
 use bequest_recovery::keeper::Request;
-use bequest_recovery::path::GroupPaths;
-use bequest_recovery::record::{self, Ballot, FORMAT};
 
 use super::{stage, Stage};
 use crate::environment::admin::call::Call;
@@ -134,21 +131,17 @@ pub fn a_starting_node_stops_when_the_name_is_reused() {
     }
 }
 
-/// Release 0.1.0 seals any ballot of format 1, and drops the fields that it does not know.
-pub fn an_older_release_cannot_erase_the_configuration() {
-    stage(&FOUR, |stage| {
-        stage.start_at_level_2();
-        stage.change(Change::Remove(2));
-        let paths = GroupPaths::new(&bootstrap::name(0));
-        let znode = stage.0.zoo.head().get(&paths.ballot()).expect("the group has a ballot");
-        let old: Ballot = record::open(&znode.data, None).expect("a ballot");
-        if old.format == FORMAT {
-            let new = Ballot { term: old.term + 1, node: 2, vacant: false, config: None, ..old };
-            let registration = stage.0.zoo.head().get(&bequest_recovery::path::node(2)).expect("node 2 has run");
-            let seal = ballot::seal(&paths, &new, znode.version, registration.version);
-            stage.execute(&seal);
-        }
-        assert_eq!(stage.view().members(), [1], "an older release undid a removal");
-        stage.must_recover();
-    });
+pub fn any_change_migrates_a_group_and_fences_its_leader() {
+    for change in [Change::Upgrade, Change::Add(3), Change::Remove(2), Change::Compress] {
+        stage(&FOUR, |stage| {
+            stage.play("start n1; until n1 leads; start n2; until n2 follows; submit n2; until answered");
+            stage.play("hold n1 requests; propose n1; pass 5ms");
+            assert_eq!(stage.view().ballot.level(), 1);
+            stage.change(change.clone());
+            let end = stage.0.groups[0].mirror.end();
+            stage.play("release n1 requests 1; pass 2ms");
+            assert_eq!((stage.view().ballot.level(), stage.0.groups[0].mirror.end()), (2, end), "{change:?}");
+            stage.must_recover();
+        });
+    }
 }

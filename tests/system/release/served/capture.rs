@@ -5,7 +5,7 @@
 //! | `kv` | Snapshots in ZooKeeper, changed limits and members, a version hold, and the notes of a rebuild |
 //! | `etcd` | The same with a snapshot store, and leases and a partly compacted history |
 //! | `restored` | A backup of `etcd` as its only snapshot, and a command of several entries |
-//! | `level-1` | Snapshots in ZooKeeper, and no configuration |
+//! | `level-1` | Snapshots in ZooKeeper, and no configuration, if the program can create that |
 //! | `deleted` | What a deletion leaves |
 //!
 //! Each group that has nodes has writes after its newest snapshot, and ends with a killed leader. All of those but

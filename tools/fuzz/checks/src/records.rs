@@ -1,10 +1,10 @@
 //! Everything that lies in ZooKeeper: records, segments, names, and the address where it is.
 
 use bequest_recovery::address::{Address, AddressError, Members, Server};
+use bequest_recovery::configuration::Configuration;
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::genesis::cluster_record;
 use bequest_recovery::kind::KindRecord;
-use bequest_recovery::level::Configuration;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::{self, WalName};
 use bequest_recovery::record::{

@@ -59,7 +59,7 @@ pub(super) fn admit_remote(
     let end = first + commands.len() as u64;
     for (number, data) in (first..end).zip(commands) {
         // No correct peer forwards such a command, and it would stop every replica that applied it.
-        if !may_be_forwarded(&data, shared.protocol.info.level()) {
+        if !may_be_forwarded(&data) {
             continue;
         }
         let size = data.len();
@@ -109,12 +109,11 @@ pub(super) fn admit_local(
     }
 }
 
-/// Whether a peer may forward `data`, which every replica at `level` must be able to apply. Only the leader itself sets
-/// the state limit, logs ticks, raises the version and splits commands.
-fn may_be_forwarded(data: &Bytes, level: u32) -> bool {
+/// Whether a peer may forward `data`, which every replica must be able to apply. Only the leader itself sets the state
+/// limit, logs ticks, raises the version and splits commands.
+fn may_be_forwarded(data: &Bytes) -> bool {
     match Payload::decode(data) {
-        Ok(Payload::Command(_)) => true,
-        Ok(Payload::Control(Control::CloseSession(_))) => level >= 2,
+        Ok(Payload::Command(_) | Payload::Control(Control::CloseSession(_))) => true,
         Ok(
             Payload::Control(Control::SetStateLimit(_) | Control::Tick(_) | Control::RaiseVersion(_))
             | Payload::Part(_),
@@ -163,13 +162,12 @@ mod tests {
     use crate::command::{Command, Part};
 
     #[test]
-    fn peers_may_forward_only_what_the_level_allows() {
-        let by_level = |data: Bytes| [1, 2].map(|level| may_be_forwarded(&data, level));
-        assert_eq!(by_level(Command::OpenSession.encode()), [true, true]);
-        assert_eq!(by_level(Control::CloseSession(1).encode()), [false, true]);
-        assert_eq!(by_level(Control::SetStateLimit(1).encode()), [false, false]);
-        assert_eq!(by_level(Control::Tick(Default::default()).encode()), [false, false]);
-        assert!(Part::split(&"command".into(), 4).all(|part| by_level(part) == [false, false]));
-        assert_eq!(by_level(Bytes::from_static(&[0xff])), [false, false]);
+    fn peers_may_forward_only_what_clients_ask_for() {
+        assert!(may_be_forwarded(&Command::OpenSession.encode()));
+        assert!(may_be_forwarded(&Control::CloseSession(1).encode()));
+        assert!(!may_be_forwarded(&Control::SetStateLimit(1).encode()));
+        assert!(!may_be_forwarded(&Control::Tick(Default::default()).encode()));
+        assert!(!Part::split(&"command".into(), 4).any(|part| may_be_forwarded(&part)));
+        assert!(!may_be_forwarded(&Bytes::from_static(&[0xff])));
     }
 }

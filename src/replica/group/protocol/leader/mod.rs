@@ -75,7 +75,7 @@ pub(crate) struct Leader {
     is_first: bool,
     ticked_at: Now,
     proposals: Proposals,
-    /// Set if the state machine uses group time and the level allows it.
+    /// Set if the state machine uses group time.
     clock: Option<Clock>,
     version: VersionRaiser,
     marks: HighWaterMarks,
@@ -91,7 +91,7 @@ pub(crate) struct Leader {
 impl Leader {
     pub(crate) fn new(shared: &mut Shared, cx: &Context<'_>, failover: Failover, tail: &Tail) -> Self {
         let Shared { protocol, integrity, health } = shared;
-        let has_clock = protocol.apply.uses_time() && failover.ballot().level() >= Control::LEVEL;
+        let has_clock = protocol.apply.uses_time();
         protocol.led_from = protocol.log.last_index();
         health.leadership_began();
         integrity.forget_peer_findings();

@@ -19,7 +19,7 @@ impl VersionRaiser {
     /// Starts a new group at the lowest version that this node supports. The entry must precede every command.
     pub(super) fn start_group(&mut self, protocol: &mut Protocol) {
         let lowest = *protocol.apply.supported_versions().start();
-        if lowest > FIRST_VERSION && protocol.info.level() >= Control::LEVEL {
+        if lowest > FIRST_VERSION {
             self.logged = lowest;
             protocol.log.engine_mut().propose([Control::RaiseVersion(lowest).encode()]);
         }
@@ -32,7 +32,7 @@ impl VersionRaiser {
         let current = self.logged.max(protocol.apply.version());
         let own = *protocol.apply.supported_versions().end();
         let own = own.min(integrity.version_hold().unwrap_or(own));
-        if own <= current || protocol.apply.is_replaying() || protocol.info.level() < Control::LEVEL {
+        if own <= current || protocol.apply.is_replaying() {
             return;
         }
         let unknown = if planted!(VersionIgnoresSilentPeers) { own } else { FIRST_VERSION };

@@ -15,12 +15,13 @@ use crate::replica::message::{Body, Forward, ForwardBody, GroupVersion};
 use crate::replica::raft::engine::NODES_MAX;
 use crate::replica::{GroupNumber, LocalGroup, NodeId};
 
-/// The group's metadata in ZooKeeper. From level 2 on, the ballot overrides the voters and limits of the genesis.
+/// The group's metadata in ZooKeeper. The voters and limits are those of the genesis until the ballot has been read.
 #[derive(Clone, Debug)]
 struct Identity {
     uuid: Uuid,
     czxid: i64,
-    level: u32,
+    /// The voters and limits come from a ballot.
+    is_configured: bool,
     voters: Vec<NodeId>,
     limits: Limits,
 }
@@ -79,15 +80,15 @@ impl GroupInfo {
             return Err(GroupError::NotAVoter { node: cx.config.node.0, voters: genesis.voters });
         }
         // A repeated read must not undo what a ballot has configured.
-        if self.level() == 1 {
+        if !self.identity.as_ref().is_some_and(|identity| identity.is_configured) {
             let limits = genesis.limits.unwrap_or(DEFAULT_LIMITS);
-            self.identity = Some(Identity { uuid, czxid, level: 1, voters, limits });
+            self.identity = Some(Identity { uuid, czxid, is_configured: false, voters, limits });
             self.announced = false;
         }
         Ok(())
     }
 
-    /// Takes the level, members and limits from the newest ballot.
+    /// Takes the members and limits from the newest ballot.
     pub(crate) fn configure(&mut self, ballot: &Ballot) {
         self.expected_uuid = self.uuid();
         let (Some(identity), Some(config)) = (&mut self.identity, &ballot.config) else { return };
@@ -95,7 +96,7 @@ impl GroupInfo {
         if voters != identity.voters {
             self.announced = false;
         }
-        *identity = Identity { level: ballot.level(), voters, limits: config.limits.clone(), ..*identity };
+        *identity = Identity { is_configured: true, voters, limits: config.limits.clone(), ..*identity };
     }
 
     pub(crate) fn is_identified(&self) -> bool {
@@ -131,10 +132,6 @@ impl GroupInfo {
     /// The ZooKeeper transaction that created the group.
     pub(crate) fn czxid(&self) -> i64 {
         self.identity().czxid
-    }
-
-    pub(crate) fn level(&self) -> u32 {
-        self.identity.as_ref().map_or(1, |identity| identity.level)
     }
 
     pub(crate) fn is_member(&self, cx: &Context<'_>) -> bool {

@@ -19,8 +19,8 @@ const WAL_RESERVED_BYTES: u64 = 256;
 const SMALL_WRITES_DIVISOR: u64 = 16;
 
 /// Returns the size of the largest encoded command that a group accepts on every node, in bytes.
-pub fn proposal_bytes_max(level: u32, wal_bytes: u64) -> usize {
-    Sizes::default().proposal_bytes_max(level, wal_bytes).min(wal_capacity(wal_bytes, Tag::BYTES))
+pub fn proposal_bytes_max(wal_bytes: u64) -> usize {
+    Sizes::default().proposal_bytes_max(wal_bytes).min(wal_capacity(wal_bytes, Tag::BYTES))
 }
 
 /// The largest encoded command that fits a trimmed WAL, beside an entry context of the given size.

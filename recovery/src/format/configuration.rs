@@ -1,21 +1,20 @@
-//! A group's *level* selects the formats that its nodes may write. It is the format of the group's ballot.
+//! A group's configuration, which its ballot holds.
 //!
-//! At level 1, the members and limits are those of the genesis. At level 2, the ballot holds them. A release that
-//! knows only level 1 stops when it reads such a ballot, and it cannot seal without reading it. Each registration
-//! advertises the highest level that its process supports.
-//!
-//! A level-2 group with a snapshot store has a ballot of format 3, so no seal can drop the store. A compressed group has
-//! one of format 4, with or without a store, so no release that would take its segments for corrupt can seal.
+//! The ballot has format 2, format 3 with a snapshot store, and format 4 in a compressed group. A stored ballot of format 1
+//! has no configuration, so the members and limits are those of the genesis. Its group is at *level* 1 until a node joins
+//! it or an administrator changes it.
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::path::WalName;
 use super::record::{Ballot, Limits, Uuid, COUNT_MAX, FORMAT};
-use crate::planted;
 
-/// The highest level that this release supports.
-pub const LEVEL_MAX: u32 = 2;
+/// The level of a group whose ballot has a configuration.
+pub const LEVEL: u32 = 2;
+
+/// The format of a ballot with a configuration, unless that needs a later one.
+const CONFIGURED_BALLOT_FORMAT: u32 = 2;
 /// The format of a ballot that names a snapshot store.
 pub const STORE_BALLOT_FORMAT: u32 = 3;
 /// The format of a compressed group's ballot.
@@ -117,8 +116,7 @@ impl Ballot {
     #[must_use]
     pub fn configured(self, config: Configuration) -> Self {
         let ballot = Self { config: Some(config), ..self };
-        let format = if planted!(LevelInFormatOne) { FORMAT } else { ballot.required_format() };
-        Self { format, ..ballot }
+        Self { format: ballot.required_format(), ..ballot }
     }
 
     fn required_format(&self) -> u32 {
@@ -127,7 +125,7 @@ impl Ballot {
         } else if self.snapshot_store().is_some() {
             STORE_BALLOT_FORMAT
         } else {
-            self.level()
+            CONFIGURED_BALLOT_FORMAT
         }
     }
 
@@ -135,7 +133,6 @@ impl Ballot {
     pub(super) fn invalid_configuration(&self) -> Option<&'static str> {
         match &self.config {
             None => (self.format > FORMAT).then_some("configuration"),
-            Some(config) if planted!(LevelInFormatOne) => config.invalid_field(),
             Some(_) if self.format == FORMAT => Some("configuration"),
             Some(config) => config.field_contradicting(self.format).or_else(|| config.invalid_field()),
         }
@@ -149,7 +146,7 @@ impl Ballot {
     /// The group's level.
     pub fn level(&self) -> u32 {
         if self.config.is_some() {
-            2
+            LEVEL
         } else {
             1
         }
