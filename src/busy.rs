@@ -59,7 +59,7 @@ impl std::fmt::Display for BusyCause {
 /// The limit that a call has met. The numbers up to 13 are part of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum Busy {
-    /// A queue of the leader is full, or its release names no cause.
+    /// A queue of the leader is full.
     NoRoom = 0,
     Proposals = 1,
     ProposalBytes = 2,

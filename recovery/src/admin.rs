@@ -7,7 +7,6 @@
 //! These functions await nothing but their [`Transport`], and changes send one request at a time. They need no runtime,
 //! so the simulator can poll them. Dropping a future is equivalent to a crash.
 
-mod creation;
 mod deletion;
 mod error;
 mod kind;
@@ -20,7 +19,6 @@ pub(crate) mod transport;
 mod usage;
 mod view;
 
-pub use creation::members_read_compressed;
 pub(crate) use deletion::delete_if_unchanged;
 pub use deletion::{release_store, reuse_name};
 pub use error::{limit_remedy, AdminError};

@@ -193,6 +193,7 @@ mod chosen {
         ReadyByRole: "a replica is healthy because it leads or knows a live leader, although nothing moves",
         ReadyOnlyInEveryGroup: "a node that alone serves one group is unready because it cannot serve another",
         ClientsNeverReturn: "a node with a corrupt state keeps sending clients to a peer that has died since",
+        OutdatedPeerIsLinked: "a node links to a peer whose registration names no release",
         CompressesUnasked: "a leader compresses segments in a group that is not compressed",
         AnyLackingGroupFailsTheCheck: "a node sends its clients away for a group that no peer serves either",
         PostponedSnapshotIsNoFault: "a leader whose snapshot waits for a hung copy keeps the leadership",

@@ -80,7 +80,7 @@ impl Client {
     /// Only after `Unknown` may the command take effect.
     /// - `Unknown`: while it was in flight, the timeout passed, or this replica stopped or had to restore a snapshot.
     /// - `Busy`: it could not start in time. [`busy_cause`](ProposeError::busy_cause) says why.
-    /// - `NotLeader`: no leader served before the timeout, or the named one is unreachable or runs an older release.
+    /// - `NotLeader`: no leader served before the timeout, or the named one is unreachable.
     /// - `ProposalTooLarge`, `Stopped` and `ShuttingDown`: see [`ProposeError`].
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Committed, ProposeError> {
         forward::write(&self.group, self.caller, Command::Plain(command.into())).await

@@ -229,7 +229,7 @@ impl<'a> NewGroup<'a> {
         let path = zk.path(GroupPaths::new(self.name).genesis());
         loop {
             let Some((data, _)) = get(zk, &path).await? else {
-                match zk.multi(zk.below_root(self.describe(zk).await?.transaction(self.name))).await {
+                match zk.multi(zk.below_root(self.describe().transaction(self.name))).await {
                     Ok(()) => return Ok(Bootstrapped::Created),
                     Err(Refusal { reason: Reason::NodeExists, .. }) => continue,
                     Err(refusal) => return Err(refused(&path, refusal)),
@@ -242,7 +242,7 @@ impl<'a> NewGroup<'a> {
                 // This call created the group, by an attempt whose reply was lost or by reusing the name.
                 Ok(view) if view.uuid == self.uuid => return Ok(Bootstrapped::Created),
                 Ok(view) if view.ballot.is_deleted() => {
-                    let group = self.describe(zk).await?;
+                    let group = self.describe();
                     admin::reuse_name(&operation, &view, &group).await.map_err(|error| from_admin(zk, error))?;
                 }
                 Ok(view) => {
@@ -256,16 +256,13 @@ impl<'a> NewGroup<'a> {
         }
     }
 
-    /// Returns what to create. The group is compressed only if all its members can read that.
-    async fn describe(&self, zk: &Connection) -> Result<genesis::NewGroup, BootstrapError> {
+    /// Returns what to create.
+    fn describe(&self) -> genesis::NewGroup {
         let mut group = genesis::NewGroup::new(self.uuid, &self.voters, self.limits.clone());
         group.api = self.api.map(str::to_owned);
         group.config.snapshot_store = self.store.as_ref().map(Location::to_string).unwrap_or_default();
-        if self.wants_compression {
-            let is_supported = admin::members_read_compressed(&zk.operation(), &self.voters).await;
-            group.config.is_compressed = is_supported.map_err(|error| from_admin(zk, error))?;
-        }
-        Ok(group)
+        group.config.is_compressed = self.wants_compression;
+        group
     }
 
     /// Accepts a request without a store if the group can have been created without one, and moved since.

@@ -65,9 +65,7 @@ impl GroupBuilder {
 
     /// Sets whether a new group compresses its WAL and snapshots in ZooKeeper. The default is `true`.
     ///
-    /// Nodes and tools of release 0.1.5 and earlier cannot read a compressed group. The group therefore stays plain if a
-    /// member was last started with one of those, or at level 1. An existing group keeps its setting; see
-    /// [`Admin::compress`](crate::Admin::compress).
+    /// An existing group keeps its setting; see [`Admin::compress`](crate::Admin::compress).
     pub fn compression(self, is_wanted: bool) -> Self {
         Self { wants_compression: is_wanted, ..self }
     }

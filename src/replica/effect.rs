@@ -126,6 +126,14 @@ pub enum PeerEffect {
         /// `host:port`.
         address: String,
     },
+    /// End any link to this incarnation of a peer, which runs an outdated release, and accept only later ones. Replaces
+    /// any earlier `Dial` of that peer.
+    Refuse {
+        /// The peer.
+        peer: NodeId,
+        /// Its incarnation.
+        incarnation: Incarnation,
+    },
     /// Stop dialling this peer.
     Forget(NodeId),
     /// Ask the process at this address for its nonce, waiting about a second. The result is an

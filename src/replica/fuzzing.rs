@@ -294,7 +294,7 @@ mod tests {
             forward(ForwardBody::Fragment(Fragment { wait_ms: Some(7_500), ..Fragment::default() })),
             forward(ForwardBody::Refused(Refused { is_capped: true, ..Refused::default() })),
             Body::Report(ReplicaReport {
-                standing: Some(crate::replica::message::Standing {
+                standing: crate::replica::message::Standing {
                     unready: Some(1),
                     takeover_ms: 6_000,
                     version_max: 3,
@@ -302,7 +302,7 @@ mod tests {
                     wants_progress: true,
                     is_answering: true,
                     bottleneck: None,
-                }),
+                },
                 commit: 9,
                 applied: 7,
                 ..ReplicaReport::default()
@@ -312,10 +312,10 @@ mod tests {
                 ..Refused::default()
             })),
             Body::Report(ReplicaReport {
-                standing: Some(crate::replica::message::Standing {
+                standing: crate::replica::message::Standing {
                     bottleneck: Some(crate::busy::Busy::RateCap.into()),
                     ..Default::default()
-                }),
+                },
                 ..ReplicaReport::default()
             }),
             Body::Heartbeat(Heartbeat { number: Some(90_000), echo: Some(u64::MAX), ..Heartbeat::default() }),

@@ -7,10 +7,10 @@ use bequest_recovery::record::{ProbeAnswer, ProbeQuestion, Uuid};
 use crate::replica::NodeId;
 
 /// A candidate's progress counter is at least this high while it restores a snapshot or replays log from a store, and
-/// lower while it reads the WAL. Every release stores it so in its answers to challenges.
+/// lower while it reads the WAL. Its answers to challenges store it.
 pub(crate) const RESTORE_PROGRESS_MIN: u64 = 1_000_000_000;
 /// An answer adds this to the counter while the restore waits for the state machine, whose work can take any time and
-/// shows no progress. Releases up to 0.1.6 cannot overtake a candidate, so they still take that for a stall.
+/// shows no progress.
 pub(crate) const AWAITS_STATE_MACHINE: u64 = 4 * RESTORE_PROGRESS_MIN;
 
 /// A ballot whose holder has been silent for too long.

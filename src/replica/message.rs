@@ -7,12 +7,8 @@ use prost::Message as _;
 
 use crate::replica::Incarnation;
 
-/// The feature bit for [`Body::Forward`].
-pub(crate) const FORWARDING: u64 = 1;
-/// The feature bit of a node whose replicas send a [`Body::Report`].
-pub(crate) const REPORTS: u64 = 2;
-/// The feature bit of a node that passes the check of load balancers, even without some groups, unless a peer serves more.
-pub(crate) const SUBSTITUTES: u64 = 4;
+/// The feature bits of every supported release: forwarding, peer reports, and substitutes behind a load balancer.
+pub(crate) const FEATURES: u64 = 1 | 2 | 4;
 
 /// One message on a link.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -25,7 +21,7 @@ pub(crate) struct Envelope {
     pub(crate) to: u64,
     #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub(crate) body: Option<Body>,
-    /// The sender's optional features, one bit each. The first release sends none and ignores their messages.
+    /// Has the bits of [`FEATURES`].
     #[prost(uint64, tag = "15")]
     pub(crate) features: u64,
 }
@@ -50,7 +46,7 @@ pub(crate) enum Body {
     /// A call that a follower forwards, or the leader's answer.
     #[prost(message, tag = "8")]
     Forward(Forward),
-    /// The leader cannot write to the snapshot store, and asks whether the receiver can. Release 0.1.0 ignores it.
+    /// The leader cannot write to the snapshot store, and asks whether the receiver can.
     #[prost(message, tag = "9")]
     StoreCheck(StoreCheck),
     /// A follower answers a `StoreCheck`: it has tried to write to the snapshot store, and says whether that worked.
@@ -59,10 +55,10 @@ pub(crate) enum Body {
     /// A follower that is nearer to ZooKeeper, or leads fewer groups, asks for the leadership.
     #[prost(message, tag = "11")]
     LeadRequest(LeadRequest),
-    /// The condition of the sender's replica. Older releases ignore it.
+    /// The condition of the sender's replica.
     #[prost(message, tag = "12")]
     Report(ReplicaReport),
-    /// Digests of the entries that the sender has applied. Sent only to a peer that sends reports.
+    /// Digests of the entries that the sender has applied. Sent only once the receiver's report has arrived.
     #[prost(message, tag = "13")]
     Digests(EntryDigests),
 }
@@ -92,10 +88,9 @@ pub(crate) struct ReplicaReport {
     /// The indexes of the last snapshots that the sender has taken since that restore.
     #[prost(uint64, repeated, tag = "8")]
     pub(crate) taken: Vec<u64>,
-    /// Whether the sender could take over. Release 0.1.1 omits this field, and computes the digests of typed answers in
-    /// another way.
-    #[prost(message, optional, tag = "9")]
-    pub(crate) standing: Option<Standing>,
+    /// Whether the sender could take over.
+    #[prost(message, required, tag = "9")]
+    pub(crate) standing: Standing,
     /// The sender's commit index. A change of `commit` or `applied` alone is no reason to send a report.
     #[prost(uint64, tag = "10")]
     pub(crate) commit: u64,
@@ -164,7 +159,7 @@ pub(crate) struct LeadRequest {
     /// The median duration of the sender's ZooKeeper transactions, or the maximum if it spreads leaders.
     #[prost(uint64, tag = "2")]
     pub(crate) median_latency_micros: u64,
-    /// How many ballots the sender holds or is taking. Older releases do not say.
+    /// How many ballots the sender holds or is taking.
     #[prost(uint64, tag = "3")]
     pub(crate) leads: u64,
 }
@@ -212,7 +207,7 @@ pub(crate) enum ForwardBody {
     ReadReply(ReadIndex),
     #[prost(message, tag = "6")]
     Fragment(Fragment),
-    /// Asks the leader for a snapshot to rebuild from. The value is a nonce. Older releases ignore it.
+    /// Asks the leader for a snapshot to rebuild from. The value is a nonce.
     #[prost(fixed64, tag = "7")]
     SnapshotRequest(u64),
     #[prost(message, tag = "8")]
@@ -244,7 +239,7 @@ pub(crate) struct Attempts {
     pub(crate) first: u64,
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub(crate) commands: Vec<Bytes>,
-    /// How long each command may wait in the leader's backlog. Older releases leave it empty.
+    /// How long each command may wait in the leader's backlog.
     #[prost(uint32, repeated, tag = "5")]
     pub(crate) waits_ms: Vec<u32>,
 }
@@ -287,7 +282,7 @@ pub(crate) struct Refused {
     /// The attempts have waited for the rate cap for as long as they may, and need no retry.
     #[prost(bool, tag = "5")]
     pub(crate) is_capped: bool,
-    /// Why the leader is busy. Older releases do not say.
+    /// Why the leader is busy.
     #[prost(enumeration = "crate::busy::Busy", optional, tag = "6")]
     pub(crate) busy: Option<i32>,
 }
@@ -403,7 +398,7 @@ pub(crate) struct GroupVersion {
 
 impl Envelope {
     pub(crate) fn new(from: Incarnation, to: Incarnation, body: Body) -> Self {
-        Self { from: from.0, to: to.0, body: Some(body), features: FORWARDING | REPORTS | SUBSTITUTES }
+        Self { from: from.0, to: to.0, body: Some(body), features: FEATURES }
     }
 
     pub(crate) fn encoded(&self) -> Bytes {

@@ -14,10 +14,6 @@ impl EntryDigest {
         Self(answer.map_or(0, half) | state.map_or(0, |state| half(&state.to_le_bytes())) << 32)
     }
 
-    pub(crate) fn without_answer(self) -> Self {
-        Self(self.0 >> 32 << 32)
-    }
-
     pub(crate) fn answer_differs(self, other: Self) -> bool {
         differ(self.0 as u32, other.0 as u32)
     }

@@ -47,7 +47,7 @@ impl Evidence {
 
 /// Returns the kind of a group, if anything shows it.
 ///
-/// The data outranks a join's record, because a node of an older release records nothing, and may have come first.
+/// The data outranks a join's record, because a node of release 0.1.8 records nothing, and may have come first.
 pub(crate) fn kind_of(record: Option<KindRecord>, evidence: Evidence) -> Option<GroupKind> {
     match (record, evidence) {
         (Some(KindRecord { kind, is_chosen: true }), _) | (_, Evidence::Proves(kind)) => Some(kind),

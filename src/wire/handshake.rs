@@ -16,9 +16,6 @@ pub(crate) const PEER_PROTOCOL: u32 = 2;
 /// The maximum size of a hello or welcome, which bounds what an unidentified client can make this node allocate.
 pub(crate) const HANDSHAKE_BYTES_MAX: usize = 1024;
 
-/// How earlier releases refuse a link from a node with a lower ID.
-pub(crate) const ONLY_HIGHER_DIALS: &str = "the lower node is dialed, it does not dial";
-
 const MAGIC: u64 = u64::from_le_bytes(*b"bequest\0");
 
 /// The dialer's message.

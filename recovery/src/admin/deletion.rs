@@ -133,21 +133,13 @@ pub async fn release_store(zk: &impl Transport, name: &str, uuid: Uuid) -> Resul
     }
 }
 
-/// Purges the deleted group `uuid`, and then marks its ballot as not compressed. Release 0.1.5 cannot list any group
-/// while one ballot has the format of a compressed group.
+/// Purges the deleted group `uuid`, unless its name has been reused.
 pub(super) async fn finish(zk: &impl Transport, name: &str, uuid: Uuid) -> Result<(), AdminError> {
-    loop {
-        let view = read(zk, name).await?;
-        if view.uuid != uuid {
-            return Ok(());
-        }
-        // The write below must follow the last compressed znode. It also fences concurrent purges.
-        purge(zk, &view).await?;
-        let Some(old) = view.ballot.config.clone().filter(|old| old.is_compressed) else { return Ok(()) };
-        if set_configuration(zk, &view, Configuration { is_compressed: false, ..old }).await? {
-            return Ok(());
-        }
+    let view = read(zk, name).await?;
+    if view.uuid != uuid {
+        return Ok(());
     }
+    purge(zk, &view).await
 }
 
 /// Removes a deleted group's data. Nodes need its genesis, ballot and anchor to find the tombstone.

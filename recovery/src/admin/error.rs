@@ -82,30 +82,22 @@ pub enum AdminError {
         /// The UUID in ZooKeeper.
         found: Uuid,
     },
-    /// A node was last started with a release that does not support the level.
-    #[error("node runs an older release: node={node} level={level} required={required}; start it with this release, then try again")]
+    /// A node was last started with a release before 0.1.8.
+    #[error(
+        "node {node} was last started with a release before 0.1.8, which this one does not work with; upgrade every \
+         node to 0.1.8 first, or stop them all and then start them with this release"
+    )]
     OlderRelease {
         /// The node.
         node: u64,
-        /// The highest level that it supports.
-        level: u32,
-        /// The level that it must support.
-        required: u32,
     },
     /// A node was last started with a program that cannot use a snapshot store.
     #[error(
-        "node cannot use a snapshot store: node={node}; start it with this release, built with the feature \
-         `object-store`, then try again"
+        "node cannot use a snapshot store: node={node}; build it with the feature `object-store`, start it, \
+         then try again"
     )]
     #[non_exhaustive]
     NoStoreClient {
-        /// The node.
-        node: u64,
-    },
-    /// A node was last started with a release that cannot read a compressed group.
-    #[error("node cannot read a compressed group: node={node}; start it with release 0.1.6 or later, then try again")]
-    #[non_exhaustive]
-    NoCompression {
         /// The node.
         node: u64,
     },

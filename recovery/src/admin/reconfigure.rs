@@ -108,17 +108,11 @@ async fn transaction(
 /// Checks that a node can read a group with this ballot, and returns operations that fail if it has registered since.
 async fn require_support(zk: &impl Transport, node: u64, ballot: &Ballot) -> Result<Vec<Op>, AdminError> {
     let Some((found, version)) = registration(zk, node).await? else { return create_placeholder(zk, node).await };
-    if found.has_started() {
-        let required = ballot.level();
-        if found.level_max() < required {
-            return Err(AdminError::OlderRelease { node, level: found.level_max(), required });
-        }
-        if ballot.snapshot_store().is_some() && !found.has_store_client {
-            return Err(AdminError::NoStoreClient { node });
-        }
-        if ballot.is_compressed() && !found.reads_compressed {
-            return Err(AdminError::NoCompression { node });
-        }
+    if found.is_outdated() {
+        return Err(AdminError::OlderRelease { node });
+    }
+    if found.has_started() && ballot.snapshot_store().is_some() && !found.has_store_client {
+        return Err(AdminError::NoStoreClient { node });
     }
     Ok(vec![Op::Check { path: path::node(node), version }])
 }

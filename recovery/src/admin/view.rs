@@ -109,8 +109,10 @@ pub struct MemberInfo {
     pub is_leader: bool,
     /// What it reports about its replica. `None` if it is not live, or its report is incomplete or unreadable.
     pub replica: Option<ReplicaReport>,
-    /// The release of bequest that it was last started with, such as `0.1.8`. Earlier releases do not record it.
+    /// The release of bequest that it was last started with, such as `0.1.8`, if its registration names one.
     pub release: Option<String>,
+    /// Whether it was last started with a release that this one [does not work with](AdminError::OlderRelease).
+    pub is_outdated: bool,
 }
 
 impl MemberInfo {
@@ -233,8 +235,10 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
             _ => None,
         };
         let release = registered.as_ref().and_then(Registration::release_name);
+        let is_outdated = registered.as_ref().is_some_and(Registration::is_outdated);
         let (level, addresses) = registered.map(|found| (found.level_max(), found.addresses)).unzip();
-        members.push(MemberInfo { node, addresses: addresses.flatten(), level, is_live, is_leader, replica, release });
+        let addresses = addresses.flatten();
+        members.push(MemberInfo { node, addresses, level, is_live, is_leader, replica, release, is_outdated });
     }
     add_stops_seen_by_peers(&mut members);
     Ok(members)

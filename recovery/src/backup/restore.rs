@@ -21,7 +21,6 @@ use super::log::IndexError;
 use super::reader::{FileError, FileSummary};
 use super::tail::Tail;
 use super::upload::{self, Destination, Stop};
-use crate::admin::members_read_compressed;
 use crate::admin::transport::{refused_path, transact};
 use crate::admin::{self, AdminError, GroupView, Transport};
 use crate::export::{ObjectStore, StoreError};
@@ -330,7 +329,7 @@ impl Plan {
 
     /// Returns the group of this restore, which it creates if necessary.
     async fn claim(&self, zk: &impl Transport, uuid: Uuid) -> Result<GroupView, RestoreError> {
-        let is_compressed = self.wants_compression == Some(true) && members_read_compressed(zk, &self.members).await?;
+        let is_compressed = self.wants_compression == Some(true);
         let config = Configuration { is_compressed, ..self.configuration() };
         let metadata = &self.file.metadata;
         let name = || self.name.clone();

@@ -65,7 +65,7 @@ pub struct Configuration {
     /// The URL of the object store for snapshots and older log, or empty. Once set, it never changes.
     #[prost(string, tag = "7")]
     pub snapshot_store: String,
-    /// Segments and chunks may be compressed. Once set, it stays until the group's deletion has removed them all.
+    /// Segments and chunks may be compressed. Once set, it stays.
     #[prost(bool, tag = "8")]
     pub is_compressed: bool,
     /// Identifies the restore that created the group. Empty for any other group.

@@ -1,6 +1,6 @@
 //! The record of which kind of state machine a group without an [API label](super::record::Genesis) runs.
 //!
-//! It has its own znode. Older releases rewrite the metadata and the notes without the fields that they do not know.
+//! It has its own znode, because release 0.1.8 rewrites the metadata and the notes without the fields that it lacks.
 
 use bytes::Bytes;
 use prost::Message;

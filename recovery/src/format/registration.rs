@@ -31,6 +31,12 @@ impl Registration {
         self.incarnation > 0
     }
 
+    /// Whether the node was last started with a release before 0.1.8, which this one does not work with. Those releases
+    /// did not record their number.
+    pub fn is_outdated(&self) -> bool {
+        self.has_started() && self.release.is_empty()
+    }
+
     /// The highest level that the process supports.
     pub fn level_max(&self) -> u32 {
         self.level.max(1)

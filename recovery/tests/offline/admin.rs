@@ -136,7 +136,7 @@ fn group_with_store(uuid: Uuid, members: &[u64], url: &str) -> NewGroup {
     group
 }
 
-/// The registration of a node that supports level 2, but not compression.
+/// A registration with only the fields that 0.1.1 stored.
 fn registration(has_store_client: bool) -> Registration {
     Registration { reads_compressed: false, release: Bytes::new(), ..own_registration(has_store_client) }
 }
@@ -258,12 +258,17 @@ fn refused_and_redundant_changes_leave_the_ballot_alone() {
 
 #[test]
 fn an_older_release_that_registers_during_a_change_blocks_it() {
-    let zoo = Zoo::new();
-    let result = zoo.change_with(Change::Add(3), |request| {
-        zoo.put(path::node(3), record::seal(&Registration { level: 0, ..registration(false) }));
-        zoo.execute(request)
-    });
-    assert_eq!((result, zoo.view().version), (Err(AdminError::OlderRelease { node: 3, level: 1, required: 2 }), 0));
+    for (change, node) in [(Change::Compress, 1), (move_to(STORE), 2), (Change::Add(3), 3)] {
+        let zoo = Zoo::new();
+        zoo.put(path::node(1), record::seal(&own_registration(true)));
+        let result = zoo.change_with(change.clone(), |request| {
+            zoo.put(path::node(node), fixture("compression registration"));
+            zoo.execute(request)
+        });
+        assert_eq!((result, zoo.view().version), (Err(AdminError::OlderRelease { node }), 0));
+        zoo.put(path::node(node), fixture("release registration"));
+        assert_eq!([zoo.change(change.clone()), zoo.change(change)], [Ok(true), Ok(false)]);
+    }
 }
 
 #[test]
@@ -458,14 +463,14 @@ fn a_store_is_set_once_and_survives_other_changes() {
 fn a_node_without_a_store_client_blocks_a_move_and_its_addition_even_if_it_registers_meanwhile() {
     for (is_move, node) in [(true, 1), (true, 2), (false, 3)] {
         let (zoo, change) = if is_move { (Zoo::new(), move_to(STORE)) } else { (Zoo::with_store(), Change::Add(3)) };
-        zoo.put(path::node(1), record::seal(&registration(true)));
+        zoo.put(path::node(1), record::seal(&own_registration(true)));
         let refused = zoo.change_with(change.clone(), |request| {
-            zoo.put(path::node(node), record::seal(&registration(false)));
+            zoo.put(path::node(node), record::seal(&own_registration(false)));
             zoo.execute(request)
         });
         assert!(matches!(refused, Err(AdminError::NoStoreClient { node: found, .. }) if found == node), "{refused:?}");
         assert_eq!(zoo.view().version, 0);
-        zoo.put(path::node(node), record::seal(&registration(true)));
+        zoo.put(path::node(node), record::seal(&own_registration(true)));
         assert_eq!(zoo.change(change), Ok(true));
     }
 }

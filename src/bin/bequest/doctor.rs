@@ -162,7 +162,7 @@ async fn destination(nodes: &Nodes<'_>, address: &str) -> Destination {
     }
 }
 
-/// Returns the UUID of the group that a node runs, or `None` if its status has none, as in older releases.
+/// Returns the UUID of the group that a node runs, or `None` if it has not joined the group yet.
 fn group_uuid(status: &Value) -> Option<String> {
     status["group_uuid"].as_str().map(str::to_owned)
 }
@@ -179,7 +179,7 @@ fn store_problem(status: Value) -> Result<Option<String>, String> {
 
 fn zookeeper_latency(status: Value) -> Result<Duration, String> {
     let micros = status["zookeeper"]["transaction_us"].as_u64();
-    Ok(Duration::from_micros(micros.ok_or("it has not measured it yet, or runs an older release")?))
+    Ok(Duration::from_micros(micros.ok_or("it has not measured it yet")?))
 }
 
 fn print_finding(Finding { severity, check, server, group, message, remedy, .. }: &Finding) {

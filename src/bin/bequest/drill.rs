@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure, Context, Result};
+use bequest::admin::AdminError;
 use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::{inspect, Inspection};
 use hyper::Method;
@@ -121,6 +122,6 @@ impl Nodes<'_> {
 }
 
 fn check_release(member: &MemberInfo) -> Result<()> {
-    ensure!(!member.is_live || member.level > Some(1), "it runs the first release, which cannot take part");
+    ensure!(!member.is_outdated, AdminError::OlderRelease { node: member.node });
     Ok(())
 }

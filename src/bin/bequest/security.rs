@@ -21,7 +21,7 @@ impl Security {
         Ok(Self { peers: options.security.load_peer_tls(options.node)?, clients, zookeeper })
     }
 
-    /// Returns the address that the node registers for clients. It has a scheme only with TLS, as earlier releases expect.
+    /// Returns the address that the node registers for clients. It has a scheme only with TLS.
     pub(crate) fn client_address(&self, host_and_port: String) -> String {
         match self.clients.tls() {
             Some(_) => format!("https://{host_and_port}"),

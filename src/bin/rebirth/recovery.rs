@@ -16,12 +16,12 @@ pub(crate) struct Recovered {
 
 #[derive(Deserialize)]
 struct Status {
-    recovered: Option<Recovered>,
+    recovered: Recovered,
 }
 
 impl Recovered {
-    /// Asks a node for its counts since it started. Releases before 0.1.7 have none.
-    pub(crate) async fn read(client: &HttpClient, node: SocketAddr) -> Result<Option<Self>> {
+    /// Asks a node for its counts since it started.
+    pub(crate) async fn read(client: &HttpClient, node: SocketAddr) -> Result<Self> {
         let answer = client.exchange(Method::GET, node, "/status", String::new()).await;
         let answer = answer.map_err(|failure| anyhow!("no status from {node}: {failure:?}"))?;
         Ok(serde_json::from_slice::<Status>(&answer.body)?.recovered)

@@ -482,7 +482,7 @@ impl<W: World> Run<W> {
         }
         self.journal.log(line);
         let is_failover = term == Some(0) || succession.is_some();
-        let recovered = if is_failover { self.take_recovered(leader).await? } else { None };
+        let recovered = if is_failover { Some(self.take_recovered(leader).await?) } else { None };
         if let Some(recovered) = recovered {
             self.journal.log(recovered.text(id, "the former leader's WAL"));
         }
@@ -490,9 +490,8 @@ impl<W: World> Run<W> {
         Ok(())
     }
 
-    /// Returns what a node has recovered since it started, or since the last call. Returns `None` if its release does
-    /// not report that.
-    async fn take_recovered(&mut self, node: usize) -> Result<Option<Recovered>> {
+    /// Returns what a node has recovered since it started, or since the last call.
+    async fn take_recovered(&mut self, node: usize) -> Result<Recovered> {
         let started = Instant::now();
         let total = loop {
             match Recovered::read(&self.http, self.address(node).http).await {
@@ -500,10 +499,9 @@ impl<W: World> Run<W> {
                 result => break result?,
             }
         };
-        let Some(total) = total else { return Ok(None) };
         let new = total.since(self.recovered[node]);
         self.recovered[node] = total;
-        Ok(Some(new))
+        Ok(new)
     }
 
     /// Waits until a write that began after `moment` was acknowledged.
@@ -538,7 +536,8 @@ impl<W: World> Run<W> {
         for node in 0..2 {
             verified += self.verifier.own_state(&self.ledger, self.address(node)).await?;
             self.world.check()?;
-            if let Some(recovered) = self.take_recovered(node).await?.filter(|it| it.total() > 0) {
+            let recovered = self.take_recovered(node).await?;
+            if recovered.total() > 0 {
                 self.journal.log(recovered.text(self.id(node), "the WAL"));
             }
         }

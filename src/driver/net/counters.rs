@@ -1,13 +1,6 @@
 //! Error counters of the peer port.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
-
-use crate::driver::sync::lock;
-
-/// Covers a readiness probe's period and the 30 s for which Kubernetes caches a missing name.
-const OLDER_PEER_WAIT: Duration = Duration::from_secs(120);
 
 /// Counts of rejected connections and dropped messages on a node's peer port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,7 +8,7 @@ const OLDER_PEER_WAIT: Duration = Duration::from_secs(120);
 pub struct PeerCounters {
     /// Connections closed because they sent invalid data.
     pub bad_frames: u64,
-    /// Links refused: another cluster, node or protocol version, or an incarnation that has ended.
+    /// Links refused: another cluster, node or protocol version, an outdated release, or an incarnation that has ended.
     pub handshakes_refused: u64,
     /// Connections closed because too many handshakes were pending.
     pub turned_away: u64,
@@ -29,7 +22,6 @@ pub(crate) struct Counters {
     handshakes_refused: AtomicU64,
     turned_away: AtomicU64,
     messages_dropped: AtomicU64,
-    refused_by_older_peer_at: Mutex<Option<Instant>>,
 }
 
 impl Counters {
@@ -47,16 +39,6 @@ impl Counters {
 
     pub(crate) fn count_message_dropped(&self) {
         self.messages_dropped.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Records that a peer is reachable, but runs a release that accepts no link from a lower ID.
-    pub(crate) fn refused_by_older_peer(&self) {
-        *lock(&self.refused_by_older_peer_at) = Some(Instant::now());
-    }
-
-    /// Whether such a peer has refused a link within [`OLDER_PEER_WAIT`], so that this node must wait to be dialed.
-    pub(crate) fn awaits_older_peer(&self) -> bool {
-        lock(&self.refused_by_older_peer_at).is_some_and(|at| at.elapsed() < OLDER_PEER_WAIT)
     }
 
     pub(crate) fn read(&self) -> PeerCounters {

@@ -108,10 +108,7 @@ async fn welcome(peers: &Peers, stream: &mut Stream, address: SocketAddr) -> Res
             return Ok(None);
         }
     }
-    let mut objection = hello.objection(me, identity);
-    if objection.is_none() && !peers.would_establish(peer, incarnation) {
-        objection = Some("an incarnation that has ended");
-    }
+    let objection = hello.objection(me, identity).or_else(|| peers.objection(peer, incarnation));
     if let Some(objection) = objection {
         peers.shared.counters.count_handshake_refused();
         tracing::debug!(peer = peer.0, objection, "peer handshake rejected");

@@ -18,6 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bequest_recovery::admin::AdminError;
 use bequest_recovery::backoff::Backoff;
 use bequest_security::PeerTls;
 use bytes::Bytes;
@@ -36,7 +37,7 @@ use super::stream::Stream;
 use crate::driver::inbox::{Delivery, Inbox};
 use crate::replica::{Incarnation, Input, LinkEvent, LinkProgress, NodeId};
 use crate::wire::frame::{FrameError, FRAME_BYTES_MAX};
-use crate::wire::handshake::{HandshakeError, Hello, Identity, Lifeline, ONLY_HIGHER_DIALS};
+use crate::wire::handshake::{HandshakeError, Hello, Identity, Lifeline};
 
 const BACK_OFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_secs(1));
 /// The lower ID waits this long before each attempt. Two links that cross replace each other, and the higher ID then wins.
@@ -72,6 +73,8 @@ pub(crate) struct Shared {
 struct Peer {
     target: watch::Sender<Option<DialTarget>>,
     link: Option<Link>,
+    // The last incarnation that runs an outdated release.
+    outdated: Option<Incarnation>,
     // Number of the newest link, counted from 1.
     links: u64,
     // The peer's end of the newest link.
@@ -140,6 +143,20 @@ impl Peers {
             entry.has_dialer = true;
             let targets = entry.target.subscribe();
             self.shared.runtime.spawn(self.clone().keep_dialling(peer, targets));
+        }
+    }
+
+    /// Ends the link to this incarnation of the peer, stops dialling it, and accepts only later incarnations.
+    pub(crate) fn refuse(&self, peer: NodeId, incarnation: Incarnation) {
+        tracing::warn!(peer = peer.0, "not linking to a peer: {}", AdminError::OlderRelease { node: peer.0 });
+        let mut table = self.table();
+        let Some(entry) = entry(&mut table, peer) else { return };
+        entry.outdated = Some(incarnation);
+        // The dialer ends with its channel.
+        entry.target = watch::Sender::new(None);
+        entry.has_dialer = false;
+        if entry.link.as_ref().is_some_and(|link| link.incarnation <= incarnation) {
+            self.close(peer, entry);
         }
     }
 
@@ -249,10 +266,7 @@ impl Peers {
                         continue;
                     }
                     tracing::debug!(peer = peer.0, address = target.address, %error, after = ?began.elapsed(), "peer connection attempt failed");
-                    let is_new = failures.record(peer, &target.address, &error);
-                    if is_new && matches!(&error, HandshakeError::Refused(why) if why == ONLY_HIGHER_DIALS) {
-                        self.shared.counters.refused_by_older_peer();
-                    }
+                    failures.record(peer, &target.address, &error);
                 }
             }
             tokio::select! {
@@ -293,9 +307,9 @@ impl Peers {
         link.ok_or(HandshakeError::Stranger("an incarnation that has ended"))
     }
 
-    /// Whether a link to this incarnation would be accepted now. [`establish`](Self::establish) checks again.
-    pub(crate) fn would_establish(&self, peer: NodeId, incarnation: Incarnation) -> bool {
-        entry(&mut self.table(), peer).is_some_and(|entry| entry.accepts(incarnation))
+    /// Why a link to this incarnation would be refused now, if it would. [`establish`](Self::establish) checks again.
+    pub(crate) fn objection(&self, peer: NodeId, incarnation: Incarnation) -> Option<&'static str> {
+        entry(&mut self.table(), peer).map_or(Some("too many peers"), |entry| entry.objection(incarnation))
     }
 
     /// Makes a connection the peer's link after its handshake, replacing any other. Returns `None` if it is rejected.
@@ -307,7 +321,7 @@ impl Peers {
         stream: Stream,
     ) -> Option<watch::Receiver<()>> {
         let mut table = self.table();
-        let entry = entry(&mut table, peer).filter(|entry| entry.accepts(incarnation))?;
+        let entry = entry(&mut table, peer).filter(|entry| entry.objection(incarnation).is_none())?;
         self.close(peer, entry);
         if let Some(suspicion) = entry.suspicion.take() {
             suspicion.abort();
@@ -454,11 +468,14 @@ impl Peers {
 }
 
 impl Peer {
-    /// Whether this incarnation is at least as new as the one that is dialed, and as the one that is linked.
-    fn accepts(&self, incarnation: Incarnation) -> bool {
+    /// Refuses an incarnation that runs an outdated release, or precedes the one that is dialed or linked.
+    fn objection(&self, incarnation: Incarnation) -> Option<&'static str> {
+        if self.outdated >= Some(incarnation) {
+            return Some("its release links only to 0.1.8 or later; upgrade this node");
+        }
         let dialed = self.target.borrow().as_ref().map_or(Incarnation(0), |target| target.incarnation);
         let linked = self.link.as_ref().map_or(Incarnation(0), |link| link.incarnation);
-        incarnation >= dialed.max(linked)
+        (incarnation < dialed.max(linked)).then_some("an incarnation that has ended")
     }
 }
 
@@ -471,6 +488,7 @@ fn entry(table: &mut HashMap<NodeId, Peer>, peer: NodeId) -> Option<&mut Peer> {
     let new = || Peer {
         target: target(),
         link: None,
+        outdated: None,
         links: 0,
         linked_ip: None,
         has_dialer: false,
@@ -488,8 +506,7 @@ struct FailureLog {
 }
 
 impl FailureLog {
-    /// Returns whether the cause has changed.
-    fn record(&mut self, NodeId(peer): NodeId, address: &str, error: &HandshakeError) -> bool {
+    fn record(&mut self, NodeId(peer): NodeId, address: &str, error: &HandshakeError) {
         let cause = error.to_string();
         let is_new = self.last.as_ref() != Some(&cause);
         self.last = Some(cause);
@@ -504,7 +521,6 @@ impl FailureLog {
             HandshakeError::Tls(_) => tracing::warn!(peer, address, %error, "TLS handshake with peer failed, retrying"),
             _ => tracing::info!(peer, address, %error, "cannot connect to peer, retrying"),
         }
-        is_new
     }
 }
 

@@ -11,7 +11,6 @@ use axum::Json;
 use serde_json::json;
 
 use super::operator::{parameter, Operator, Replica};
-use crate::ops::monitor::handle::Monitor;
 use crate::ops::monitor::overview::GroupOverview;
 use crate::replica::status::service::Service;
 use crate::replica::status::Status;
@@ -65,7 +64,6 @@ impl Check {
     /// | The store of the node's sole group is unusable. | All but `Alive` | `corrupt` |
     /// | The replica is not healthy. | `Healthy` | The reason code |
     /// | Its state is corrupt. | `Intact`, `LocalRead`, `GroupRead` | `corrupt` |
-    /// | It [awaits an older peer](awaits_older_peer). | `LocalRead`, `GroupRead` | Passes |
     /// | It has not joined, or has not caught up since the start. | `LocalRead`, `GroupRead` | `starting` |
     /// | It is not healthy. | `GroupRead` | The reason code, or `no_leader` if that code shows no fault |
     /// | It is a serving leader. | `GroupRead` | Passes |
@@ -86,7 +84,6 @@ impl Check {
             Self::Healthy => Err(code.as_str()),
             _ if unready == Some(Unready::Corrupt) => Err("corrupt"),
             Self::Intact => Ok(()),
-            _ if awaits_older_peer(operator, replica) => Ok(()),
             _ if replica.group.is_none() || sole.is_some_and(|sole| !sole.has_caught_up()) => {
                 Err(ReasonCode::Starting.as_str())
             }
@@ -99,16 +96,6 @@ impl Check {
             Self::GroupRead => Ok(()),
         }
     }
-}
-
-/// Returns whether the replica lacks only a link that a peer of an earlier release must open.
-///
-/// Such a replica counts as ready, because that peer must dial this node, whose name may resolve only once it is ready.
-/// This node follows the WAL meanwhile, so it can take over.
-fn awaits_older_peer(operator: &Operator, replica: &Replica) -> bool {
-    let code = replica.status().map(|status| status.reason_code);
-    matches!(code, Some(ReasonCode::PeerUnreachable | ReasonCode::LeaderUnreachable))
-        && operator.monitor.get().is_some_and(Monitor::awaits_older_peer)
 }
 
 /// `GET /livez` and `GET /readyz`, or one of their checks as a sub-path.

@@ -142,7 +142,7 @@ fn details(operator: &Operator, replica: &Replica) -> Value {
         None => starting(operator, replica),
     };
     body["group"] = json!(replica.overview.as_ref().map(|group| &group.name));
-    // Only an earlier release lacks the field, and the gateway relies on that.
+    // The gateway refuses a node without this field.
     body["group_uuid"] = replica.status().map(|status| status.group_uuid.to_string()).into();
     body
 }

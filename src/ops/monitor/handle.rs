@@ -233,12 +233,6 @@ impl Monitor {
         overview
     }
 
-    /// Whether a peer of an earlier release has recently refused a link that only it may open.
-    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the probes ask"))]
-    pub(crate) fn awaits_older_peer(&self) -> bool {
-        self.peers.awaits_older_peer()
-    }
-
     fn sample<T>(&self, extra: impl Fn(&Observations) -> T) -> (Overview, Vec<T>) {
         let sample = |(name, status): &JoinedGroup| {
             let seen = status.borrow();

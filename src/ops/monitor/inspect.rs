@@ -62,7 +62,7 @@ pub(super) fn version_held_back_by(members: &[MemberInfo]) -> Vec<u64> {
     holding_back(version(members).unwrap_or(1), highest)
 }
 
-/// Returns each difference between two replicas, earliest first. Nodes of release 0.1.1 report theirs, but store none.
+/// Returns each difference between two replicas, earliest first. The members' reports count until the notes have one.
 pub(super) fn divergences(notes: &Notes, members: &[MemberInfo]) -> BTreeSet<(u64, [u64; 2])> {
     let reported = members.iter().filter_map(|MemberInfo { node, replica, .. }| {
         let (index, peer) = replica.as_ref().and_then(|report| report.diverged_index.zip(report.diverged_peer))?;

@@ -20,7 +20,7 @@ const RECOVERY: Duration = Duration::from_secs(1);
 pub(crate) struct Echo {
     /// The peer's last number.
     received: Option<u64>,
-    /// The last of this node's numbers that the peer has repeated. Older releases never do.
+    /// The last of this node's numbers that the peer has repeated.
     returned: Option<Duration>,
     /// The number that must return to end the current stall.
     stalled_until: Option<Duration>,
@@ -29,11 +29,9 @@ pub(crate) struct Echo {
 impl Echo {
     /// Takes the two numbers of a peer's heartbeat. `sent` is this node's own last number.
     pub(crate) fn receive(&mut self, sent: Duration, number: Option<u64>, echo: Option<u64>) {
-        if number.is_some() {
-            self.received = number;
-            let echo = Duration::from_micros(echo.unwrap_or(0)).min(sent);
-            self.returned = Some(self.returned.map_or(sent, |returned| returned.max(echo)));
-        }
+        self.received = number;
+        let echo = Duration::from_micros(echo.unwrap_or(0)).min(sent);
+        self.returned = Some(self.returned.map_or(sent, |returned| returned.max(echo)));
     }
 
     /// Judges the link as the heartbeat `sent` is due. Returns whether a stall has begun or ended.
@@ -72,13 +70,13 @@ mod tests {
     use crate::replica::NodeId;
 
     /// The tenths of a second, out of 100, in which the link is stalled. `echo` gives the tenth that returns in each.
-    fn stalled(number: Option<u64>, echo: impl Fn(u64) -> Option<u64>) -> Vec<u64> {
+    fn stalled(echo: impl Fn(u64) -> Option<u64>) -> Vec<u64> {
         let mut state = Echo::default();
         let config = Config::new(NodeId(2));
         let is_stalled = |tenth: &u64| {
             let sent = Duration::from_millis(tenth * 100);
             if let Some(echo) = echo(*tenth) {
-                state.receive(sent, number, Some(echo * 100_000));
+                state.receive(sent, Some(1), Some(echo * 100_000));
             }
             state.check(&config, sent);
             state.is_stalled()
@@ -88,9 +86,8 @@ mod tests {
 
     #[test]
     fn a_link_is_stalled_from_a_late_echo_until_echoes_have_returned_for_a_second() {
-        assert!(stalled(Some(1), |tenth| Some(tenth.saturating_sub(19))).is_empty(), "slow, but in time");
-        assert_eq!(stalled(Some(1), |tenth| (!(11..50).contains(&tenth)).then_some(tenth)), Vec::from_iter(30..59));
-        assert_eq!(stalled(Some(1), |tenth| (tenth % 30 < 3).then_some(tenth)), Vec::from_iter(22..100), "reconnects");
-        assert!(stalled(None, |_| Some(0)).is_empty(), "an older release");
+        assert!(stalled(|tenth| Some(tenth.saturating_sub(19))).is_empty(), "slow, but in time");
+        assert_eq!(stalled(|tenth| (!(11..50).contains(&tenth)).then_some(tenth)), Vec::from_iter(30..59));
+        assert_eq!(stalled(|tenth| (tenth % 30 < 3).then_some(tenth)), Vec::from_iter(22..100), "reconnects");
     }
 }

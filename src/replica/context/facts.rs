@@ -35,6 +35,8 @@ pub(crate) enum FirstContact {
 pub(crate) struct Peer {
     /// Its incarnation according to its registration in ZooKeeper.
     pub(crate) registered: Option<Incarnation>,
+    /// Its last incarnation whose registration has shown an outdated release. It gets no link.
+    pub(crate) outdated: Option<Incarnation>,
     /// Its newest incarnation seen, in ZooKeeper or in a handshake.
     pub(crate) known: Option<Incarnation>,
     /// Incarnation at the other end of the link, while there is one.
@@ -53,14 +55,19 @@ pub(crate) struct Peer {
     pub(crate) epoch: Option<u32>,
     /// The addresses in its registration.
     pub(crate) addresses: Option<Addresses>,
-    /// Its feature bits, once a message has arrived on the current link.
-    pub(crate) features: Option<u64>,
+    /// A message has arrived on the current link.
+    pub(crate) has_spoken: bool,
     /// The fast timeout that its last heartbeat allowed.
     pub(crate) fast_timeout: Option<Duration>,
     pub(crate) unjoined: Unjoined,
 }
 
 impl Peer {
+    /// Whether its newest known incarnation runs an outdated release.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.outdated.is_some() && self.outdated == self.known
+    }
+
     /// Records an incarnation of the peer. Returns whether it is newer than all those seen before.
     pub(crate) fn meet(&mut self, incarnation: Incarnation) -> bool {
         let newer = self.known.is_none_or(|known| incarnation > known);

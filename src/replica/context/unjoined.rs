@@ -17,7 +17,7 @@ impl Unjoined {
     /// group only if it could lead.
     pub(crate) fn received(&mut self, now: Now, report: &ReplicaReport, runs_here: bool) {
         let Ok(group) = report.group[..].try_into() else { return };
-        let could_lead = report.stopped.is_none() && report.standing.is_none_or(|standing| standing.unready.is_none());
+        let could_lead = report.stopped.is_none() && report.standing.unready.is_none();
         if could_lead && !runs_here {
             self.0.insert(group, now);
         } else {

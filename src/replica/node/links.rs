@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bequest_recovery::planted;
-use bequest_recovery::record::Addresses;
+use bequest_recovery::record::Registration;
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -15,26 +15,33 @@ use super::replicas::Replicas;
 use crate::replica::context::{Environment, FirstContact};
 use crate::replica::group::{HolderNews, Replica};
 use crate::replica::link_setup::LinkSetup;
-use crate::replica::message::{Body, Envelope, Forward, GroupVersion, Heartbeat};
+use crate::replica::message::{Body, Envelope, Forward, GroupVersion, Heartbeat, FEATURES};
 use crate::replica::{Effect, Incarnation, LinkEvent, NodeId, PeerEffect};
 
-/// Dials a peer if its registration shows a new incarnation.
+/// Dials a peer if its registration shows a new incarnation, or refuses it if that runs an outdated release.
 pub(super) fn peer_registered(
     env: &mut Environment,
     replicas: &mut Replicas,
     peer: NodeId,
-    incarnation: Incarnation,
-    addresses: Addresses,
+    registration: Registration,
 ) {
+    let incarnation = Incarnation(registration.incarnation);
+    let is_outdated = registration.is_outdated() && !planted!(OutdatedPeerIsLinked);
+    let addresses = registration.addresses.unwrap_or_default();
     let state = env.facts.peers.entry(peer).or_default();
     if state.registered >= Some(incarnation) {
         return;
     }
-    env.effects.push(Effect::Peer(PeerEffect::Dial { peer, incarnation, address: addresses.peer.clone() }));
+    if is_outdated {
+        state.outdated = Some(incarnation);
+        env.effects.push(Effect::Peer(PeerEffect::Refuse { peer, incarnation }));
+    } else {
+        env.effects.push(Effect::Peer(PeerEffect::Dial { peer, incarnation, address: addresses.peer.clone() }));
+    }
     state.addresses = Some(addresses);
     state.registered = Some(incarnation);
-    if state.meet(incarnation) {
-        // An existing link leads to the previous incarnation.
+    if state.meet(incarnation) || state.is_outdated() {
+        // An existing link leads to the previous incarnation, or has come up before the registration was read.
         state.link = None;
         replicas.each(env, Replica::check_leader);
     }
@@ -116,7 +123,7 @@ fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarna
     }
     let state = env.facts.peers.entry(peer).or_default();
     state.meet(incarnation);
-    if state.known != Some(incarnation) {
+    if state.known != Some(incarnation) || state.is_outdated() {
         return;
     }
     state.link = Some(incarnation);
@@ -126,7 +133,7 @@ fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarna
     state.linked_since_refusal = true;
     state.first_contact = FirstContact::Linked;
     state.setup.linked(env.now);
-    state.features = Default::default();
+    state.has_spoken = false;
     state.unjoined = Default::default();
     env.facts.fast.relinked(peer);
     replicas.each(env, |replica, cx| replica.link_up(cx, peer, incarnation));
@@ -142,8 +149,12 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
     if is_stale && !planted!(AnyIncarnationIsHeard) {
         return;
     }
+    // A peer without the feature bits must not be heard even until its registration has been read: its digests differ.
+    if state.is_outdated() || envelope.features & FEATURES != FEATURES {
+        return;
+    }
     state.heard = env.now;
-    state.features = Some(envelope.features);
+    state.has_spoken = true;
     env.facts.fast.heard(env.now, &env.config, peer);
     match envelope.body {
         None | Some(Body::Forward(Forward { body: None, .. })) => {}

@@ -302,8 +302,8 @@ impl Core {
                 self.env.effects.push(Effect::Node(NodeEffect::Registered { cluster, incarnation }));
                 self.resume();
             }
-            Some(News::Peer { peer, incarnation, addresses }) => {
-                links::peer_registered(&mut self.env, &mut self.replicas, peer, incarnation, addresses);
+            Some(News::Peer { peer, registration }) => {
+                links::peer_registered(&mut self.env, &mut self.replicas, peer, registration);
             }
         }
     }

@@ -19,7 +19,7 @@ use spread::Spread;
 /// The most transfers that one request starts. More would wait for each other's seals.
 const TRANSFERS_MAX: usize = 64;
 /// The latency that the spread policy puts into its requests. No leader is slower, so a leader with the near policy
-/// refuses such a request, in every release.
+/// refuses such a request.
 const UNMEASURED: u64 = u64::MAX;
 
 #[derive(Debug)]

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber, Stat, Urgency};
-use bequest_recovery::record::{self, Addresses, Cluster, Registration, Uuid};
+use bequest_recovery::record::{self, Cluster, Registration, Uuid};
 use bequest_recovery::{path, planted};
 use bytes::Bytes;
 
@@ -48,8 +48,7 @@ pub(super) enum News {
     /// A peer's registration was read.
     Peer {
         peer: NodeId,
-        incarnation: Incarnation,
-        addresses: Addresses,
+        registration: Registration,
     },
     Stop(NodeError),
 }
@@ -372,7 +371,6 @@ impl Registry {
         };
         // A corrupt registration is the peer's problem. The next poll reads it again.
         let found: Registration = record::open(&bytes, self.cluster).ok().filter(Registration::has_started)?;
-        let incarnation = Incarnation(found.incarnation);
-        Some(News::Peer { peer, incarnation, addresses: found.addresses.unwrap_or_default() })
+        Some(News::Peer { peer, registration: found })
     }
 }

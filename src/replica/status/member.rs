@@ -21,13 +21,13 @@ pub struct MemberLink {
     pub lag: Option<u64>,
     /// Why it has no working replica, if it is this node or a linked peer.
     pub stopped: Option<String>,
-    /// The highest version that its state machine supports. It is `None` without a link, and for an older release.
+    /// The highest version that its state machine supports. It is `None` until its report has arrived.
     pub version_max: Option<u32>,
     /// Why it could not take over now, although it is linked and has not stopped.
     pub unready: Option<Unready>,
-    /// How long it would need to apply what is committed. It is `None` without a link, and for an older release.
+    /// How long it would need to apply what is committed. It is `None` until its report has arrived.
     pub takeover_time: Option<Duration>,
-    /// Whether this peer leads, and its state machine has committed an entry of its term. An older release does not say.
+    /// Whether this peer leads, and its state machine has committed an entry of its term.
     pub is_answering: Option<bool>,
 }
 

@@ -47,7 +47,7 @@ impl std::fmt::Display for Unready {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Readiness {
     pub(crate) unready: Option<Unready>,
-    /// Zero for a replica that keeps up, or whose release does not say.
+    /// Zero for a replica that keeps up, or has not reported yet.
     pub(crate) takeover_time: Duration,
 }
 

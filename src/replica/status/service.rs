@@ -19,8 +19,6 @@ pub(crate) struct Peer {
     pub(crate) serves: bool,
     /// How many groups the peer serves that this node is a member of, but does not run.
     pub(crate) unjoined: u32,
-    /// The peer's release fails the check of load balancers for any group that has stopped or not started on it.
-    pub(crate) needs_every_group: bool,
 }
 
 pub(crate) type Peers = [Option<Peer>; NODES_MAX];
@@ -160,21 +158,7 @@ fn has_substitute(node: &[Service], is_lacking: impl Fn(&Service) -> bool) -> bo
         let peers = node.iter().flat_map(Service::peers);
         candidates.extend(peers.filter(|peer| peer.unjoined > 0).map(|peer| peer.node));
     }
-    candidates.into_iter().any(|candidate| can_take_all_clients(node, candidate))
-}
-
-/// Whether the peer `candidate` serves every group in which this node answers, and would pass its own check.
-fn can_take_all_clients(node: &[Service], candidate: NodeId) -> bool {
-    match node.iter().flat_map(Service::peers).find(|peer| peer.node == candidate) {
-        // A peer of an older release passes its own check only with all of its groups, so it must serve them all.
-        Some(peer) if peer.needs_every_group => {
-            let is_unjoined = |group: &&Service| !group.is_running() || (!group.has_peers() && !group.has_served);
-            let unjoined = node.iter().filter(is_unjoined).count();
-            let must_serve = |group: &Service| group.answers || group.peers().any(|peer| peer.node == candidate);
-            peer.unjoined as usize >= unjoined && serves_all(node, candidate, must_serve)
-        }
-        _ => serves_all(node, candidate, |group| group.answers),
-    }
+    candidates.into_iter().any(|candidate| serves_all(node, candidate, |group| group.answers))
 }
 
 /// The peers that serve one of the selected groups.

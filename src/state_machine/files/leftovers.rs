@@ -10,15 +10,10 @@ use std::thread::{self, JoinHandle};
 
 use tempfile::TempDir;
 
-use super::COPY_NAME;
-
 /// Follows the prefix of a temporary directory, so that nobody picks such a name by accident.
 const MARK: &str = "bequest-";
 /// The random letters and digits after it.
 const RANDOM_CHARS: usize = 12;
-/// Up to release 0.1.7, this many followed the prefix directly.
-const UNMARKED_RANDOM_CHARS: usize = 6;
-
 /// What a temporary directory is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
@@ -41,47 +36,20 @@ impl Purpose {
         let prefix = format!("{}{MARK}", self.prefix());
         tempfile::Builder::new().prefix(&prefix).rand_bytes(RANDOM_CHARS).tempdir_in(dir)
     }
-
-    /// Returns the purpose whose prefix begins the last name in `path`, and the rest of that name.
-    fn of(path: &Path) -> Option<(Self, &str)> {
-        let name = path.file_name()?.to_str()?;
-        let all = [Self::Snapshot, Self::Restore, Self::Deletion];
-        all.into_iter().find_map(|purpose| Some((purpose, name.strip_prefix(purpose.prefix())?)))
-    }
 }
 
 /// Lists our temporary directories in `dir`.
 fn find(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let is_linked = dir.is_symlink();
     let mut paths = list(dir)?;
-    paths.retain(|path| path.is_dir() && !path.is_symlink());
-    paths.retain(|path| is_marked(path) || (!is_linked && is_of_older_release(path)));
+    paths.retain(|path| path.is_dir() && !path.is_symlink() && is_marked(path));
     Ok(paths)
 }
 
 fn is_marked(path: &Path) -> bool {
-    let random = Purpose::of(path).and_then(|(_, rest)| rest.strip_prefix(MARK));
-    random.is_some_and(|random| is_random(random, RANDOM_CHARS))
-}
-
-/// Whether this is a temporary directory of a release that did not mark them. An operator's `snapshot-backup` has the
-/// same form of name, so the contents must fit too.
-fn is_of_older_release(path: &Path) -> bool {
-    let Some((purpose, rest)) = Purpose::of(path) else { return false };
-    let Ok(contents) = list(path) else { return false };
-    if !is_random(rest, UNMARKED_RANDOM_CHARS) {
-        return false;
-    }
-    if purpose == Purpose::Deletion {
-        return contents.iter().all(|inner| is_of_older_release(inner));
-    }
-    // RocksDB builds a checkpoint under the second name.
-    let copies = [path.join(COPY_NAME), path.join(COPY_NAME).with_extension("tmp")];
-    contents.is_empty() || contents.iter().any(|inner| copies.contains(inner))
-}
-
-fn is_random(text: &str, chars: usize) -> bool {
-    text.len() == chars && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    let Some(name) = path.file_name().and_then(|name| name.to_str()) else { return false };
+    let all = [Purpose::Snapshot, Purpose::Restore, Purpose::Deletion];
+    let random = all.into_iter().find_map(|purpose| name.strip_prefix(purpose.prefix())?.strip_prefix(MARK));
+    random.is_some_and(|text| text.len() == RANDOM_CHARS && text.bytes().all(|byte| byte.is_ascii_alphanumeric()))
 }
 
 fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
@@ -144,8 +112,6 @@ mod tests {
         "restore-bequest-000000000000",
         "deleted-bequest-cccccccccccc/snapshot-dddddd",
     ];
-    const OF_OLDER_RELEASES: [&str; 3] =
-        ["snapshot-a1B2c3/state", "restore-000000/state.tmp", "deleted-cccccc/snapshot-dddddd/state"];
 
     fn fill(dir: &Path, files: usize) {
         fs::create_dir_all(dir).expect("writable");
@@ -158,7 +124,7 @@ mod tests {
     fn a_copy_begins_only_after_the_leftovers_of_any_number_of_crashes_are_gone() {
         let parent = TempDir::new().expect("a directory");
         let dir = parent.path().join(STAGING_NAME);
-        for name in OURS.iter().chain(&OF_OLDER_RELEASES) {
+        for name in OURS {
             fill(&dir.join(name), 300);
         }
         let staging = Staging::open_without_waiting(parent.path()).expect("writable");
@@ -174,7 +140,7 @@ mod tests {
 
     #[test]
     fn an_operators_files_stay_whether_the_directory_is_linked_or_not() {
-        let foreign = ["lost+found", "snapshot-backup/state.db", "snapshot-2026/state", "deleted-eeeeee/nightly"];
+        let foreign = ["lost+found", "snapshot-backup/state.db", "snapshot-202612/state", "deleted-eeeeee/nightly"];
         for open in [Staging::open, Staging::open_without_waiting] {
             for is_linked in [false, true] {
                 let parent = TempDir::new().expect("a directory");
@@ -184,15 +150,14 @@ mod tests {
                     fill(&dir.join(name), 1);
                 }
                 fs::write(dir.join("restore-script"), "x").expect("writable");
-                symlink("snapshot-2026", dir.join("snapshot-latest")).expect("a link");
+                symlink("snapshot-202612", dir.join("snapshot-latest")).expect("a link");
                 if is_linked {
-                    fill(&dir.join("snapshot-202612/state"), 1);
                     symlink(&dir, &staging).expect("a link");
                 }
                 drop(open(parent.path()).expect("writable"));
                 assert!(foreign.iter().all(|name| dir.join(name).join("0").exists()));
                 let left = list(&dir).expect("readable");
-                assert_eq!(left.len(), foreign.len() + 2 + usize::from(is_linked), "{left:?}");
+                assert_eq!(left.len(), foreign.len() + 2, "{left:?}");
                 assert_eq!(staging.is_symlink(), is_linked);
             }
         }

@@ -22,9 +22,6 @@ use crate::checkers::coverage::Counts;
 use crate::environment::bootstrap;
 use crate::environment::machine::key_and_value;
 
-/// The newest ballot that a release without compression can read, and therefore seal.
-const PLAIN_BALLOT_FORMAT_MAX: u32 = 3;
-
 /// A copy of the group's data in ZooKeeper, built from the committed transactions.
 #[derive(Debug)]
 pub struct Mirror {
@@ -248,12 +245,6 @@ impl Mirror {
         }
     }
 
-    /// Whether a ballot keeps the tombstone, and releases the store or ends the compression.
-    fn ends_deletion(&self, ballot: &Ballot) -> bool {
-        let ends_compression = self.configurations.current().is_compressed && !ballot.is_compressed();
-        ballot.is_deleted() && (ends_compression || ballot.config.as_ref().is_some_and(|it| it.is_store_released))
-    }
-
     /// After the tombstone, nothing but the last steps of the deletion is written until the name is reused.
     /// The new group's member never runs.
     fn take_after_deletion(&mut self, ops: &[Op], counts: &mut Counts) {
@@ -265,7 +256,7 @@ impl Mirror {
         for op in ops.iter().filter(|op| !matches!(op, Op::Check { .. }) && op.path().starts_with(genesis)) {
             assert!(!self.is_reused, "I2: the deleted group changed the new one: {op:?}");
             let ends_deletion = matches!(op, Op::Set { data, .. } if record::open::<Ballot>(data, Some(self.uuid))
-                .is_ok_and(|ballot| self.ends_deletion(&ballot)));
+                .is_ok_and(|ballot| ballot.is_deleted() && ballot.config.is_some_and(|it| it.is_store_released)));
             let is_harmless =
                 ends_deletion || matches!(op, Op::Delete { .. }) || op.path().starts_with(&self.paths.pins());
             assert!(is_harmless, "I2: a write followed the tombstone: {op:?}");
@@ -321,8 +312,8 @@ impl Mirror {
                 Op::Set { .. } | Op::Check { .. } => {}
             }
             assert!(
-                !self.has_compressed_data || self.ballot.0.format > PLAIN_BALLOT_FORMAT_MAX,
-                "I6: an older release can seal a group whose data it cannot read: {path}"
+                !self.has_compressed_data || self.ballot.0.is_compressed(),
+                "I6: a plain group has compressed data: {path}"
             );
         }
     }

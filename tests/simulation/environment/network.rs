@@ -47,8 +47,12 @@ pub struct Network {
     pub link_faults: BTreeMap<(u64, u64), LinkFault>,
     /// Hosts without power, which do not even refuse a connection, and until when.
     pub powered_off: BTreeMap<Place, Micros>,
-    /// Nodes that advertise no optional feature, like release 0.1.0.
+    /// Nodes that register without their release, as outdated ones do.
+    pub outdated: BTreeSet<u64>,
+    /// Nodes whose messages have no feature bits.
     pub without_features: BTreeSet<u64>,
+    /// Nodes that run without `lead_near_zookeeper`, although the mix has it.
+    pub unplaced: BTreeSet<u64>,
     /// Every message is lost, while the links stay up.
     pub loses_everything: bool,
     /// The time that each direction between two nodes takes, beyond the mix's latency.
@@ -60,6 +64,7 @@ pub struct Network {
 pub struct Links {
     orders: BTreeMap<NodeId, DialOrder>,
     up: BTreeMap<NodeId, LinkEnd>,
+    refused: BTreeMap<NodeId, Incarnation>,
 }
 
 #[derive(Clone, Debug)]
@@ -100,6 +105,17 @@ impl World {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         process.ends.orders.insert(peer, DialOrder { incarnation, address, serial });
         self.after(1, SimEvent::Dial(pid, peer, serial));
+    }
+
+    /// Stops dialling a peer, ends the link to this incarnation, and accepts no other from it.
+    pub fn refuse_link(&mut self, pid: Pid, peer: NodeId, incarnation: Incarnation) {
+        let Some(process) = self.processes.get_mut(&pid) else { return };
+        process.ends.orders.remove(&peer);
+        process.ends.refused.insert(peer, incarnation);
+        let Some(end) = process.ends.up.get(&peer).copied() else { return };
+        if self.processes.get(&end.peer).and_then(|peer| peer.incarnation) <= Some(incarnation) {
+            self.after(1, SimEvent::LinkDown(pid, peer, end.link));
+        }
     }
 
     pub fn cancel_link_order(&mut self, pid: Pid, peer: NodeId) {
@@ -149,7 +165,8 @@ impl World {
         }
         let handshake = there.filter(|_| to.is_none() && back.is_none()).filter(|there| {
             self.processes.get(there).is_some_and(|process| {
-                !process.paused && process.incarnation.is_some_and(|incarnation| incarnation >= order.incarnation)
+                let is_current = process.incarnation.is_some_and(|incarnation| incarnation >= order.incarnation);
+                !process.paused && is_current && process.ends.refused.get(&NodeId(node)) < Some(&own)
             })
         });
         let round_trip = 2 * self.network.distance;

@@ -25,6 +25,7 @@ use crate::environment::clock::Clock;
 use crate::environment::forwarding::CallChecker;
 use crate::environment::machine::COMPRESSION_BYTES_MIN;
 use crate::environment::network::Links;
+use crate::environment::releases::omit_release;
 use crate::environment::rng::{Component, ProcessInstance, SimRng, StreamId};
 use crate::environment::world::{Group, Pid, Place, SimEvent, World};
 use crate::environment::zookeeper::Client;
@@ -229,7 +230,7 @@ impl World {
             cluster,
             fast_timeout: mix.fast_timeout.map(Duration::from_micros),
             poll: Duration::from_millis(1_000),
-            lead_near_zookeeper: mix.lead_near_zookeeper && !self.network.without_features.contains(&place.node),
+            lead_near_zookeeper: mix.lead_near_zookeeper && !self.network.unplaced.contains(&place.node),
             spread_leaders: mix.spreading_nodes.contains(&place.node),
             takeover_bound: mix.takeover_bound.map(Duration::from_micros),
             has_store_client: mix.store.is_some(),
@@ -420,13 +421,17 @@ impl World {
         }
         let Some(process) = self.processes.get_mut(&pid) else { return };
         match effect {
-            Effect::Keeper(KeeperEffect::Submit { id, urgency, request }) => {
+            Effect::Keeper(KeeperEffect::Submit { id, urgency, mut request }) => {
+                if self.network.outdated.contains(&process.place.node) {
+                    omit_release(&mut request, process.place.node);
+                }
                 process.asked.record(id, &request, self.now);
                 self.submit(pid, id, urgency, request);
             }
             Effect::Peer(PeerEffect::Dial { peer, incarnation, address }) => {
                 self.order_link(pid, peer, incarnation, address);
             }
+            Effect::Peer(PeerEffect::Refuse { peer, incarnation }) => self.refuse_link(pid, peer, incarnation),
             Effect::Peer(PeerEffect::Probe { address }) => self.probe(pid, &address),
             Effect::Peer(PeerEffect::Send { peer, message }) => self.send(pid, peer, message),
             Effect::Disk(DiskEffect::Identity(cluster)) => {

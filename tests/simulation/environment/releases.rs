@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use bequest::unstable::replica::status::Status;
 use bequest::unstable::replica::{Input, MachineEvent};
+use bequest_recovery::keeper::{Op, Request};
+use bequest_recovery::path;
+use bequest_recovery::record::{self, Registration};
 
 use crate::environment::process::number;
 use crate::environment::world::{Pid, World};
@@ -90,5 +93,16 @@ impl World {
         let until = self.now + 20_000 * MILLI;
         let is_upgraded = is_upgraded(self) || self.run(u64::MAX, until, |world| is_upgraded(world));
         assert!(is_upgraded, "I8: the version does not rise: {}", self.describe());
+    }
+}
+
+/// Removes the release from the registration of `node`, if this request writes it.
+pub fn omit_release(request: &mut Request, node: u64) {
+    let Request::Multi(ops) = request else { return };
+    for op in ops.iter_mut().filter(|op| op.path() == path::node(node)) {
+        if let Op::Create { data, .. } | Op::Set { data, .. } = op {
+            let registration: Registration = record::open(data, None).expect("a registration");
+            *data = record::seal(&Registration { release: Default::default(), ..registration });
+        }
     }
 }

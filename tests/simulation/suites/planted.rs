@@ -98,6 +98,7 @@ fn by(bug: Bug) -> By {
         LostEndIgnored => By::Schedule("no_node_serves_without_the_last_segments_until_they_are_put_back"),
         RollbackIsBridged => By::Schedule("a_leader_does_not_take_a_rollback_for_deleted_segments"),
         LostWalIgnored => By::Schedule("a_rebirth_refuses_a_server_that_has_lost_the_last_wal"),
+        OutdatedPeerIsLinked => By::Schedule("an_outdated_peer_gets_no_link_whoever_leads"),
         CompressesUnasked => By::RunsOf("deletion"),
         TickSampledEarly | ClockRunsBeforeTheTerm | SnapshotWithoutTime => By::RunsOf("time"),
         SnapshotWithoutVersion => By::RunsOf("releases"),

@@ -21,6 +21,7 @@ mod lifecycle;
 mod load;
 mod lost_end;
 mod membership;
+mod outdated;
 mod passes;
 mod paths;
 mod placement;
@@ -103,7 +104,6 @@ schedules! {
     forwarding::a_write_is_not_acknowledged_from_the_wal_tail,
     forwarding::a_follower_read_does_not_share_an_earlier_request,
     forwarding::a_follower_read_waits_for_its_index,
-    forwarding::a_leader_without_forwarding_is_named_to_the_caller,
     forwarding::an_unreachable_leader_is_named_to_the_caller,
     forwarding::a_shutdown_completes_forwarded_writes,
     forwarding::a_shutdown_waits_only_for_a_leader_that_can_answer,
@@ -159,6 +159,8 @@ schedules! {
     membership::a_removed_node_does_not_win_with_a_delayed_seal,
     membership::a_delayed_vacate_does_not_change_a_group_that_reuses_the_name,
     membership::a_starting_node_stops_when_the_name_is_reused,
+    outdated::an_outdated_peer_gets_no_link_whoever_leads,
+    outdated::a_peer_without_the_feature_bits_is_not_heard,
     membership::any_change_migrates_a_group_and_fences_its_leader,
     service::the_version_waits_for_every_member,
     service::the_report_of_a_dead_process_raises_no_version,

@@ -5,6 +5,7 @@ use bequest_recovery::record;
 use bequest_recovery::record::Registration;
 use serde_json::Value;
 
+use crate::support::http::get_until;
 use crate::support::processes::{Operator, ProcessCluster};
 use crate::support::program::{bequest, check, command, json_of};
 use crate::support::wait::{eventually, require};
@@ -120,19 +121,23 @@ async fn a_group_with_both_forms_is_backed_up_rescued_restored_and_moved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_an_older_release_keeps_groups_plain_until_it_is_upgraded() {
-    let mut cluster = ProcessCluster::start(&[]).await;
+async fn a_member_with_an_outdated_release_is_refused_until_it_is_upgraded() {
+    const REFUSAL: &str = "node 2 was last started with a release before 0.1.8";
+    let mut cluster = ProcessCluster::prepare(&["--compression=false"]).await;
+    cluster.start_nodes().await;
     let (zk, operator) = (cluster.zk.clone(), cluster.operator().await);
-    assert_eq!(group(&zk).await["compressed"], true);
     cluster.nodes[1].kill().await;
     let path = format!("//nodes/{:020}", 2);
     let own: Registration = record::open(&operator.get(&path).await.into(), None).expect("a registration");
-    let older = Registration { has_store_client: true, reads_compressed: false, release: Default::default(), ..own };
-    operator.set(&path, &record::seal(&older)).await;
-    check(command(&zk, "init --voters 1,2 --group second"), 0, "It is not compressed").await;
-    check(command(&zk, "group compress --all-groups"), 1, "node=2; start it with release 0.1.6").await;
+    let outdated = Registration { incarnation: own.incarnation + 1, release: Default::default(), ..own };
+    operator.set(&path, &record::seal(&outdated)).await;
+    get_until(cluster.nodes[0].http, "/status", |status| status.text().contains(REFUSAL)).await;
+    check(command(&zk, "group compress"), 1, REFUSAL).await;
+    check(command(&zk, "doctor"), 1, REFUSAL).await;
+    cluster.write(3, 10).await;
+
     cluster.nodes[1].start();
     cluster.settled().await;
-    check(command(&zk, "group compress --all-groups"), 0, "compression is on in 2 of 2 groups").await;
+    check(command(&zk, "group compress --all-groups"), 0, "compression is on in 1 of 1 groups").await;
     eventually("a leader", async || require(group(&zk).await, |group| !group["leader"].is_null())).await;
 }

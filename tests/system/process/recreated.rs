@@ -9,7 +9,7 @@ use crate::support::program::{check, init};
 async fn a_leader_of_a_deleted_group_does_not_overwrite_the_ballot_of_the_new_group() {
     let mut cluster = ProcessCluster::prepare(&[]).await;
     let operator = cluster.operator().await;
-    // Release 0.1.0 creates groups without an anchor.
+    // A stored group may lack its anchor.
     operator.delete("/id").await;
     let proxy = Proxy::start(cluster.zookeeper.address(), Framing::Raw).await.expect("it starts");
     let [old, new] = &mut cluster.nodes;

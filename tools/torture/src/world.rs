@@ -379,7 +379,7 @@ impl Node {
         }
         self.incarnation += 1;
         self.suffered_fatal_fault = self.active_fatal_fault;
-        // Variables, because an older release would refuse a flag that it lacks.
+        // Variables, because the last release would refuse a flag that it lacks.
         let forwards = self.forwards();
         for (name, value) in [("BEQUEST_FORWARD", forwards), ("BEQUEST_REDIRECT", !forwards)] {
             self.inner.environment.retain(|(known, _)| known != name);

@@ -73,7 +73,7 @@ impl Options {
              connection, and replaces it if it is closed or a write takes {:?}",
             self.client_timeout
         ));
-        report.about("the gateway serves only bequest 0.1.6 or later; HAProxy checks the servers every 40 ms");
+        report.about("the gateway serves only bequest; HAProxy checks the servers every 40 ms");
         report.about(
             "etcd does not resend a write that it forwarded to a lost leader, so --client-timeout may be its figure",
         );

@@ -51,7 +51,7 @@ pub(super) struct Corruption {
     /// The node's applied index at the time of the report.
     #[prost(uint64, tag = "2")]
     index: u64,
-    /// An operator has overruled the report. Removing it would not say that, since older releases drop the field too.
+    /// An operator has overruled the report. A missing report never counts as overruled.
     #[prost(bool, tag = "3")]
     is_accepted: bool,
     /// The node's own state may have been sound: a snapshot has brought this doubt.
@@ -75,7 +75,7 @@ impl Notes {
     pub fn snapshot_doubt(&self, snapshot: SnapshotName) -> Doubt {
         match self.authors.range(..=snapshot.index).next_back() {
             Some((_, author)) if snapshot.term <= author.term && !planted!(AuthorIsGuessed) => author.doubt,
-            // An older release or a restore has written the snapshot, so it may be a copy of any state that got so far.
+            // No author is recorded, as after a restore, so it may be a copy of any state that got so far.
             _ => Doubt { is_reported: (1..=self.reported_until()).contains(&snapshot.index), recovered_from: 0 },
         }
     }
@@ -110,7 +110,7 @@ impl Notes {
 
     /// The highest index that a reported state is known to have reached, or 0.
     pub fn reported_until(&self) -> u64 {
-        // Release 0.1.5 stores only the reports.
+        // Notes that release 0.1.5 has stored hold only the reports.
         self.corruptions.values().map(|report| report.index).fold(self.reported_until, u64::max)
     }
 

@@ -1,6 +1,5 @@
-//! The formats of a compressed group, who may get one, and its two sizes.
+//! The formats of a compressed group, its deletion, and its two sizes.
 
-use bequest_recovery::admin::members_read_compressed;
 use bequest_recovery::ballot::seal;
 use bequest_recovery::compression::{compress, open_chunk, plain_record};
 use bequest_recovery::entry::Entry;
@@ -123,30 +122,7 @@ fn the_plain_size_of_a_wal_is_exact_in_any_mix_of_forms_and_after_any_trim() {
 }
 
 #[test]
-fn an_older_release_blocks_compression_and_its_addition_even_if_it_registers_meanwhile() {
-    let zoo = Zoo::with_store();
-    for (change, node) in [(Change::Compress, 2), (Change::Add(3), 3)] {
-        let version = zoo.view().version;
-        let refused = zoo.change_with(change.clone(), |request| {
-            zoo.put(path::node(node), record::seal(&registration(true)));
-            zoo.execute(request)
-        });
-        assert!(matches!(refused, Err(AdminError::NoCompression { node: found, .. }) if found == node), "{refused:?}");
-        assert_eq!(zoo.view().version, version);
-        assert_eq!(ready(members_read_compressed(&zoo, &[1, node])), Ok(false));
-        zoo.put(path::node(node), record::seal(&own_registration(true)));
-        assert_eq!(ready(members_read_compressed(&zoo, &[1, node, 9])), Ok(true));
-        assert_eq!([zoo.change(change.clone()), zoo.change(change)], [Ok(true), Ok(false)]);
-        assert_eq!((zoo.view().ballot.format, zoo.view().snapshot_store()), (4, Some(STORE)));
-    }
-    zoo.put(path::node(2), Bytes::from_static(b"unreadable"));
-    assert_eq!(ready(members_read_compressed(&zoo, &[1, 2])), Ok(false));
-}
-
-/// A crash after the tombstone and the purge leaves what release 0.1.6 left after a whole deletion.
-#[test]
-fn a_deleted_groups_ballot_is_plain_once_no_compressed_znode_is_left() {
-    let mut awaited_only_the_ballot = false;
+fn an_interrupted_deletion_is_resumed_and_its_late_requests_spare_the_next_group() {
     for crash_at in 0.. {
         let (zoo, segments) = with_segments([text(1), text(2)]);
         let is_purged = || segments.iter().all(|path| zoo.model.borrow().head().get(path).is_none());
@@ -158,12 +134,10 @@ fn a_deleted_groups_ballot_is_plain_once_no_compressed_znode_is_left() {
         });
         let is_finished = ready(admin::change(&crashing, "g", &Change::Delete(UUID), 1)).is_ok();
         let ballot = zoo.view().ballot;
-        assert!(ballot.format == 4 || (ballot.is_deleted() && is_purged()), "crash_at={crash_at} {ballot:?}");
-        awaited_only_the_ballot |= ballot.format == 4 && is_purged();
 
         assert_eq!(zoo.change(Change::Delete(UUID)), Ok(!ballot.is_deleted()));
         let view = zoo.view();
-        assert!(view.ballot.format == 2 && view.ballot.is_deleted() && is_purged(), "crash_at={crash_at} {view:?}");
+        assert!(view.ballot.is_deleted() && is_purged(), "crash_at={crash_at} {view:?}");
         assert_eq!(view.ballot.term, ballot.term);
 
         assert_eq!(ready(admin::reuse_name(&zoo, &view, &NewGroup::new(OTHER, &[5], DEFAULT_LIMITS))), Ok(true));
@@ -175,7 +149,6 @@ fn a_deleted_groups_ballot_is_plain_once_no_compressed_znode_is_left() {
             break;
         }
     }
-    assert!(awaited_only_the_ballot);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! its connections, and the node answers once their calls are complete. The gateway then closes what is left. It
 //! names the connections by the label that it has sent on each, which needs no write access.
 //!
-//! An older node answers at once, and a service's own port is not asked. A connection whose client has sent the last
+//! A service's own port is not asked. A connection whose client has sent the last
 //! bytes therefore stays open for its response in any case.
 
 use std::time::Duration;

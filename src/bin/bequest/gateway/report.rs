@@ -32,8 +32,8 @@ pub(super) enum Check {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Claim {
     Uuid(String),
-    /// Release 0.1.6 and earlier publish no UUID.
-    Unpublished,
+    /// Its status has no field for the UUID, so this node runs an outdated release.
+    Outdated(u64),
     /// Something answers, but does not show its status to the gateway.
     Hidden,
     /// It has not joined the group yet, or shuts down.
@@ -47,8 +47,6 @@ pub(super) struct Status {
     pub(super) id: u64,
     pub(super) claim: Claim,
     pub(super) term: u64,
-    /// The leader's ID and addresses, as one text.
-    pub(super) leader: Option<String>,
     pub(super) members: Vec<u64>,
     pub(super) leads: bool,
     pub(super) serves: bool,
@@ -74,10 +72,10 @@ impl Claim {
         }
     }
 
-    fn parse(group: &Value) -> Result<Self, String> {
+    fn parse(node: u64, group: &Value) -> Result<Self, String> {
         let is_uuid = |text: &str| text.len() == UUID_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         match group.get("group_uuid") {
-            None => Ok(Self::Unpublished),
+            None => Ok(Self::Outdated(node)),
             Some(Value::Null) => Ok(Self::Pending),
             Some(Value::String(text)) if is_uuid(text) => Ok(Self::Uuid(text.to_ascii_lowercase())),
             Some(_) => Err(format!("its group_uuid is not {UUID_DIGITS} hexadecimal digits; check --endpoints")),
@@ -120,12 +118,10 @@ impl Status {
         let only_link_fails = code == "peer_unreachable" && peers.len() == 1;
         let is_lost = |peer: &&Value| only_link_fails || peer["connected"] == false || peer["stopped"].is_string();
         let silence = Duration::from_micros(group["succession"]["detect_us"].as_u64().unwrap_or(0));
-        let leader = &group["leader"];
         Ok(Some(Self {
             id,
-            claim: Claim::parse(group)?,
+            claim: Claim::parse(id, group)?,
             term: group["term"].as_u64().unwrap_or(0),
-            leader: leader.is_object().then(|| format!("{} {} {}", leader["node"], leader["peer"], leader["http"])),
             members: members.filter_map(|member| member["node"].as_u64()).collect(),
             leads: group["role"] == "leader",
             serves: group["healthy"] == true,
@@ -168,7 +164,7 @@ mod tests {
     fn a_missing_uuid_differs_from_one_that_is_not_known_yet() {
         let claim = |body: Value| Status::parse(200, body.to_string().as_bytes()).map(|it| it.expect("a group").claim);
         let uuid = "0123456789abcdef".repeat(2);
-        assert_eq!(claim(json!({ "node": 1 })), Ok(Claim::Unpublished));
+        assert_eq!(claim(json!({ "node": 1 })), Ok(Claim::Outdated(1)));
         assert_eq!(claim(json!({ "node": 1, "group_uuid": null })), Ok(Claim::Pending));
         assert_eq!(claim(json!({ "node": 1, "groups": [{ "group_uuid": uuid }] })), Ok(Claim::Uuid(uuid)));
         for wrong in [json!(""), json!(7), json!("\n".repeat(UUID_DIGITS))] {

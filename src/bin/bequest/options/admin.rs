@@ -30,8 +30,7 @@ pub(crate) struct Init {
     /// 1TiB, and cannot change. Credentials come from the AWS_* variables [default: ZooKeeper holds everything]
     #[arg(long, value_name = "URL", value_parser = values::store_url, env = "BEQUEST_SNAPSHOT_STORE")]
     pub(crate) snapshot_store: Option<String>,
-    /// Compress a new group's data in ZooKeeper, unless a member was last started with release 0.1.5 or earlier. Those
-    /// releases cannot read a compressed group.
+    /// Compress a new group's data in ZooKeeper.
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_COMPRESSION")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
     pub(crate) compression: bool,
@@ -170,10 +169,7 @@ pub(crate) enum Group {
     )]
     Store(Store),
     /// Compress the group's WAL and snapshots in ZooKeeper from now on. Safe to repeat.
-    #[command(
-        after_help = "This causes one failover and cannot be undone. Release 0.1.5 and earlier cannot read the \
-                            group afterwards."
-    )]
+    #[command(after_help = "This causes one failover and cannot be undone.")]
     Compress {
         #[command(flatten)]
         place: Place,

@@ -91,8 +91,7 @@ pub(crate) struct Restore {
     // No environment variable: the one for `init` names the source's store, which may be what was lost.
     #[arg(long, value_name = "URL", value_parser = values::store_url)]
     pub(crate) snapshot_store: Option<String>,
-    /// Compress the new group's data in ZooKeeper, unless a member was last started with release 0.1.5 or earlier. Those
-    /// releases cannot read a compressed group.
+    /// Compress the new group's data in ZooKeeper.
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_COMPRESSION")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
     pub(crate) compression: bool,

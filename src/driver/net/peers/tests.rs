@@ -11,7 +11,6 @@ use crate::driver::inbox::tests::{inbox, Waiting};
 use crate::driver::net::listener::listen;
 use crate::driver::net::runtime::IoRuntime;
 use crate::wire::frame::put_frame;
-use crate::wire::handshake::Welcome;
 
 const LIMIT: Duration = Duration::from_secs(20);
 const CLUSTER: Uuid = Uuid([7; 16]);
@@ -263,21 +262,20 @@ fn the_lower_id_reports_the_answer_of_a_peer_that_has_yet_to_dial() {
 }
 
 #[test]
-fn the_refusal_of_an_earlier_release_is_recognized() {
-    let low = Linked::registered(1, 1, None);
-    low.runtime.handle().block_on(async {
-        let older = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        low.peers.dial(NodeId(2), Incarnation(1), older.local_addr().expect("bound").to_string());
-        // The first connection only checks that something listens.
-        drop(timeout(LIMIT, older.accept()).await.expect("it connects"));
-        // Each attempt follows the handling of the refusal before it.
-        for (awaits, refusal) in [(false, "other cluster"), (false, ONLY_HIGHER_DIALS), (true, ONLY_HIGHER_DIALS)] {
-            let mut stream = Stream::Plain(timeout(LIMIT, older.accept()).await.expect("it dials").expect("open").0);
-            stream.read_hello().await.expect("a hello");
-            assert_eq!(low.peers.shared.counters.awaits_older_peer(), awaits);
-            stream.write(&Welcome::new(NodeId(2), NONCE, None, Some(refusal))).await.expect("it reads");
-        }
-    });
+fn a_refused_incarnation_loses_its_link_and_the_next_one_is_dialed() {
+    let (low, high) = pair();
+    high.peers.refuse(NodeId(1), Incarnation(1));
+    assert_eq!([high.next(), low.next()], ["1 down", "2 down"]);
+    low.dial(2, 1, &high);
+    let began = Instant::now();
+    while high.peers.shared.counters.read().handshakes_refused == 0 {
+        assert!(began.elapsed() < LIMIT, "the outdated incarnation is not refused");
+        assert_eq!(high.next_within(Duration::from_millis(10)), None);
+    }
+    drop(low);
+    let upgraded = Linked::registered(1, 2, None);
+    high.dial(1, 2, &upgraded);
+    assert_eq!(high.next(), "1 up 2");
 }
 
 #[test]

@@ -128,7 +128,7 @@ pub(super) async fn write_access(server: &Reached, view: &GroupView) -> Finding 
 
 /// Returns a finding if the group's anchor was deleted, or cannot be checked.
 ///
-/// A group from the first release has no anchor yet, but one whose anchor was deleted cannot be joined.
+/// A group at level 1 may have no anchor yet, but one whose anchor was deleted cannot be joined.
 pub(super) async fn anchor(server: &Reached, view: &GroupView) -> Option<Finding> {
     let paths = GroupPaths::new(&view.name);
     let parent = paths.anchor_parent();

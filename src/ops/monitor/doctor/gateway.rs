@@ -13,7 +13,7 @@ pub enum Destination {
     Node {
         /// Its ID.
         node: u64,
-        /// The UUID of its group. Older releases do not publish it.
+        /// The UUID of its group, once it has joined that.
         uuid: Option<String>,
     },
     /// Something that demands other credentials, with its response.
@@ -66,8 +66,8 @@ impl Expected<'_> {
                 self.check.ok(format!("{what} {address} leads to node {node}"))
             }
             Destination::Node { node, uuid: None } => self.check.unchecked(
-                format!("{what} {address} leads to a node {node} that does not publish its group's UUID"),
-                "upgrade that node",
+                format!("{what} {address} leads to a node {node} that names no group UUID"),
+                "wait until that node has joined the group, and run this again",
             ),
             Destination::Denied(cause) => {
                 self.check.unchecked(format!("cannot see where {what} {address} leads: {cause}"), ASK_AGAIN)

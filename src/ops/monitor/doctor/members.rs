@@ -1,6 +1,6 @@
 //! Checks a group's members: which of them run, and what they report about their replicas.
 
-use bequest_recovery::admin::MemberInfo;
+use bequest_recovery::admin::{AdminError, MemberInfo};
 
 use super::report::{Check, Diagnosis, Finding};
 use crate::ops::monitor::advice::{HELD_BACK_REMEDY, STOPPED_REMEDY, UNREADY_REMEDY};
@@ -10,6 +10,11 @@ pub(super) fn check(group: &str, members: &[MemberInfo]) -> Vec<Finding> {
     let check = |name| Check::new(name).group(group);
     let mut findings = stopped(&check("members"), members);
     findings.extend(running(&check("members"), members));
+    for member in members.iter().filter(|member| member.is_outdated) {
+        let refusal = AdminError::OlderRelease { node: member.node }.to_string();
+        let (cause, remedy) = refusal.split_once("; ").unwrap_or((&refusal, ""));
+        findings.push(check("members").error(cause, remedy));
+    }
     for member in members.iter().filter(|member| member.is_live) {
         let Some(report) = &member.replica else {
             let message = format!("the report of node {} on its replica is incomplete or unreadable", member.node);

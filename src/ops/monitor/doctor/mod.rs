@@ -108,7 +108,7 @@ async fn examine(
         findings.push(placement::zookeeper_leader(&named));
         findings.extend(peers::check(&named));
         let answers: Vec<_> = servers.iter().map(|server| &server.answers).collect();
-        findings.extend(rules::ensemble(&answers, parsed.servers.len(), demands));
+        findings.extend(rules::ensemble(&answers, parsed.servers.len()));
     }
     let mut diagnosis = Diagnosis { findings };
     diagnosis.sort();
@@ -171,10 +171,7 @@ async fn check_cluster(
                 // The heap must hold all groups, including those that are not examined.
                 census.groups.push(Footprint::read(&server.connection, &view).await);
                 if is_wanted {
-                    let has_first_release = check_group(server, &view, findings).await;
-                    if has_first_release {
-                        demands.has_first_release = true;
-                    }
+                    check_group(server, &view, findings).await;
                     findings.extend(rebirth::check(servers, &view, store_read_bytes).await);
                 }
             }
@@ -214,8 +211,8 @@ async fn read_group<'a>(servers: &'a [Reached], name: &str) -> Result<(&'a Reach
     Err(failure)
 }
 
-/// Adds the findings about one group. Returns whether a member was last started with the first release.
-async fn check_group(server: &Reached, view: &GroupView, findings: &mut Vec<Finding>) -> bool {
+/// Adds the findings about one group.
+async fn check_group(server: &Reached, view: &GroupView, findings: &mut Vec<Finding>) {
     findings.push(cluster::write_access(server, view).await);
     findings.extend(cluster::anchor(server, view).await);
     findings.push(Box::pin(compression::check(server, view)).await);
@@ -228,5 +225,4 @@ async fn check_group(server: &Reached, view: &GroupView, findings: &mut Vec<Find
         }
         Err(error) => findings.push(Check::new("members").group(&view.name).failed(error)),
     }
-    members.is_ok_and(|members| members.iter().any(|member| member.level == Some(1)))
 }

@@ -20,8 +20,6 @@ pub(super) struct Demands {
     pub(super) foreign_heap_bytes: Option<u64>,
     /// A group is missing from `heap_bytes`.
     pub(super) has_unread_group: bool,
-    /// A member was last started with bequest 0.1.0.
-    pub(super) has_first_release: bool,
 }
 
 /// `tick_max` is the longest `tickTime` of any server.
@@ -129,13 +127,13 @@ fn counters(check: &Check, answers @ Answers { mntr, .. }: &Answers) -> Vec<Find
 }
 
 /// `listed` counts the servers in the address, including those that did not answer.
-pub(super) fn ensemble(servers: &[&Answers], listed: usize, demands: Demands) -> Vec<Finding> {
+pub(super) fn ensemble(servers: &[&Answers], listed: usize) -> Vec<Finding> {
     let hidden = Check::new("settings").unchecked(
         "ZooKeeper does not reveal forceSync, db.autocreate, datadir.autocreate, autopurge or localSessionsEnabled",
         "have the ensemble's operator compare zoo.cfg with docs/reference/zookeeper.md#settings",
     );
     let mut findings = membership(servers, listed);
-    findings.extend(mixed_versions(servers, demands));
+    findings.extend(mixed_versions(servers));
     findings.push(hidden);
     findings
 }
@@ -179,7 +177,7 @@ fn membership(servers: &[&Answers], listed: usize) -> Vec<Finding> {
     findings
 }
 
-fn mixed_versions(servers: &[&Answers], demands: Demands) -> Option<Finding> {
+fn mixed_versions(servers: &[&Answers]) -> Option<Finding> {
     let check = Check::new("mixed_versions");
     let versions: BTreeSet<_> = servers.iter().filter_map(|answers| answers.srvr.version()).collect();
     if versions.len() < 2 {
@@ -190,15 +188,7 @@ fn mixed_versions(servers: &[&Answers], demands: Demands) -> Option<Finding> {
     }
     let names: Vec<_> = versions.iter().map(Version::to_string).collect();
     let message = format!("the servers run different versions: {}", names.join(", "));
-    // ZOOKEEPER-4026: older servers skip the creates that a leader of these versions logs for bequest 0.1.0.
-    let logs_create2 = |version: &Version| matches!(version.0, [3, 7 | 8, (2..)]) || *version >= Version([3, 9, 0]);
-    if demands.has_first_release && versions.iter().any(logs_create2) && !versions.iter().all(logs_create2) {
-        let message = format!("{message}, and the older ones can lose the writes of a member that runs bequest 0.1.0");
-        return Some(
-            check.error(message, "stop or upgrade that member now, and rebuild the older servers from a new one"),
-        );
-    }
-    Some(check.warning(message, "finish the upgrade, and run no bequest 0.1.0 until then"))
+    Some(check.warning(message, "finish the upgrade"))
 }
 
 #[cfg(test)]
@@ -207,18 +197,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mixed_versions_are_an_error_only_where_writes_can_be_lost() {
-        for (old, new, has_first_release, expected) in [
-            ("3.9.5", "3.9.5", true, Severity::Ok),
-            ("3.8.0", "3.9.5", false, Severity::Warning),
-            ("3.8.0", "3.9.5", true, Severity::Error),
-            ("3.7.2", "3.8.1", true, Severity::Error),
-            ("3.8.2", "3.10.0", true, Severity::Warning),
-            ("3.6.4", "3.8.1", true, Severity::Warning),
-        ] {
-            let [first, second] = [old, new].map(|version| Answers::of(&format!("Zookeeper version: {version}-a")));
-            let found = mixed_versions(&[&first, &second], Demands { has_first_release, ..Demands::default() });
-            assert_eq!(found.map(|finding| finding.severity), Some(expected), "{old} {new}");
+    fn mixed_versions_are_a_warning() {
+        for (old, expected) in [("3.9.5", Severity::Ok), ("3.8.0", Severity::Warning)] {
+            let [first, second] = [old, "3.9.5"].map(|version| Answers::of(&format!("Zookeeper version: {version}-a")));
+            assert_eq!(mixed_versions(&[&first, &second]).map(|finding| finding.severity), Some(expected), "{old}");
         }
     }
 
@@ -227,7 +209,7 @@ mod tests {
         let follower = Answers::of("Zookeeper version: 3.9.4\nMode: follower\nserver.1=a\nserver.2=b\nserver.3=c");
         let leader = "Zookeeper version: 3.9.4\nMode: leader\nzk_synced_followers\t2";
         let unchecked = |leader: &str| {
-            let findings = ensemble(&[&Answers::of(leader), &follower], 3, Demands::default());
+            let findings = ensemble(&[&Answers::of(leader), &follower], 3);
             findings.iter().filter(|found| found.severity == Severity::Unchecked).count()
         };
         for line in leader.lines() {

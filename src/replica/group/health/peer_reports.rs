@@ -4,8 +4,7 @@
 //! committed.
 //!
 //! A replica sends its report when it changes, when the peer asks for it, and at each poll of the ballot. When a link
-//! is replaced, the receiver discards the peer report that arrived on the old link. A node of an older release sends
-//! none, so it counts as running, and as supporting only version 1.
+//! is replaced, the receiver discards the peer report that arrived on the old link.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -19,10 +18,10 @@ use crate::replica::context::{Context, Facts};
 use crate::replica::group::integrity::Integrity;
 use crate::replica::group::integrity::{Comparison, Mismatch, Window};
 use crate::replica::group::protocol::stored::info::GroupInfo;
-use crate::replica::message::{Body, EntryDigests, ReplicaReport, Standing, REPORTS};
+use crate::replica::message::{Body, EntryDigests, ReplicaReport, Standing};
 use crate::replica::status::{Divergence, Need, Readiness, Unready};
 use crate::replica::{NodeId, Now};
-use crate::state_machine::digest::{Digests, EntryDigest};
+use crate::state_machine::digest::Digests;
 
 /// The digests that a node retains over all groups.
 const NODE_DIGESTS: usize = 1 << 20;
@@ -50,25 +49,9 @@ struct Peer {
     sent: Option<(ReplicaReport, Now)>,
     /// When the peer was first asked for a report on this link.
     asked_at: Option<Now>,
-    /// The peer's release sends reports, and it has had time to send one.
+    /// The peer has sent other messages on this link, and has had time to send a report.
     is_overdue: bool,
     comparison: Comparison,
-}
-
-impl Peer {
-    fn standing(&self) -> Option<Standing> {
-        self.report.as_ref()?.standing
-    }
-
-    /// Removes the answers from the digests if the peer runs an older release, which computes them in another way.
-    fn comparable(&self, mut digests: Vec<u64>) -> Vec<u64> {
-        if self.standing().is_none() {
-            for digest in &mut digests {
-                *digest = EntryDigest(*digest).without_answer().0;
-            }
-        }
-        digests
-    }
 }
 
 /// This replica's side of a report.
@@ -122,8 +105,7 @@ impl PeerReports {
 
     pub(crate) fn received_digests(&mut self, cx: &Context<'_>, from: NodeId, message: &EntryDigests) {
         let peer = self.peers.entry(from).or_default();
-        let digests = peer.comparable(message.digests.clone());
-        peer.comparison.receive(&self.digests, message.first, &digests, digests_max(cx));
+        peer.comparison.receive(&self.digests, message.first, &message.digests, digests_max(cx));
         self.has_news = true;
     }
 
@@ -178,11 +160,11 @@ impl PeerReports {
         ReplicaReport {
             group: info.uuid().to_bytes(),
             stopped: error.map(|error| error.to_string().chars().take(CAUSE_CHARS_MAX).collect()),
-            // The leader may have read the notes earlier than this node, or run a release that ignores them.
+            // The leader may have read the notes earlier than this node.
             version_max: self.standing.version_max.min(integrity.version_hold().unwrap_or(u32::MAX)),
             restored: self.restored,
             taken: self.taken.clone().into(),
-            standing: Some(self.standing),
+            standing: self.standing,
             ..ReplicaReport::default()
         }
     }
@@ -208,11 +190,11 @@ impl PeerReports {
         for node in Vec::from_iter(info.linked_peers(cx)) {
             let common = self.common(info, integrity, error);
             let peer = self.peers.entry(node).or_default();
-            let features = cx.facts.peers.get(&node).and_then(|peer| peer.features).unwrap_or(0);
+            let has_spoken = cx.facts.peers.get(&node).is_some_and(|peer| peer.has_spoken);
             let waited = cx.now.since(*peer.asked_at.get_or_insert(cx.now));
-            peer.is_overdue = features & REPORTS != 0 && waited >= poll * POLLS_MISSED;
+            peer.is_overdue = has_spoken && waited >= poll * POLLS_MISSED;
             let divergence = integrity.divergence_from(node);
-            let wants_progress = peer.standing().is_some_and(|theirs| theirs.wants_progress);
+            let wants_progress = peer.report.as_ref().is_some_and(|theirs| theirs.standing.wants_progress);
             let report = ReplicaReport {
                 wants_report: peer.report.is_none(),
                 diverged_at: divergence.map(|divergence| divergence.index),
@@ -228,7 +210,6 @@ impl PeerReports {
             }
             while peer.report.as_ref().is_some_and(|report| report.stopped.is_none()) {
                 let Some((first, digests)) = peer.comparison.take_unsent(&self.digests, MESSAGE_DIGESTS) else { break };
-                let digests = peer.comparable(digests);
                 cx.send(node, Body::Digests(EntryDigests { group: info.uuid().to_bytes(), first, digests }));
             }
         }
@@ -260,7 +241,7 @@ impl PeerReports {
         self.report(facts, node).is_some()
     }
 
-    /// The readiness of a peer, or `None` if it has no link or has stopped. An older release always seems ready.
+    /// The readiness of a peer, or `None` if it has no link or has stopped.
     pub(crate) fn readiness(&self, facts: &Facts, integrity: &Integrity, node: NodeId) -> Option<Readiness> {
         if !facts.is_linked(node) || self.stopped(facts, node).is_some() {
             return None;
@@ -271,25 +252,22 @@ impl PeerReports {
 
     /// Why a linked peer could not take over, according to its own report.
     fn reported_unready(&self, facts: &Facts, node: NodeId) -> Option<Unready> {
-        let Some(report) = self.report(facts, node) else {
-            // A peer that may send reports counts as recovering until its first one arrives.
-            let will_report = facts.peers[&node].features.is_none_or(|features| features & REPORTS != 0);
-            return will_report.then_some(Unready::Recovering);
-        };
+        // A peer counts as recovering until its first report arrives.
+        let Some(report) = self.report(facts, node) else { return Some(Unready::Recovering) };
         // A cause that this release does not know counts as recovering too.
-        let cause = report.standing?.unready?;
+        let cause = report.standing.unready?;
         Some(cause.try_into().unwrap_or(Unready::Recovering))
     }
 
-    /// The takeover time that a linked peer has reported, if its release reports one.
+    /// The takeover time that a linked peer has reported.
     pub(crate) fn takeover_time(&self, facts: &Facts, node: NodeId) -> Option<Duration> {
-        Some(Duration::from_millis(self.report(facts, node)?.standing?.takeover_ms))
+        Some(Duration::from_millis(self.report(facts, node)?.standing.takeover_ms))
     }
 
     /// Whether the peer leads and answers callers. Returns `None` for a linked peer that has not said.
     pub(crate) fn is_answering(&self, facts: &Facts, node: NodeId) -> Option<bool> {
         match self.report(facts, node) {
-            Some(report) => Some(report.standing?.is_answering),
+            Some(report) => Some(report.standing.is_answering),
             None if facts.is_linked(node) => None,
             None => Some(false),
         }
@@ -297,7 +275,7 @@ impl PeerReports {
 
     /// The limit on writes that this replica or a linked peer reports.
     pub(crate) fn bottleneck(&self, facts: &Facts) -> Option<Busy> {
-        let of_peer = || self.peers.keys().find_map(|node| self.report(facts, *node)?.standing?.bottleneck);
+        let of_peer = || self.peers.keys().find_map(|node| self.report(facts, *node)?.standing.bottleneck);
         self.standing.bottleneck.or_else(of_peer)?.try_into().ok()
     }
 
@@ -306,10 +284,9 @@ impl PeerReports {
         ObjectName::parse(self.report(facts, node)?.unreadable_object.as_ref()?)
     }
 
-    /// The applied index of a peer whose release reports it.
+    /// The applied index in a peer's last report.
     pub(crate) fn applied_by(&self, node: NodeId) -> Option<u64> {
-        let report = self.peers.get(&node)?.report.as_ref()?;
-        report.standing.is_some().then_some(report.applied)
+        Some(self.peers.get(&node)?.report.as_ref()?.applied)
     }
 
     /// The highest commit index of a linked peer or the leader. A link that keeps breaking must not hide a lag.
@@ -320,8 +297,7 @@ impl PeerReports {
 
     /// The highest version that a peer's running process supports.
     pub(crate) fn version_max(&self, facts: &Facts, node: NodeId) -> Option<u32> {
-        let report = self.report(facts, node)?;
-        Some(report.standing.map_or(report.version_max, |standing| standing.version_max))
+        Some(self.report(facts, node)?.standing.version_max)
     }
 
     /// The highest version to which a peer lets the group rise, or `None` without its report. The version is 0 until

@@ -165,7 +165,7 @@ impl Evidence<'_> {
             readiness.zip(need).is_some_and(|(it, need)| it.meets(need) && it.takeover_time < lag_max)
         };
         let mut peers = self.protocol.info().peers(cx.config.node);
-        let peer = |node| Peer { node, serves: serves(node), unjoined: 0, needs_every_group: false };
+        let peer = |node| Peer { node, serves: serves(node), unjoined: 0 };
         std::array::from_fn(|_| peers.next().map(peer))
     }
 

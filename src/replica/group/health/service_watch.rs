@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use crate::replica::context::{Context, Facts};
 use crate::replica::group::protocol::condition::Stall;
-use crate::replica::message::SUBSTITUTES;
 use crate::replica::status::service::{Callers, Peers, Presence, Service};
 use crate::replica::{Config, NodeId, Now};
 
@@ -53,7 +52,6 @@ impl ServiceWatch {
                 peer.serves = false;
             }
             peer.unjoined = if is_heard { known.unjoined.count() } else { 0 };
-            peer.needs_every_group = known.features.is_none_or(|features| features & SUBSTITUTES == 0);
         }
         if service.presence == Presence::Stopped {
             return service.stopped();

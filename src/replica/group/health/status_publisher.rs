@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use bequest_recovery::admin::AdminError;
+
 use super::peer_reports::{PeerReports, NOT_JOINED};
 use super::service_watch::Obstacle;
 use crate::error::Leader;
@@ -179,6 +181,11 @@ fn health_of_links(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static>
     };
     let unlinked = peers(&|peer| !cx.facts.is_linked(peer));
     let stalled = peers(&|peer| cx.facts.is_link_stalled(peer));
+    let is_outdated = |peer: &NodeId| cx.facts.peers.get(peer).is_some_and(|peer| peer.is_outdated());
+    if let Some(NodeId(node)) = observed.protocol.info().peers(cx.config.node).find(is_outdated) {
+        let reason = AdminError::OlderRelease { node }.to_string();
+        return Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() };
+    }
     let reason = match observed.obstacle {
         // A missing link and a stalled one share this text, because a link that stalls keeps breaking, and each new
         // text is logged.

@@ -125,7 +125,7 @@ impl Rebuilding {
             return give_up(shared, cx, "the leader's state is corrupt");
         }
         if shared.integrity.rebuild.is_overdue(cx) {
-            let silent = "the leader does not answer the request for a snapshot, or runs an older release";
+            let silent = "the leader does not answer the request for a snapshot";
             return give_up(shared, cx, self.problem.as_deref().unwrap_or(silent));
         }
         if cx.now >= self.request_at {

@@ -17,7 +17,7 @@ use crate::replica::NodeId;
 /// The most objects in a report. One confirmed object suffices for a new snapshot, which replaces all of them.
 const OBJECTS_MAX: usize = 16;
 
-/// The contents of a pin znode. Fields 1 to 4 are a [`record::Pin`], which is all that release 0.1.0 reads.
+/// The contents of a pin znode. Fields 1 to 4 are a [`record::Pin`].
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct RepairRequest {
     #[prost(uint32, tag = "1")]
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_report_opens_and_is_a_valid_pin_for_older_releases() {
+    fn a_stored_report_opens_and_is_a_valid_pin() {
         let report: RepairRequest = record::open(&FIXTURE.into(), Some(UUID)).expect("a report");
         assert_eq!(report.objects().collect::<Vec<_>>(), [name(3)]);
         assert_eq!(report.znode, Some(BadZnode { path: "/groups/kv/chunks/ab".to_owned(), index: 40 }));

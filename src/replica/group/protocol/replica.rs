@@ -317,7 +317,7 @@ impl Replica {
 
     pub(crate) fn peer_report(&mut self, peer: NodeId, report: ReplicaReport) {
         let Shared { protocol, integrity, health } = &mut self.shared;
-        integrity.notes_seen(report.standing.and_then(|standing| standing.notes_version));
+        integrity.notes_seen(report.standing.notes_version);
         health.peer_report(protocol, peer, report);
     }
 

@@ -37,7 +37,7 @@ pub(super) fn mark_ended(cx: &mut Context<'_>, replace: bool, outcome: &Outcome)
     }
 }
 
-/// The epoch of the mark that has been read. A missing mark says nothing, because older releases write none.
+/// The epoch of the mark that has been read. A missing mark says nothing, because its node may not have written one yet.
 pub(crate) fn of_mark(outcome: &Outcome) -> Option<u32> {
     let Outcome::Ok(Reply::Stat(stat)) = outcome else { return None };
     stat.map(|stat| (stat.czxid >> COUNTER_BITS) as u32)

@@ -30,14 +30,14 @@ fn answers(condition: Condition) -> bool {
 }
 
 /// Judges a node whose callers have been better off on the peer wherever they are not served well.
-fn judge(own: Node, peer: Option<Node>, needs_every_group: bool) -> Result<(), &'static str> {
+fn judge(own: Node, peer: Option<Node>) -> Result<(), &'static str> {
     let serves = |group: usize| peer.is_some_and(|peer| peer[group] == Sound);
     let unjoined =
         (0..3).filter(|group| matches!(own[*group], Unjoined | FailedToJoin | Stopped) && serves(*group)).count();
     let view = |group: usize| {
         let condition = own[group];
         let mut peers = Peers::default();
-        peers[0] = Some(Peer { node: NodeId(2), serves: serves(group), unjoined: unjoined as u32, needs_every_group });
+        peers[0] = Some(Peer { node: NodeId(2), serves: serves(group), unjoined: unjoined as u32 });
         let callers = match (condition, peer) {
             (Sound, _) => Callers::Served,
             (_, Some(_)) if !serves(group) => Callers::Waiting,
@@ -65,25 +65,16 @@ fn judge(own: Node, peer: Option<Node>, needs_every_group: bool) -> Result<(), &
 #[test]
 fn a_node_that_answers_fails_only_while_its_peer_passes() {
     for own in nodes().filter(|own| own.iter().copied().any(answers)) {
-        assert_eq!(judge(own, None, false), Ok(()), "{own:?} alone");
-        for peer in nodes().filter(|peer| judge(own, Some(*peer), false).is_err()) {
-            assert_eq!(judge(peer, Some(own), false), Ok(()), "{own:?} beside {peer:?}");
-        }
-    }
-}
-
-#[test]
-fn a_node_that_answers_leaves_its_clients_to_an_older_release_only_if_that_serves_every_group() {
-    for own in nodes().filter(|own| own.iter().copied().any(answers)) {
-        for peer in nodes().filter(|peer| judge(own, Some(*peer), true).is_err()) {
-            assert_eq!(peer, [Sound; 3], "{own:?}");
+        assert_eq!(judge(own, None), Ok(()), "{own:?} alone");
+        for peer in nodes().filter(|peer| judge(own, Some(*peer)).is_err()) {
+            assert_eq!(judge(peer, Some(own)), Ok(()), "{own:?} beside {peer:?}");
         }
     }
 }
 
 #[test]
 fn a_node_with_any_fault_fails_beside_a_sound_peer() {
-    for (own, is_older) in nodes().flat_map(|own| [(own, false), (own, true)]) {
+    for own in nodes() {
         let has = |conditions: &[Condition]| own.iter().any(|condition| conditions.contains(condition));
         let causes = [
             (has(&[Stopped, FailedToJoin]), "stopped"),
@@ -91,11 +82,11 @@ fn a_node_with_any_fault_fails_beside_a_sound_peer() {
             (has(&[Reported, Rebuilding]), "better_elsewhere"),
         ];
         let cause = causes.into_iter().find_map(|(holds, cause)| holds.then_some(cause));
-        assert_eq!(judge(own, Some([Sound; 3]), is_older).err(), cause, "{own:?}");
+        assert_eq!(judge(own, Some([Sound; 3])).err(), cause, "{own:?}");
     }
 }
 
 #[test]
 fn a_group_that_has_stopped_everywhere_hides_no_other_fault() {
-    assert!(judge([Stopped, Sound, Rebuilding], Some([Stopped, Sound, Sound]), false).is_err());
+    assert!(judge([Stopped, Sound, Rebuilding], Some([Stopped, Sound, Sound])).is_err());
 }

@@ -17,6 +17,8 @@ struct Envelope {
     to: u64,
     #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     body: Option<Body>,
+    #[prost(uint64, tag = "15")]
+    features: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]

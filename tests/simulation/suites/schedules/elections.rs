@@ -176,7 +176,7 @@ pub fn a_leader_that_is_lost_with_zookeepers_is_replaced_without_a_probe() {
 pub fn a_leader_that_never_dates_its_connections_is_probed_after_an_election() {
     stage(&FAST, |stage| {
         stage.play(&format!("{START_FAST}; pause n1"));
-        // An older release writes no mark.
+        // The mark may be missing.
         stage.0.zoo.tamper(&bequest_recovery::path::answer(1, 1), None);
         stage.hold_zookeeper_election();
         stage.until("n2 has reconnected", |stage| stage.process(2).zk_client.connection.is_some());

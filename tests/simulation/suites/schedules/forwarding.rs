@@ -123,15 +123,6 @@ pub fn a_follower_read_waits_for_its_index() {
     });
 }
 
-pub fn a_leader_without_forwarding_is_named_to_the_caller() {
-    stage(&CALM, |stage| {
-        stage.0.network.without_features.insert(1);
-        stage.play("start n1; until n1 leads; start n2; until n2 follows; until quiet; submit n2; query n2; pass 1ms");
-        stage.assert_redirected_to_n1();
-        stage.must_recover();
-    });
-}
-
 pub fn an_unreachable_leader_is_named_to_the_caller() {
     stage(&CALM, |stage| {
         stage.play(START);

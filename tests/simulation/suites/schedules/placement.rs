@@ -115,11 +115,11 @@ pub fn alternating_latencies_move_leadership_ever_more_rarely() {
     });
 }
 
-/// A node without the option behaves like an older release: it sends no latency, and ignores those of its peers.
+/// A node without the option sends no latency, and ignores those of its peers.
 pub fn placement_needs_the_option_on_both_nodes() {
     for node in [1, 2] {
         stage(&PLACED, |stage| {
-            stage.0.network.without_features.insert(node);
+            stage.0.network.unplaced.insert(node);
             stage.start_with_latencies(&[22, 11]);
             stage.must_stay("pass 10s");
         });

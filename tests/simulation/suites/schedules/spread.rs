@@ -82,7 +82,6 @@ pub fn several_leaders_do_not_overload_one_new_node() {
     });
 }
 
-/// An older release behaves like a node with the other policy or none.
 pub fn no_group_moves_between_nodes_with_different_policies() {
     const FIRST: Mix = Mix { spreading_nodes: &[1], ..SPREAD };
     const SECOND: Mix = Mix { spreading_nodes: &[2], ..SPREAD };

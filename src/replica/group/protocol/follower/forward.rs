@@ -8,7 +8,7 @@ use crate::command::Command;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::writes::forward::Tag;
-use crate::replica::message::{Attempts, ForwardBody, Fragment, ReadIndex, FORWARDING};
+use crate::replica::message::{Attempts, ForwardBody, Fragment, ReadIndex};
 use crate::replica::NodeId;
 
 /// A message is closed when its commands reach this size.
@@ -22,19 +22,15 @@ pub(super) fn send(protocol: &mut Protocol, cx: &mut Context<'_>) {
     let ballot = protocol.ballot.current();
     let leader = NodeId(ballot.node);
     let peer = cx.facts.peers.get(&leader).filter(|peer| peer.link.is_some_and(|link| link.0 == ballot.incarnation));
-    // This is `None` without a link to the holder's process, or while its features are unknown.
-    let supports_forwarding = peer.and_then(|peer| peer.features).map(|features| features & FORWARDING != 0);
+    let is_linked = peer.is_some_and(|peer| peer.has_spoken);
     let is_cut_off =
         protocol.detector.holder_is_unreachable(cx) && protocol.detector.silent_for(cx) >= UNREACHABLE_TIMEOUT;
     if is_cut_off {
         protocol.forwarder.redirect(cx, protocol.ballot.other_leader(cx));
         return;
     }
-    match (supports_forwarding, protocol.forwarding_term()) {
-        (Some(true), Some(term)) => send_to(protocol, cx, leader, term),
-        // The leader runs a release without forwarding.
-        (Some(false), Some(_)) => protocol.forwarder.redirect(cx, protocol.ballot.other_leader(cx)),
-        (None, _) | (_, None) => {}
+    if let (true, Some(term)) = (is_linked, protocol.forwarding_term()) {
+        send_to(protocol, cx, leader, term);
     }
 }
 
