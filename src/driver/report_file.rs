@@ -11,7 +11,7 @@ use crate::replica::FiledReport;
 /// The path of a group's file in the `diverged` directory of a node.
 pub(crate) fn diverged_path(data_dir: &Path, group: &str, uuid: &[u8], suffix: &str) -> PathBuf {
     // A name can be reused by another group, whose indexes begin again.
-    let uuid = String::from_iter(uuid.iter().take(4).map(|byte| format!("{byte:02x}")));
+    let uuid = hex::encode(&uuid[..uuid.len().min(4)]);
     data_dir.join("diverged").join(format!("{group}.{uuid}.{suffix}"))
 }
 

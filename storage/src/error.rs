@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::ids::{hex, GroupUuid, Identity};
+use crate::ids::{GroupUuid, Identity};
 
 /// Why an operation on the store failed. [`StorageError::remedy`] says what to do next.
 #[derive(Debug, thiserror::Error)]
@@ -39,13 +39,13 @@ pub enum StorageError {
         given: Identity,
     },
     /// The group was never written to this store, or was removed from it.
-    #[error("group is not on this disk: group={}", hex(group))]
+    #[error("group is not on this disk: group={}", hex::encode(group))]
     UnknownGroup {
         /// The group.
         group: GroupUuid,
     },
     /// The write would leave a hole in the log. Nothing was written.
-    #[error("log would have a gap: group={}, expected={expected}, found={found}", hex(group))]
+    #[error("log would have a gap: group={}, expected={expected}, found={found}", hex::encode(group))]
     Gap {
         /// The group.
         group: GroupUuid,
@@ -55,7 +55,7 @@ pub enum StorageError {
         found: u64,
     },
     /// The batch is inconsistent in itself or with the log. Nothing was written.
-    #[error("log batch is invalid: group={}, index={index}, reason={reason}", hex(group))]
+    #[error("log batch is invalid: group={}, index={index}, reason={reason}", hex::encode(group))]
     InvalidBatch {
         /// The group.
         group: GroupUuid,
@@ -65,7 +65,10 @@ pub enum StorageError {
         reason: &'static str,
     },
     /// The requested entries are not in the local log. They were compacted, or have not been written yet.
-    #[error("entries are not on this disk: group={}, low={low}, high={high}, first={first}, last={last}", hex(group))]
+    #[error(
+        "entries are not on this disk: group={}, low={low}, high={high}, first={first}, last={last}",
+        hex::encode(group)
+    )]
     Unavailable {
         /// The group.
         group: GroupUuid,

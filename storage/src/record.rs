@@ -5,7 +5,6 @@
 use prost::Message;
 
 use crate::error::StorageError;
-use crate::ids::hex;
 
 const CRC_BYTES: usize = 4;
 
@@ -43,7 +42,7 @@ pub(crate) fn unseal<'a>(what: &str, key: &[u8], bytes: &'a [u8]) -> Result<&'a 
 }
 
 pub(crate) fn damaged(what: &str, finding: &str, key: &[u8]) -> StorageError {
-    StorageError::Damaged { what: format!("{what}: {finding}"), key: hex(key) }
+    StorageError::Damaged { what: format!("{what}: {finding}"), key: hex::encode(key) }
 }
 
 fn checksum(key: &[u8], body: &[u8]) -> u32 {

@@ -79,13 +79,11 @@ pub fn number(text: &str, digits: usize) -> Option<u64> {
 /// Parses a chunk's name into its hash.
 pub fn chunk_hash(name: &str) -> Option<[u8; 32]> {
     let mut hash = [0; 32];
-    // Accept only the canonical form. A sign or an uppercase digit would give one chunk a second name.
-    if name.len() != 64 || !name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+    // Accept only the canonical form. An uppercase digit would give one chunk a second name.
+    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return None;
     }
-    for (at, byte) in hash.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&name[at * 2..at * 2 + 2], 16).ok()?;
-    }
+    hex::decode_to_slice(name, &mut hash).ok()?;
     Some(hash)
 }
 
@@ -154,13 +152,7 @@ impl GroupPaths {
 
     /// A chunk, named by its hash.
     pub fn chunk(&self, hash: &[u8]) -> String {
-        use std::fmt::Write;
-        let mut path = format!("{}/chunks/", self.root);
-        for byte in hash {
-            // Writing to a string cannot fail.
-            let _ = write!(path, "{byte:02x}");
-        }
-        path
+        format!("{}/chunks/{}", self.root, hex::encode(hash))
     }
 
     /// Parent of the manifests.

@@ -162,7 +162,7 @@ fn ballot(members: &[u64], tombstones: &[Uuid]) -> Ballot {
 fn fixture(name: &str) -> Bytes {
     let mut lines = include_str!("../golden/level2.txt").lines();
     let hex = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).expect("fixture");
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex")).collect()
+    hex::decode(hex).expect("hex").into()
 }
 
 #[test]

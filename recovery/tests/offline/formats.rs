@@ -20,14 +20,6 @@ use twox_hash::XxHash3_128;
 const UUID: Uuid = Uuid(*b"0123456789abcdef");
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/records.txt");
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
 fn addresses() -> Option<Addresses> {
     Some(Addresses { peer: "10.0.0.1:7101".into(), client: "http://10.0.0.1:8101".into() })
 }
@@ -99,7 +91,7 @@ fn records() -> Vec<(&'static str, Bytes)> {
 #[test]
 fn the_bytes_of_every_record_are_those_of_the_first_release() {
     let written: String = records().iter().fold(String::new(), |mut text, (name, bytes)| {
-        let _ = writeln!(text, "{name}: {}", hex(bytes));
+        let _ = writeln!(text, "{name}: {}", hex::encode(bytes));
         text
     });
     if std::env::var("BEQUEST_GOLDEN").is_ok_and(|value| value == "write") {
@@ -176,7 +168,7 @@ fn the_rolling_hash_covers_every_field_of_an_entry() {
 #[test]
 fn the_rolling_hash_is_xxh3_of_the_fields_whatever_their_length() {
     // The output of `xxh128sum` for empty input.
-    assert_eq!(hex(&XxHash3_128::oneshot(b"").to_be_bytes()), "99aa06d3014798d86001c324468d497f");
+    assert_eq!(hex::encode(XxHash3_128::oneshot(b"").to_be_bytes()), "99aa06d3014798d86001c324468d497f");
     let before = EntryHash(*b"the hash before.");
     let seed = u64::from_le_bytes(*b"the hash");
     let hash = |bytes: &[u8]| XxHash3_128::oneshot_with_seed(seed, bytes).to_be_bytes();

@@ -8,7 +8,7 @@ use rocksdb::WriteBatch;
 use crate::directory::{Directory, Format, Moved};
 use crate::error::StorageError;
 use crate::identity;
-use crate::ids::{hex, Identity};
+use crate::ids::Identity;
 use crate::kv::database::{files, Database, META};
 use crate::kv::generation::{groups_with_state, read_generation, read_mark, remove_space, spaces};
 use crate::kv::space::Space;
@@ -82,7 +82,7 @@ fn check_states(database: &Database) -> Result<(), StorageError> {
     }
     for space in spaces(database)?.into_iter().filter(|space| !live.contains(space)) {
         let Space { group, generation } = space;
-        tracing::info!(group = hex(&group), generation, "removing the remains of an interrupted restore");
+        tracing::info!(group = hex::encode(group), generation, "removing the remains of an interrupted restore");
         remove_space(database, space)?;
     }
     Ok(())

@@ -494,7 +494,7 @@ fn a_restoring_ballot_matches_its_fixture() {
     let is_chunk = |request: &Request| matches!(request, Request::Get { path, .. } if path.contains("chunks"));
     drop(target.restore_via(1, |request| if is_chunk(&request) { Err(crash()) } else { Ok(target.execute(&request)) }));
     let stored = record::seal(&target.view().expect("claimed").ballot);
-    let hex: String = stored.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(&stored);
     // This also fixes the restore's id, so that a later release can finish a restore that this one began.
     assert!(include_str!("../../golden/level2.txt").lines().any(|line| line == format!("restoring: {hex}")), "{hex}");
     assert!(record::open::<Ballot>(&stored, None).expect("a ballot").is_restoring());

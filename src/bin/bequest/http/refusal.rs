@@ -213,14 +213,8 @@ impl IntoResponse for Refusal {
 pub(crate) fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object[name] = text.into(),
-        Err(_) => object[format!("{name}_hex")] = hex(bytes).into(),
+        Err(_) => object[format!("{name}_hex")] = hex::encode(bytes).into(),
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.map(|digit| char::from(DIGITS[usize::from(digit)])).collect()
 }
 
 #[cfg(test)]

@@ -201,7 +201,7 @@ impl Credentials {
         let source = Path::new("/dev/urandom");
         let mut random = [0; 30];
         File::open(source).and_then(|mut file| file.read_exact(&mut random)).map_err(file_error("read", source))?;
-        let mut key_id = random.map(|byte| format!("{byte:02X}")).concat();
+        let mut key_id = hex::encode_upper(random);
         let secret = key_id.split_off(20);
         Ok(Self { key_id, secret })
     }
