@@ -11,6 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bequest::durable::{self, CouldNotCheck};
+use percent_encoding::{percent_encode, AsciiSet, NON_ALPHANUMERIC};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use crate::database::PAGE_BYTES;
@@ -68,16 +69,13 @@ fn check_copy(path: &Path) -> durable::Result<()> {
 
 /// Opens a database that has no journal and no writer, without writing to it or beside it.
 pub(crate) fn open_closed(path: &Path) -> rusqlite::Result<Connection> {
-    // Errors quote the URI, so it should stay readable. A second slash at its start would begin a host name.
-    let escape = |(at, byte): (usize, &u8)| {
-        if byte.is_ascii_alphanumeric() || b"-_.".contains(byte) || (*byte == b'/' && at != 1) {
-            return char::from(*byte).to_string();
-        }
-        format!("%{byte:02x}")
-    };
-    let escaped: String = path.as_os_str().as_bytes().iter().enumerate().map(escape).collect();
+    // Errors quote the URI, so it should stay readable.
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
+    let escaped = percent_encode(path.as_os_str().as_bytes(), ESCAPED);
+    // Without an empty authority, a second slash at the path's start would begin a host name.
+    let authority = if path.is_absolute() { "//" } else { "" };
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
-    Connection::open_with_flags(format!("file:{escaped}?immutable=1"), flags)
+    Connection::open_with_flags(format!("file:{authority}{escaped}?immutable=1"), flags)
 }
 
 /// Returns the first fault of a database that is in use. A check that fails for another reason finds none.
