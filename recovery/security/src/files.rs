@@ -1,8 +1,11 @@
 //! Reads files that belong together, and splits text files into entries.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+
+use encoding_rs::UTF_8;
 
 use crate::SecurityError;
 
@@ -53,23 +56,16 @@ impl Files {
     }
 }
 
-fn decode(bytes: &[u8]) -> Option<String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, []) = bytes.as_chunks() else { return None };
-        // UTF-8 that was appended to the file would be misread as a run of other characters.
-        let is_utf8 = |pair: &[u8; 2]| pair.iter().all(|byte| (b' '..=b'~').contains(byte));
-        let is_mixed = pairs.windows(6).any(|run| run.iter().all(is_utf8));
-        if is_mixed {
-            return None;
-        }
-        String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    };
-    text.filter(|text| !text.contains('\0'))
+fn decode(bytes: &[u8]) -> Option<Cow<'_, str>> {
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    // Two mistakes decode without an error. UTF-8 that was appended to UTF-16 becomes a run of other characters, which
+    // could end a password. UTF-16 without a byte order mark becomes text with NULs.
+    let is_ascii = |run: &[u8]| run.iter().all(|byte| (b' '..=b'~').contains(byte));
+    let is_mixed = encoding != UTF_8 && bytes.windows(12).step_by(2).any(is_ascii);
+    if is_malformed || is_mixed || text.contains('\0') {
+        return None;
+    }
+    Some(text)
 }
 
 /// Reads a file of credentials or certificates.
