@@ -2,7 +2,11 @@
 //!
 //! `object_store` reads any other document as an empty listing, and cannot say which keys a bulk deletion has left.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
+use quick_xml::events::Event;
+use quick_xml::Reader;
 
 use crate::format::pack::ObjectName;
 use crate::store::client::error::Fault;
@@ -15,20 +19,19 @@ const ALL_DELETED: &str = "<DeleteResult><Deleted><Key>all</Key></Deleted></Dele
 /// Checks the body of a successful response to a request with this query. Returns the body for `object_store`.
 pub(super) fn check(query: &str, body: Bytes, secrets: &Secrets) -> Result<Bytes, Fault> {
     let has = |name| query.split('&').any(|pair| pair.split('=').next() == Some(name));
-    // No pack starts with this character.
-    let is_xml = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii_start().starts_with(b"<");
-    let text = if is_xml { String::from_utf8_lossy(&body) } else { "".into() };
-    if root(&text) == Some("Error") {
-        return Err(refusal(200, &text, secrets));
+    let text = || String::from_utf8_lossy(&body);
+    if has_root(&body, "Error") {
+        return Err(refusal(200, &text(), secrets));
     }
     if has("delete") {
-        require_whole(&text, "DeleteResult")?;
-        return undeleted(&text, secrets).map_or(Ok(ALL_DELETED.into()), Err);
+        require_whole(&body, "DeleteResult")?;
+        return undeleted(&text(), secrets).map_or(Ok(ALL_DELETED.into()), Err);
     }
     if has("list-type") {
-        require_whole(&text, "ListBucketResult")?;
-        let has_token = element(&text, "NextContinuationToken").is_some_and(|token| !token.is_empty());
-        if element(&text, "IsTruncated") == Some("true") && !has_token {
+        require_whole(&body, "ListBucketResult")?;
+        let text = text();
+        let has_token = value(&text, "NextContinuationToken").is_some_and(|token| !token.is_empty());
+        if value(&text, "IsTruncated").as_deref() == Some("true") && !has_token {
             return Err(Fault::Other("the server cannot continue a listing; it must support ListObjectsV2".to_owned()));
         }
     }
@@ -37,33 +40,35 @@ pub(super) fn check(query: &str, body: Bytes, secrets: &Secrets) -> Result<Bytes
 
 /// Returns the fault that an error document describes. Its other elements repeat the request, and are dropped.
 pub(super) fn refusal(status: u16, text: &str, secrets: &Secrets) -> Fault {
-    let message = element(text, "Message").and_then(|message| quick_xml::escape::unescape(message).ok());
-    let message = message.map(|message| secrets.clean(&message)).filter(|message| !message.is_empty());
-    Fault::Refused { status, code: error_code(text), message }
+    let message = value(text, "Message").map(|message| secrets.clean(&message));
+    Fault::Refused { status, code: error_code(text), message: message.filter(|message| !message.is_empty()) }
 }
 
 /// Returns the code in an error document, such as `NoSuchKey`.
 fn error_code(text: &str) -> Option<String> {
-    let is_word = |code: &&str| code.chars().all(|c| c.is_ascii_alphanumeric() || c == '.');
-    element(text, "Code").filter(|code| (1..=64).contains(&code.len())).filter(is_word).map(str::to_owned)
+    let is_word = |code: &String| code.chars().all(|c| c.is_ascii_alphanumeric() || c == '.');
+    value(text, "Code").filter(|code| (1..=64).contains(&code.len())).filter(is_word)
 }
 
-fn require_whole(text: &str, name: &str) -> Result<(), Fault> {
-    let elements = text.matches('<').count() - text.matches("<?").count();
-    let text = text.trim_end();
-    let is_closed = text.ends_with(&format!("</{name}>")) || (elements == 1 && text.ends_with("/>"));
-    match root(text) == Some(name) && is_closed {
-        true => Ok(()),
-        false => Err(Fault::Transient(format!("the response is not a complete {name}; check AWS_ENDPOINT_URL"))),
+fn require_whole(body: &[u8], name: &str) -> Result<(), Fault> {
+    let mut reader = reader(body);
+    let is_closed = match root(&mut reader) {
+        Some(Event::Start(tag)) => reader.read_to_end(tag.name()).is_ok(),
+        Some(Event::Empty(_)) => true,
+        _ => false,
+    };
+    if has_root(body, name) && is_closed && matches!(reader.read_event(), Ok(Event::Eof)) {
+        return Ok(());
     }
+    Err(Fault::Transient(format!("the response is not a complete {name}; check AWS_ENDPOINT_URL")))
 }
 
 /// Returns the failure of the keys that a `DeleteResult` reports errors for. A permanent cause takes precedence.
 fn undeleted(text: &str, secrets: &Secrets) -> Option<Fault> {
-    let errors = || text.split("<Error>").skip(1).filter(|error| error_code(error).as_deref() != Some("NoSuchKey"));
-    let causes = errors().map(|error| refusal(200, error, secrets));
+    let errors = || elements(text, "Error").filter(|error| error_code(error).as_deref() != Some("NoSuchKey"));
+    let causes = errors().map(|error| refusal(200, &error, secrets));
     let cause = causes.min_by_key(Fault::is_transient)?;
-    Some(match errors().map(|error| name_in(element(error, "Key")?)).collect() {
+    Some(match errors().map(|error| name_in(elements(&error, "Key").next()?.trim())).collect() {
         Some(names) => Fault::Undeleted { names, cause: Box::new(cause) },
         None => cause,
     })
@@ -74,15 +79,41 @@ fn name_in(key: &str) -> Option<ObjectName> {
     ObjectName::parse(key.rmatch_indices('/').nth(3).map_or(key, |(at, _)| &key[at + 1..]))
 }
 
-fn root(text: &str) -> Option<&str> {
-    let tag = text.split('<').skip(1).find(|tag| !tag.starts_with(['?', '!']))?;
-    tag.split(|c: char| c.is_whitespace() || matches!(c, '>' | '/')).next()
+fn reader(document: &[u8]) -> Reader<&[u8]> {
+    let mut reader = Reader::from_reader(document);
+    reader.config_mut().trim_text(true);
+    reader.config_mut().allow_dangling_amp = true;
+    reader
+}
+
+/// Returns what follows the prolog. For a pack that is text, because no pack starts with `<`.
+fn root<'a>(reader: &mut Reader<&'a [u8]>) -> Option<Event<'a>> {
+    let mut events = std::iter::from_fn(|| reader.read_event().ok());
+    events.find(|event| !matches!(event, Event::Decl(_) | Event::PI(_) | Event::Comment(_) | Event::DocType(_)))
+}
+
+fn has_root(body: &[u8], name: &str) -> bool {
+    matches!(root(&mut reader(body)), Some(Event::Start(tag) | Event::Empty(tag)) if tag.name().0 == name.as_bytes())
+}
+
+/// Returns the markup inside each element with this name, at any depth.
+fn elements<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = Cow<'a, str>> {
+    let mut reader = reader(text.as_bytes());
+    std::iter::from_fn(move || loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) if tag.name().0 == name.as_bytes() => {
+                return reader.read_text(tag.name()).ok()?.decode().ok();
+            }
+            Event::Eof => return None,
+            _ => {}
+        }
+    })
 }
 
 /// Returns the text of the first element with this name.
-fn element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = text.split_once(&format!("<{name}>"))?;
-    Some(rest.split_once('<')?.0.trim())
+fn value(text: &str, name: &str) -> Option<String> {
+    let markup = elements(text, name).next()?;
+    quick_xml::escape::unescape(markup.trim()).ok().map(Cow::into_owned)
 }
 
 /// The fuzz target. An error document or an incomplete result never passes as a listing or a deletion.
@@ -111,6 +142,19 @@ mod tests {
     use super::*;
     use crate::format::pack::UploadId;
     use crate::format::record::Uuid;
+
+    #[test]
+    fn an_error_is_found_behind_any_prolog_but_not_inside_an_object() {
+        let error = "<Error xmlns='x'><Resource>a&b</Resource><Code> SlowDown </Code><Message>cut";
+        for prolog in ["", "\u{feff}", "\u{feff}<?xml version='1.0'?>\r\n", " <!-- a --><!DOCTYPE Error>\n"] {
+            let fault = check("", format!("{prolog}{error}").into(), &Secrets::default()).expect_err(prolog);
+            assert!(matches!(fault, Fault::Refused { code: Some(code), .. } if code == "SlowDown"), "{prolog}");
+        }
+        let object = Bytes::from(format!("pack{error}"));
+        assert_eq!(check("", object.clone(), &Secrets::default()).ok(), Some(object));
+        let nested = "<ErrorResponse><Error><Code>ExpiredToken</Code></Error></ErrorResponse>";
+        assert_eq!(error_code(nested).as_deref(), Some("ExpiredToken"));
+    }
 
     #[test]
     fn exactly_the_failed_keys_are_found_and_no_part_of_a_result_is_a_success() {
