@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bequest_harness::{node_program, parse_duration_in};
+use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
 
 /// With its key, a value of this size fits into one proposal and one znode.
@@ -12,7 +13,6 @@ pub(crate) const VALUE_BYTES_MAX: usize = 256 << 10;
 pub(crate) const IN_FLIGHT_MAX: usize = 4096;
 /// The JSON's `commit` if `--commit` is not given.
 pub(crate) const UNKNOWN_COMMIT: &str = "not told";
-const UNITS: [&str; 4] = ["B", "KiB", "MiB", "GiB"];
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Common {
@@ -95,12 +95,12 @@ pub(crate) fn within(max: usize) -> impl Fn(&str) -> Result<usize, String> + Clo
 
 /// Parses a number of bytes, like 64MiB or 0.8GiB.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit = UNITS.iter().position(|name| *name == unit).or(unit.is_empty().then_some(0));
-    let bytes = number.parse::<f64>().ok().zip(unit).map(|(number, unit)| number * 1024_f64.powi(unit as i32));
-    let bytes = bytes.filter(|bytes| *bytes < u64::MAX as f64).map(|bytes| bytes as u64);
-    bytes.ok_or_else(|| "expected a number of bytes, like 512KiB or 64MiB".to_owned())
+    // `ByteSize` would read 64M as decimal, unlike the `bequest` program.
+    let is_unambiguous = text.ends_with(|c: char| c == 'B' || c.is_ascii_digit());
+    match text.parse() {
+        Ok(ByteSize(bytes)) if is_unambiguous && bytes < u64::MAX => Ok(bytes),
+        _ => Err("expected a number of bytes, like 512KiB or 64MiB".to_owned()),
+    }
 }
 
 /// Parses a [`size`] from `min` to `max`.
@@ -113,7 +113,5 @@ pub(crate) fn sized(min: u64, max: u64) -> impl Fn(&str) -> Result<u64, String> 
 
 /// A size with at most one decimal, like `819.2 MiB`.
 pub(crate) fn size_in_words(bytes: u64) -> String {
-    let unit = (bytes.max(1).ilog(1024) as usize).min(UNITS.len() - 1);
-    let tenths = (bytes as f64 / 1024_f64.powi(unit as i32) * 10.0).round();
-    format!("{} {}", tenths / 10.0, UNITS[unit])
+    ByteSize(bytes).to_string().replace(".0 ", " ")
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure, Context, Result};
+use bytesize::ByteSize;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -17,7 +18,7 @@ use super::load::{fill, Load, LoadSettings, Loader};
 use super::options::{Options, Step};
 use super::recovery::Recovered;
 use super::stored::Stored;
-use super::summary::{bytes, objects_text};
+use super::summary::objects_text;
 use super::value::{FILLER_BYTES, PADDING};
 use super::verify::Verifier;
 use super::world::{Address, World};
@@ -102,7 +103,7 @@ impl<W: World> Run<W> {
     pub(crate) async fn all(mut self) -> Result<(Journal, u64)> {
         let began = self.ledger.clock().now();
         if self.state_bytes > 0 {
-            self.journal.log(format!("writing {} of state first", bytes(self.state_bytes)));
+            self.journal.log(format!("writing {} of state first", ByteSize(self.state_bytes)));
             self.write_initial_state().await?;
         }
         let mut load = Load::start(&self.settings, &self.ledger);
@@ -174,7 +175,7 @@ impl<W: World> Run<W> {
         };
         self.journal.log(format!(
             "ZooKeeper holds {held} and a WAL of {} in {} segments; the leader rejected {} proposals as busy",
-            bytes(status.wal.bytes),
+            ByteSize(status.wal.bytes),
             status.wal.segments,
             status.busy
         ));
@@ -299,7 +300,7 @@ impl<W: World> Run<W> {
         }
         if padded > 0 {
             self.journal
-                .log(format!("wrote {} of padding until a snapshot replaced the start of the WAL", bytes(padded)));
+                .log(format!("wrote {} of padding until a snapshot replaced the start of the WAL", ByteSize(padded)));
         }
         Ok(())
     }

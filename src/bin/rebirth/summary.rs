@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use bequest_harness::stats::Spread;
+use bytesize::ByteSize;
 
 use super::journal::{Journal, Rebirth, StepRecord};
 use super::ledger::{Ledger, Totals, Violation};
@@ -161,16 +162,7 @@ pub(crate) fn ms(duration: Duration) -> f64 {
 /// Describes what a rebirth reads from the object store.
 pub(crate) fn objects_text(Objects { count, snapshot_bytes, log_bytes }: Objects) -> String {
     let plural = if count == 1 { "" } else { "s" };
-    format!("a snapshot of {} and a log of {} in {count} object{plural}", bytes(snapshot_bytes), bytes(log_bytes))
-}
-
-/// Formats a size with a binary unit.
-pub(crate) fn bytes(bytes: u64) -> String {
-    match bytes {
-        0..=1023 => format!("{bytes} B"),
-        1024..=1_048_575 => format!("{:.1} KiB", bytes as f64 / 1024.0),
-        _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
-    }
+    format!("a snapshot of {} and a log of {} in {count} object{plural}", ByteSize(snapshot_bytes), ByteSize(log_bytes))
 }
 
 #[cfg(test)]

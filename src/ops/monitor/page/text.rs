@@ -3,6 +3,8 @@
 use std::fmt::{self, Display, Write};
 use std::time::Duration;
 
+use bytesize::ByteSize;
+
 use crate::ops::monitor::printable::is_unprintable;
 
 /// Displays any text as text, in an element or in a quoted attribute.
@@ -19,12 +21,7 @@ impl Display for Escaped<'_> {
 }
 
 pub(super) fn size(bytes: u64) -> String {
-    let mut units = [("GiB", 1u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)].into_iter();
-    match units.find(|(_, unit)| bytes >= *unit) {
-        Some((name, unit)) if bytes.is_multiple_of(unit) => format!("{} {name}", bytes / unit),
-        Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / unit as f64),
-        None => format!("{bytes} B"),
-    }
+    ByteSize(bytes).to_string().replace(".0 ", " ")
 }
 
 /// Separates thousands.

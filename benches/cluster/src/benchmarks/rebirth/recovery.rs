@@ -16,7 +16,7 @@ use crate::deployment::warm_up::{self, Compilers};
 use crate::deployment::Deployment;
 use crate::load::values::SMALL_BYTES;
 use crate::load::{self, reader};
-use crate::options::size;
+use crate::options::{size, size_in_words};
 use crate::report::{median, millis, Axis, Bound, Measure, Report, MIB};
 use crate::wait::poll;
 
@@ -83,12 +83,10 @@ pub(super) enum Source {
 
 impl Source {
     pub(super) fn title(self) -> String {
-        let words =
-            |bytes: u64| if bytes < 1 << 20 { format!("{} KiB", bytes >> 10) } else { format!("{} MiB", bytes >> 20) };
         match self {
             Self::Tail(Tail::Entries(count)) => format!("tail of {count} entries"),
-            Self::Tail(Tail::Bytes(bytes)) => format!("tail of {}", words(bytes)),
-            Self::Snapshot(bytes) => format!("snapshot of {}", words(bytes)),
+            Self::Tail(Tail::Bytes(bytes)) => format!("tail of {}", size_in_words(bytes)),
+            Self::Snapshot(bytes) => format!("snapshot of {}", size_in_words(bytes)),
         }
     }
 

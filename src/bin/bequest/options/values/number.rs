@@ -1,6 +1,7 @@
 //! Sizes, counts and node IDs.
 
 use bequest::unstable::endpoint::clean;
+use bytesize::ByteSize;
 
 /// An alias, so that clap treats one list as one value.
 pub(crate) type NodeIds = Vec<u64>;
@@ -10,37 +11,30 @@ pub(crate) fn size(text: &str) -> Result<u64, String> {
     const EXPECTED: &str = "expected a size such as 64MiB, 1.5GiB, 500MB or 1048576";
     let text = clean(text).to_ascii_lowercase();
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let factor = unit_bytes(&text[number.len()..]).ok_or(EXPECTED)?;
+    let unit = match &text[number.len()..] {
+        "" | "b" | "byte" | "bytes" => return Ok(whole_number(number.trim_end()).ok_or(EXPECTED)?),
+        // `ByteSize` would read these as decimal.
+        unit @ ("k" | "m" | "g" | "t") => format!("{unit}ib"),
+        unit if unit.starts_with(['k', 'm', 'g', 't']) => unit.to_owned(),
+        _ => return Err(EXPECTED.to_owned()),
+    };
     let number = number.trim_end();
-    if factor == 1 {
-        return Ok(whole_number(number).ok_or(EXPECTED)?);
-    }
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     if number.contains(',') || (fraction.len() == 3 && whole != "0") {
         return Err("the separator could mark decimals or thousands; write, for example, 1.5GiB or 1500MiB".to_owned());
     }
-    if fraction.len() > 9 || !is_digits(fraction) {
+    if !fraction.ends_with(|c: char| c.is_ascii_digit()) {
         return Err(EXPECTED.to_owned());
     }
-    let scaled = |digits| whole_number(digits).map(|number| u128::from(number) * factor).ok_or(EXPECTED);
-    let bytes = scaled(whole)? + scaled(fraction)? / 10_u128.pow(fraction.len() as u32);
-    u64::try_from(bytes).map_err(|_| format!("too large; {EXPECTED}"))
-}
-
-fn unit_bytes(unit: &str) -> Option<u128> {
-    if ["", "b", "byte", "bytes"].contains(&unit) {
-        return Some(1);
-    }
-    let (prefix, suffix) = unit.split_at_checked(1)?;
-    let exponent = "kmgt".find(prefix)? as u32 + 1;
-    match suffix {
-        "" | "i" | "ib" => Some(1024_u128.pow(exponent)),
-        "b" => Some(1000_u128.pow(exponent)),
-        _ => None,
+    let whole = whole_number(whole).ok_or(EXPECTED)?;
+    match format!("{whole}.{fraction}{unit}").parse().or(Err(EXPECTED))? {
+        // The parser saturates.
+        ByteSize(u64::MAX) => Err(format!("too large; {EXPECTED}")),
+        ByteSize(bytes) => Ok(bytes),
     }
 }
 
-/// Formats a number of bytes exactly, in a form that [`size`] accepts.
+/// Formats a number of bytes exactly, in a form that [`size`] accepts. `ByteSize` would round it.
 pub(crate) fn format_size(bytes: u64) -> String {
     let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
     let unit = units.find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift);
@@ -67,10 +61,6 @@ fn whole_number(text: &str) -> Option<u64> {
         return None;
     }
     groups.concat().parse().ok()
-}
-
-fn is_digits(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 pub(crate) fn node_id(text: &str) -> Result<u64, String> {
