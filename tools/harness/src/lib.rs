@@ -71,7 +71,7 @@ pub use node::{free_address, Node, DEFAULT_GROUP};
 pub use password::redact;
 pub use port::free_port;
 pub use process::{Process, ProcessBuilder};
-pub use program::{data_folder, html_escaped, interruption, repeat_command};
+pub use program::{data_folder, interruption, repeat_command};
 pub use proxy::{Close, Framing, Proxy};
 pub use served::{init, node_program, serve, subcommand};
 pub use server::{four_letter_word, Mode, ServerInfo, ZooKeeperServer, ZooKeeperServerBuilder};

@@ -74,12 +74,6 @@ fn command_with_seed(program: &str, mut arguments: impl Iterator<Item = String>,
     shlex::try_join(masked.iter().map(String::as_str)).expect("a process's arguments hold no NUL")
 }
 
-/// Escapes text for HTML, between tags or in a double-quoted attribute.
-#[must_use]
-pub fn html_escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

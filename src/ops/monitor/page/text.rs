@@ -1,6 +1,6 @@
 //! Formats values for the page.
 
-use std::fmt::{self, Display, Write};
+use std::fmt::{self, Display};
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -12,11 +12,8 @@ pub(super) struct Escaped<'a>(pub(super) &'a str);
 
 impl Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.chars().try_for_each(|character| match character {
-            '&' | '<' | '>' | '"' | '\'' => write!(f, "&#{};", u32::from(character)),
-            other if is_unprintable(other) => f.write_char(char::REPLACEMENT_CHARACTER),
-            other => f.write_char(other),
-        })
+        let printable = self.0.replace(is_unprintable, "\u{fffd}");
+        f.write_str(&html_escape::encode_quoted_attribute(&printable))
     }
 }
 
@@ -54,7 +51,7 @@ mod tests {
 
     #[test]
     fn markup_is_escaped() {
-        assert_eq!(Escaped("<a b='&\">\0é").to_string(), "&#60;a b=&#39;&#38;&#34;&#62;\u{fffd}é");
+        assert_eq!(Escaped("<a b='&\">\0é").to_string(), "&lt;a b=&#x27;&amp;&quot;&gt;\u{fffd}é");
     }
 
     #[test]

@@ -208,7 +208,7 @@ async fn the_leader_s_routes_show_who_holds_the_version_back_and_why_no_node_cou
     assert!(status["reason"].as_str().is_some_and(|reason| reason.contains("no node could take over")), "{status}");
     assert!(status["members"][1]["stopped"].as_str().is_some_and(|cause| cause.contains("disk <b>full")), "{status}");
     let page = send(http, "GET", "/ui", &[], b"").await.text();
-    assert!(page.contains("No node could take over. Node 2 has stopped") && page.contains("disk &#60;b&#62;full"));
+    assert!(page.contains("No node could take over. Node 2 has stopped") && page.contains("disk &lt;b&gt;full"));
     assert!(!page.contains("<b>full") && !page.contains('\x1b'), "{page}");
     output_until(zk, "member list", |output| output.contains(SHOWN)).await;
     check(command(zk, "drill"), 1, "node 2: it has stopped").await;

@@ -111,7 +111,7 @@ async fn a_restoring_node_reports_its_progress_and_shuts_down_on_a_hung_store() 
     node.start();
     status_until(http, |status| status["store"]["available"] == false).await;
     let page = get_until(http, "/ui", |page| page.text().contains("Unavailable: ")).await.text();
-    assert!(page.contains("&#60;store&#62;") && !page.contains("<store>"), "{page}");
+    assert!(page.contains("&lt;store&gt;") && !page.contains("<store>"), "{page}");
     node.wait_for_log("restore is waiting for the store", 1).await;
 
     fs::rename(&away, &root).expect("renamed");

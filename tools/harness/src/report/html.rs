@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::html_escaped;
+use html_escape::encode_double_quoted_attribute as escaped;
 
 const STYLE: &str = include_str!("style.css");
 
@@ -15,7 +15,7 @@ impl Html {
     /// Wraps `content` in an element. Tags and attribute names are not escaped, so they must be literals.
     pub(super) fn element(tag: &'static str, attributes: &[(&'static str, String)], content: impl Into<Self>) -> Self {
         let attributes: String =
-            attributes.iter().map(|(name, value)| format!(" {name}=\"{}\"", html_escaped(value))).collect();
+            attributes.iter().map(|(name, value)| format!(" {name}=\"{}\"", escaped(value))).collect();
         Self(format!("<{tag}{attributes}>{}</{tag}>", content.into()))
     }
 
@@ -101,7 +101,7 @@ fn each(tag: &'static str, items: impl IntoIterator<Item: Into<Html>>) -> Html {
 
 impl<T: AsRef<str>> From<T> for Html {
     fn from(text: T) -> Self {
-        Self(html_escaped(text.as_ref()))
+        Self(escaped(&text).into_owned())
     }
 }
 
