@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::{HeaderMap, HeaderValue, ACCEPT, LOCATION};
-use hyper::{Method, StatusCode};
+use hyper::{Method, StatusCode, Uri};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
@@ -166,13 +166,7 @@ fn timed_out() -> HttpFailure {
 
 /// The address in a redirect.
 fn address(location: &str) -> Option<SocketAddr> {
-    location
-        .strip_prefix("http://")
-        .or_else(|| location.strip_prefix("https://"))?
-        .split(['/', '?'])
-        .next()?
-        .parse()
-        .ok()
+    location.parse::<Uri>().ok()?.authority()?.as_str().parse().ok()
 }
 
 #[cfg(test)]

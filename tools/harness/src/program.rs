@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::signal::unix::{signal, SignalKind};
 
-use crate::error::Error;
+use crate::error::{file_error, Error};
 
 /// Creates the folder for a run's data. Returns its path, and whether it is a temporary folder for this run alone.
 ///
@@ -13,21 +13,17 @@ use crate::error::Error;
 /// # Errors
 /// If the folder cannot be created, or is not empty.
 pub fn data_folder(program: &str, given: Option<&Path>) -> Result<(PathBuf, bool), Error> {
-    let failed = |action, path: &Path| {
-        let path = path.to_owned();
-        move |source| Error::File { action, path, source }
-    };
     if let Some(dir) = given {
         if std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
             return Err(Error::NotEmpty { dir: dir.to_owned() });
         }
-        std::fs::create_dir_all(dir).map_err(failed("make (check --dir)", dir))?;
+        std::fs::create_dir_all(dir).map_err(file_error("make (check --dir)", dir))?;
         // The path must be absolute, because children have other working directories.
-        return Ok((dir.canonicalize().map_err(failed("find (check --dir)", dir))?, false));
+        return Ok((dir.canonicalize().map_err(file_error("find (check --dir)", dir))?, false));
     }
-    let dir = std::env::temp_dir().join(format!("{program}-{}", std::process::id()));
-    std::fs::create_dir(&dir).map_err(failed("make (delete it, or name a folder by --dir)", &dir))?;
-    Ok((dir, true))
+    let dir = tempfile::Builder::new().prefix(&format!("{program}-")).tempdir();
+    let dir = dir.map_err(file_error("make a folder (name one by --dir) in", &std::env::temp_dir()))?;
+    Ok((dir.keep(), true))
 }
 
 /// Completes when the program receives SIGINT or SIGTERM.
