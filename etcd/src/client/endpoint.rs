@@ -46,6 +46,7 @@ pub fn parse_endpoint(text: &str) -> Result<(bool, &str), Error> {
     }
     let (scheme, address) = text.split_once("://").unwrap_or(("http", text));
     let address = address.strip_suffix('/').unwrap_or(address);
+    // `http::Uri` checks neither the host nor the port.
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         Some(host) => host.parse::<Ipv6Addr>().is_ok(),
@@ -246,6 +247,14 @@ mod tests {
             assert!(parse_endpoint(bad).is_err_and(|error| error.to_string().contains("HOST:PORT")), "{bad}");
         }
         assert!(parse_endpoint("http://u:secret@a:1").is_err_and(|error| !error.to_string().contains("secret")));
+    }
+
+    #[test]
+    fn a_valid_uri_can_be_an_invalid_endpoint() {
+        for text in ["http://:1", "http://a:+1", "http://a:65536", "http://[a]:1", "http://$(POD_IP):1"] {
+            assert_eq!(text.parse::<Uri>().expect(text).scheme_str(), Some("http"));
+            assert!(parse_endpoint(text).is_err_and(|error| error.to_string().contains("HOST:PORT")), "{text}");
+        }
     }
 
     #[test]

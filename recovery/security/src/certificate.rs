@@ -1,4 +1,7 @@
 //! The certificates in a file, with the fields that expiry checks need. `rustls` exposes none of them.
+//!
+//! `x509-cert` refuses a date before 1970, which the test `a_ca_may_be_valid_since_before_1970` needs. `x509-parser`
+//! would add about twenty crates to `node-lite`.
 
 use std::ops::RangeInclusive;
 use std::time::SystemTime;

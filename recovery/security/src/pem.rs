@@ -1,7 +1,8 @@
 //! Splits a PEM file into blocks.
 //!
-//! The parser of `rustls` skips every line that it does not recognize, and with it a CA behind a byte order mark. This
-//! module finds a block wherever it starts, and refuses a file that has the remains of one. No error quotes the file.
+//! This module finds a block wherever it starts, and refuses a file that has the remains of one. The parsers of `rustls`
+//! and `pem` silently lose a CA in such files, as the test `pem_libraries_lose_a_ca_silently` shows. No error quotes the
+//! file.
 
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use base64::Engine;

@@ -1,6 +1,9 @@
 //! The URL of a store.
 //!
 //! It is written to ZooKeeper, so it must not carry a secret. Errors quote no part of the input that could be one.
+//!
+//! The `url` crate would select another directory: it reads a backslash as a slash, resolves `..`, and makes
+//! `file:shared` absolute. The tests in `tests/offline/location.rs` have these cases.
 
 use std::fmt;
 use std::path::Path;

@@ -26,6 +26,7 @@ fn urls_as_people_type_them_have_one_canonical_form() {
         ("file:///mnt/my files", "file:///mnt/my%20files"),
         ("file:///mnt/my%20files", "file:///mnt/my%20files"),
         ("file:///home/me@corp/100%", "file:///home/me%40corp/100%25"),
+        ("file:///mnt/a\\b", "file:///mnt/a%5Cb"),
         ("file:///mnt/é", "file:///mnt/%C3%A9"),
     ] {
         assert_eq!(parse(typed).to_string(), canonical, "{typed:?}");

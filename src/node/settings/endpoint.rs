@@ -1,4 +1,7 @@
 //! Checks of `host:port` settings, shared with the programs. No name is resolved: it may exist only for peers.
+//!
+//! These are a resolver's addresses, not a URL's. `http` and `url` refuse `::1:7000`, and accept `10.0.1:7`; the tests
+//! below need the opposite.
 
 use std::net::{IpAddr, Ipv6Addr};
 

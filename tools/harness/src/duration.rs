@@ -75,6 +75,14 @@ mod tests {
     }
 
     #[test]
+    fn humantime_alone_misreads_or_panics() {
+        assert_eq!(humantime::parse_duration("5M"), humantime::parse_duration("5months"));
+        assert_eq!(humantime::parse_duration("1 5s"), Ok(Duration::from_secs(15)));
+        let overflow = std::panic::catch_unwind(|| humantime::parse_duration("18446744073709551615s 1000ms"));
+        overflow.expect_err("it panics");
+    }
+
+    #[test]
     fn every_combination_of_tokens_is_rejected_or_round_trips() {
         const TOKENS: [&str; 12] =
             ["", " ", "0", "1000", "999999999", "18446744073709551615", ".", "+", "s", "MS", "y", "é"];

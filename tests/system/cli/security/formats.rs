@@ -65,6 +65,29 @@ fn every_ca_of_a_bundle_is_read_in_any_layout_and_encoding() {
 }
 
 #[test]
+fn pem_libraries_lose_a_ca_silently() {
+    let ([first, second, _], expected) = authorities();
+    let joined = format!("\u{feff}{first}{second}");
+    assert_eq!(CertificateDer::pem_slice_iter(joined.as_bytes()).count(), 1);
+    assert_eq!(parse(joined.as_bytes()), Ok(expected[..2].to_vec()));
+
+    let cut = format!("{first}{}", &second[..200]);
+    assert_eq!(pem::parse_many(&cut).map(|blocks| blocks.len()), Ok(1));
+    assert_has(&parse(cut.as_bytes()).expect_err("incomplete"), &["BEGIN has no matching END"]);
+}
+
+#[test]
+fn a_ca_may_be_valid_since_before_1970() {
+    const UTC_TIME: [u8; 2] = [0x17, 13];
+    let mut der = CertificateDer::from_pem_file(fixture("ca")).expect("PEM").to_vec();
+    // The first time is the start of the validity. A root's own signature is not verified.
+    let year = der.windows(2).position(|header| header == UTC_TIME).expect("a time") + UTC_TIME.len();
+    der[year..year + 2].copy_from_slice(b"50");
+    let text = pem::encode(&pem::Pem::new("CERTIFICATE", der.clone()));
+    assert_eq!(parse(text.as_bytes()), Ok(vec![der.into()]));
+}
+
+#[test]
 fn a_bundle_that_lost_some_bytes_is_refused_or_keeps_every_ca() {
     let bundle = authorities().0.concat().into_bytes();
     for seed in 0..2000 {
