@@ -152,14 +152,14 @@ fn an_interrupted_deletion_is_resumed_and_its_late_requests_spare_the_next_group
 }
 
 #[test]
-fn a_deleted_groups_plain_ballot_still_holds_its_store() {
+fn a_deleted_groups_ballot_still_holds_its_store() {
     let zoo = Zoo::with_store();
     for node in [1, 2] {
         zoo.put(path::node(node), record::seal(&own_registration(true)));
     }
     assert_eq!([zoo.change(Change::Compress), zoo.change(Change::Delete(UUID))], [Ok(true), Ok(true)]);
     let view = zoo.view();
-    assert_eq!((view.ballot.format, view.snapshot_store()), (3, Some(STORE)));
+    assert_eq!((view.ballot.format, view.snapshot_store()), (4, Some(STORE)));
     let refused = ready(admin::reuse_name(&zoo, &view, &NewGroup::new(OTHER, &[5], DEFAULT_LIMITS)));
     assert!(matches!(refused, Err(AdminError::ObjectsRemain { .. })), "{refused:?}");
 }
