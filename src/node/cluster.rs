@@ -125,13 +125,22 @@ pub(super) async fn migrate(requester: &Requester, view: &GroupView) -> Result<(
     if view.ballot.config.is_some() {
         return Ok(());
     }
-    match Box::pin(admin::change(requester, &view.name, &Change::Upgrade, rand::random())).await {
+    match Box::pin(admin::change(requester, &view.name, &Change::UpgradeToJoin, rand::random())).await {
         Ok(_) => {
             tracing::info!(group = view.name, "migrated the group from level 1 to level 2");
             Ok(())
         }
         Err(AdminError::Deleted { name }) => Err(GroupError::Deleted { name, uuid: view.uuid }),
         Err(AdminError::Refused { path, reason: Reason::NoAuth }) => Err(GroupError::Denied { path }),
+        // A full quota must not lock out a running group. The replica takes the members and limits from the genesis.
+        Err(error @ (AdminError::Refused { .. } | AdminError::Inconsistent { .. })) => {
+            tracing::warn!(
+                group = view.name,
+                %error,
+                "cannot migrate the group to level 2; run `bequest upgrade` once ZooKeeper accepts writes"
+            );
+            Ok(())
+        }
         Err(error) => Err(GroupError::Failed { message: format!("cannot migrate the group to level 2: {error}") }),
     }
 }

@@ -183,7 +183,7 @@ impl Admin {
     /// Adds a member. The node can then [`join`](crate::Node::join); it catches up and becomes a candidate by itself.
     ///
     /// # Errors
-    /// If the group is full, the id is invalid, or the node was last started with a release before 0.1.8.
+    /// If the group is full, the id is invalid, or the node runs a release before 0.1.8.
     /// For a group with a snapshot store, also if it was last started without the feature `object-store`.
     pub async fn add_member(&self, name: &str, node: u64) -> Result<bool, AdminError> {
         self.grow(name, Change::Add(node)).await
@@ -251,7 +251,7 @@ impl Admin {
     /// bytes before compression, and objects in a snapshot store stay plain.
     ///
     /// # Errors
-    /// If a member was last started with a release before 0.1.8.
+    /// If a member runs a release before 0.1.8.
     pub async fn compress(&self, name: &str) -> Result<bool, AdminError> {
         self.change(name, Change::Compress).await
     }
@@ -318,7 +318,7 @@ impl Admin {
     /// A join and every other change migrate the group too, so this call only chooses the time of the failover.
     ///
     /// # Errors
-    /// If the group has been deleted.
+    /// If the group has been deleted, or a member runs a release before 0.1.8.
     pub async fn upgrade(&self, name: &str) -> Result<bool, AdminError> {
         self.change(name, Change::Upgrade).await
     }

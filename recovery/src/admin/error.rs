@@ -82,10 +82,10 @@ pub enum AdminError {
         /// The UUID in ZooKeeper.
         found: Uuid,
     },
-    /// A node was last started with a release before 0.1.8.
+    /// A node runs a release before 0.1.8.
     #[error(
         "node {node} was last started with a release before 0.1.8, which this one does not work with; upgrade every \
-         node to 0.1.8 first, or stop them all and then start them with this release"
+         node to 0.1.8 first, or stop each node of an earlier release and start it with this one"
     )]
     OlderRelease {
         /// The node.

@@ -89,7 +89,7 @@ async fn transaction(
     // Members take a vacant ballot without delay if it is marked as served.
     let ballot = Ballot { vacant: true, served: true, ..view.ballot.clone() }.configured(config);
     let mut ops = vec![Op::Set { path: paths.ballot(), data: record::seal(&ballot), version: view.version }];
-    for &node in change.new_readers(view) {
+    for node in change.new_readers(view) {
         ops.extend(require_support(zk, node, &ballot).await?);
     }
     if matches!(change, Change::Add(_)) {
@@ -108,7 +108,8 @@ async fn transaction(
 /// Checks that a node can read a group with this ballot, and returns operations that fail if it has registered since.
 async fn require_support(zk: &impl Transport, node: u64, ballot: &Ballot) -> Result<Vec<Op>, AdminError> {
     let Some((found, version)) = registration(zk, node).await? else { return create_placeholder(zk, node).await };
-    if found.is_outdated() {
+    // A stopped node may be started with any release, and its peers refuse an outdated one then.
+    if found.is_outdated() && get(zk, &path::live(node)).await?.is_some() {
         return Err(AdminError::OlderRelease { node });
     }
     if found.has_started() && ballot.snapshot_store().is_some() && !found.has_store_client {

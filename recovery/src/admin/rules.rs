@@ -21,6 +21,8 @@ const TOMBSTONES_MAX: usize = 16;
 pub enum Change {
     /// Gives a group at level 1 its configuration. Every other change does that too.
     Upgrade,
+    /// Like `Upgrade`, whatever releases the members run. A joining node makes this change, and can take over from them.
+    UpgradeToJoin,
     /// Adds a member.
     Add(u64),
     /// Removes a member.
@@ -58,7 +60,7 @@ impl Change {
         match self {
             Self::Delete(uuid) => view.ballot.has_tombstone(*uuid),
             _ if view.ballot.is_deleted() => false,
-            Self::Upgrade => view.ballot.config.is_some(),
+            Self::Upgrade | Self::UpgradeToJoin => view.ballot.config.is_some(),
             Self::Add(node) => view.members().contains(node),
             Self::Remove(node) => !view.members().contains(node),
             Self::SetLimits(limits) => view.limits() == *limits,
@@ -78,7 +80,7 @@ impl Change {
         }
         let mut config = view.configuration();
         match *self {
-            Self::Upgrade => {}
+            Self::Upgrade | Self::UpgradeToJoin => {}
             Self::Add(_) if config.members.len() >= MEMBERS_MAX => {
                 return Err(AdminError::TooManyMembers { members: config.members });
             }
@@ -115,14 +117,18 @@ impl Change {
         Ok(Configuration { revision: config.revision + 1, change_id, ..config })
     }
 
-    /// The nodes whose last start must have shown that they can run the changed group.
-    pub(super) fn new_readers<'a>(&'a self, view: &'a GroupView) -> &'a [u64] {
-        match self {
-            Self::MoveToStore(_) | Self::Compress => view.members(),
-            Self::Add(node) => std::slice::from_ref(node),
-            // A stopped member's registration must not block the upgrade, which each join needs.
-            Self::Upgrade | Self::Remove(_) | Self::SetLimits(_) | Self::Delete(_) => &[],
+    /// The nodes that must be able to run the changed group.
+    pub(super) fn new_readers(&self, view: &GroupView) -> Vec<u64> {
+        let changes_format = match self {
+            Self::UpgradeToJoin => return Vec::new(),
+            Self::MoveToStore(_) | Self::Compress => true,
+            _ => view.ballot.config.is_none(),
+        };
+        let mut nodes = if changes_format { view.members().to_vec() } else { Vec::new() };
+        if let Self::Add(node) = self {
+            nodes.push(*node);
         }
+        nodes
     }
 }
 

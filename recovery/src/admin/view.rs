@@ -111,7 +111,7 @@ pub struct MemberInfo {
     pub replica: Option<ReplicaReport>,
     /// The release of bequest that it was last started with, such as `0.1.8`, if its registration names one.
     pub release: Option<String>,
-    /// Whether it was last started with a release that this one [does not work with](AdminError::OlderRelease).
+    /// Whether it is live with a release that this one [does not work with](AdminError::OlderRelease).
     pub is_outdated: bool,
 }
 
@@ -235,7 +235,7 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
             _ => None,
         };
         let release = registered.as_ref().and_then(Registration::release_name);
-        let is_outdated = registered.as_ref().is_some_and(Registration::is_outdated);
+        let is_outdated = is_live && registered.as_ref().is_some_and(Registration::is_outdated);
         let (level, addresses) = registered.map(|found| (found.level_max(), found.addresses)).unzip();
         let addresses = addresses.flatten();
         members.push(MemberInfo { node, addresses, level, is_live, is_leader, replica, release, is_outdated });

@@ -263,6 +263,7 @@ fn an_older_release_that_registers_during_a_change_blocks_it() {
         zoo.put(path::node(1), record::seal(&own_registration(true)));
         let result = zoo.change_with(change.clone(), |request| {
             zoo.put(path::node(node), fixture("compression registration"));
+            zoo.put(path::live(node), Bytes::new());
             zoo.execute(request)
         });
         assert_eq!((result, zoo.view().version), (Err(AdminError::OlderRelease { node }), 0));
@@ -283,10 +284,27 @@ fn every_change_migrates_a_group_from_level_1() {
 }
 
 #[test]
-fn a_stopped_member_of_the_first_release_does_not_block_the_migration() {
+fn a_stopped_node_of_an_older_release_blocks_no_change() {
+    let zoo = Zoo::at_level_1();
+    for node in [2, 3] {
+        zoo.put(path::node(node), record::seal(&Registration { level: 0, ..registration(true) }));
+    }
+    for change in [Change::Upgrade, Change::Add(3), Change::Compress, move_to(STORE)] {
+        assert_eq!(zoo.change(change), Ok(true));
+    }
+    assert!(ready(admin::members(&zoo, "g")).expect("members").iter().all(|member| !member.is_outdated));
+}
+
+/// The first release stops at a migrated ballot, so only a node that can take over may write one beside it.
+#[test]
+fn only_a_join_migrates_a_group_beside_a_running_older_release() {
     let zoo = Zoo::at_level_1();
     zoo.put(path::node(2), record::seal(&Registration { level: 0, ..registration(false) }));
-    assert_eq!([zoo.change(Change::Upgrade), zoo.change(Change::Upgrade)], [Ok(true), Ok(false)]);
+    zoo.put(path::live(2), Bytes::new());
+    for change in [Change::Upgrade, Change::Add(3), Change::Remove(1), Change::Delete(UUID)] {
+        assert_eq!(zoo.change(change), Err(AdminError::OlderRelease { node: 2 }));
+    }
+    assert_eq!([zoo.change(Change::UpgradeToJoin), zoo.change(Change::UpgradeToJoin)], [Ok(true), Ok(false)]);
     let view = zoo.view();
     assert_eq!((view.ballot.level(), view.members(), view.limits()), (2, &[1, 2][..], DEFAULT_LIMITS));
 }

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context, Result};
-use bequest::admin::AdminError;
+use anyhow::{bail, Context, Result};
 use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::{inspect, Inspection};
 use hyper::Method;
@@ -13,7 +12,7 @@ use serde_json::{json, Value};
 use crate::logging::print;
 use crate::nodes::{can_take_over, parse, Nodes};
 use crate::options::Drill;
-use crate::survivor::{check_group, check_node};
+use crate::survivor::{check_group, check_node, check_release};
 
 /// Longer than the timeouts of a transfer's steps together, so that the node's own error arrives.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -95,7 +94,6 @@ impl Nodes<'_> {
         let mut causes = Vec::new();
         for follower in targets.iter().filter(|member| !member.is_leader && to.is_none_or(|to| to == member.node)) {
             let checked = async {
-                check_release(follower)?;
                 let status = check_node(self, found, follower).await?;
                 check(follower, &status).await.map(|()| status)
             };
@@ -119,9 +117,4 @@ impl Nodes<'_> {
         let response = self.send(from, Method::POST, "/leader/transfer", body, TRANSFER_TIMEOUT).await?;
         parse(&response)
     }
-}
-
-fn check_release(member: &MemberInfo) -> Result<()> {
-    ensure!(!member.is_outdated, AdminError::OlderRelease { node: member.node });
-    Ok(())
 }

@@ -13,6 +13,7 @@ use crate::logging::print;
 use crate::member;
 use crate::options::Inspect;
 use crate::output::Row;
+use crate::survivor::check_release;
 
 /// Prints all groups, and then fails if one cannot be read or has lost its last replica to a stop.
 pub(crate) async fn status(Inspect { cluster, group, format }: Inspect) -> Result<ExitCode> {
@@ -47,7 +48,7 @@ fn has_stopped(members: &[MemberInfo]) -> bool {
 fn problems(found: &Inspection) -> Vec<String> {
     let members = || found.members.iter();
     let stopped: Vec<_> = members().filter(|member| member.stopped().is_some()).map(|member| member.node).collect();
-    let mut problems = Vec::new();
+    let mut problems = Vec::from_iter(members().filter_map(|member| Some(check_release(member).err()?.to_string())));
     if !stopped.is_empty() {
         let effect = match members().filter(|member| member.is_running()).count() {
             0 => "no replica is running, so no node could take over: ",

@@ -8,6 +8,7 @@
 pub(crate) mod servers;
 
 use anyhow::{bail, ensure, Context, Result};
+use bequest::admin::AdminError;
 use bequest::admin::MemberInfo;
 use bequest::limits::LARGE_PROPOSAL_BYTES_MAX;
 use bequest::monitor::Inspection;
@@ -50,6 +51,7 @@ pub(crate) struct AtRisk(anyhow::Error);
 /// Returns the status of a node that serves its clients, and can keep doing so.
 pub(crate) async fn check_node(nodes: &Nodes<'_>, found: &Inspection, member: &MemberInfo) -> Result<Value> {
     let node = member.node;
+    check_release(member)?;
     if let Some(cause) = member.stopped() {
         bail!("it has stopped: {cause}");
     }
@@ -65,6 +67,14 @@ pub(crate) async fn check_node(nodes: &Nodes<'_>, found: &Inspection, member: &M
     nodes.probe(member, "/readyz/serializable_read").await.context("it is not ready for clients")?;
     keeps_serving(&status, found.in_doubt.contains(&node), found.group.snapshot_store.is_some()).map_err(AtRisk)?;
     Ok(status)
+}
+
+/// Fails if the member runs a release that would get no link to a node of this one.
+pub(crate) fn check_release(member: &MemberInfo) -> Result<(), AdminError> {
+    if member.is_outdated {
+        return Err(AdminError::OlderRelease { node: member.node });
+    }
+    Ok(())
 }
 
 fn keeps_serving(status: &Value, is_in_doubt: bool, has_store: bool) -> Result<()> {

@@ -70,7 +70,7 @@ pub struct Status {
     pub(crate) mode: Mode,
     /// Why the replica has stopped, unless it runs or its node was shut down.
     pub stopped: Option<GroupError>,
-    /// The group's [level](crate::Admin::upgrade). It is always 2, because a join raises it.
+    /// The group's [level](crate::Admin::upgrade). It is always 2, because a replica runs every group at that level.
     pub level: u32,
     /// The [version](crate::StateMachine::supported_versions) of the state machine at the applied index. Every member
     /// supported it when it was reached.

@@ -101,7 +101,7 @@ impl World {
         let moves = has_store && configurations.current().snapshot_store.is_empty() && self.steps >= STEPS_BEFORE_MOVE;
         let compresses = !configurations.current().is_compressed && self.steps >= STEPS_BEFORE_COMPRESSION;
         let change = match rng.random_range(0..12) {
-            0..9 if !configurations.is_upgraded() => Change::Upgrade,
+            0..9 if !configurations.is_upgraded() => Change::UpgradeToJoin,
             _ if moves => Change::MoveToStore(store::location()),
             _ if deletes => Change::Delete(bootstrap::uuid(0)),
             1..9 if compresses => Change::Compress,

@@ -160,6 +160,7 @@ schedules! {
     membership::a_delayed_vacate_does_not_change_a_group_that_reuses_the_name,
     membership::a_starting_node_stops_when_the_name_is_reused,
     outdated::an_outdated_peer_gets_no_link_whoever_leads,
+    outdated::an_outdated_peer_hides_no_other_missing_link,
     outdated::a_peer_without_the_feature_bits_is_not_heard,
     membership::any_change_migrates_a_group_and_fences_its_leader,
     service::the_version_waits_for_every_member,

@@ -126,14 +126,20 @@ async fn a_member_with_an_outdated_release_is_refused_until_it_is_upgraded() {
     let mut cluster = ProcessCluster::prepare(&["--compression=false"]).await;
     cluster.start_nodes().await;
     let (zk, operator) = (cluster.zk.clone(), cluster.operator().await);
-    cluster.nodes[1].kill().await;
+    cluster.nodes[1].shut_down().await.expect("a graceful shutdown");
     let path = format!("//nodes/{:020}", 2);
     let own: Registration = record::open(&operator.get(&path).await.into(), None).expect("a registration");
     let outdated = Registration { incarnation: own.incarnation + 1, release: Default::default(), ..own };
     operator.set(&path, &record::seal(&outdated)).await;
     get_until(cluster.nodes[0].http, "/status", |status| status.text().contains(REFUSAL)).await;
-    check(command(&zk, "group compress"), 1, REFUSAL).await;
-    check(command(&zk, "doctor"), 1, REFUSAL).await;
+    // This one lasts, like that of a node that runs.
+    let live = format!("{path}/live");
+    eventually("the session's end", async || require(operator.exists(&live).await, |exists| !exists)).await;
+    operator.create(&live, b"").await;
+    for (line, code) in [("group compress", 1), ("doctor", 1), ("status", 0), ("transfer --to 2", 1)] {
+        check(command(&zk, line), code, REFUSAL).await;
+    }
+    operator.delete(&live).await;
     cluster.write(3, 10).await;
 
     cluster.nodes[1].start();

@@ -11,7 +11,7 @@ use crate::support::http::{get_until, put_on_any};
 use crate::support::noise::noise;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{check, command};
-use crate::support::zookeeper::ZooKeeper;
+use crate::support::zookeeper::{store_at_level_1, ZooKeeper};
 
 const NONE: i64 = -1;
 
@@ -79,6 +79,27 @@ async fn given_limits_that_do_not_fit_get_remedies_that_work() {
         operator.grant(quota, &warning).await;
         assert!(!check(raise(), 0, "changed the limits").await.contains("setquota"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_quota_that_refuses_the_migration_locks_no_node_out() {
+    let mut operator = Operator::start().await;
+    let zk = &operator.cluster.zk.clone();
+    check(command(zk, "init --voters 1,2 --compression=false"), 0, "is created").await;
+    store_at_level_1(zk, "kv").await;
+    check(command(zk, "group kind kv"), 0, "").await;
+    let group = format!("{}/groups/kv", operator.cluster.zookeeper.chroot());
+    operator.set_quota(&group, 1, NONE).await;
+    operator.cluster.nodes[0].start();
+    let node = operator.cluster.nodes[0].http;
+    get_until(node, "/status", |status| status.text().contains("QuotaExceeded")).await;
+    check(command(zk, "group list"), 0, "level=1").await;
+
+    operator.set_quota(&group, 1 << 40, NONE).await;
+    operator.cluster.write(3, 10).await;
+    check(command(zk, "upgrade"), 0, "upgraded group kv").await;
+    operator.cluster.write(3, 10).await;
+    operator.cluster.written.is_served_by(&operator.cluster.nodes[0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

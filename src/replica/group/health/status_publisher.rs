@@ -182,14 +182,10 @@ fn health_of_links(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static>
     let unlinked = peers(&|peer| !cx.facts.is_linked(peer));
     let stalled = peers(&|peer| cx.facts.is_link_stalled(peer));
     let is_outdated = |peer: &NodeId| cx.facts.peers.get(peer).is_some_and(|peer| peer.is_outdated());
-    if let Some(NodeId(node)) = observed.protocol.info().peers(cx.config.node).find(is_outdated) {
-        let reason = AdminError::OlderRelease { node }.to_string();
-        return Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() };
-    }
-    let reason = match observed.obstacle {
+    let mut reason = match observed.obstacle {
         // A missing link and a stalled one share this text, because a link that stalls keeps breaking, and each new
         // text is logged.
-        Some(Obstacle::LeaderUnreachable(NodeId(node))) => format!(
+        Some(Obstacle::LeaderUnreachable(leader @ NodeId(node))) if !is_outdated(&leader) => format!(
             "no link to node {node}, which leads, or the link stalls: check the network between the nodes, and its MTU"
         ),
         _ if !unlinked.is_empty() => format!("no link to node {unlinked}"),
@@ -197,6 +193,9 @@ fn health_of_links(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static>
         // Monitoring scripts match this text.
         _ => return Health { mode: Mode::Full, code: ReasonCode::Ok, reason: "every node is linked".into() },
     };
+    for NodeId(node) in observed.protocol.info().peers(cx.config.node).filter(is_outdated) {
+        reason += &format!("; {}", AdminError::OlderRelease { node });
+    }
     Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
 }
 

@@ -132,7 +132,7 @@ pub fn a_starting_node_stops_when_the_name_is_reused() {
 }
 
 pub fn any_change_migrates_a_group_and_fences_its_leader() {
-    for change in [Change::Upgrade, Change::Add(3), Change::Remove(2), Change::Compress] {
+    for change in [Change::UpgradeToJoin, Change::Upgrade, Change::Add(3), Change::Remove(2), Change::Compress] {
         stage(&FOUR, |stage| {
             stage.play("start n1; until n1 leads; start n2; until n2 follows; submit n2; until answered");
             stage.play("hold n1 requests; propose n1; pass 5ms");

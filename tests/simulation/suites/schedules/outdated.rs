@@ -1,6 +1,7 @@
 //! A peer that runs an outdated release gets no link. The group serves meanwhile, and recovers once that node is upgraded.
 
 use super::{stage, Stage};
+use crate::faults::mix::Mix;
 use crate::suites::golden::stage::CALM;
 
 impl Stage {
@@ -48,5 +49,14 @@ pub fn a_peer_without_the_feature_bits_is_not_heard() {
         stage.play("start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; pass 1s");
         assert!(stage.status(2).applied_index < stage.status(1).applied_index, "{:?}", stage.status(2));
         stage.upgrade_node(1);
+    });
+}
+
+pub fn an_outdated_peer_hides_no_other_missing_link() {
+    stage(&Mix { nodes: 3, ..CALM }, |stage| {
+        stage.0.network.outdated.insert(3);
+        stage.play("start n1; until n1 leads; start n2 n3; until n2 follows; until n3 follows; kill n2 n3; pass 1s");
+        assert!(stage.status(1).reason.starts_with("no link to node 2, 3; "), "{}", stage.status(1).reason);
+        stage.assert_refuses(1, 3);
     });
 }
