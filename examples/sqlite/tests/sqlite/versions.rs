@@ -6,15 +6,17 @@ use serde_json::{json, Value};
 
 use crate::replica::{settings, Replica, NUMBERS};
 
-/// Each line has a transaction, and the answer that release a15843c gave at version 2. A `~` stands for 100 letters.
-const LOG: &str = include_str!("../fixtures/a15843c.jsonl");
+/// Each line has a transaction, and the answer that the release gave at this version. A `~` stands for 100 letters.
+const LOGS: [(u32, &str); 2] =
+    [(2, include_str!("../fixtures/a15843c.jsonl")), (3, include_str!("../fixtures/b40c3b9.jsonl"))];
 
 #[test]
 fn a_released_log_replays_to_the_answers_that_its_callers_saw() {
-    assert!(LOG.contains("too big") && LOG.contains("20000 steps"), "the log has outcomes that version 3 changes");
-    for restarts in [false, true] {
-        let mut replica = Replica::at(2, Settings::new(512 << 20), &[]);
-        for line in LOG.lines() {
+    let changed = ["too big", "20000 steps"];
+    assert!(changed.iter().all(|outcome| LOGS[0].1.contains(outcome)), "the log has outcomes that version 3 changes");
+    for ((version, log), restarts) in LOGS.into_iter().flat_map(|log| [(log, false), (log, true)]) {
+        let mut replica = Replica::at(version, Settings::new(512 << 20), &[]);
+        for line in log.lines() {
             let (sql, expected): (Vec<String>, Value) =
                 serde_json::from_str(&line.replace('~', &"x".repeat(100))).unwrap();
             assert_eq!(json!(replica.execute(&Vec::from_iter(sql.iter().map(String::as_str)))), expected, "{line}");
