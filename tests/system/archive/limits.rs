@@ -39,7 +39,7 @@ async fn a_full_state_refuses_growth_and_lets_deletes_pass_also_after_a_restore(
         apply(&replica.client, KvCommand::delete("k8")).await?;
         put(&replica.client, "k0", noise(0, 8 << 10)).await?;
         if round == 0 {
-            assert!(replica.client.status().snapshot_index > 0, "{:#?}", replica.client.status());
+            await_status(&replica.client, "a snapshot", |status| status.snapshot_index > 0).await;
             drop(replica);
             replica = cluster.reborn(1).await?;
             leads(&replica.client).await;
@@ -107,7 +107,10 @@ async fn a_follower_that_does_not_apply_stops_taking_entries_and_catches_up_once
     for _ in 0..PROPOSALS {
         one.group().propose(vec![1; SIZE]).await?;
     }
-    let (ahead, behind) = (one.client.status().last_index, two.client.status().last_index);
+    // The indexes in a status lag behind acknowledged writes.
+    let ahead = one.client.barrier().await?;
+    await_status(&one.client, "the last write", |status| status.last_index >= ahead).await;
+    let behind = two.client.status().last_index;
     let missing = (ahead - behind) * SIZE as u64;
     assert!(missing >= 16 << 20, "the follower holds everything in memory: leader={ahead} follower={behind}");
     assert_eq!(two.client.status().role, ReplicaRole::Follower, "{:#?}", two.client.status());

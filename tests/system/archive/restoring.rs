@@ -99,7 +99,7 @@ async fn a_key_and_a_session_s_first_answer_survive_the_loss_of_both_disks() -> 
     let request = session.request(only_once)?;
     let answer = request.send().await?;
     // Until the request's own entry is gone from the WAL: only the snapshot can know it.
-    let asked = one.client.status().applied_index;
+    let asked = one.client.barrier().await?;
     let mut rounds = 0;
     while one.client.status().snapshot_index == 0 || Znodes::read(&cluster).await?.first() <= Some(asked) {
         rounds += 1;
