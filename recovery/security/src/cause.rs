@@ -26,10 +26,20 @@ pub enum Cause {
     BadToken,
     /// A caller with read-only access tried to write.
     ReadOnly,
+    /// The other side has another [`Secret`](crate::Secret), or none.
+    WrongSecret,
+    /// A peer's key is not the one in its registration.
+    UnknownKey,
+    /// A web page of another origin tried to write.
+    ForeignOrigin,
+    /// The request names a host that is not this one, as after DNS rebinding.
+    ForeignHost,
+    /// The port has no protection, and its cluster is not recorded as insecure.
+    Unprotected,
 }
 
 impl Cause {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Plaintext,
         Self::NoCertificate,
         Self::UnknownCa,
@@ -41,6 +51,11 @@ impl Cause {
         Self::NoCredentials,
         Self::BadToken,
         Self::ReadOnly,
+        Self::WrongSecret,
+        Self::UnknownKey,
+        Self::ForeignOrigin,
+        Self::ForeignHost,
+        Self::Unprotected,
     ];
 
     /// Returns the stable name that logs, metrics and responses use.
@@ -63,6 +78,23 @@ impl Cause {
             Self::NoCredentials => ("no_credentials", "a client certificate or token is required"),
             Self::BadToken => ("bad_token", "the token is not valid"),
             Self::ReadOnly => ("read_only", "the credentials are read-only"),
+            Self::WrongSecret => ("wrong_secret", "wrong secret"),
+            Self::UnknownKey => ("unknown_key", "the key is not the one that this node has registered"),
+            Self::ForeignOrigin => (
+                "foreign_origin",
+                "a web page of another origin may not write; to allow its host, add it to --http-names or \
+                 HttpPort::names",
+            ),
+            Self::ForeignHost => (
+                "foreign_host",
+                "the Host header has an unknown name; use an IP address, or add the name to --http-names or \
+                 HttpPort::names",
+            ),
+            Self::Unprotected => (
+                "unprotected",
+                "the cluster is closed, and this port lacks TLS or credentials. Give the node the cluster's secret, or \
+                 run `bequest access insecure`",
+            ),
         }
     }
 }

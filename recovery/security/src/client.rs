@@ -10,17 +10,17 @@ use std::time::SystemTime;
 
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
-use rustls::ClientConfig;
+use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::TlsConnector;
 
-use crate::material::{provider, IdentityPaths, Material};
+use crate::material::{provider, Identity, IdentityPaths, Material};
 use crate::refusal::Refusal;
 use crate::reload::{FileStatus, Reloading};
 use crate::tokens::parse_token;
-use crate::SecurityError;
+use crate::{Access, Cause, Secret, SecurityError};
 
 /// A connection, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static {}
@@ -31,7 +31,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static> Stream for S {}
 ///
 /// The server's certificate must name the host or IP address that the client connects to.
 #[derive(Clone, Debug)]
-pub struct ClientTls(Reloading<(Arc<ClientConfig>, Option<SystemTime>)>);
+pub struct ClientTls {
+    config: Reloading<(Arc<ClientConfig>, Option<SystemTime>)>,
+    /// The fingerprint of the secret that the settings derive from.
+    secret: Option<Arc<str>>,
+}
 
 impl ClientTls {
     /// Loads the CA certificates, and the client's certificate chain and key.
@@ -46,31 +50,75 @@ impl ClientTls {
             let mut material = Material::new();
             let roots = material.authorities(files, &ca)?;
             let identity = identity.as_ref().map(|paths| material.identity(files, paths)).transpose()?;
-            let builder = ClientConfig::builder_with_provider(provider())
-                .with_safe_default_protocol_versions()
-                .expect("the provider has the default versions")
-                .with_root_certificates(roots);
-            let mut config = match &identity {
-                Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
-                None => builder.with_no_client_auth(),
-            };
-            config.resumption = Resumption::disabled();
-            Ok((Arc::new(config), material.accept()))
-        });
-        config.map(Self)
+            Ok((client_config(roots, identity.as_ref()), material.accept()))
+        })?;
+        Ok(Self { config, secret: None })
+    }
+
+    /// Trusts the secret's CA, and presents no certificate.
+    pub fn from_secret(secret: &Secret) -> Self {
+        Self::with_identity(secret, None)
+    }
+
+    /// Trusts the secret's CA, and presents a certificate that opens its dedicated ensemble.
+    #[doc(hidden)]
+    pub fn for_zookeeper(secret: &Secret) -> Self {
+        Self::with_identity(secret, Some(&secret.zookeeper_client()))
+    }
+
+    fn with_identity(secret: &Secret, identity: Option<&Identity>) -> Self {
+        let config = Reloading::fixed((client_config(secret.roots(), identity), None));
+        Self { config, secret: Some(secret.fingerprint().into()) }
+    }
+
+    /// Returns whether the client has a certificate of its own.
+    #[doc(hidden)]
+    pub fn has_certificate(&self) -> bool {
+        self.config().client_auth_cert_resolver.has_certs()
+    }
+
+    /// Returns whether the settings derive from a [`Secret`].
+    #[doc(hidden)]
+    pub fn is_from_secret(&self) -> bool {
+        self.secret.is_some()
+    }
+
+    /// Explains an error of a handshake with these settings. Returns `None` unless TLS itself has failed.
+    #[doc(hidden)]
+    pub fn refusal(&self, error: &io::Error) -> Option<Refusal> {
+        let refusal = Refusal::of_io(error)?;
+        let (Some(fingerprint), Cause::UnknownCa) = (&self.secret, refusal.cause()) else { return Some(refusal) };
+        let detail = format!(
+            "the server's certificate is not from the secret with the fingerprint {fingerprint}; copy the cluster's \
+             secret again. `bequest secret show` prints the fingerprint on each host"
+        );
+        Some(Refusal::new(Cause::WrongSecret, detail))
     }
 
     /// Returns the current configuration. Call this for each connection, so that reloads take effect.
     pub fn config(&self) -> Arc<ClientConfig> {
-        let (config, _) = &*self.0.get();
+        let (config, _) = &*self.config.get();
         Arc::clone(config)
     }
 
     /// Returns the first expiry among the client's chain and the CAs, and whether reloading fails.
     pub fn status(&self) -> FileStatus {
-        let (_, expiry) = *self.0.get();
-        self.0.status(expiry)
+        let (_, expiry) = *self.config.get();
+        self.config.status(expiry)
     }
+}
+
+fn client_config(roots: Arc<RootCertStore>, identity: Option<&Identity>) -> Arc<ClientConfig> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("the provider has the default versions")
+        .with_root_certificates(roots);
+    let mut config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
+        None => builder.with_no_client_auth(),
+    };
+    config.resumption = Resumption::disabled();
+    Arc::new(config)
 }
 
 /// How to connect and authenticate to a node's client port. The default is plaintext without a token.
@@ -83,6 +131,11 @@ pub struct ClientCredentials {
 }
 
 impl ClientCredentials {
+    /// Uses TLS with the secret's CA, and its read-write token.
+    pub fn from_secret(secret: &Secret) -> Self {
+        Self::default().with_tls(ClientTls::from_secret(secret)).with_token(&secret.token(Access::ReadWrite))
+    }
+
     /// Uses TLS for every connection, whatever the endpoint's scheme.
     #[must_use]
     pub fn with_tls(self, tls: ClientTls) -> Self {
@@ -145,12 +198,17 @@ impl ClientCredentials {
         let mut config = ClientConfig::clone(&tls.config());
         config.alpn_protocols = vec![alpn.to_vec()];
         let stream = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, stream)).await;
-        Ok(Box::new(Explained(stream.map_err(explain)?)))
+        let stream = stream.map_err(|error| tls.refusal(&error).map_or(error, denied))?;
+        Ok(Box::new(Explained(stream)))
     }
 }
 
 fn explain(error: io::Error) -> io::Error {
-    Refusal::of_io(&error).map_or(error, |why| io::Error::new(ErrorKind::PermissionDenied, why))
+    Refusal::of_io(&error).map_or(error, denied)
+}
+
+fn denied(refusal: Refusal) -> io::Error {
+    io::Error::new(ErrorKind::PermissionDenied, refusal)
 }
 
 /// Explains errors after the handshake: in TLS 1.3, the rejection of a client's certificate arrives with the first

@@ -27,6 +27,9 @@ pub(crate) fn explain(error: &Error) -> (Cause, String) {
             PeerIncompatible::NoSignatureSchemesInCommon
             | PeerIncompatible::NoCertificateRequestSignatureSchemesInCommon,
         ) => format!("the two sides have no key type in common; use {SUPPORTED_KEYS}"),
+        Error::PeerIncompatible(
+            PeerIncompatible::IncorrectCertificateTypeExtension | PeerIncompatible::UnsolicitedCertificateTypeExtension,
+        ) => "only one side has a peer certificate; give every node one, or none".to_owned(),
         Error::PeerIncompatible(why) => {
             format!("the two sides have no TLS version or cipher in common; enable TLS 1.3 on the other side ({why:?})")
         }
@@ -41,8 +44,11 @@ fn certificate(error: &CertificateError) -> (Cause, String) {
     match error {
         Bad::UnknownIssuer => (
             Cause::UnknownCa,
-            "add its issuer to the CA file, or append the intermediate certificates to its own file".to_owned(),
+            "add its issuer to the CA file, or append the intermediate certificates to its own file. A CA file that \
+             was made from a secret fits only that secret"
+                .to_owned(),
         ),
+        Bad::ApplicationVerificationFailure => (Cause::UnknownKey, "another process answers".to_owned()),
         Bad::BadSignature => (
             Cause::UnknownCa,
             "its issuer only has the name of a trusted CA, or an RSA key is below 2048 bits; update the CA file, or \
@@ -58,7 +64,11 @@ fn certificate(error: &CertificateError) -> (Cause, String) {
         Bad::Expired | Bad::NotValidYet => (Cause::Expired, "renew it, and check both clocks".to_owned()),
         Bad::NotValidForName | Bad::NotValidForNameContext { .. } => (
             Cause::WrongName,
-            format!("{}; add the name to its subjectAltName, as the common name (CN) does not count", quote(error)),
+            format!(
+                "{}; add the name to its subjectAltName, as the common name (CN) does not count. For a node with a \
+                 secret, use --http-names",
+                quote(error)
+            ),
         ),
         Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. } => {
             (Cause::Handshake, format!("{}; issue it with extendedKeyUsage=serverAuth,clientAuth", quote(error)))

@@ -4,12 +4,12 @@
 //!
 //! | Connection | Type |
 //! |---|---|
-//! | Between nodes | [`PeerTls`] |
+//! | Between nodes | [`PeerKey`], or [`PeerTls`] with configured certificates |
 //! | From clients | [`ClientPort`], with [`ServerTls`] and [`Tokens`] |
 //! | To a node | [`ClientCredentials`] |
 //! | To a node or to ZooKeeper | [`ClientTls`] |
 //!
-//! Certificates and keys are PEM files. Each type checks its files when it is loaded, and a thread reloads them within
+//! A [`Secret`] yields the last three. Otherwise, certificates and keys are PEM files. Each type checks its files when it is loaded, and a thread reloads them within
 //! about a second of a change. If the new content is invalid, the old content stays in use and a warning is logged. A
 //! reload affects new connections; established ones stay open.
 
@@ -26,11 +26,14 @@ mod explain;
 mod files;
 mod handshake;
 mod material;
+mod names;
 mod peer;
+mod peer_key;
 mod pem;
 mod port;
 mod refusal;
 mod reload;
+mod secret;
 mod server;
 mod tokens;
 
@@ -40,9 +43,12 @@ pub use error::SecurityError;
 pub use files::{entries, read as read_file, Files};
 pub use handshake::{is_tls, Handshakes, Slot};
 pub use material::parse_authorities;
+pub use names::{HostName, HostNameError};
 pub use peer::PeerTls;
+pub use peer_key::PeerKey;
 pub use port::{accept_opened, Accepted, Caller, ClientPort};
 pub use refusal::{Refusal, Refusals};
 pub use reload::{FileStatus, Reloading};
+pub use secret::{EnsembleKind, Secret};
 pub use server::ServerTls;
 pub use tokens::{Access, TokenTable, Tokens};

@@ -64,6 +64,11 @@ impl IdentityPaths {
 pub(crate) struct Identity(Arc<CertifiedKey>);
 
 impl Identity {
+    /// Takes a certificate that this process has just issued, and its key.
+    pub(crate) fn generated(certificate: CertificateDer<'static>, key: PrivateKeyDer<'static>) -> Self {
+        Self(Arc::new(CertifiedKey::from_der(vec![certificate], key, &provider()).expect("the key matches")))
+    }
+
     /// The certificate and its intermediates.
     pub(crate) fn chain(&self) -> (&CertificateDer<'static>, &[CertificateDer<'static>]) {
         self.0.cert.split_first().expect("an empty chain is refused")

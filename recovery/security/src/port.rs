@@ -1,10 +1,10 @@
 //! Authentication on the client port: the handshake of each connection, and the credentials of each request.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 use std::future::{ready, Future};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base64::engine::general_purpose::STANDARD;
@@ -17,9 +17,10 @@ use tokio::net::TcpStream;
 use crate::cause::Cause;
 use crate::client::Stream;
 use crate::handshake::{self, is_tls, Handshakes};
-use crate::refusal::{Refusal, Refusals};
+use crate::refusal::{Refusal, Refusals, Tally};
 use crate::server::{access_of, ServerTls};
 use crate::tokens::{Access, Tokens};
+use crate::{HostName, Secret};
 
 const HANDSHAKES_MAX: usize = 1024;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,6 +37,9 @@ const USE_TLS: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/jso
 pub struct ClientPort {
     tls: Option<ServerTls>,
     tokens: Option<Tokens>,
+    names: Arc<[HostName]>,
+    /// The requests without TLS or credentials, if the port admits those although it has both.
+    anonymous: Option<Arc<Mutex<Tally>>>,
     handshakes: Arc<Handshakes>,
     refusals: Arc<Refusals>,
 }
@@ -49,6 +53,12 @@ pub struct Accepted {
     pub caller: Caller,
 }
 
+impl Accepted {
+    fn plaintext(stream: impl Stream, from: SocketAddr) -> Self {
+        Self { stream: Box::new(stream), caller: Caller { address: from, certificate: None, is_tls: false } }
+    }
+}
+
 /// What a connection shows about the sender of its requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -57,12 +67,15 @@ pub struct Caller {
     pub address: SocketAddr,
     /// The access that the client's certificate grants, if it presented one.
     pub certificate: Option<Access>,
+    /// Whether the connection is encrypted.
+    pub is_tls: bool,
 }
 
 impl Default for ClientPort {
     fn default() -> Self {
         let handshakes = Arc::new(Handshakes::new(HANDSHAKES_MAX, HANDSHAKE_TIMEOUT));
-        Self { tls: None, tokens: None, handshakes, refusals: Arc::new(Refusals::new("client")) }
+        let refusals = Arc::new(Refusals::new("client"));
+        Self { tls: None, tokens: None, names: Arc::default(), anonymous: None, handshakes, refusals }
     }
 }
 
@@ -77,6 +90,29 @@ impl ClientPort {
     #[must_use]
     pub fn with_tokens(self, tokens: Tokens) -> Self {
         Self { tokens: Some(tokens), ..self }
+    }
+
+    /// Takes TLS and tokens from a secret, as far as they are not set. The certificate is for `own_names`, for the
+    /// port's [other names](Self::with_names) and for loopback.
+    #[must_use]
+    pub fn with_secret(mut self, secret: &Secret, own_names: &[HostName]) -> Self {
+        self.tls.get_or_insert_with(|| ServerTls::from_secret(secret, &[own_names, &self.names].concat()));
+        self.tokens.get_or_insert_with(|| Tokens::from_secret(secret));
+        self
+    }
+
+    /// Sets further names by which clients reach the port, such as those of proxies. Web pages on these hosts may write.
+    #[must_use]
+    pub fn with_names(self, names: impl IntoIterator<Item = HostName>) -> Self {
+        Self { names: names.into_iter().collect(), ..self }
+    }
+
+    /// Also admits clients without TLS or credentials, with write access, and counts their requests.
+    ///
+    /// Use it only while the clients of an open cluster move to TLS and tokens. A wrong token is still refused.
+    #[must_use]
+    pub fn admitting_anonymous(self) -> Self {
+        Self { anonymous: Some(Arc::default()), ..self }
     }
 
     /// Limits pending handshakes to half of the server's connection limit, and to 1,024.
@@ -96,6 +132,33 @@ impl ClientPort {
         self.tokens.as_ref()
     }
 
+    /// Returns the port's [further names](Self::with_names).
+    pub fn names(&self) -> &[HostName] {
+        &self.names
+    }
+
+    /// Returns how many requests only [`admitting_anonymous`](Self::admitting_anonymous) has let in, if that is set.
+    pub fn anonymous_requests(&self) -> Option<u64> {
+        self.anonymous().map(|tally| tally.count)
+    }
+
+    /// Counts a request if it has neither TLS nor credentials, or only one of them, and the port admits it regardless.
+    #[doc(hidden)]
+    pub fn record_if_anonymous(&self, caller: &Caller, headers: &HeaderMap) {
+        let Some(mut tally) = self.anonymous() else { return };
+        let has_credentials = caller.certificate.is_some() || self.token(headers).is_some();
+        if caller.is_tls && has_credentials {
+            return;
+        }
+        if let Some(total) = tally.add() {
+            tracing::warn!(from = %caller.address, total, "admitted a client that lacks TLS or credentials");
+        }
+    }
+
+    fn anonymous(&self) -> Option<MutexGuard<'_, Tally>> {
+        self.anonymous.as_ref().map(|tally| tally.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Returns the counts of refused connections and requests.
     pub fn refusals(&self) -> &Refusals {
         &self.refusals
@@ -106,18 +169,33 @@ impl ClientPort {
         self.tokens.is_some() || self.tls.as_ref().is_some_and(ServerTls::verifies_clients)
     }
 
+    /// Returns whether clients must use TLS.
+    pub fn requires_tls(&self) -> bool {
+        self.tls.is_some() && self.anonymous.is_none()
+    }
+
+    /// Returns whether a request without credentials is served.
+    pub fn admits_anonymous(&self) -> bool {
+        self.anonymous.is_some() || !self.requires_credentials()
+    }
+
+    /// Returns whether a port at `address` can be reached from other hosts without TLS, or without credentials.
+    pub fn is_exposed(&self, address: SocketAddr) -> bool {
+        !address.ip().to_canonical().is_loopback() && (self.admits_anonymous() || self.tls.is_none())
+    }
+
     /// Logs a warning if the port listens beyond loopback without authentication, or takes tokens without TLS.
     pub fn warn_if_exposed(&self, address: SocketAddr) {
-        if address.ip().to_canonical().is_loopback() {
+        if !self.is_exposed(address) {
             return;
         }
-        if !self.requires_credentials() {
+        if self.admits_anonymous() {
             tracing::warn!(
                 %address,
-                "the client port has no authentication: anyone who reaches it can read and write; configure tokens or a \
-                 client CA (--http-tokens, --http-client-ca)"
+                "the client port has no authentication: anyone who reaches it can read and write; give the node a \
+                 secret (--secret-file), tokens or a client CA"
             );
-        } else if self.tls.is_none() {
+        } else {
             tracing::warn!(%address, "tokens cross the network unencrypted; configure TLS (--http-cert, --http-key)");
         }
     }
@@ -136,6 +214,9 @@ impl ClientPort {
         from: SocketAddr,
     ) -> Option<Accepted> {
         if !is_tls(stream.borrow()).await.ok()? {
+            if self.anonymous.is_some() {
+                return Some(Accepted::plaintext(stream, from));
+            }
             self.refusals.record(&Cause::Plaintext.into(), from);
             stream.write_all(USE_TLS.as_bytes()).await.ok()?;
             handshake::linger(stream).await;
@@ -148,7 +229,7 @@ impl ClientPort {
         };
         let stream = handshake::accept(tls.config(), stream, record).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).map(access_of);
-        Some(Accepted { stream: Box::new(stream), caller: Caller { address: from, certificate } })
+        Some(Accepted { stream: Box::new(stream), caller: Caller { address: from, certificate, is_tls: true } })
     }
 
     /// Returns the access of a request with these headers.
@@ -162,20 +243,45 @@ impl ClientPort {
         if !self.requires_credentials() {
             return Ok(Access::ReadWrite);
         }
-        let header = headers.get(AUTHORIZATION).or_else(|| headers.get(ETCD_TOKEN));
-        let (access, is_automatic) = match self.tokens.as_ref().zip(header) {
-            None => (caller.certificate.ok_or(Cause::NoCredentials)?, true),
-            Some((tokens, header)) => match after_scheme(header.as_bytes(), b"basic ") {
-                Some(basic) => (password(basic).and_then(|token| tokens.access(&token)).ok_or(Cause::BadToken)?, true),
-                None => {
-                    let token = after_scheme(header.as_bytes(), b"bearer ").unwrap_or(header.as_bytes());
-                    (tokens.access(token).ok_or(Cause::BadToken)?, false)
-                }
-            },
+        let (access, is_automatic) = match (self.token(headers), caller.certificate) {
+            (Some(Presented { tokens, token, is_password }), _) => {
+                (tokens.access(&token).ok_or(Cause::BadToken)?, is_password)
+            }
+            (None, Some(access)) => (access, true),
+            (None, None) if self.anonymous.is_some() => (Access::ReadWrite, false),
+            (None, None) => return Err(Cause::NoCredentials.into()),
         };
         // A browser adds certificates and passwords by itself, also to a POST that a foreign page makes.
         Ok(if is_automatic && headers.contains_key(ORIGIN) { Access::ReadOnly } else { access })
     }
+
+    /// Returns a future that completes once the token in these headers grants less than `access`. Returns `None` if that
+    /// cannot happen.
+    #[doc(hidden)]
+    pub fn revocation(&self, headers: &HeaderMap, access: Access) -> Option<impl Future<Output = ()> + Send + 'static> {
+        self.tokens.as_ref().filter(|tokens| tokens.can_change())?;
+        let Presented { tokens, token, .. } = self.token(headers)?;
+        Some(tokens.revocation(token.into_owned(), access))
+    }
+
+    /// Returns the token of a request, if it has one and the port takes tokens. A malformed one is empty.
+    fn token<'a>(&'a self, headers: &'a HeaderMap) -> Option<Presented<'a>> {
+        let tokens = self.tokens.as_ref()?;
+        let header = headers.get(AUTHORIZATION).or_else(|| headers.get(ETCD_TOKEN))?.as_bytes();
+        let basic = after_scheme(header, b"basic ");
+        let token = match basic {
+            Some(basic) => password(basic).unwrap_or_default().into(),
+            None => after_scheme(header, b"bearer ").unwrap_or(header).into(),
+        };
+        Some(Presented { tokens, token, is_password: basic.is_some() })
+    }
+}
+
+/// A request's token, and those that it must be among.
+struct Presented<'a> {
+    tokens: &'a Tokens,
+    token: Cow<'a, [u8]>,
+    is_password: bool,
 }
 
 /// Does the work of [`ClientPort::accept`] on the stream that `opening` returns. With TLS, the limits on handshakes
@@ -185,10 +291,7 @@ pub async fn accept_opened<S: Stream + Borrow<TcpStream>>(
     opening: impl Future<Output = Option<S>>,
     from: SocketAddr,
 ) -> Option<Accepted> {
-    let Some(tls) = &port.tls else {
-        let caller = Caller { address: from, certificate: None };
-        return Some(Accepted { stream: Box::new(opening.await?), caller });
-    };
+    let Some(tls) = &port.tls else { return Some(Accepted::plaintext(opening.await?, from)) };
     let handshake = Box::pin(async { port.handshake(tls, opening.await?, from).await });
     match port.handshakes.admit(from.ip()).run(handshake).await {
         Ok(accepted) => accepted,

@@ -31,9 +31,13 @@ impl Refusal {
         error.get_ref()?.downcast_ref().map(Self::of_tls)
     }
 
+    pub(crate) fn new(cause: Cause, detail: String) -> Self {
+        Self { cause, detail: Some(detail) }
+    }
+
     pub(crate) fn of_tls(error: &rustls::Error) -> Self {
         let (cause, detail) = explain(error);
-        Self { cause, detail: Some(detail) }
+        Self::new(cause, detail)
     }
 }
 
@@ -64,9 +68,21 @@ pub struct Refusals {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Tally {
-    count: u64,
+pub(crate) struct Tally {
+    pub(crate) count: u64,
     logged: Option<Instant>,
+}
+
+impl Tally {
+    /// Counts an event. Returns the total if the event is to be logged.
+    pub(crate) fn add(&mut self) -> Option<u64> {
+        self.count += 1;
+        if self.logged.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
+            return None;
+        }
+        self.logged = Some(Instant::now());
+        Some(self.count)
+    }
 }
 
 impl Refusals {
@@ -82,15 +98,7 @@ impl Refusals {
 
     /// Counts a refusal, and logs it unless its cause was logged within the last 10 s.
     pub fn record(&self, refusal: &Refusal, from: SocketAddr) {
-        let mut tallies = self.tallies();
-        let tally = &mut tallies[refusal.cause as usize];
-        tally.count += 1;
-        if tally.logged.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
-            return;
-        }
-        tally.logged = Some(Instant::now());
-        let total = tally.count;
-        drop(tallies);
+        let Some(total) = self.tallies()[refusal.cause as usize].add() else { return };
         tracing::warn!(%from, cause = %refusal.cause.as_str(), total, "refused a {}: {refusal}", self.port);
     }
 

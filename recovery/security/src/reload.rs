@@ -46,8 +46,7 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         parse: impl Fn(&Files) -> Result<T, SecurityError> + Send + 'static,
     ) -> Result<Self, SecurityError> {
         let loaded = Files::read(&paths)?;
-        let current = watch::Sender::new(Arc::new(parse(&loaded)?));
-        let shared = Arc::new(Shared { paths, current, is_failing: AtomicBool::new(false) });
+        let Self(shared) = Self::new(paths, parse(&loaded)?);
         // A pipe, as from `<(command)`, can be read only once.
         let pipes: Vec<_> = shared.paths.iter().filter(|path| !path.is_file()).cloned().collect();
         if pipes.len() < shared.paths.len() {
@@ -57,6 +56,20 @@ impl<T: Send + Sync + 'static> Reloading<T> {
             thread.spawn(move || poller.run(&shared)).map_err(SecurityError::Thread)?;
         }
         Ok(Self(shared))
+    }
+
+    /// Holds a value that comes from no file, and never changes.
+    pub fn fixed(value: T) -> Self {
+        Self::new(Vec::new(), value)
+    }
+
+    fn new(paths: Vec<PathBuf>, value: T) -> Self {
+        let current = watch::Sender::new(Arc::new(value));
+        Self(Arc::new(Shared { paths, current, is_failing: AtomicBool::new(false) }))
+    }
+
+    pub(crate) fn is_fixed(&self) -> bool {
+        self.0.paths.is_empty()
     }
 
     /// Returns the current value.

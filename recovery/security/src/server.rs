@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::ServerConfig;
 
-use crate::material::{check_name, provider, IdentityPaths, Material};
+use crate::material::{check_name, provider, Identity, IdentityPaths, Material};
 use crate::reload::{FileStatus, Reloading};
 use crate::tokens::Access;
-use crate::SecurityError;
+use crate::{HostName, Secret, SecurityError};
 
 const READ_ONLY_NAME: &str = "bequest-read-only";
 
@@ -54,18 +55,15 @@ impl ServerTls {
                     .expect("there is a CA"),
                 None => WebPkiClientVerifier::no_client_auth(),
             };
-            let mut config = ServerConfig::builder_with_provider(provider())
-                .with_safe_default_protocol_versions()
-                .expect("the provider has the default versions")
-                .with_client_cert_verifier(verifier)
-                .with_cert_resolver(identity.resolver());
-            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-            // A resumed session would skip the check of the client's certificate, which may have expired since.
-            config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.send_tls13_tickets = 0;
-            Ok((Arc::new(config), material.accept()))
+            Ok((server_config(&identity, verifier), material.accept()))
         })?;
         Ok(Self { config, verifies_clients: client_ca.is_some() })
+    }
+
+    /// Issues a certificate for `names` and for loopback, with the secret's CA. It accepts no client certificates.
+    pub fn from_secret(secret: &Secret, names: &[HostName]) -> Self {
+        let config = server_config(&secret.client_port(names), WebPkiClientVerifier::no_client_auth());
+        Self { config: Reloading::fixed((config, None)), verifies_clients: false }
     }
 
     /// Returns the first expiry among the chain and the CAs, and whether reloading fails.
@@ -82,6 +80,19 @@ impl ServerTls {
     pub(crate) fn verifies_clients(&self) -> bool {
         self.verifies_clients
     }
+}
+
+fn server_config(identity: &Identity, verifier: Arc<dyn ClientCertVerifier>) -> Arc<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("the provider has the default versions")
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(identity.resolver());
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // A resumed session would skip the check of the client's certificate, which may have expired since.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Arc::new(config)
 }
 
 /// The access that a verified client certificate grants.

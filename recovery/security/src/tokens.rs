@@ -1,10 +1,11 @@
 //! Bearer tokens, and the file that lists them.
 
+use std::future::{pending, Future};
 use std::path::Path;
 
 use crate::files::{entries, BYTE_ORDER_MARK};
 use crate::reload::{FileStatus, Reloading};
-use crate::SecurityError;
+use crate::{Secret, SecurityError};
 
 /// Guesses are not rate-limited, so short tokens are refused.
 const TOKEN_LENGTH: std::ops::RangeInclusive<usize> = 16..=1024;
@@ -36,9 +37,30 @@ impl Tokens {
         Reloading::start("token file", vec![path.clone()], move |files| files.parse(&path, TokenTable::parse)).map(Self)
     }
 
+    /// Returns the two [tokens of a secret](Secret::token).
+    pub fn from_secret(secret: &Secret) -> Self {
+        let entry = |access| (blake3::hash(secret.token(access).as_bytes()), access);
+        Self(Reloading::fixed(TokenTable([Access::ReadOnly, Access::ReadWrite].map(entry).into())))
+    }
+
     /// Returns the access that `token` grants, if it is listed.
     pub fn access(&self, token: &[u8]) -> Option<Access> {
         self.0.get().access(token)
+    }
+
+    pub(crate) fn can_change(&self) -> bool {
+        !self.0.is_fixed()
+    }
+
+    /// Completes once `token` grants less than `access`.
+    pub(crate) fn revocation(&self, token: Vec<u8>, access: Access) -> impl Future<Output = ()> + Send + 'static {
+        let mut tables = self.0.subscribe();
+        async move {
+            let is_revoked = tables.wait_for(|table| table.access(&token) < Some(access)).await.is_ok();
+            if !is_revoked {
+                pending::<()>().await;
+            }
+        }
     }
 
     /// Returns whether reloading fails.
