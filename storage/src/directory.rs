@@ -18,7 +18,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -33,6 +33,8 @@ pub(crate) const CONDEMNED_FILE: &str = "condemned";
 const DAMAGED_PREFIX: &str = "damaged-";
 const OLD_PREFIX: &str = "old-";
 pub(crate) const IDENTITY_FILE: &str = "node-identity";
+const PRIVATE: u32 = 0o700;
+const OTHERS: u32 = 0o007;
 
 /// The formats that this version reads. Lower numbers were never released and are quarantined.
 ///
@@ -67,7 +69,7 @@ pub(crate) struct Moved {
 }
 
 impl Directory {
-    /// Locks `path`, creating it if necessary.
+    /// Locks `path`, creating it if necessary, and makes it private.
     pub(crate) fn lock(path: &Path) -> Result<Self, StorageError> {
         // The target of a link is not created, because it may be on a volume that is not mounted.
         if path.is_symlink() {
@@ -78,7 +80,21 @@ impl Directory {
             // Check before creating the lock file, so that a foreign directory is left untouched.
             refuse_foreign(path)?;
         }
-        Ok(Self { path: path.to_owned(), lock: take_lock(path)?, condemning: Mutex::default() })
+        let directory = Self { path: path.to_owned(), lock: take_lock(path)?, condemning: Mutex::default() };
+        directory.make_private();
+        Ok(directory)
+    }
+
+    /// Closes the directory if every user may enter it. A narrower mode is the operator's choice, and stays.
+    ///
+    /// Only the owner can change a mode, and some file systems have none. A mount point often belongs to root, so the
+    /// directory that holds the data is closed as well.
+    fn make_private(&self) {
+        for path in [self.path.clone(), self.database()] {
+            if fs::metadata(&path).is_ok_and(|found| found.mode() & OTHERS != 0) {
+                let _ = fs::set_permissions(&path, fs::Permissions::from_mode(PRIVATE));
+            }
+        }
     }
 
     /// Reads the format. Changes nothing.
@@ -120,6 +136,7 @@ impl Directory {
 
     /// Declares the files of `format` complete: from now on, a missing one is corruption.
     pub(crate) fn set_format(&self, format: Format) -> Result<(), StorageError> {
+        self.make_private();
         let body = format!("bequest-storage format={}", format as u32);
         let text = format!("{body} crc={:08x}\n", crc32c::crc32c(body.as_bytes()));
         write_durably(&self.path, FORMAT_FILE, text.as_bytes())

@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -34,7 +35,8 @@ impl Purpose {
 
     pub(super) fn create_in(self, dir: &Path) -> io::Result<TempDir> {
         let prefix = format!("{}{MARK}", self.prefix());
-        tempfile::Builder::new().prefix(&prefix).rand_bytes(RANDOM_CHARS).tempdir_in(dir)
+        let private = fs::Permissions::from_mode(0o700);
+        tempfile::Builder::new().prefix(&prefix).rand_bytes(RANDOM_CHARS).permissions(private).tempdir_in(dir)
     }
 }
 

@@ -1,12 +1,16 @@
 //! Helpers for the programs that test and benchmark nodes: a data folder, signal handling, and text for reports.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tokio::signal::unix::{signal, SignalKind};
 
 use crate::error::{file_error, Error};
 
-/// Creates the folder for a run's data. Returns its path, and whether it is a temporary folder for this run alone.
+const PRIVATE: u32 = 0o700;
+
+/// Creates the private folder for a run's data. Returns its path, and whether it is a temporary folder for this run alone.
 ///
 /// `given` must be empty or not exist yet, because a run begins with empty disks.
 ///
@@ -18,10 +22,13 @@ pub fn data_folder(program: &str, given: Option<&Path>) -> Result<(PathBuf, bool
             return Err(Error::NotEmpty { dir: dir.to_owned() });
         }
         std::fs::create_dir_all(dir).map_err(file_error("make (check --dir)", dir))?;
+        // Only the owner can change the mode of an existing folder.
+        let _ = std::fs::set_permissions(dir, Permissions::from_mode(PRIVATE));
         // The path must be absolute, because children have other working directories.
         return Ok((dir.canonicalize().map_err(file_error("find (check --dir)", dir))?, false));
     }
-    let dir = tempfile::Builder::new().prefix(&format!("{program}-")).tempdir();
+    let dir =
+        tempfile::Builder::new().prefix(&format!("{program}-")).permissions(Permissions::from_mode(PRIVATE)).tempdir();
     let dir = dir.map_err(file_error("make a folder (name one by --dir) in", &std::env::temp_dir()))?;
     Ok((dir.keep(), true))
 }

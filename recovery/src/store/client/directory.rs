@@ -6,8 +6,9 @@
 mod access;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +27,11 @@ const MARKER: &str = "bequest-store";
 const DEPTH: usize = 3;
 /// A deletion can remove an empty directory just after a writer has created it.
 const WRITE_ATTEMPTS_MAX: usize = 5;
+/// The mode of the directories that hold objects, until [`inherit`] shares them.
+const PRIVATE: u32 = 0o700;
+/// The root and its marker hold no data, and the operator may yet give them to another user.
+const BY_UMASK: u32 = 0o777;
+const NOT_EXECUTABLE: u32 = 0o666;
 
 pub(super) struct Directory {
     root: Arc<Root>,
@@ -45,7 +51,7 @@ impl Directory {
             let marker = root.path.join(MARKER);
             let text = "Marks a snapshot store of bequest. Do not delete this file.\n";
             let missing = root.path.ancestors().take_while(|directory| !directory.exists()).count();
-            root.write(&marker, missing, text.as_bytes()).map_err(failed("write", &marker))
+            root.write(&marker, missing, BY_UMASK, text.as_bytes()).map_err(failed("write", &marker))
         })
         .await
     }
@@ -55,7 +61,7 @@ impl Directory {
             let path = root.path.join(name.to_string());
             for attempt in 1.. {
                 root.require_marker()?;
-                match root.write(&path, DEPTH, &bytes) {
+                match root.write(&path, DEPTH, PRIVATE, &bytes) {
                     Ok(()) => break,
                     Err(error) if attempt < WRITE_ATTEMPTS_MAX && error.kind() == ErrorKind::NotFound => {}
                     Err(error) => return Err(failed("write", &path)(error)),
@@ -134,16 +140,16 @@ impl Root {
     }
 
     /// Replaces a file atomically and durably. Creates the `depth` directories above it, as far as they are missing.
-    fn write(&self, path: &Path, depth: usize, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, path: &Path, depth: usize, mode: u32, bytes: &[u8]) -> io::Result<()> {
         let ancestors: Vec<_> = path.ancestors().skip(1).take(depth + 1).collect();
         for directory in ancestors.iter().take(depth).rev() {
-            match fs::create_dir(directory) {
+            match DirBuilder::new().mode(mode).create(directory) {
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
                 // An existing directory needs this step too, because its creator may have crashed before it.
                 _ => inherit(&File::open(directory)?, directory)?,
             }
         }
-        let (mut file, staged) = stage(path)?;
+        let (mut file, staged) = stage(path, mode & NOT_EXECUTABLE)?;
         let written = inherit(&file, &staged).and_then(|()| file.write_all(bytes)).and_then(|()| file.sync_all());
         if let Err(error) = written.and_then(|()| fs::rename(&staged, path)) {
             drop(fs::remove_file(&staged));
@@ -224,12 +230,12 @@ impl Root {
 }
 
 /// Creates the first free one of the files `PATH#1`, `PATH#2` and so on.
-fn stage(path: &Path) -> io::Result<(File, PathBuf)> {
+fn stage(path: &Path, mode: u32) -> io::Result<(File, PathBuf)> {
     let mut attempt = 0_u64;
     loop {
         attempt += 1;
         let staged = PathBuf::from(format!("{}#{attempt}", path.display()));
-        match File::create_new(&staged) {
+        match File::options().write(true).create_new(true).mode(mode).open(&staged) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             file => return Ok((file?, staged)),
         }

@@ -9,7 +9,10 @@ use crate::store::client::error::Fault;
 
 const STICKY: u32 = 0o1000;
 
-/// Gives the file or directory at `path`, which is open as `entry`, to those who may write to its parent.
+/// Gives the file or directory at `path`, which is open as `entry`, to those with whom its parent is shared.
+///
+/// The right to write shows that. So does a group's right to read what others cannot. A parent that everybody can only
+/// read is the usual result of `mkdir`, and shares nothing.
 ///
 /// Only root can change an owner, and some file systems have none, so a refusal is not an error. A node reports it if
 /// it lacks access.
@@ -21,7 +24,9 @@ pub(super) fn inherit(entry: &File, path: &Path) -> io::Result<()> {
     if (named.dev(), named.ino()) != (own.dev(), own.ino()) {
         return Ok(());
     }
-    let is_shared = parent.mode() & 0o020 != 0 && parent.mode() & STICKY == 0;
+    let group_writes = parent.mode() & 0o020 != 0 && parent.mode() & STICKY == 0;
+    let only_group_reads = parent.mode() & 0o044 == 0o040;
+    let is_shared = group_writes || only_group_reads;
     let is_public = parent.mode() & 0o002 != 0 && parent.mode() & STICKY == 0;
     let mut has_group = own.gid() == parent.gid();
     if own.uid() == 0 && parent.uid() != 0 {
@@ -34,7 +39,8 @@ pub(super) fn inherit(entry: &File, path: &Path) -> io::Result<()> {
         has_group = fchown(entry, None, Some(parent.gid())).is_ok();
     }
     let rights = if own.is_dir() { 0o7 } else { 0o4 };
-    let group_rights = if is_shared && has_group { rights << 3 } else { 0 };
+    let shared_rights = if group_writes { rights } else { rights & 0o5 };
+    let group_rights = if is_shared && has_group { shared_rights << 3 } else { 0 };
     let public_rights = if is_public { rights } else { 0 };
     let wanted = group_rights | public_rights;
     if own.mode() & wanted != wanted {
