@@ -276,7 +276,9 @@ pub enum GroupError {
         path: String,
     },
     /// ZooKeeper denies access.
-    #[error("access denied by zookeeper: path={path}; check the ACL and the credentials in the address")]
+    #[error(
+        "access denied by zookeeper: path={path}; check the ACL, and look for a wrong secret or wrong credentials"
+    )]
     Denied {
         /// The znode's path.
         path: String,
@@ -390,7 +392,9 @@ pub enum NodeError {
         address: String,
     },
     /// ZooKeeper denies access.
-    #[error("access denied by zookeeper: path={path}; check the ACL and the credentials in the address")]
+    #[error(
+        "access denied by zookeeper: path={path}; check the ACL, and look for a wrong secret or wrong credentials"
+    )]
     Denied {
         /// The znode's path.
         path: String,

@@ -24,7 +24,7 @@ mod unread;
 
 use std::fmt;
 use std::io::ErrorKind;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -46,12 +46,16 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout, Instant};
 
 use self::admission::Admission;
+use self::connection::Ends;
+pub(crate) use self::etcd::waits_for_others;
 use self::label::Label;
 use self::overload::{Overload, Overloads};
 use crate::client::group::Group;
 use crate::driver::sync::lock;
 use crate::replica::status::{ReplicaRole, Status};
-use crate::security::{guard, ClientPort};
+use crate::security::gate::Gate;
+use crate::security::guard::require_credentials;
+use crate::security::{ClientPort, HostName};
 
 /// Time after which a silent connection is closed. The outcome of a request in flight is then unknown.
 const IDLE_MAX: Duration = Duration::from_secs(120);
@@ -71,6 +75,9 @@ pub struct PortServer(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     security: ClientPort,
+    /// The names that the node listens on or advertises.
+    own_names: Vec<HostName>,
+    gate: Gate,
     idle_max: Duration,
     phase: watch::Sender<Phase>,
     admission: Arc<Admission>,
@@ -99,15 +106,17 @@ impl PortServer {
     }
 
     /// Creates a server that gRPC clients do not use until [`set_ready`](Self::set_ready) is called.
-    pub fn new(security: ClientPort) -> Self {
-        Self::with_limits(security, Self::connections_max(), IDLE_MAX)
+    pub fn new(security: ClientPort, own_names: Vec<HostName>) -> Self {
+        Self::with_limits(security, own_names, Self::connections_max(), IDLE_MAX)
     }
 
-    fn with_limits(security: ClientPort, connections_max: usize, idle_max: Duration) -> Self {
+    fn with_limits(security: ClientPort, own_names: Vec<HostName>, connections_max: usize, idle_max: Duration) -> Self {
         let phase = watch::Sender::new(Phase::Starting);
         let admission = Arc::new(Admission::new(connections_max));
         Self(Arc::new(Shared {
             security,
+            own_names,
+            gate: Gate::open(),
             idle_max,
             phase,
             admission,
@@ -164,7 +173,18 @@ impl PortServer {
         &self.0.security
     }
 
-    /// Serves `router` behind the [`guard`], until the port is closed and its last connection has ended.
+    /// For an embedded port at `address`: if strangers can use it, closes its gate, and returns that.
+    pub(crate) fn close_if_exposed(&self, address: SocketAddr) -> Option<Gate> {
+        let Shared { security, gate, .. } = &*self.0;
+        if !security.is_exposed(address) {
+            return None;
+        }
+        security.warn_if_exposed(address);
+        gate.await_record();
+        Some(gate.clone())
+    }
+
+    /// Serves `router` behind the [guard](crate::security::guard()), until the port is closed and its last connection has ended.
     ///
     /// Dropping the future closes all connections.
     pub async fn serve(self, listener: TcpListener, router: Router) {
@@ -173,7 +193,8 @@ impl PortServer {
         let _ = socket2::SockRef::from(&listener).listen(i32::MAX);
         let shared = &self.0;
         let mut connections = JoinSet::new();
-        let router = guard(router, &shared.security);
+        let router = require_credentials(router, &shared.security);
+        let loopback = listener.local_addr().ok().filter(|address| address.ip().to_canonical().is_loopback());
         let mut closing = std::pin::pin!(shared.reached(Phase::Closing));
         loop {
             tokio::select! {
@@ -181,7 +202,8 @@ impl PortServer {
                 accepted = listener.accept(), if connections.len() <= shared.admission.connections_max => match accepted {
                     Ok((stream, address)) => {
                         let place = shared.admission.enter(address.ip());
-                        connections.spawn(connection::serve(shared.clone(), router.clone(), stream, address, place));
+                        let ends = Ends { from: address, loopback };
+                        connections.spawn(connection::serve(shared.clone(), router.clone(), stream, ends, place));
                         if shared.admission.is_over_limit() {
                             shared.evict();
                         }
@@ -206,7 +228,8 @@ impl PortServer {
             tokio::select! {
                 Ok((stream, address)) = listener.accept(), if has_room => {
                     let place = shared.admission.enter(address.ip());
-                    latecomers.spawn(connection::serve(shared.clone(), router.clone(), stream, address, place));
+                    let ends = Ends { from: address, loopback };
+                    latecomers.spawn(connection::serve(shared.clone(), router.clone(), stream, ends, place));
                 }
                 _ = connections.join_next() => {}
                 Some(_) = latecomers.join_next() => {}
@@ -292,6 +315,11 @@ impl Collector for PortServer {
             ("bequest_client_header_bytes", "Long request headers that are buffered.", head_bytes),
         ] {
             gauge(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
+        }
+        if let Some(count) = self.0.security.anonymous_requests() {
+            let help = "Requests without TLS or credentials that were admitted while clients move to both.";
+            let metric = encoder.encode_descriptor("bequest_anonymous_requests", help, None, MetricType::Counter)?;
+            ConstCounter::new(count).encode(metric)?;
         }
         let help = "Requests refused and connections closed by the limits of the client port.";
         let mut family = encoder.encode_descriptor("bequest_client_overloads", help, None, MetricType::Counter)?;

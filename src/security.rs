@@ -1,17 +1,15 @@
 //! TLS and authentication between nodes, to ZooKeeper, and on a client port.
 //!
+//! Nodes authenticate each other without any configuration. One [`Secret`] closes the rest:
+//!
 //! ```no_run
-//! use bequest::security::{ClientTls, Credentials, PeerTls, ZooKeeperSecurity};
+//! use bequest::security::{Credentials, Secret};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let zookeeper = ZooKeeperSecurity::new()
-//!     .with_tls(ClientTls::load("zookeeper-ca.pem", None)?)
-//!     .with_credentials_file("zookeeper.secret")?;
 //! let node = bequest::Node::builder(1)
-//!     .zookeeper("zk://zoo1:2281,zoo2:2281,zoo3:2281/shop")
-//!     .credentials(Credentials::new().zookeeper(zookeeper))
+//!     .zookeeper("zk://zoo1:2181,zoo2:2181,zoo3:2181/shop")
+//!     .credentials(Credentials::new().secret(Secret::load("/etc/shop/secret")?))
 //!     .listen("10.0.0.1:7001")
-//!     .peer_tls(PeerTls::load(1, "node-1.pem", "node-1.key", "ca.pem")?)
 //!     .data_dir("/var/lib/shop")
 //!     .open()
 //!     .await?;
@@ -19,8 +17,8 @@
 //! # }
 //! ```
 //!
-//! [`ClientPort`] secures a server of your own, and [`ClientCredentials`] connects to one. [`secure_zookeeper`] sets
-//! the ACLs of an existing cluster.
+//! [`ClientPort`] secures a server of your own, and [`ClientCredentials`] connects to one. For a CA or an identity of your
+//! own, see [`PeerTls`], [`ServerTls`] and [`ZooKeeperSecurity`].
 //!
 //! Certificates and keys are PEM files. All files are checked when they are loaded, and reloaded within about a second of
 //! a change. If the new content is invalid, the old content stays in use and a warning is logged. Established
@@ -34,21 +32,26 @@
 //! the same bequest cluster. It can check that only after it has authenticated, so the member receives the credentials
 //! first, with the configured TLS settings.
 
-mod credentials;
+pub(crate) mod credentials;
 #[cfg(feature = "http")]
-mod guard;
+pub(crate) mod gate;
+#[cfg(feature = "http")]
+pub(crate) mod guard;
+#[cfg(feature = "http")]
+pub(crate) mod pages;
 
 #[doc(inline)]
-pub use bequest_recovery::zookeeper::{
-    secure as secure_zookeeper, secure_with as secure_zookeeper_with, KerberosError, SecureError, Secured,
-    Security as ZooKeeperSecurity,
-};
+pub use bequest_recovery::access::ClusterAccess;
+#[doc(inline)]
+pub use bequest_recovery::zookeeper::{KerberosError, SecureError, Secured, Security as ZooKeeperSecurity};
 #[doc(inline)]
 pub use bequest_security::{
-    Accepted, Access, Caller, Cause, ClientCredentials, ClientPort, ClientTls, FileStatus, PeerTls, Refusal, Refusals,
-    SecurityError, ServerTls, Stream, Tokens,
+    Accepted, Access, Caller, Cause, ClientCredentials, ClientPort, ClientTls, EnsembleKind, FileStatus, HostName,
+    HostNameError, PeerTls, Refusal, Refusals, Secret, SecurityError, ServerTls, Stream, Tokens,
 };
-pub use credentials::Credentials;
+pub use credentials::{ClusterAddress, Credentials};
+#[cfg(feature = "http")]
+pub use gate::close_if_exposed;
 #[cfg(feature = "etcd")]
 pub use guard::etcd::with_login;
 #[cfg(feature = "http")]

@@ -4,6 +4,7 @@
 #[cfg(feature = "node-lite")]
 pub use crate::{
     client::group::count_overload,
+    node::access::{check_access, with_exposed_port, AccessError},
     node::listen,
     node::running::wait_for_standbys,
     node::settings::endpoint,
@@ -17,6 +18,7 @@ pub use crate::{
     ops::monitor::doctor::nodes::{add_node_latencies, add_nodes_without_routes, add_store_report},
     ops::monitor::doctor::quorum::{ClientEndpoint, Ensemble},
     ops::monitor::drill::transfer_obstacle,
+    security::credentials::zookeeper_security,
 };
 #[cfg(feature = "http")]
 pub use crate::{

@@ -7,6 +7,7 @@
 //! These functions await nothing but their [`Transport`], and changes send one request at a time. They need no runtime,
 //! so the simulator can poll them. Dropping a future is equivalent to a crash.
 
+mod access;
 mod deletion;
 mod error;
 mod kind;
@@ -19,6 +20,7 @@ pub(crate) mod transport;
 mod usage;
 mod view;
 
+pub use access::{access, exposed_nodes, seen_access, set_access};
 pub(crate) use deletion::delete_if_unchanged;
 pub use deletion::{release_store, reuse_name};
 pub use error::{limit_remedy, AdminError};

@@ -1,5 +1,6 @@
 //! The stored format: znode names and contents. Every later release must be able to read it.
 
+pub mod access;
 pub mod catalog;
 pub mod compression;
 pub mod configuration;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::ballot::wal_header;
+use crate::format::access::ClusterAccess;
 use crate::format::configuration::Configuration;
 use crate::format::entry::{Entry, Position};
 use crate::format::epoch::first_index;
@@ -22,9 +23,9 @@ fn create(path: impl Into<String>, data: Bytes) -> Op {
     Op::Create { path: path.into(), data, ephemeral: false }
 }
 
-/// The cluster record, which is the content of the chroot's znode.
+/// The record of a closed cluster, which is the content of the chroot's znode.
 pub fn cluster_record(uuid: Uuid) -> Bytes {
-    record::seal(&record::Cluster { format: FORMAT, uuid: uuid.to_bytes() })
+    record::seal(&record::Cluster::new(uuid, ClusterAccess::Closed))
 }
 
 /// The top-level parent znodes, which are created together with the cluster record.

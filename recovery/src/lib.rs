@@ -56,7 +56,8 @@ mod wal;
 mod zk;
 
 pub use format::{
-    catalog, compression, configuration, entry, epoch, kind, notes, pack, path, record, replay, replicas, segment,
+    access, catalog, compression, configuration, entry, epoch, kind, notes, pack, path, record, replay, replicas,
+    segment,
 };
 pub use snapshot::archive;
 pub use wal::{reader, writer};

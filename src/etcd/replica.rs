@@ -1,5 +1,6 @@
 //! One node's replica of a group with etcd's API.
 
+use std::net::Ipv4Addr;
 use std::sync::{mpsc, Arc};
 use std::time::Duration;
 
@@ -10,8 +11,9 @@ use tokio::net::TcpListener;
 use super::backend::GroupBackend;
 use super::group::API;
 use super::machine::EtcdMachine;
+use crate::driver::requester::Requester;
 use crate::port::PortServer;
-use crate::security::ClientPort;
+use crate::security::{with_login, ClientPort, HostName, Secret, Tokens};
 use crate::{Group, JoinContext, JoinError, Node, ReplicaRole};
 
 /// Time to send the responses that are in flight when the group has stopped.
@@ -25,6 +27,9 @@ pub struct Etcd {
     group: Group,
     server: Server,
     router: Router,
+    zookeeper: Requester,
+    secret: Option<Secret>,
+    own_names: Vec<HostName>,
 }
 
 impl std::fmt::Debug for Etcd {
@@ -43,7 +48,9 @@ impl Etcd {
     /// As for [`Node::join`]. [`JoinError::OtherApi`] if the group was not created for this API, and
     /// [`JoinError::Thread`] outside a runtime.
     pub async fn join(node: &Node, name: &str) -> Result<Self, JoinError> {
-        Self::join_with(node, name, ServerConfig::default()).await
+        let tokens = node.settings.credentials.secret.iter().map(Tokens::from_secret);
+        let port = tokens.fold(ClientPort::default(), ClientPort::with_tokens);
+        Self::join_with(node, name, with_login(ServerConfig::default(), &port)).await
     }
 
     /// Like [`join`](Self::join), with other limits for this node's server.
@@ -65,7 +72,14 @@ impl Etcd {
         let (reader, uuid) = opened.try_recv().expect("a successful join has opened the store");
         let backend = GroupBackend::new(&group, uuid, node.id(), config.timeout());
         let server = Server::new(Arc::new(backend), reader, config);
-        let etcd = Self { group, router: server.router(), server };
+        let etcd = Self {
+            group,
+            router: server.router(),
+            server,
+            zookeeper: node.requester.clone(),
+            secret: node.settings.credentials.secret.clone(),
+            own_names: node.settings.own_names(),
+        };
         let watcher = etcd.clone();
         tokio::spawn(async move {
             watcher.stopped().await;
@@ -92,7 +106,10 @@ impl Etcd {
         self.router.clone()
     }
 
-    /// Serves gRPC and the JSON gateway, without TLS or authentication, until the node or the group stops.
+    /// Serves gRPC and the JSON gateway, until the node or the group stops.
+    ///
+    /// The port has TLS and tokens if the node has a [secret](crate::security::Credentials::secret). Without them, and
+    /// beyond loopback, it serves only health checks in a [closed](crate::security::ClusterAccess::Closed) cluster.
     ///
     /// gRPC clients can connect once this replica has caught up with a leader. Connections are limited to the process's
     /// file descriptors, less an eighth of them or at least 640. Dropping the future closes all connections.
@@ -100,15 +117,17 @@ impl Etcd {
         self.serve_with(listener, ClientPort::default()).await;
     }
 
-    /// Like [`serve`](Self::serve), with the TLS and authentication of `port`.
+    /// Like [`serve`](Self::serve), with the TLS and authentication that `port` has.
     ///
     /// For clients that send their token as a password, join with [`with_login`](crate::security::with_login). With TLS,
     /// start the node's [`client_address`](crate::NodeBuilder::client_address) with `https://`.
     pub async fn serve_with(&self, listener: TcpListener, port: ClientPort) {
-        if let Ok(address) = listener.local_addr() {
-            port.warn_if_exposed(address);
-        }
-        let port = PortServer::new(port);
+        // An unknown address counts as a wildcard.
+        let address = listener.local_addr().unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
+        let own_names = [&self.own_names[..], &[address.ip().into()]].concat();
+        let security = self.secret.iter().fold(port, |port, secret| port.with_secret(secret, &own_names));
+        let port = PortServer::new(security, own_names);
+        let gate = port.close_if_exposed(address);
         let lifecycle = async {
             // This also completes when the group stops.
             self.server.ready().await;
@@ -119,6 +138,7 @@ impl Etcd {
         tokio::select! {
             () = port.clone().serve(listener, self.router()) => {}
             () = lifecycle => {}
+            Some(never) = async { Some(gate?.follow(&self.zookeeper).await) } => match never {},
         }
     }
 

@@ -53,6 +53,8 @@ impl NodeBuilder {
     }
 
     /// Sets the credentials and TLS settings with which this node reaches ZooKeeper and snapshot stores.
+    ///
+    /// A [secret](Credentials::secret) among them also protects the node's HTTP port.
     #[must_use]
     pub fn credentials(mut self, credentials: Credentials) -> Self {
         self.settings.credentials = credentials;
@@ -358,9 +360,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Requires mutual TLS between this node and its peers. Set it on every node.
+    /// Authenticates peers by certificates of your CA, instead of the keys in their registrations. Set it on every node.
     ///
-    /// A node with TLS and one without do not link, and communicate through ZooKeeper as in a network partition.
+    /// A node with a certificate and one without do not link, and communicate through ZooKeeper as in a partition.
     #[must_use]
     pub fn peer_tls(mut self, tls: bequest_security::PeerTls) -> Self {
         self.settings.peer_tls = Some(tls);

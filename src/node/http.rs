@@ -21,7 +21,8 @@ use crate::ops::http::operator::Operator;
 use crate::ops::http::operator_routes;
 use crate::ops::monitor::handle::Monitor;
 use crate::port::PortServer;
-use crate::security::ClientPort;
+use crate::security::gate::Gate;
+use crate::security::{ClientPort, HostName};
 use crate::state_machine::applier::panic_message;
 
 /// Time for open requests to complete in a graceful shutdown.
@@ -54,18 +55,27 @@ type Extend = dyn Fn(Router) -> Router + Send + Sync;
 pub struct HttpPort {
     listen: String,
     security: ClientPort,
+    names: Vec<HostName>,
     extend: Option<Arc<Extend>>,
 }
 
 impl HttpPort {
     /// Listens on `host:port`. With port 0 the system picks one; see [`Node::http_address`](crate::Node::http_address).
     pub fn new(listen: impl Into<String>) -> Self {
-        Self { listen: listen.into(), security: ClientPort::default(), extend: None }
+        Self { listen: listen.into(), security: ClientPort::default(), names: Vec::new(), extend: None }
     }
 
-    /// Sets TLS and [authentication](crate::security::guard) for all routes. By default there is neither.
+    /// Sets TLS and [authentication](crate::security::guard()) for all routes.
+    ///
+    /// What it lacks comes from the node's [secret](crate::security::Credentials::secret), if it has one. A port beyond
+    /// loopback needs both. Otherwise it [closes the built-in routes](crate::security::close_if_exposed).
     pub fn security(self, security: ClientPort) -> Self {
         Self { security, ..self }
+    }
+
+    /// Sets [further names](ClientPort::with_names) by which clients reach the port, such as those of proxies.
+    pub fn names(self, names: impl IntoIterator<Item = HostName>) -> Self {
+        Self { names: names.into_iter().collect(), ..self }
     }
 
     /// Lets `extend` add the service's own routes and layers to the port's axum 0.8 router. Replaces an earlier call.
@@ -95,39 +105,52 @@ pub(super) struct HttpServer {
     pub(super) address: SocketAddr,
     operator: Arc<Operator>,
     port: PortServer,
+    /// Only if strangers can use the port.
+    gate: Option<Gate>,
     workers: Workers,
 }
 
 impl HttpServer {
     /// Starts to serve, and makes the port the node's client address unless it has one.
     pub(super) async fn start(options: HttpPort, settings: &mut Settings) -> Result<Self, OpenError> {
-        let HttpPort { listen, security, extend } = options;
+        let HttpPort { listen, security, mut names, extend } = options;
         let zookeeper = settings.check()?;
         let listen = endpoint::listen("http", &listen)?;
         let workers = Workers::start(extend.is_some()).map_err(OpenError::Thread)?;
         let bound = workers.runtime().spawn(bind(listen.to_owned())).await.unwrap_or_else(|error| Err(error.into()));
         let (address, listener) =
             bound.map_err(|source| OpenError::HttpListen { address: listen.to_owned(), source })?;
-        security.warn_if_exposed(address);
+        let mut own_names = settings.own_names();
+        own_names.extend(HostName::of_address(listen));
+        own_names.push(address.ip().into());
+        names.extend_from_slice(security.names());
+        let secret = settings.credentials.secret.iter();
+        let security = secret.fold(security.with_names(names), |port, secret| port.with_secret(secret, &own_names));
         if settings.client_address.is_empty() {
-            let scheme = if security.tls().is_some() { "https://" } else { "" };
+            let scheme = if security.requires_tls() { "https://" } else { "" };
             settings.client_address =
                 format!("{scheme}{}", advertised(listen, &settings.advertised(0), address.port()));
         }
-        let port = PortServer::new(security.with_connections_max(PortServer::connections_max()));
+        let port = PortServer::new(security.with_connections_max(PortServer::connections_max()), own_names);
+        let gate = port.close_if_exposed(address);
+        settings.exposed_port = gate.is_some().then_some(address);
         port.set_ready();
         let mut operator = Operator::new(settings.id, zookeeper.to_string(), None);
         operator.is_candidate = settings.is_candidate;
         let operator = Arc::new(operator);
-        operator.register_port(&port, settings.peer_tls.clone(), settings.credentials.for_zookeeper(&zookeeper));
+        operator.register_port(&port, settings.peer_tls.clone(), &settings.credentials);
         let routes = routes(&operator, extend.as_deref().unwrap_or(&|routes| routes))?;
         workers.runtime().spawn(port.clone().serve(listener, routes));
-        Ok(Self { address, operator, port, workers })
+        Ok(Self { address, operator, port, gate, workers })
     }
 
     /// Starts to report on the node. The list of its required groups comes from ZooKeeper, so the node is not ready
     /// between two joins, even with an empty disk.
     pub(super) async fn opened(&self, node: u64, monitor: Monitor, zk: Requester) {
+        if let Some(gate) = self.gate.clone() {
+            let zk = zk.clone();
+            self.workers.runtime().spawn(async move { gate.follow(&zk).await });
+        }
         let names = stream::iter(admin::list_groups(&zk).await.unwrap_or_default().existing);
         let mut found = names.map(|name| async { (is_member(&zk, &name, node).await, name) }).buffered(READS_IN_FLIGHT);
         while let Some((is_member, name)) = found.next().await {

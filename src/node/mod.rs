@@ -1,5 +1,6 @@
 //! A node: [`builder`] collects its [`settings`], [`open`] starts its parts, and [`running`] joins groups.
 
+pub(crate) mod access;
 pub(crate) mod builder;
 mod cleaner;
 pub(crate) mod cluster;

@@ -9,7 +9,9 @@ use bequest_recovery::address::Address;
 use bequest_recovery::keeper::Keeper;
 use bequest_recovery::record::Addresses;
 use bequest_recovery::zookeeper::{Config as ZooKeeperConfig, ZooKeeper};
+use bequest_security::PeerKey;
 use bequest_storage::{GroupUuid, Store};
+use bytes::Bytes;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -28,7 +30,7 @@ use crate::driver::inbox::{Delivery, Inbox};
 use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::watchdog::Watchdog;
 use crate::driver::monitor::zookeeper::{ZooKeeperMeter, ZooKeeperStatistics};
-use crate::driver::net::{self, counters::Counters, peers::Peers, runtime::IoRuntime};
+use crate::driver::net::{self, counters::Counters, peers::Peers, runtime::IoRuntime, trust::Trust};
 use crate::driver::requester::{Requester, Waiting};
 use crate::driver::sandbox::Sink;
 #[cfg(feature = "object-store")]
@@ -51,6 +53,7 @@ pub(super) struct Components {
     pub(super) local: HashMap<String, GroupUuid>,
     pub(super) threads: Threads,
     pub(super) peer_address: String,
+    pub(super) is_anonymous_on_network: bool,
 }
 
 pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
@@ -61,9 +64,10 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     let waiting = Arc::<Waiting>::default();
     let sink = event_sink(inbox.clone(), waiting.clone());
     let statistics = Arc::<ZooKeeperStatistics>::default();
+    let zookeeper = zookeeper_config(settings, &address, &statistics);
     let (keeper, close_session) = match &settings.sandbox {
         Some(sandbox) => (sandbox.connect(NodeId(settings.id), sink), Box::pin(async {}) as CloseSession),
-        None => connect(settings, &address, &raft_thread, inbox.clone(), sink, &statistics),
+        None => connect(zookeeper.clone(), &raft_thread, inbox.clone(), sink),
     };
     let requester = Requester::new(&keeper, waiting);
     let open_local = async {
@@ -83,6 +87,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     };
     let ((store, local, cluster, listener), exists) = tokio::try_join!(open_local, find_cluster)?;
     let exists = exists?;
+    let is_anonymous_on_network = settings.sandbox.is_none() && zookeeper.is_anonymous_on_network();
 
     let bound =
         listener.local_addr().map_err(|source| OpenError::Listen { address: settings.listen.clone(), source })?;
@@ -97,15 +102,11 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     let no_thread = OpenError::Thread;
     let port = lifeline.as_ref().map(Lifeline::port);
     let handle = runtime.handle().clone();
-    let tls = settings.peer_tls.clone();
-    if tls.is_none() && !bound.ip().to_canonical().is_loopback() {
-        tracing::warn!(
-            address = %bound,
-            "the peer port has no authentication: anyone who reaches it can alter this node's data; configure peer TLS \
-             (--peer-cert, --peer-key, --peer-ca)"
-        );
-    }
-    let peers = Peers::new(NodeId(settings.id), nonce, port, inbox.clone(), handle.clone(), counters.clone(), tls);
+    // Published even beside certificates, so that no peer accepts plaintext in this node's name.
+    let key = PeerKey::generate();
+    let peer_key = Bytes::copy_from_slice(key.public());
+    let trust = Trust::new(settings.peer_tls.clone(), key, requester.clone());
+    let peers = Peers::new(NodeId(settings.id), nonce, port, inbox.clone(), handle.clone(), counters.clone(), trust);
     handle.spawn(net::listener::listen(peers.clone(), listener));
     let disk = Disk::start(store.clone(), settings.id, settings.disk_sync, inbox.clone()).map_err(no_thread)?;
     let pool = Machines::start(machine_threads()).map_err(no_thread)?;
@@ -118,6 +119,8 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
         config: Config {
             addresses: Addresses { peer: peer_address.clone(), client: settings.client_address.clone() },
             nonce,
+            peer_key,
+            is_exposed: is_anonymous_on_network || settings.exposed_port.is_some(),
             seed: rand::random(),
             cluster,
             ..core_config(settings, &address, disk.sync)
@@ -148,7 +151,18 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
         tracing::warn!(%address, "no cluster at this address yet");
         threads.waiting = Some((raft_thread, driver));
     }
-    Ok(Components { inbox, calls, monitor, requester, state, store, local, threads, peer_address })
+    Ok(Components {
+        inbox,
+        calls,
+        monitor,
+        requester,
+        state,
+        store,
+        local,
+        threads,
+        peer_address,
+        is_anonymous_on_network,
+    })
 }
 
 /// Events for the core wait in the inbox, in order, until it starts.
@@ -160,21 +174,23 @@ fn event_sink(inbox: Inbox, waiting: Arc<Waiting>) -> Sink {
     })
 }
 
-/// Starts the ZooKeeper client on the raft thread.
-fn connect(
-    settings: &Settings,
-    address: &Address,
-    raft_thread: &RaftThread,
-    inbox: Inbox,
-    sink: Sink,
-    statistics: &ZooKeeperStatistics,
-) -> (Arc<dyn Keeper>, CloseSession) {
+fn zookeeper_config(settings: &Settings, address: &Address, statistics: &ZooKeeperStatistics) -> ZooKeeperConfig {
     let mut config = ZooKeeperConfig::new(address.clone()).session_timeout(settings.session_timeout);
     // A single group must be able to fill its window.
     config.window_shared = config.window_shared.max(settings.segments_in_flight);
-    config.security = settings.credentials.for_zookeeper(address);
+    config.security = settings.credentials.for_zookeeper();
     config.prefers_fastest = true;
     config.own_transactions = statistics.client_transactions.clone();
+    config
+}
+
+/// Starts the ZooKeeper client on the raft thread.
+fn connect(
+    config: ZooKeeperConfig,
+    raft_thread: &RaftThread,
+    inbox: Inbox,
+    sink: Sink,
+) -> (Arc<dyn Keeper>, CloseSession) {
     let (zookeeper, work) = ZooKeeper::new(config, sink);
     raft_thread.spawn(async move {
         let _failure = StopNodeOnPanic(inbox);

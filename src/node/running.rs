@@ -73,6 +73,8 @@ pub struct Node {
     join_budget: JoinBudget,
     monitor: Monitor,
     pub(crate) requester: Requester,
+    /// Whether the node reaches ZooKeeper beyond loopback without any identity.
+    pub(super) is_anonymous_on_network: bool,
     state: watch::Receiver<NodeState>,
     replicas: Arc<Replicas>,
     cleaner: Arc<Cleaner>,
@@ -100,8 +102,18 @@ impl std::fmt::Debug for Node {
 
 impl Node {
     pub(super) async fn start(settings: Settings) -> Result<Self, OpenError> {
-        let Components { inbox, calls, monitor, requester, mut state, store, local, threads, peer_address } =
-            open(&settings).await?;
+        let Components {
+            inbox,
+            calls,
+            monitor,
+            requester,
+            mut state,
+            store,
+            local,
+            threads,
+            peer_address,
+            is_anonymous_on_network,
+        } = open(&settings).await?;
         let has_event_loop = threads.raft.is_some();
         let cleaner = Arc::new(Cleaner {
             replicas: Arc::default(),
@@ -123,6 +135,7 @@ impl Node {
             calls,
             monitor,
             requester,
+            is_anonymous_on_network,
             state: state.clone(),
             replicas: cleaner.replicas.clone(),
             cleaner,

@@ -53,6 +53,8 @@ pub(crate) struct Settings {
     pub(crate) advertise: Option<String>,
     pub(crate) client_address: String,
     pub(crate) peer_tls: Option<PeerTls>,
+    /// The address of the node's client port, if strangers can use that.
+    pub(crate) exposed_port: Option<std::net::SocketAddr>,
     pub(crate) data_dir: PathBuf,
     pub(crate) storage: Options,
     pub(crate) disk_sync: DiskSync,
@@ -92,6 +94,7 @@ impl Settings {
             advertise: None,
             client_address: String::new(),
             peer_tls: None,
+            exposed_port: None,
             data_dir: PathBuf::new(),
             storage: Options::default(),
             disk_sync: DiskSync::Background,
@@ -190,6 +193,13 @@ impl Settings {
         }
         let Some(bytes) = self.log_memory else { return Ok(()) };
         require(LOG_MEMORY_RANGE.contains(&bytes), "log_memory", bytes, "16 MiB to 1 TiB")
+    }
+
+    /// Returns the hosts in the node's peer and client addresses.
+    #[cfg(feature = "http")]
+    pub(crate) fn own_names(&self) -> Vec<crate::security::HostName> {
+        let addresses = [&self.advertised(0), &self.client_address];
+        addresses.into_iter().filter_map(|address| crate::security::HostName::of_address(address)).collect()
     }
 
     /// Where peers reach this node.

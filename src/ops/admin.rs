@@ -16,7 +16,7 @@ use super::group_builder::GroupBuilder;
 use super::quota::{self, Budget, Quota};
 use super::{kind, store_admin};
 use crate::driver::runtime;
-use crate::security::Credentials;
+use crate::security::ClusterAddress;
 
 /// A group's identity and current configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,41 +57,44 @@ pub struct GroupInfo {
 pub struct Admin {
     pub(super) connection: Arc<Connection>,
     /// `None` for an in-process ZooKeeper.
-    address: Option<Address>,
+    pub(super) address: Option<Address>,
+    pub(super) is_insecure: bool,
 }
 
 impl Admin {
-    /// Opens a session with the ZooKeeper at `zk://[user:password@]host:port,host:port/path`.
+    /// Opens a session with the ZooKeeper at `zk://host:port,host:port/path`. To add credentials for ZooKeeper and for
+    /// snapshot stores, pass a [`ClusterAddress`]. Backups and restores through this handle use them too.
     ///
     /// The session connects in the background. The cluster need not exist yet.
     ///
     /// # Errors
     /// If the address is malformed or ambiguous.
-    pub async fn connect(address: &str) -> Result<Self, AdminError> {
-        Self::connect_with(address, Credentials::new()).await
-    }
-
-    /// Like [`connect`](Self::connect), with credentials for ZooKeeper and for snapshot stores. Backups and restores
-    /// through this handle use them too.
-    ///
-    /// # Errors
-    /// As for [`connect`](Self::connect).
-    pub async fn connect_with(address: &str, credentials: Credentials) -> Result<Self, AdminError> {
-        let legacy = Address::legacy(address);
+    pub async fn connect(address: impl Into<ClusterAddress>) -> Result<Self, AdminError> {
+        let ClusterAddress { address, credentials } = address.into();
+        let legacy = Address::legacy(&address);
         let address = address.parse()?;
         let connection = Arc::new(Connection::open(&address, &credentials));
         if let Some(legacy) = legacy {
             let checked = runtime::timeout(TIMEOUT, connection.refuse_cluster_at(&legacy)).await;
             checked.map_err(|_| connection.no_answer())??;
         }
-        Ok(Self { connection, address: Some(address) })
+        Ok(Self { connection, address: Some(address), is_insecure: false })
     }
 
     /// Uses the ZooKeeper client that `start` returns. Its root must be an existing cluster.
     pub(crate) fn on_client(
         start: impl FnOnce(crate::driver::sandbox::Sink) -> Arc<dyn bequest_recovery::keeper::Keeper>,
     ) -> Self {
-        Self { connection: Arc::new(Connection::on_client(start)), address: None }
+        Self { connection: Arc::new(Connection::on_client(start)), address: None, is_insecure: false }
+    }
+
+    /// Sets whether a cluster that this handle creates is recorded as [insecure](crate::security::ClusterAccess::Insecure).
+    ///
+    /// By default it is closed, and its creation needs an identity for ZooKeeper unless that is on loopback. An existing
+    /// cluster keeps its [record](Self::set_access).
+    #[must_use]
+    pub fn insecure(self, is_insecure: bool) -> Self {
+        Self { is_insecure, ..self }
     }
 
     /// Creates the described group, and the cluster if it does not exist. Returns when the group is durable.
@@ -103,7 +106,7 @@ impl Admin {
     /// Default limits are lowered to fit a hard quota on the group's path, beside the other groups there. A warning is
     /// logged if the limits do not fit, or the quota cannot be read.
     ///
-    /// With credentials for ZooKeeper, the cluster's znodes are private to them, including an empty root that an
+    /// With an identity for ZooKeeper, the cluster's znodes are private to it, including an empty root that an
     /// operator created with the default ACL. Missing parents of the path get the ACL of the znode above them. The ACLs
     /// of an existing cluster are not changed; a warning is logged if they let anyone write.
     ///
@@ -112,7 +115,7 @@ impl Admin {
     /// # Errors
     /// See [`BootstrapError`].
     pub async fn create(&self, group: GroupBuilder) -> Result<Bootstrapped, BootstrapError> {
-        NewGroup::new(&group)?.create(&self.connection, self.address.as_ref()).await
+        NewGroup::new(&group)?.create(self).await
     }
 
     /// Returns the group of this name, even if it has been deleted.
@@ -362,11 +365,6 @@ impl Admin {
         let is_changed = self.change(name, Change::Delete(uuid)).await?;
         admin::release_store(&self.connection.operation(), name, uuid).await?;
         Ok(is_changed)
-    }
-
-    pub(super) async fn create_cluster(&self) -> Result<(), BootstrapError> {
-        let Some(address) = &self.address else { return Ok(()) };
-        super::bootstrap::create_cluster(&self.connection, address).await
     }
 
     async fn footprint(&self, name: &str) -> Result<Footprint, AdminError> {

@@ -9,16 +9,17 @@ use std::time::Duration;
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, AdminError, BadLimit, GroupView};
 use bequest_recovery::backup::Metadata;
-use bequest_recovery::genesis::{self, cluster_parents, cluster_record};
+use bequest_recovery::genesis::{self, cluster_parents};
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::path::{valid_group_name, GroupPaths};
-use bequest_recovery::record::{is_valid_api, open, Cluster, Genesis, Limits, Record, Uuid};
+use bequest_recovery::record::{is_valid_api, open, seal, Cluster, Genesis, Limits, Record, Uuid};
 use bequest_recovery::store::Location;
-use bequest_recovery::zookeeper::acl;
+use bequest_recovery::zookeeper::{acl, Config};
 use bytes::Bytes;
 
 pub(crate) use self::error::api_name;
 pub use self::error::BootstrapError;
+use super::admin::Admin;
 use super::connection::{Connection, TIMEOUT};
 use super::footprint::Footprint;
 use super::group_builder::GroupBuilder;
@@ -28,7 +29,7 @@ use crate::driver::runtime;
 use crate::limits::range::{combine, LimitRange, LOWEST};
 use crate::limits::{default_limits, default_limits_with_store, VOTERS_MAX};
 use crate::node_id::NodeId;
-use crate::security::Credentials;
+use crate::security::{ClusterAccess, Credentials};
 
 /// The largest WAL limit of any group.
 const WAL_BYTES_MAX: u64 = 1 << 40;
@@ -54,7 +55,7 @@ pub(crate) async fn check_legacy_path(address: &str, credentials: &Credentials) 
 
 /// Logs a warning if there are credentials for ZooKeeper, but anyone may modify the cluster's znodes.
 pub(crate) async fn warn_if_unprotected(address: Address, credentials: Credentials) {
-    let security = credentials.for_zookeeper(&address);
+    let security = credentials.for_zookeeper();
     if !security.has_credentials(&address) {
         return;
     }
@@ -70,9 +71,9 @@ pub(crate) async fn warn_if_unprotected(address: Address, credentials: Credentia
     }
 }
 
-/// Creates the cluster at `address`, unless it exists.
-pub(super) async fn create_cluster(zk: &Connection, address: &Address) -> Result<(), BootstrapError> {
-    let cluster = NewCluster { address, zk };
+/// Creates the cluster of `admin`, unless it exists.
+pub(super) async fn create_cluster(admin: &Admin) -> Result<(), BootstrapError> {
+    let Some(cluster @ NewCluster { address, zk, .. }) = NewCluster::of(admin) else { return Ok(()) };
     zk.timeout(TIMEOUT, Box::pin(cluster.create())).await.map_err(|error| from_admin(zk, error))??;
     warn_if_unprotected(address.clone(), zk.credentials().clone()).await;
     Ok(())
@@ -162,24 +163,22 @@ impl<'a> NewGroup<'a> {
         }
     }
 
-    /// Creates the group, and the cluster if its `address` is given.
-    pub(super) async fn create(
-        mut self,
-        zk: &Connection,
-        address: Option<&Address>,
-    ) -> Result<Bootstrapped, BootstrapError> {
-        if address.is_some() {
+    /// Creates the group, and the cluster unless it exists.
+    pub(super) async fn create(mut self, admin: &Admin) -> Result<Bootstrapped, BootstrapError> {
+        let zk = &*admin.connection;
+        let cluster = NewCluster::of(admin);
+        if cluster.is_some() {
             Box::pin(self.fit_quota(zk)).await?;
         }
         Box::pin(self.probe_store(zk)).await?;
         let create = Box::pin(async {
-            if let Some(address) = address {
-                NewCluster { address, zk }.create().await?;
+            if let Some(cluster) = cluster {
+                cluster.create().await?;
             }
             self.create_in_cluster(zk).await
         });
         let done = zk.timeout(TIMEOUT, create).await.map_err(|error| from_admin(zk, error))??;
-        if let Some(address) = address {
+        if let Some(NewCluster { address, .. }) = cluster {
             warn_if_unprotected(address.clone(), zk.credentials().clone()).await;
         }
         Ok(done)
@@ -300,12 +299,20 @@ impl<'a> NewGroup<'a> {
     }
 }
 
+#[derive(Clone, Copy)]
 struct NewCluster<'a> {
     address: &'a Address,
     zk: &'a Connection,
+    access: ClusterAccess,
 }
 
-impl NewCluster<'_> {
+impl<'a> NewCluster<'a> {
+    /// Returns `None` for an in-process ZooKeeper, which has its cluster from the start.
+    fn of(admin: &'a Admin) -> Option<Self> {
+        let access = if admin.is_insecure { ClusterAccess::Insecure } else { ClusterAccess::Closed };
+        Some(Self { address: admin.address.as_ref()?, zk: &admin.connection, access })
+    }
+
     /// Warns about siblings such as `prod,b:2181` or `prod # main` next to a new cluster `prod`. They result from a
     /// different spelling of the address, which [`Connection::refuse_cluster_at`] cannot know.
     async fn warn_about_similar_paths(&self) {
@@ -326,9 +333,8 @@ impl NewCluster<'_> {
     }
 
     async fn create_parents(&self) -> Result<(), BootstrapError> {
-        let security = self.zk.credentials().for_zookeeper(self.address);
-        if security.has_credentials(self.address) {
-            Box::pin(acl::prepare_root(self.address, &security)).await;
+        if let Some(config) = self.zk.config().filter(|config| config.needs_acls()) {
+            Box::pin(acl::prepare_root(self.address, &config.security)).await;
         }
         // After `prepare_root` the parents exist, unless ZooKeeper refuses them; the reason is then reported here.
         for (end, _) in self.zk.root().match_indices('/').skip(1) {
@@ -343,7 +349,7 @@ impl NewCluster<'_> {
     }
 
     async fn create(&self) -> Result<(), BootstrapError> {
-        let record = cluster_record(random_uuid());
+        let record = seal(&Cluster::new(random_uuid(), self.access));
         let path = if self.zk.root().is_empty() { "/" } else { self.zk.root() };
         let mut previous_refusal = None;
         loop {
@@ -356,6 +362,13 @@ impl NewCluster<'_> {
                 }
                 Some((data, _)) => return open_record::<Cluster>(path, &data, None).map(drop),
             };
+            if self.access == ClusterAccess::Closed && self.zk.config().is_some_and(Config::is_anonymous_on_network) {
+                // A lagging server must not make an existing cluster look new.
+                if admin::access(&self.zk.operation()).await.is_ok() {
+                    return Ok(());
+                }
+                return Err(BootstrapError::Unprotected { address: self.address.to_string() });
+            }
             if previous_refusal.is_none() {
                 self.warn_about_similar_paths().await;
                 self.create_parents().await?;

@@ -36,6 +36,8 @@ pub(super) struct Connection {
     /// The cluster's path as this session sees it, or empty for `/`.
     root: String,
     credentials: Credentials,
+    /// `None` for an in-process ZooKeeper.
+    config: Option<Arc<Config>>,
     state: Arc<Mutex<State>>,
     changed: Arc<Notify>,
 }
@@ -90,14 +92,14 @@ impl Connection {
     /// Opens a session with the chroot in `config`, below which the cluster is at `cluster_path`.
     pub(super) fn start(mut config: Config, cluster_path: &str, credentials: &Credentials) -> Self {
         let address = config.address.to_string();
-        config.security = credentials.for_zookeeper(&config.address);
+        config.security = credentials.for_zookeeper();
         config.cluster_path = Some(cluster_path.to_owned());
         let connection = Self::on_client(|sink| {
-            let (client, work) = ZooKeeper::new(config, sink);
+            let (client, work) = ZooKeeper::new(config.clone(), sink);
             runtime::spawn(work);
             Arc::new(client)
         });
-        Self { address, credentials: credentials.clone(), ..connection }
+        Self { address, credentials: credentials.clone(), config: Some(Arc::new(config)), ..connection }
     }
 
     /// Uses the ZooKeeper client that `start` returns.
@@ -124,6 +126,7 @@ impl Connection {
             address,
             root: String::new(),
             credentials: Credentials::new(),
+            config: None,
             state,
             changed,
         }
@@ -136,6 +139,10 @@ impl Connection {
 
     pub(super) fn credentials(&self) -> &Credentials {
         &self.credentials
+    }
+
+    pub(super) fn config(&self) -> Option<&Config> {
+        self.config.as_deref()
     }
 
     /// The session timeout that ZooKeeper granted last.

@@ -24,6 +24,7 @@ use axum::routing::{get, post};
 use axum::Router;
 
 use self::operator::Operator;
+use crate::security::close_if_exposed;
 
 /// Returns the operator's routes, with what `extend` adds to them.
 pub fn operator_routes(operator: &Arc<Operator>, extend: impl FnOnce(Router) -> Router) -> Router {
@@ -41,7 +42,7 @@ pub fn operator_routes(operator: &Arc<Operator>, extend: impl FnOnce(Router) -> 
         .route("/metrics", get(monitoring::metrics))
         .route("/ui", get(monitoring::ui))
         .with_state(operator.clone());
-    extend(routes).layer(map_response_with_state(operator.clone(), finish))
+    extend(close_if_exposed(routes)).layer(map_response_with_state(operator.clone(), finish))
 }
 
 /// Counts a response, and keeps caches from serving it when it is no longer true.

@@ -1,5 +1,6 @@
 //! Operations on a cluster: administration, backups, monitoring and leader detection. Most need no running node.
 
+mod access;
 pub(crate) mod admin;
 pub mod backup;
 pub(crate) mod bootstrap;

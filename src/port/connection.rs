@@ -31,6 +31,8 @@ use super::socket::{IdleExemption, Socket};
 use super::unread::{Limit, Unread, STREAM_BYTES};
 use super::{etcd, Phase, Shared, NOTICE_TIME};
 use crate::client::admission::Flow;
+use crate::security::guard::forbid;
+use crate::security::pages::Site;
 use crate::security::{is_health_check, Access, Caller};
 
 /// Pings keep a quiet HTTP/2 connection from reaching the idle timeout, and detect a dead client.
@@ -53,10 +55,20 @@ const OPERATOR_PATHS: [&str; 6] = ["/metrics", "/status", "/ui", "/version", "/l
 /// The only error after which etcd's Go client repeats a write, on its next node.
 const RETRY_ELSEWHERE: &str = "there is no connection available";
 
+/// Where a connection comes from and has arrived.
+#[derive(Clone, Copy)]
+pub(super) struct Ends {
+    pub(super) from: SocketAddr,
+    /// The listener's address, if that is a loopback address.
+    pub(super) loopback: Option<SocketAddr>,
+}
+
 struct Connection {
     port: Arc<Shared>,
     router: Router,
     caller: Caller,
+    loopback: Option<SocketAddr>,
+    is_labelled: bool,
     place: Place,
     reconnect: Registration,
     etcd: etcd::Connection,
@@ -65,12 +77,12 @@ struct Connection {
     exemption: IdleExemption,
 }
 
-pub(super) async fn serve(port: Arc<Shared>, router: Router, stream: TcpStream, from: SocketAddr, place: Place) {
+pub(super) async fn serve(port: Arc<Shared>, router: Router, stream: TcpStream, ends: Ends, place: Place) {
     let abort = place.abort.clone();
     let etcd = etcd::Connection::default();
     let streams = Streams::default();
     tokio::select! {
-        () = streams.clone().batch(Box::pin(run(port, router, stream, from, place, etcd.clone(), streams))) => {}
+        () = streams.clone().batch(Box::pin(run(port, router, stream, ends, place, etcd.clone(), streams))) => {}
         () = abort.notified() => {}
         () = etcd.evicted() => {}
     }
@@ -80,7 +92,7 @@ async fn run(
     port: Arc<Shared>,
     router: Router,
     stream: TcpStream,
-    from: SocketAddr,
+    Ends { from, loopback }: Ends,
     place: Place,
     etcd: etcd::Connection,
     streams: Streams,
@@ -117,7 +129,20 @@ async fn run(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let caller = accepted.caller;
-    let state = Arc::new(Connection { port, router, caller, place, reconnect, etcd, meter, unread, exemption });
+    let is_labelled = reconnect.has_label();
+    let state = Arc::new(Connection {
+        port,
+        router,
+        caller,
+        loopback,
+        is_labelled,
+        place,
+        reconnect,
+        etcd,
+        meter,
+        unread,
+        exemption,
+    });
     let service = service_fn(|request| {
         let request = RequestBody::wrap(request, state.unread.clone(), &state.meter);
         Flow::serve_request(number, state.clone().respond(request))
@@ -182,6 +207,17 @@ impl Connection {
         if is_http2 {
             self.reconnect.record_http2();
         }
+        if let Some(refusal) = self.refuse_page(&request, api) {
+            return Ok(refusal);
+        }
+        if !self.port.gate.is_open() {
+            request.extensions_mut().insert(self.port.gate.clone());
+            if matches!(api, Api::Grpc | Api::Gateway) {
+                if let Some(refusal) = self.port.gate.refuse(api == Api::Grpc).await {
+                    return Ok(refusal);
+                }
+            }
+        }
         let is_read = request.method().is_safe();
         let checked = self.check(&request, api);
 
@@ -235,6 +271,23 @@ impl Connection {
             self.place.abort.notify_one();
         }
         Ok(Response::from_parts(head, body))
+    }
+
+    fn refuse_page(&self, request: &Request<RequestBody>, api: Api) -> Option<Response> {
+        let Shared { security, own_names, .. } = &*self.port;
+        if !security.admits_anonymous() {
+            return None;
+        }
+        let site = Site {
+            listed: security.names(),
+            own: own_names,
+            loopback: self.loopback,
+            is_tls: self.caller.is_tls,
+            is_relayed: self.is_labelled,
+        };
+        let refusal = site.check(request).err()?.into();
+        security.refusals().record(&refusal, self.caller.address);
+        Some(forbid(&refusal, api == Api::Grpc))
     }
 
     fn check(&self, request: &Request<RequestBody>, api: Api) -> Result<(), Overload> {

@@ -6,7 +6,7 @@ pub(super) use absent::{is_call, Connection};
 pub(super) use bequest_etcd::{is_call, Connection};
 
 /// Whether a call waits for a lock or an election, which can take any time.
-pub(super) fn waits_for_others(path: &str) -> bool {
+pub(crate) fn waits_for_others(path: &str) -> bool {
     const ENDINGS: [&str; 4] = ["Lock/Lock", "Election/Campaign", "/lock/lock", "/election/campaign"];
     ENDINGS.iter().any(|ending| path.ends_with(ending)) && is_call(path)
 }

@@ -45,7 +45,7 @@ impl Port {
     async fn starting(security: ClientPort, places: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a loopback port");
         let address = listener.local_addr().expect("bound");
-        let server = PortServer::with_limits(security, places, IDLE_MAX);
+        let server = PortServer::with_limits(security, Vec::new(), places, IDLE_MAX);
         let router = Router::new()
             .route("/health", get("healthy"))
             .route("/large", any(LARGE))
@@ -371,7 +371,7 @@ async fn only_gateway_calls_and_rebuilds_outlast_the_idle_timeout() {
         })))
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a loopback port");
-    let server = PortServer::with_limits(ClientPort::default(), 32, IDLE_MAX);
+    let server = PortServer::with_limits(ClientPort::default(), Vec::new(), 32, IDLE_MAX);
     let port = Port { server, address: listener.local_addr().expect("bound") };
     // The requests are sent first, so that a slow host cannot time a connection out before them.
     let gateway = port.send("POST /v3/watch HTTP/1.1\r\n\r\n").await;

@@ -8,6 +8,7 @@ use bequest_recovery::keeper::{Op, Request, PADDING_TRANSACTIONS, UNPADDED_BYTES
 use bequest_recovery::model::frame_bytes;
 use bequest_recovery::pack::PACK_BYTES;
 use bequest_recovery::record::{Addresses, Uuid};
+use bytes::Bytes;
 
 use super::ids::NodeId;
 use super::PROPOSAL_BYTES_MAX;
@@ -25,6 +26,10 @@ pub struct Config {
     pub addresses: Addresses,
     /// A random number that distinguishes this process's registration from that of another with the same ID.
     pub nonce: u64,
+    /// The public key of this process's links, for its registration.
+    pub peer_key: Bytes,
+    /// Whether the registration is to say that strangers can use this process.
+    pub is_exposed: bool,
     /// The seed of the core's pseudo-random numbers, which it uses for the nonces of seals and for back-off.
     pub seed: u64,
     /// The cluster that the data directory belongs to, if it was used before.
@@ -101,6 +106,8 @@ impl Config {
             node,
             addresses: Addresses::default(),
             nonce: 0,
+            peer_key: Bytes::new(),
+            is_exposed: false,
             seed: 0,
             cluster: None,
             beat: Duration::from_millis(30),

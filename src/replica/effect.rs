@@ -125,6 +125,8 @@ pub enum PeerEffect {
         incarnation: Incarnation,
         /// `host:port`.
         address: String,
+        /// The public key in its registration. It is empty for release 0.1.8.
+        key: Bytes,
     },
     /// End any link to this incarnation of a peer, which runs an outdated release, and accept only later ones. Replaces
     /// any earlier `Dial` of that peer.

@@ -97,6 +97,8 @@ pub(crate) enum HandshakeError {
     Refused(String),
     #[error("{0}")]
     Tls(String),
+    #[error("another process answers than the registered one")]
+    OtherProcess,
     #[error("cannot resolve the name: {0}")]
     Lookup(std::io::Error),
     #[error("deadline passed")]
@@ -109,7 +111,7 @@ impl HandshakeError {
         match self {
             Self::Frame(error) => error.is_bad_frame(),
             Self::Stranger(_) => true,
-            Self::Refused(_) | Self::Tls(_) | Self::Lookup(_) | Self::Deadline => false,
+            Self::Refused(_) | Self::Tls(_) | Self::OtherProcess | Self::Lookup(_) | Self::Deadline => false,
         }
     }
 }

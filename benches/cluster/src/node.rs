@@ -118,7 +118,8 @@ impl Options {
         if let Some(dir) = &self.tls {
             let [certificate, key] = ["pem", "key"].map(|extension| dir.join(format!("node-{}.{extension}", self.id)));
             let ca = dir.join("ca.pem");
-            ZooKeeperSecurity::new().with_tls(ClientTls::load(&ca, Some((&certificate, &key)))?).register_default();
+            let zookeeper = ZooKeeperSecurity::new().with_tls(ClientTls::load(&ca, Some((&certificate, &key)))?);
+            builder = builder.credentials(bequest::security::Credentials::new().zookeeper(zookeeper));
             builder = builder.peer_tls(PeerTls::load(self.id, certificate, key, ca)?);
         }
         let (node, names) = (Arc::new(builder.open().await?), Arc::new(self.group_names()));

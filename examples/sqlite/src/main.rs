@@ -1,5 +1,7 @@
 //! The program: `init` creates the group, and `serve` runs one of its nodes.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
@@ -8,7 +10,9 @@ use std::time::Duration;
 use anyhow::{anyhow, Result};
 use bequest::admin::{create_from, GroupBuilder};
 use bequest::config::HttpPort;
-use bequest::security::{ClientPort, Credentials, ServerTls, Tokens, ZooKeeperSecurity};
+use bequest::security::{
+    close_if_exposed, ClientPort, ClusterAddress, Credentials, Secret, ServerTls, Tokens, ZooKeeperSecurity,
+};
 use bequest::{durable, limits, Admin, Node};
 use bequest_sqlite::{import, sql_routes, Database, Readers, Replica, Settings};
 use clap::{value_parser, ArgAction, Args, Parser};
@@ -40,11 +44,19 @@ struct Group {
     /// Dials the ensemble's current members once `reconfig` has removed every server in --zk.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set)]
     zk_follow_reconfig: bool,
+    /// The cluster's secret, from `bequest secret new`. It protects ZooKeeper's data and the HTTP port.
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
 }
 
 impl Group {
-    fn credentials(&self) -> Credentials {
-        Credentials::new().zookeeper(ZooKeeperSecurity::new().follow_reconfig(self.zk_follow_reconfig))
+    fn credentials(&self) -> Result<Credentials> {
+        let credentials =
+            Credentials::new().zookeeper(ZooKeeperSecurity::new().follow_reconfig(self.zk_follow_reconfig));
+        Ok(match &self.secret_file {
+            Some(path) => credentials.secret(Secret::load(path)?),
+            None => credentials,
+        })
     }
 }
 
@@ -67,6 +79,9 @@ struct Init {
     /// Starts the group with a copy of this SQLite database.
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
+    /// Records a new cluster as open to everybody who reaches it.
+    #[arg(long)]
+    insecure: bool,
 }
 
 #[derive(Args)]
@@ -121,9 +136,10 @@ async fn init(options: Init) -> Result<()> {
     let bytes = |mib| u64::from(mib) << 20;
     limits.state_bytes = options.state_limit_mib.map_or(limits.state_bytes, bytes);
     limits.wal_bytes = options.wal_limit_mib.map_or(limits.wal_bytes, bytes);
-    let admin = Admin::connect_with(&options.group.zk, options.group.credentials()).await?;
+    let address = ClusterAddress::new(&options.group.zk, options.group.credentials()?);
+    let admin = Admin::connect(address).await?.insecure(options.insecure);
     if let Some(source) = &options.from {
-        let dir = tempfile::tempdir()?;
+        let dir = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
         let copy = dir.path().join("database.sqlite");
         import(source, &copy)?;
         let state = durable::Durable::new(Database::open(&copy, Settings::new(limits.state_bytes))?, dir.path());
@@ -144,14 +160,14 @@ fn http_port(options: &Serve, replica: Replica) -> Result<HttpPort> {
         security = security.with_tokens(Tokens::load(path)?);
     }
     let port = HttpPort::new(&options.http).security(security);
-    Ok(port.routes(move |operator| operator.merge(sql_routes(replica.clone()))))
+    Ok(port.routes(move |operator| operator.merge(close_if_exposed(sql_routes(replica.clone())))))
 }
 
 async fn serve(options: Serve) -> Result<()> {
     let replica = Replica::default();
     let node = Node::builder(options.id)
         .http(http_port(&options, replica.clone())?)
-        .credentials(options.group.credentials())
+        .credentials(options.group.credentials()?)
         .zookeeper(options.group.zk)
         .listen(options.listen)
         .data_dir(options.dir)

@@ -172,7 +172,7 @@ pub enum AdminError {
         path: String,
     },
     /// ZooKeeper refused a request.
-    #[error("refused by zookeeper: path={path} reason={reason:?}; check the ACL, the quota and the credentials in the address")]
+    #[error("refused by zookeeper: path={path} reason={reason:?}; check the ACL and the quota, and look for a wrong secret or wrong credentials")]
     Refused {
         /// The znode, relative to the cluster.
         path: String,
@@ -226,6 +226,16 @@ pub enum AdminError {
         /// The name.
         name: String,
         /// The members that are live, and have not reported that their replica has stopped.
+        nodes: Vec<u64>,
+    },
+    /// The cluster cannot be recorded as closed while strangers could use some of its nodes.
+    #[error(
+        "running nodes are open to strangers, or run release 0.1.8: nodes={nodes:?}; restart them with the cluster's \
+         secret and without --admit-anonymous, then repeat this"
+    )]
+    #[non_exhaustive]
+    NodesExposed {
+        /// The nodes.
         nodes: Vec<u64>,
     },
 }

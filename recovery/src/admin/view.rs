@@ -262,7 +262,7 @@ pub(super) async fn registration(zk: &impl Transport, node: u64) -> Result<Optio
     Ok(Some((found, stat.version)))
 }
 
-async fn require_cluster(zk: &impl Transport) -> Result<(), AdminError> {
+pub(super) async fn require_cluster(zk: &impl Transport) -> Result<(), AdminError> {
     if !exists(zk, GROUPS).await? {
         return Err(AdminError::NoSuchCluster);
     }

@@ -285,7 +285,11 @@ pub struct ChunkName {
 
 records! {
     /// The cluster record, which is stored in the chroot's znode.
-    Cluster("cluster" []) {}
+    Cluster("cluster" []) {
+        /// Whom the cluster is meant to admit. Read it with [`recorded_access`](Self::recorded_access).
+        #[prost(uint32, tag = "3")]
+        access: u32,
+    }
     /// A node's registration, which also says what its process supports.
     Registration("registration" [incarnation]) {
         /// Incarnation, counted from 1. It is 0 in the placeholder of a node that has never been started.
@@ -310,6 +314,12 @@ records! {
         /// value can make the registration unreadable.
         #[prost(bytes = "bytes", tag = "9")]
         release: Bytes,
+        /// The public key of the process's peer links, as a DER `SubjectPublicKeyInfo`. Release 0.1.8 has none.
+        #[prost(bytes = "bytes", tag = "10")]
+        peer_key: Bytes,
+        /// Whether the process has a client port or a ZooKeeper session that a closed cluster does not allow.
+        #[prost(bool, tag = "11")]
+        is_exposed: bool,
     }
     /// A liveness probe, which asks a node whether it still leads the groups whose ballots it holds.
     Challenge("challenge" []) {

@@ -120,6 +120,15 @@ pub enum AddressError {
 }
 
 impl Address {
+    /// Returns whether every server is `localhost` or a loopback address. No name is resolved.
+    #[doc(hidden)]
+    pub fn is_loopback(&self) -> bool {
+        self.servers.iter().all(|Server { host, .. }| match host.parse::<std::net::IpAddr>() {
+            Ok(ip) => ip.to_canonical().is_loopback(),
+            Err(_) => host.trim_end_matches('.').eq_ignore_ascii_case("localhost"),
+        })
+    }
+
     /// The servers as a comma-separated list, which is the client library's format.
     pub fn servers(&self) -> String {
         let servers: Vec<String> = self.servers.iter().map(ToString::to_string).collect();

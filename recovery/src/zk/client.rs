@@ -25,6 +25,7 @@ mod kerberos;
 mod learned;
 mod log_limit;
 mod names;
+mod new_acl;
 mod reconfig;
 mod refusals;
 mod relay;
@@ -53,7 +54,7 @@ pub use credentials::Identities;
 pub use kerberos::KerberosError;
 pub use relay::accepts_request;
 pub use request::{frame_bytes, FRAME_BYTES_MAX};
-pub use secure::{secure, secure_with, SecureError, Secured};
+pub use secure::{secure, SecureError, Secured};
 pub use security::{uses_sasl_password, Security};
 pub use transport::four_letter_word;
 

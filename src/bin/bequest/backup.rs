@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, Context, Result};
-use bequest::admin::Admin;
 use bequest::backup::{
     self, format_indexes, BackupError, BackupInfo, BackupJob, Dropped, ImportJob, Imported, Progress, RescueJob,
     Rescued, RestoreError, RestoreJob, Restored, Stage,
@@ -19,6 +18,7 @@ use bequest::unstable::{check_restore, with_likely_limits};
 use serde_json::Value;
 
 use crate::group::api_name;
+use crate::keys::Keys;
 use crate::limits::Snapshots;
 use crate::logging::{print, print_to_stderr};
 use crate::options::{format_size, Backup, LimitOptions, Restore};
@@ -28,11 +28,11 @@ pub(crate) use entries::entries;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn backup(options: Backup) -> Result<()> {
+pub(crate) async fn backup(options: Backup, keys: &Keys) -> Result<()> {
     let Backup { cluster, group, output, verify, format, data_dir, limits, import, all_groups, accept_lost_end } =
         &options;
     if *all_groups {
-        return until_signal(backup_all(&options), "some groups were not reached, so repeat the command").await;
+        return until_signal(backup_all(&options, keys), "some groups were not reached, so repeat the command").await;
     }
     let print = if output.as_deref().is_some_and(is_stdout) { print_to_stderr } else { print };
     let work = async {
@@ -44,7 +44,7 @@ pub(crate) async fn backup(options: Backup) -> Result<()> {
                 Ok(("imported", job.on_progress(log_progress()).run().await?))
             }
             (_, _, Some(cluster), Some(output)) => {
-                let admin = Admin::connect(&cluster.zk).await?;
+                let admin = keys.admin(&cluster.zk).await?;
                 let job = BackupJob::new(group, output).accept_lost_end(*accept_lost_end);
                 Ok(("backed up", job.on_progress(log_progress()).run(&admin).await?))
             }
@@ -60,7 +60,7 @@ pub(crate) async fn backup(options: Backup) -> Result<()> {
     Ok(())
 }
 
-async fn backup_all(Backup { cluster, output, verify, format, .. }: &Backup) -> Result<()> {
+async fn backup_all(Backup { cluster, output, verify, format, .. }: &Backup, keys: &Keys) -> Result<()> {
     if let Some(dir) = verify {
         let verify = async |name: &str| {
             let info = directory::verify(dir, name).await?;
@@ -70,7 +70,7 @@ async fn backup_all(Backup { cluster, output, verify, format, .. }: &Backup) -> 
         return all_groups::run(&directory::read_list(dir)?, "verified", format.json, verify).await;
     }
     let (Some(cluster), Some(dir)) = (cluster, output) else { bail!("pass --output with --zk, or pass --verify") };
-    let admin = Admin::connect(&cluster.zk).await?;
+    let admin = keys.admin(&cluster.zk).await?;
     let names = all_groups::names(&admin).await?;
     directory::write_list(dir, &names)?;
     let save = async |name: &str| {
@@ -101,14 +101,14 @@ async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions)
     })
 }
 
-pub(crate) async fn restore(options: Restore) -> Result<()> {
+pub(crate) async fn restore(options: Restore, keys: &Keys) -> Result<()> {
     let Restore { cluster, input, epoch, to_index, group, format, all_groups, .. } = &options;
     let remedy = "repeat the command to finish the restore, with the same backup";
     if *all_groups {
-        return until_signal(restore_all(&options), remedy).await;
+        return until_signal(restore_all(&options, keys), remedy).await;
     }
     let job = restore_job(&options, input, group.as_deref());
-    let work = async { Ok(job.run(&Admin::connect(&cluster.zk).await?).await?) };
+    let work = async { Ok(job.run(&keys.admin(&cluster.zk).await?.insecure(options.access.insecure)).await?) };
     let (restored, info) = until_signal(work, remedy).await?;
     let mut row = describe_restored(&restored, *epoch, &info);
     if let Some((index, Dropped { indexes, entries, commands, .. })) = to_index.zip(info.dropped.as_ref()) {
@@ -155,10 +155,10 @@ fn renamed_caveat(Restored { name, members, .. }: &Restored) -> String {
     )
 }
 
-async fn restore_all(options: &Restore) -> Result<()> {
+async fn restore_all(options: &Restore, keys: &Keys) -> Result<()> {
     let Restore { cluster, input: dir, epoch, format, .. } = options;
     let names = directory::read_list(dir)?;
-    let admin = Admin::connect(&cluster.zk).await?;
+    let admin = keys.admin(&cluster.zk).await?.insecure(options.access.insecure);
     // Check every group before restoring any. The operator must change flags to fix the errors below, and a repetition
     // with other flags would refuse the groups that were already restored.
     let mut obstacle = None;

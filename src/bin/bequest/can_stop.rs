@@ -7,13 +7,14 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure, Context, Result};
-use bequest::admin::{Admin, MemberInfo};
+use bequest::admin::MemberInfo;
 use bequest::monitor::{inspect_all, Inspection};
 use bequest::security::ClientCredentials;
 use bequest::unstable::{ClientEndpoint, Ensemble};
 use futures::future::join_all;
 use futures::{stream, StreamExt};
 
+use crate::keys::Keys;
 use crate::logging::print;
 use crate::nodes::Nodes;
 use crate::options::{CanStop, Part};
@@ -29,15 +30,15 @@ struct Verdict {
     obstacles: Vec<String>,
 }
 
-pub(crate) async fn can_stop(options: CanStop) -> Result<ExitCode> {
-    let credentials = options.security.load()?;
+pub(crate) async fn can_stop(options: CanStop, keys: &Keys) -> Result<ExitCode> {
+    let credentials = keys.client(&options.security)?;
     // Reject a malformed address at once, because waiting cannot correct it.
     options.cluster.zk.parse::<bequest::config::Address>()?;
     let host = &options.host;
     let began = Instant::now();
     let mut logged = Vec::new();
     loop {
-        let verdict = Box::pin(judge(&options, &credentials)).await;
+        let verdict = Box::pin(judge(&options, &credentials, keys)).await;
         let Verdict { parts, obstacles } =
             verdict.unwrap_or_else(|error| Verdict { parts: Vec::new(), obstacles: vec![format!("{error:#}")] });
         if obstacles.is_empty() {
@@ -59,17 +60,21 @@ pub(crate) async fn can_stop(options: CanStop) -> Result<ExitCode> {
     }
 }
 
-async fn judge(CanStop { host, cluster, only, .. }: &CanStop, credentials: &ClientCredentials) -> Result<Verdict> {
+async fn judge(
+    CanStop { host, cluster, only, .. }: &CanStop,
+    credentials: &ClientCredentials,
+    keys: &Keys,
+) -> Result<Verdict> {
     let stops_zookeeper = *only != Some(Part::Node);
     let stops_nodes = *only != Some(Part::Zookeeper);
-    let ensemble = Ensemble::ask(&cluster.zk).await?;
+    let ensemble = Ensemble::ask(&keys.address(&cluster.zk)).await?;
     if let Some(outage) = ensemble.outage() {
         bail!(outage);
     }
     let servers = ensemble.hosts();
     let has_server = |placement: &Placement| servers.iter().any(|part| placement.side(part) == Side::OnHost);
     let mut placement = Placement::resolve(host, &servers).await?;
-    let groups = read_groups(&cluster.zk, *only).await?;
+    let groups = read_groups(&cluster.zk, *only, keys).await?;
     // Without a server on the host, only a node can show that the host belongs to the cluster.
     if stops_nodes || !has_server(&placement) {
         let nodes = groups.iter().flat_map(|group| &group.members).map(hosts_of);
@@ -96,8 +101,8 @@ async fn judge(CanStop { host, cluster, only, .. }: &CanStop, credentials: &Clie
     Ok(verdict)
 }
 
-async fn read_groups(zk: &str, only: Option<Part>) -> Result<Vec<Inspection>> {
-    let found: Result<_> = async { Ok(inspect_all(&Admin::connect(zk).await?).await?) }.await;
+async fn read_groups(zk: &str, only: Option<Part>, keys: &Keys) -> Result<Vec<Inspection>> {
+    let found: Result<_> = async { Ok(inspect_all(&keys.admin(zk).await?).await?) }.await;
     if only == Some(Part::Zookeeper) {
         // An ensemble can be maintained before it has a cluster, and while a group is unreadable.
         let groups = found.unwrap_or_default();

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use bequest::admin::{Admin, MemberInfo};
+use bequest::admin::Admin;
 use bequest::monitor::{self, Diagnosis, Finding, Severity};
-use bequest::security::Credentials;
+use bequest::security::{ClientCredentials, ClusterAddress};
 use bequest::unstable::{
     add_foreign_node, add_gateway, add_missing_links, add_node_latencies, add_nodes_without_routes, add_store_report,
     Destination,
@@ -16,14 +16,15 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde_json::{json, Value};
 
+use crate::keys::Keys;
 use crate::logging::print;
 use crate::nodes::{parse, NoRoutes, Nodes, Refused, STATUS_TIMEOUT};
-use crate::options::{ClientSecurity, Doctor, Inspect};
+use crate::options::{Doctor, Inspect};
 
 const HAS_WARNINGS: u8 = 3;
 const SEVERITIES: [Severity; 4] = [Severity::Error, Severity::Warning, Severity::Unchecked, Severity::Ok];
 
-pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
+pub(crate) async fn doctor(options: Doctor, keys: &Keys) -> Result<ExitCode> {
     let Doctor {
         inspect: Inspect { cluster, group, format },
         strict,
@@ -33,12 +34,13 @@ pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
         security,
     } = options;
     let store_read_bytes = store_read_bytes.unwrap_or(monitor::STORE_READ_BYTES);
-    let mut diagnosis =
-        monitor::doctor_with(&cluster.zk, group.as_deref(), store_read_bytes, &Credentials::new()).await?;
-    ask_nodes(&cluster.zk, &security, &mut diagnosis).await?;
+    let address = keys.address(&cluster.zk);
+    let credentials = keys.client(&security)?;
+    let mut diagnosis = monitor::doctor_reading(address.clone(), group.as_deref(), store_read_bytes).await?;
+    ask_nodes(address.clone(), &credentials, &mut diagnosis).await?;
     if let Some(group) = &group {
         let endpoints = gateway_endpoints.as_deref();
-        ask_gateway(&cluster.zk, group, gateway.as_deref(), endpoints, &security, &mut diagnosis).await?;
+        ask_gateway(address, group, gateway.as_deref(), endpoints, credentials, &mut diagnosis).await?;
     }
     if format.json {
         print(&to_json(&diagnosis).to_string());
@@ -58,7 +60,7 @@ pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
 }
 
 /// Asks the members of each group for what only they know: their links, ZooKeeper latency and store access.
-async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosis) -> Result<()> {
+async fn ask_nodes(zk: ClusterAddress, credentials: &ClientCredentials, diagnosis: &mut Diagnosis) -> Result<()> {
     let groups_with = |check| -> BTreeSet<_> {
         let findings = diagnosis.findings.iter().filter(|finding| finding.check == check);
         findings.filter_map(|finding| finding.group.clone()).collect()
@@ -76,7 +78,8 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
         let uuid = admin.group(&group).await.map(|info| info.uuid.to_string()).ok();
         let leader = all.iter().find(|member| member.is_leader).map(|member| member.node);
         let members: Vec<_> = all.iter().filter(|member| !without_routes.contains_key(&member.node)).collect();
-        let statuses = futures::future::join_all(members.iter().map(|node| status(&group, node, security))).await;
+        let nodes = Nodes { group: &group, credentials: credentials.clone() };
+        let statuses = futures::future::join_all(members.iter().map(|node| nodes.status(node))).await;
         let mut latencies = Vec::new();
         let mut unlinked = Vec::new();
         for (member, status) in members.iter().zip(statuses) {
@@ -109,17 +112,13 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
     Ok(())
 }
 
-async fn status(group: &str, member: &MemberInfo, security: &ClientSecurity) -> Result<Value> {
-    Nodes { group, credentials: security.load()? }.status(member).await
-}
-
 /// Asks where a gateway and its endpoints lead.
 async fn ask_gateway(
-    zk: &str,
+    zk: ClusterAddress,
     group: &str,
     gateway: Option<&str>,
     endpoints: Option<&[String]>,
-    security: &ClientSecurity,
+    credentials: ClientCredentials,
     diagnosis: &mut Diagnosis,
 ) -> Result<()> {
     // If the check `members` has no finding, the group was not found, and another finding already says why.
@@ -128,7 +127,7 @@ async fn ask_gateway(
         return Ok(());
     }
     let info = Admin::connect(zk).await?.group(group).await?;
-    let nodes = Nodes { group, credentials: security.load()? };
+    let nodes = Nodes { group, credentials };
     let mut addresses = Vec::from_iter(gateway);
     let gateway_count = addresses.len();
     addresses.extend(endpoints.unwrap_or_default().iter().map(String::as_str));

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{bail, Context, Result};
-use bequest::admin::{Admin, MemberInfo};
+use bequest::admin::MemberInfo;
 use bequest::monitor::{inspect, Inspection};
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
+use crate::keys::Keys;
 use crate::logging::print;
 use crate::nodes::{can_take_over, parse, Nodes};
 use crate::options::Drill;
@@ -25,9 +26,9 @@ pub(crate) struct Transfer {
     baseline_us: u64,
 }
 
-pub(crate) async fn drill(Drill { place, to, format, security }: Drill) -> Result<()> {
-    let nodes = Nodes { group: &place.group, credentials: security.load()? };
-    let found = inspect(&Admin::connect(&place.cluster.zk).await?, &place.group).await?;
+pub(crate) async fn drill(Drill { place, to, format, security }: Drill, keys: &Keys) -> Result<()> {
+    let nodes = Nodes { group: &place.group, credentials: keys.client(&security)? };
+    let found = inspect(&keys.admin(&place.cluster.zk).await?, &place.group).await?;
     let (leader, follower) = nodes.choose(&found, to).await.context("drill refused, nothing was changed")?;
     let mut transfers = Vec::new();
     for (from, to) in [(leader, follower), (follower, leader)] {

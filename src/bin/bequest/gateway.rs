@@ -35,6 +35,7 @@ use self::drain::Drain;
 use self::poll::{Poller, Requests};
 use self::router::Router;
 use self::target::Target;
+use crate::keys::Keys;
 use crate::options::Gateway;
 use crate::signals;
 
@@ -49,19 +50,19 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// If its settings are invalid, or it cannot listen.
-pub(crate) fn gateway(options: Gateway) -> Result<()> {
+pub(crate) fn gateway(options: Gateway, keys: &Keys) -> Result<()> {
     // One thread copies more than a group can serve, and needs no wake-ups between threads.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the async runtime")?;
-    let outcome = runtime.block_on(run(options));
+    let outcome = runtime.block_on(run(options, keys));
     // Do not wait for blocking tasks, because a name lookup may hang.
     runtime.shutdown_background();
     outcome
 }
 
-async fn run(options: Gateway) -> Result<()> {
+async fn run(options: Gateway, keys: &Keys) -> Result<()> {
     let inherited = listener::inherit();
-    let (credentials, tls) = options.security.load_with_tls()?;
+    let (credentials, tls) = options.security.load(keys.secret.as_ref())?;
     let endpoints = addresses("--endpoints", &options.endpoints)?;
     if let Some(endpoint) = options.endpoints.iter().find(|it| parse_endpoint(it).is_ok_and(|(is_tls, _)| is_tls)) {
         ensure!(tls.is_some(), "{endpoint} uses TLS, but no CA certificate is configured; pass --cacert");

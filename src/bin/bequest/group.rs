@@ -1,30 +1,31 @@
 //! `bequest group` and `bequest upgrade`: list, resize, move, compress, delete and upgrade groups.
 
 use anyhow::{bail, ensure, Result};
-use bequest::admin::{Admin, GroupInfo, GroupKind};
+use bequest::admin::{GroupInfo, GroupKind};
 use bequest::monitor::inspect;
 
+use crate::keys::Keys;
 use crate::limits::{self, Snapshots};
 use crate::logging::print;
 use crate::options::{Api, Cluster, Delete, Format, Group, LimitOptions, MemberChange, Place};
 use crate::output::{print_list, Row};
 use crate::{all_groups, member, store};
 
-pub(crate) async fn group(command: Group) -> Result<()> {
+pub(crate) async fn group(command: Group, keys: &Keys) -> Result<()> {
     match command {
-        Group::List { cluster, format } => list(cluster, format).await,
-        Group::Limits { place, limits } => set_limits(place, limits).await,
-        Group::Version { place, hold, release, all_groups } => version(place, hold, release, all_groups).await,
-        Group::Accept(member) => accept(member).await,
-        Group::Kind { kind, force, place } => set_kind(place, kind, force).await,
-        Group::Store(options) => store::store(options).await,
-        Group::Compress { place, all_groups } => compress(place, all_groups).await,
-        Group::Delete(options) => delete(options).await,
+        Group::List { cluster, format } => list(cluster, format, keys).await,
+        Group::Limits { place, limits } => set_limits(place, limits, keys).await,
+        Group::Version { place, hold, release, all_groups } => version(place, hold, release, all_groups, keys).await,
+        Group::Accept(member) => accept(member, keys).await,
+        Group::Kind { kind, force, place } => set_kind(place, kind, force, keys).await,
+        Group::Store(options) => store::store(options, keys).await,
+        Group::Compress { place, all_groups } => compress(place, all_groups, keys).await,
+        Group::Delete(options) => delete(options, keys).await,
     }
 }
 
-pub(crate) async fn upgrade(Place { cluster, group }: Place) -> Result<()> {
-    print(&if Admin::connect(&cluster.zk).await?.upgrade(&group).await? {
+pub(crate) async fn upgrade(Place { cluster, group }: Place, keys: &Keys) -> Result<()> {
+    print(&if keys.admin(&cluster.zk).await?.upgrade(&group).await? {
         format!("upgraded group {group} to level 2")
     } else {
         format!("group {group} is already at level 2; nothing changed")
@@ -32,8 +33,8 @@ pub(crate) async fn upgrade(Place { cluster, group }: Place) -> Result<()> {
     Ok(())
 }
 
-async fn list(cluster: Cluster, format: Format) -> Result<()> {
-    let admin = Admin::connect(&cluster.zk).await?;
+async fn list(cluster: Cluster, format: Format, keys: &Keys) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
     let mut rows = Vec::new();
     for group in admin.groups().await? {
         let kind = if group.api.is_none() { admin.kind(&group.name).await? } else { None };
@@ -64,8 +65,8 @@ fn row(group: GroupInfo, kind: Option<GroupKind>) -> Row {
     ])
 }
 
-async fn set_limits(Place { cluster, group }: Place, options: LimitOptions) -> Result<()> {
-    let admin = Admin::connect(&cluster.zk).await?;
+async fn set_limits(Place { cluster, group }: Place, options: LimitOptions, keys: &Keys) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
     let GroupInfo { limits: old, is_deleted, api, snapshot_store, .. } = admin.group(&group).await?;
     ensure!(!is_deleted, "group was deleted: name={group}");
     let snapshots = Snapshots::of(snapshot_store.as_deref());
@@ -86,8 +87,14 @@ async fn set_limits(Place { cluster, group }: Place, options: LimitOptions) -> R
     Ok(())
 }
 
-async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bool, all_groups: bool) -> Result<()> {
-    let admin = Admin::connect(&cluster.zk).await?;
+async fn version(
+    Place { cluster, group }: Place,
+    hold: Option<u32>,
+    release: bool,
+    all_groups: bool,
+    keys: &Keys,
+) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
     let apply = async |name: &str| {
         if release || hold.is_some() {
             admin.hold_version(name, hold).await?;
@@ -123,8 +130,8 @@ async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bo
     Ok(())
 }
 
-async fn set_kind(Place { cluster, group }: Place, kind: Option<GroupKind>, force: bool) -> Result<()> {
-    let admin = Admin::connect(&cluster.zk).await?;
+async fn set_kind(Place { cluster, group }: Place, kind: Option<GroupKind>, force: bool, keys: &Keys) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
     match kind {
         Some(kind) if force => admin.force_kind(&group, kind).await?,
         Some(kind) => admin.set_kind(&group, kind).await?,
@@ -140,8 +147,8 @@ async fn set_kind(Place { cluster, group }: Place, kind: Option<GroupKind>, forc
     Ok(())
 }
 
-async fn compress(Place { cluster, group }: Place, all_groups: bool) -> Result<()> {
-    let admin = Admin::connect(&cluster.zk).await?;
+async fn compress(Place { cluster, group }: Place, all_groups: bool, keys: &Keys) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
     if all_groups {
         return member::change_all(&admin, "compression is on in", async |name| Ok(admin.compress(name).await?)).await;
     }
@@ -153,8 +160,8 @@ async fn compress(Place { cluster, group }: Place, all_groups: bool) -> Result<(
     Ok(())
 }
 
-async fn accept(MemberChange { node, place: Place { cluster, group } }: MemberChange) -> Result<()> {
-    print(&if Admin::connect(&cluster.zk).await?.accept_state(&group, node).await? {
+async fn accept(MemberChange { node, place: Place { cluster, group } }: MemberChange, keys: &Keys) -> Result<()> {
+    print(&if keys.admin(&cluster.zk).await?.accept_state(&group, node).await? {
         format!("accepted the state of node {node}; `bequest doctor` names any member that still needs a rebuild")
     } else {
         format!("the state of node {node} is not in doubt; nothing changed")
@@ -164,8 +171,8 @@ async fn accept(MemberChange { node, place: Place { cluster, group } }: MemberCh
 
 /// Deletes a group. The confirmation is its UUID, so that a repeated command cannot delete another group of the same
 /// name.
-async fn delete(Delete { name, cluster, confirm, keep_objects }: Delete) -> Result<()> {
-    let admin = Admin::connect(&cluster.zk).await?;
+async fn delete(Delete { name, cluster, confirm, keep_objects }: Delete, keys: &Keys) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
     let GroupInfo { uuid, members, is_deleted, snapshot_store, .. } = admin.group(&name).await?;
     let objects = snapshot_store.map(|url| format!("{url}/{uuid}"));
     let address = cluster.without_credentials();

@@ -5,6 +5,7 @@ use bequest::admin::{Admin, BootstrapError, Bootstrapped, GroupBuilder, GroupInf
 use bequest::unstable::with_limits_between;
 use bequest::Limits;
 
+use crate::keys::Keys;
 use crate::limits::{self, as_flags, Snapshots};
 use crate::logging::print;
 use crate::options::{Api, Init};
@@ -13,13 +14,13 @@ use crate::store;
 /// The heap that `zkServer.sh` uses unless `ZK_SERVER_HEAP` is set.
 const DEFAULT_HEAP_MIB: u64 = 1000;
 
-pub(crate) async fn init(options: Init) -> Result<()> {
+pub(crate) async fn init(options: Init, keys: &Keys) -> Result<()> {
     let group = &options.place.group;
     let store = options.snapshot_store.as_deref();
     let snapshots = Snapshots::of(store);
     let limits = limits::choose(&options.limits, snapshots.default_limits(), snapshots)?;
     let builder = describe(&options, limits)?;
-    let admin = Admin::connect(&options.place.cluster.zk).await?;
+    let admin = keys.admin(&options.place.cluster.zk).await?.insecure(options.access.insecure);
     // Scripts distinguish the outcomes by the first line.
     let heap_mib = match admin.create(builder).await {
         Ok(Bootstrapped::Created) => {

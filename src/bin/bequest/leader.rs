@@ -5,18 +5,19 @@ use std::process::ExitCode;
 
 use anyhow::{ensure, Context, Result};
 use bequest::election::{DetectedLeader, LeaderDetector};
-use bequest::security::Credentials;
 use serde_json::json;
 
+use crate::keys::Keys;
 use crate::logging::write_line;
 use crate::options::Leader;
 use crate::output::Row;
 
 const NO_LEADER: u8 = 3;
 
-pub(crate) async fn leader(options: Leader) -> Result<ExitCode> {
+pub(crate) async fn leader(options: Leader, keys: &Keys) -> Result<ExitCode> {
     let Leader { place, watch, format, session_timeout } = options;
-    let mut detector = LeaderDetector::new_with(&place.cluster.zk, &place.group, session_timeout, &Credentials::new())?;
+    let mut detector =
+        LeaderDetector::with_session_timeout(keys.address(&place.cluster.zk), &place.group, session_timeout)?;
     loop {
         let leader = detector.next().await?.map(row);
         ensure!(

@@ -1,7 +1,9 @@
 //! `bequest`: administers groups, and runs the nodes of a key-value or etcd group.
 #![forbid(unsafe_code)]
 
+mod access;
 mod all_groups;
+mod ask_zookeeper;
 mod backup;
 mod can_stop;
 mod completions;
@@ -13,6 +15,7 @@ mod group;
 mod host;
 mod http;
 mod init;
+mod keys;
 mod leader;
 mod limits;
 mod logging;
@@ -24,6 +27,7 @@ mod output;
 mod placement;
 mod rebuild;
 mod recipes;
+mod secret;
 mod secure;
 mod security;
 mod serve;
@@ -39,6 +43,7 @@ use anyhow::{Context, Result};
 use clap::CommandFactory;
 use tracing_subscriber::EnvFilter;
 
+use keys::Keys;
 use logging::Log;
 use options::{Command, Options};
 
@@ -96,40 +101,46 @@ fn run(options: Options, log: &Log) -> Result<ExitCode> {
     for warning in &options.warnings {
         tracing::warn!("{warning}");
     }
-    options.zookeeper.load()?.register_default();
-    execute(options.command, log).map_err(|error| missing_group::explain(error, options.zk_of_group.as_deref()))
+    if let Command::Secret(command) = options.command {
+        return secret::secret(command, || options.security.load_secret()).map(|()| ExitCode::SUCCESS);
+    }
+    let keys = options.security.load()?;
+    let cluster = options.zk_of_group.map(|zk| keys.address(&zk));
+    execute(options.command, &keys, log).map_err(|error| missing_group::explain(error, cluster))
 }
 
-fn execute(command: Command, log: &Log) -> Result<ExitCode> {
+fn execute(command: Command, keys: &Keys, log: &Log) -> Result<ExitCode> {
     // The recipes leave the host's limits alone: they need few threads, and the commands that they start must inherit
     // unchanged limits.
     if let Command::Recipe(recipe) = command {
-        return recipes::run(recipe);
+        return recipes::run(recipe, keys);
     }
     host::prepare_limits()?;
     if let Command::Gateway(options) = command {
-        return gateway::gateway(options).map(|()| ExitCode::SUCCESS);
+        return gateway::gateway(options, keys).map(|()| ExitCode::SUCCESS);
     }
     let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;
     match command {
-        Command::Init(options) => runtime.block_on(init::init(options)),
-        Command::Serve(options) => runtime.block_on(serve::serve(options, log.dropped_lines())),
+        Command::Init(options) => runtime.block_on(init::init(options, keys)),
+        Command::Serve(options) => runtime.block_on(serve::serve(options, keys, log.dropped_lines())),
         Command::Dev(options) => runtime.block_on(dev::dev(options)),
-        Command::Leader(options) => return runtime.block_on(leader::leader(options)),
-        Command::Status(options) => return runtime.block_on(status::status(options)),
-        Command::Doctor(options) => return runtime.block_on(doctor::doctor(options)),
-        Command::Drill(options) => runtime.block_on(drill::drill(options)),
-        Command::Transfer(options) => runtime.block_on(transfer::transfer(options)),
-        Command::CanStop(options) => return runtime.block_on(can_stop::can_stop(options)),
-        Command::Rebuild(options) => runtime.block_on(rebuild::rebuild(options)),
-        Command::Member(command) => runtime.block_on(member::member(command)),
-        Command::Group(command) => runtime.block_on(group::group(command)),
-        Command::Secure(options) => runtime.block_on(secure::secure(options)),
-        Command::Upgrade(place) => runtime.block_on(group::upgrade(place)),
-        Command::Recipe(_) | Command::Gateway(_) => unreachable!("handled above"),
-        Command::Backup(options) => runtime.block_on(backup::backup(options)),
+        Command::Leader(options) => return runtime.block_on(leader::leader(options, keys)),
+        Command::Status(options) => return runtime.block_on(status::status(options, keys)),
+        Command::Doctor(options) => return runtime.block_on(doctor::doctor(options, keys)),
+        Command::Drill(options) => runtime.block_on(drill::drill(options, keys)),
+        Command::Transfer(options) => runtime.block_on(transfer::transfer(options, keys)),
+        Command::CanStop(options) => return runtime.block_on(can_stop::can_stop(options, keys)),
+        Command::Rebuild(options) => runtime.block_on(rebuild::rebuild(options, keys)),
+        Command::Member(command) => runtime.block_on(member::member(command, keys)),
+        Command::Group(command) => runtime.block_on(group::group(command, keys)),
+        Command::Secure(options) => runtime.block_on(secure::secure(options, keys)),
+        Command::Access(options) => runtime.block_on(access::access(options, keys)),
+        Command::AskZookeeper(options) => runtime.block_on(ask_zookeeper::ask(options, keys)),
+        Command::Upgrade(place) => runtime.block_on(group::upgrade(place, keys)),
+        Command::Recipe(_) | Command::Gateway(_) | Command::Secret(_) => unreachable!("handled above"),
+        Command::Backup(options) => runtime.block_on(backup::backup(options, keys)),
         Command::Entries(options) => runtime.block_on(backup::entries(options)),
-        Command::Restore(options) => runtime.block_on(backup::restore(options)),
+        Command::Restore(options) => runtime.block_on(backup::restore(options, keys)),
         Command::Completions { shell } => return Ok(completions::completions(shell)),
         Command::ManPages { dir } => clap_mangen::generate_to(Options::command(), &dir)
             .with_context(|| format!("cannot write the man pages to {}", dir.display())),

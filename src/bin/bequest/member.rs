@@ -5,20 +5,25 @@ use bequest::admin::{Admin, MemberInfo};
 use serde_json::Value;
 
 use crate::all_groups;
+use crate::keys::Keys;
 use crate::logging::print;
 use crate::options::{Format, Member, MemberChange, Place};
 use crate::output::{print_list, Row};
 
-pub(crate) async fn member(command: Member) -> Result<()> {
+pub(crate) async fn member(command: Member, keys: &Keys) -> Result<()> {
     match command {
-        Member::Add { change, all_groups } => add(change, all_groups).await,
-        Member::Remove { change, all_groups } => remove(change, all_groups).await,
-        Member::List { place, format } => list(place, format).await,
+        Member::Add { change, all_groups } => add(change, all_groups, keys).await,
+        Member::Remove { change, all_groups } => remove(change, all_groups, keys).await,
+        Member::List { place, format } => list(place, format, keys).await,
     }
 }
 
-async fn add(MemberChange { node, place: Place { cluster, group } }: MemberChange, all_groups: bool) -> Result<()> {
-    let admin = Admin::connect(&cluster.zk).await?;
+async fn add(
+    MemberChange { node, place: Place { cluster, group } }: MemberChange,
+    all_groups: bool,
+    keys: &Keys,
+) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
     if all_groups {
         let add = async |group: &str| Ok(admin.add_member(group, node).await?);
         return change_all(&admin, &format!("node {node} is a member of"), add).await;
@@ -31,8 +36,12 @@ async fn add(MemberChange { node, place: Place { cluster, group } }: MemberChang
     Ok(())
 }
 
-async fn remove(MemberChange { node, place: Place { cluster, group } }: MemberChange, all_groups: bool) -> Result<()> {
-    let admin = Admin::connect(&cluster.zk).await?;
+async fn remove(
+    MemberChange { node, place: Place { cluster, group } }: MemberChange,
+    all_groups: bool,
+    keys: &Keys,
+) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
     if all_groups {
         let remove = async |group: &str| {
             let is_changed = admin.remove_member(group, node).await?;
@@ -63,8 +72,8 @@ async fn warn_if_unavailable(admin: &Admin, group: &str) {
     }
 }
 
-async fn list(place: Place, format: Format) -> Result<()> {
-    let members = Admin::connect(&place.cluster.zk).await?.members(&place.group).await?;
+async fn list(place: Place, format: Format, keys: &Keys) -> Result<()> {
+    let members = keys.admin(&place.cluster.zk).await?.members(&place.group).await?;
     print_list("members", members.into_iter().map(row), format.json);
     Ok(())
 }

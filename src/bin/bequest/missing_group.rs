@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{anyhow, Error};
 use bequest::admin::{Admin, AdminError};
 use bequest::election::DetectError;
+use bequest::security::ClusterAddress;
 use bequest::GroupError;
 
 use crate::all_groups::admin_error;
@@ -14,14 +15,14 @@ const NAMES_MAX: usize = 20;
 
 /// Adds the names of the cluster's groups to an error about a missing group. Returns `error` unchanged if it has
 /// another cause, or if no group can be listed.
-pub(crate) fn explain(error: Error, zk: Option<&str>) -> Error {
+pub(crate) fn explain(error: Error, cluster: Option<ClusterAddress>) -> Error {
     let is_missing = matches!(admin_error(&error), Some(AdminError::NoSuchGroup { .. }))
         || matches!(error.downcast_ref(), Some(DetectError::NoSuchGroup { .. }))
         || matches!(error.downcast_ref(), Some(GroupError::NoSuchGroup { .. }));
     if !is_missing {
         return error;
     }
-    let Some(mut names) = zk.and_then(names) else { return error };
+    let Some(mut names) = cluster.and_then(names) else { return error };
     if names.len() > NAMES_MAX {
         let others = names.split_off(NAMES_MAX).len();
         names.push(format!("and {others} more (see `bequest group list`)"));
@@ -29,9 +30,9 @@ pub(crate) fn explain(error: Error, zk: Option<&str>) -> Error {
     anyhow!("{error:#}. Groups that --group can select: {}", names.join(", "))
 }
 
-fn names(zk: &str) -> Option<Vec<String>> {
+fn names(cluster: ClusterAddress) -> Option<Vec<String>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let list = async { Admin::connect(zk).await?.group_names().await };
+    let list = async { Admin::connect(cluster).await?.group_names().await };
     let names = runtime.block_on(async { tokio::time::timeout(TIMEOUT, list).await });
     names.ok()?.ok().filter(|names| !names.is_empty())
 }

@@ -27,8 +27,7 @@ pub(crate) use gateway::Gateway;
 pub(crate) use maintenance::{CanStop, Part, Transfer};
 pub(crate) use monitor::{Doctor, Drill, Inspect, Rebuild};
 pub(crate) use place::{Cluster, Place};
-pub(crate) use security::ClientSecurity;
-pub(crate) use security::Secure;
+pub(crate) use security::{Access, AskZookeeper, ClientSecurity, SecretCommand, Secure};
 use time::{duration, fast_failover, TimeOrOff};
 pub(crate) use values::{format_size, LogFormat};
 
@@ -54,7 +53,7 @@ pub(crate) struct Options {
     #[arg(default_value = "info", value_parser = values::log_filter)]
     pub(crate) log: values::LogFilter,
     #[command(flatten)]
-    pub(crate) zookeeper: security::ZooKeeperOptions,
+    pub(crate) security: security::GlobalSecurity,
     /// Settings that have no effect, to be logged once logging has started.
     #[arg(skip)]
     pub(crate) warnings: Vec<String>,
@@ -107,6 +106,14 @@ pub(crate) enum Command {
     /// Restrict the cluster's znodes to the current ZooKeeper credentials, or rotate them. Nodes keep running. Safe to
     /// repeat.
     Secure(Secure),
+    /// Make the cluster's secret, or write the files that clients and ZooKeeper need from it.
+    #[command(subcommand)]
+    Secret(SecretCommand),
+    /// Print or record whom the cluster is meant to admit. In a closed cluster, nodes serve beyond loopback only with TLS and
+    /// credentials.
+    Access(Access),
+    /// Send a four-letter command to one ZooKeeper server, with the cluster's TLS settings, and print the answer.
+    AskZookeeper(AskZookeeper),
     #[command(flatten)]
     Recipe(recipes::Recipe),
     /// Write a consistent backup of the group to a file. No node has to run.
@@ -278,8 +285,9 @@ fn normalize(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
         if text.starts_with('-') {
             text.split('=').next().unwrap_or_default().clone_into(&mut flag);
         }
-        let continues_list =
-            ["--voters", "--zk", "--endpoints", "--targets"].contains(&flag.as_str()) && !text.starts_with('-');
+        let continues_list = ["--voters", "--zk", "--endpoints", "--targets", "--http-names", "--names"]
+            .contains(&flag.as_str())
+            && !text.starts_with('-');
         let is_name = text == flag || flag.is_empty();
         match normalized.last_mut() {
             Some(last) if continues_list && last.as_encoded_bytes().ends_with(b",") => {

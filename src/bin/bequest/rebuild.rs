@@ -4,12 +4,13 @@ use std::future::Future;
 use std::time::Duration;
 
 use anyhow::{bail, ensure, Context, Result};
-use bequest::admin::{Admin, MemberInfo};
+use bequest::admin::MemberInfo;
 use bytes::Bytes;
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::json;
 
+use crate::keys::Keys;
 use crate::logging::{print, print_to_stderr};
 use crate::nodes::{parse, Nodes};
 use crate::options::{MemberChange, Rebuild};
@@ -29,9 +30,12 @@ struct Status {
     reason: String,
 }
 
-pub(crate) async fn rebuild(Rebuild { member: MemberChange { node, place }, security }: Rebuild) -> Result<()> {
-    let nodes = Nodes { group: &place.group, credentials: security.load()? };
-    let members = Admin::connect(&place.cluster.zk).await?.members(&place.group).await?;
+pub(crate) async fn rebuild(
+    Rebuild { member: MemberChange { node, place }, security }: Rebuild,
+    keys: &Keys,
+) -> Result<()> {
+    let nodes = Nodes { group: &place.group, credentials: keys.client(&security)? };
+    let members = keys.admin(&place.cluster.zk).await?.members(&place.group).await?;
     let ids: Vec<_> = members.iter().map(|member| member.node).collect();
     let member = members.iter().find(|member| member.node == node);
     let member = member.with_context(|| format!("not a member: node={node} members={ids:?}; choose one of them"))?;

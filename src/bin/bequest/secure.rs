@@ -2,14 +2,14 @@
 
 use anyhow::Result;
 use bequest::config::Address;
-use bequest::security::secure_zookeeper;
 
+use crate::keys::Keys;
 use crate::logging::print;
 use crate::options::Secure;
 
-pub(crate) async fn secure(options: Secure) -> Result<()> {
+pub(crate) async fn secure(options: Secure, keys: &Keys) -> Result<()> {
     let address: Address = options.cluster.zk.parse()?;
-    let report = Box::pin(secure_zookeeper(&address, options.previous_credentials.as_deref())).await?;
+    let report = keys.admin(&options.cluster.zk).await?.secure(options.previous_credentials.as_deref()).await?;
     print(&format!("secured {address}: checked={} changed={}", report.checked, report.changed));
     if !report.nodes_with_other_credentials.is_empty() {
         print(&format!(

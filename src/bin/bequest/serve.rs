@@ -11,7 +11,8 @@ use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
 use bequest::unstable::{
-    announce_shutdown, follow_leadership, listen, transfer_before_stop, wait_for_standbys, Operator, PortServer,
+    announce_shutdown, check_access, follow_leadership, listen, transfer_before_stop, wait_for_standbys,
+    with_exposed_port, Operator, PortServer,
 };
 use bequest::{Group, GroupError, JoinError, Node, ReplicaRole};
 use tokio::net::TcpListener;
@@ -19,6 +20,7 @@ use tokio::time::{timeout_at, Instant};
 
 use super::http::collectors::{DroppedLines, EtcdServer};
 use super::http::{self, Service};
+use super::keys::Keys;
 use super::options::{self, format_size, Serve};
 use super::security::Security;
 use super::signals;
@@ -34,20 +36,19 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// If the node cannot start, fails, or is no longer a member.
-pub(crate) async fn serve(options: Serve, log_lines_dropped: Arc<AtomicU64>) -> Result<()> {
-    let security = Security::load(&options, PortServer::connections_max())?;
+pub(crate) async fn serve(options: Serve, keys: &Keys, log_lines_dropped: Arc<AtomicU64>) -> Result<()> {
     let (listener, http) = listen(&options).await?;
-    security.clients.warn_if_exposed(listener.local_addr()?);
+    let security = Security::load(&options, keys, listener.local_addr()?, PortServer::connections_max())?;
     let http = security.client_address(http);
     let mut shutdown = signals::shutdown()?;
-    let port = PortServer::new(security.clients.clone());
+    let port = PortServer::new(security.clients.clone(), security.own_names.clone());
     let zookeeper = options.place.cluster.without_credentials();
     let service = Service::new(options.node, options.place.group.clone(), Arc::clone(&log_lines_dropped));
     let service = service.with_forwarding(options.forward).with_redirects(options.redirect);
     let service = Arc::new(service.with_join_timeout(etcd_config(&options).timeout()));
     let operator = Arc::new(Operator::new(options.node, zookeeper, Some(service.clone())));
     operator.register(DroppedLines(log_lines_dropped));
-    operator.register_port(&port, security.peers.clone(), security.zookeeper.clone());
+    operator.register_port(&port, security.peers.clone(), &security.credentials);
     // The port answers before the node is ready, and reports that it is not. A supervisor thus sees a node that waits
     // for ZooKeeper as alive.
     tokio::spawn(port.clone().serve(listener, http::router(Arc::clone(&service), &operator)));
@@ -138,7 +139,8 @@ async fn start(
     if let Some(timeout) = options.fast_failover() {
         builder = builder.fast_failover(timeout);
     }
-    let node = builder
+    let node = with_exposed_port(builder, security.exposed_port)
+        .credentials(security.credentials.clone())
         .lead_near_zookeeper(options.lead_near_zookeeper)
         .early_snapshots(options.early_snapshots)
         .replay_limit(options.replay_limit)
@@ -153,12 +155,19 @@ async fn start(
         .open()
         .await?;
     operator.opened(node.monitor());
-    let joined = join(&node, options, security, service, operator).await.map_err(|error| match error {
-        JoinError::Group(error) => with_remedy(error, &place.group),
-        other => other.into(),
-    });
-    let refused = || format!("cannot join group={} at {}", place.group, place.cluster.without_credentials());
-    let group = joined.with_context(refused)?;
+    let refuse = |error| {
+        let error = match error {
+            JoinError::Group(error) => with_remedy(error, &place.group),
+            other => other.into(),
+        };
+        error.context(format!("cannot join group={} at {}", place.group, place.cluster.without_credentials()))
+    };
+    let api = node.group_api(&place.group).await.map_err(refuse)?;
+    check_access(&node).await?;
+    if let Some(address) = security.exposed_port {
+        security.clients.warn_if_exposed(address);
+    }
+    let group = join(&node, api.as_deref(), options, security, service, operator).await.map_err(refuse)?;
     let limit = group.client().status().limits.state_bytes;
     if options::state_bytes_variable().is_some_and(|wanted| wanted != limit) {
         let limit = format_size(limit);
@@ -170,13 +179,14 @@ async fn start(
 /// Joins the group with the state machine that its API label names, and starts to serve it.
 async fn join(
     node: &Node,
+    api: Option<&str>,
     options: &Serve,
     security: &Security,
     service: &Service,
     operator: &Operator,
 ) -> Result<Group, JoinError> {
     let name = &options.place.group;
-    if node.group_api(name).await?.as_deref() != Some(etcd::API) {
+    if api != Some(etcd::API) {
         // `join_key_value` refuses a group with any other API label.
         let group = node.join_key_value(name).await?;
         service.joined(group.clone());

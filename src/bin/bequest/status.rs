@@ -3,12 +3,13 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use bequest::admin::{Admin, MemberInfo};
+use bequest::admin::MemberInfo;
 use bequest::monitor::{inspect, inspect_all, Inspection, SnapshotInfo};
 use bequest::unstable::{DIVERGED_REMEDY, HELD_BACK_REMEDY};
 use serde_json::{json, Value};
 
 use crate::group::api_name;
+use crate::keys::Keys;
 use crate::logging::print;
 use crate::member;
 use crate::options::Inspect;
@@ -16,8 +17,8 @@ use crate::output::Row;
 use crate::survivor::check_release;
 
 /// Prints all groups, and then fails if one cannot be read or has lost its last replica to a stop.
-pub(crate) async fn status(Inspect { cluster, group, format }: Inspect) -> Result<ExitCode> {
-    let admin = Admin::connect(&cluster.zk).await?;
+pub(crate) async fn status(Inspect { cluster, group, format }: Inspect, keys: &Keys) -> Result<ExitCode> {
+    let admin = keys.admin(&cluster.zk).await?;
     let groups = match group {
         Some(name) => vec![(name.clone(), Ok(inspect(&admin, &name).await?))],
         None => inspect_all(&admin).await?,

@@ -6,6 +6,7 @@ use anyhow::{bail, ensure, Result};
 use bequest::admin::{Admin, GroupInfo, MoveProgress};
 use bequest::Limits;
 
+use crate::keys::Keys;
 use crate::limits::{self, Snapshots};
 use crate::logging::print;
 use crate::options::{Place, Store};
@@ -14,8 +15,8 @@ const POLL: Duration = Duration::from_millis(250);
 /// Polls between two log lines: 30 s.
 const POLLS_PER_REMINDER: u64 = 120;
 
-pub(crate) async fn store(Store { url, wait, place: Place { cluster, group } }: Store) -> Result<()> {
-    let admin = Admin::connect(&cluster.zk).await?;
+pub(crate) async fn store(Store { url, wait, place: Place { cluster, group } }: Store, keys: &Keys) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
     let is_moved = match &url {
         Some(url) => admin.move_to_store(&group, url).await?,
         None => false,

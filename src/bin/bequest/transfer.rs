@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::all_groups;
 use crate::drill::{self, leader_of};
+use crate::keys::Keys;
 use crate::logging::print;
 use crate::nodes::Nodes;
 use crate::options::Transfer;
@@ -38,11 +39,14 @@ struct Goal {
     credentials: ClientCredentials,
 }
 
-pub(crate) async fn transfer(Transfer { place, all_groups, to, from, format, security }: Transfer) -> Result<()> {
-    let credentials = security.load()?;
-    let admin = Admin::connect(&place.cluster.zk).await?;
+pub(crate) async fn transfer(
+    Transfer { place, all_groups, to, from, format, security }: Transfer,
+    keys: &Keys,
+) -> Result<()> {
+    let credentials = keys.client(&security)?;
+    let admin = keys.admin(&place.cluster.zk).await?;
     let remaining = match &from {
-        Some(host) => Box::pin(servers_beside(host, &place.cluster.zk)).await?,
+        Some(host) => Box::pin(servers_beside(host, &place.cluster.zk, keys)).await?,
         None => Vec::new(),
     };
     let goal = Goal { to, from, remaining, credentials };
@@ -56,8 +60,8 @@ pub(crate) async fn transfer(Transfer { place, all_groups, to, from, format, sec
 }
 
 /// Returns the ZooKeeper servers that serve on other hosts, or none if `host` has no server.
-async fn servers_beside(host: &str, zk: &str) -> Result<Vec<ClientEndpoint>> {
-    let ensemble = Ensemble::ask(zk).await?;
+async fn servers_beside(host: &str, zk: &str, keys: &Keys) -> Result<Vec<ClientEndpoint>> {
+    let ensemble = Ensemble::ask(&keys.address(zk)).await?;
     let servers = ensemble.hosts();
     let placement = Placement::resolve(host, &servers).await?;
     if servers.iter().all(|part| placement.side(part) != Side::OnHost) {

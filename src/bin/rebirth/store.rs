@@ -90,7 +90,7 @@ impl Store {
         if let Some(dir) = location.directory() {
             return Ok(std::fs::remove_dir_all(dir)?);
         }
-        let client = Client::open(location, &Settings::of(location))?;
+        let client = Client::open(location, &Settings::from_env())?;
         let names = match client.execute(Request::List(group)).await {
             Reply::Names(names) => names,
             other => bail!("cannot list them: {other:?}"),

@@ -90,6 +90,10 @@ impl Processes {
         if let Some(store) = store {
             arguments.push(format!("--snapshot-store={}", store.url()));
         }
+        // The demo's data is disposable, and a given ensemble may be on another host.
+        if options.zk.is_some() {
+            arguments.push("--insecure".to_owned());
+        }
         cluster.init(&arguments.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         Ok(Self { cluster, zookeeper, address: url.parse()? })
     }

@@ -377,7 +377,7 @@ impl EventLoop<'_> {
 
     fn execute_on_links(&mut self, effect: PeerEffect) {
         match effect {
-            PeerEffect::Dial { peer, incarnation, address } => self.peers.dial(peer, incarnation, address),
+            PeerEffect::Dial { peer, incarnation, address, key } => self.peers.dial(peer, incarnation, address, key),
             PeerEffect::Refuse { peer, incarnation } => self.peers.refuse(peer, incarnation),
             PeerEffect::Forget(peer) => self.peers.forget(peer),
             PeerEffect::Probe { address } => self.peers.probe(address),

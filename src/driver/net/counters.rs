@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct PeerCounters {
     /// Connections closed because they sent invalid data.
     pub bad_frames: u64,
-    /// Links refused: another cluster, node or protocol version, an outdated release, or an incarnation that has ended.
+    /// Links refused: another cluster, node, key or protocol version, an outdated release, or an incarnation that has
+    /// ended.
     pub handshakes_refused: u64,
     /// Connections closed because too many handshakes were pending.
     pub turned_away: u64,

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bequest_security::{is_tls, Cause, Handshakes, PeerTls, Refusal};
+use bequest_security::{is_tls, Cause, Handshakes};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::peers::{Peers, HANDSHAKE_LIMIT};
 use super::stream::Stream;
-use crate::wire::frame::FrameError;
+use super::trust::{Denial, Trust};
 use crate::wire::handshake::{HandshakeError, Hello, Welcome};
 
 // Connections that have not identified themselves yet. A node needs a handful at a time.
@@ -41,9 +41,9 @@ pub(crate) async fn listen(peers: Peers, listener: TcpListener) {
             if cause == Cause::Overload {
                 peers.shared.counters.count_turned_away();
             }
-            match &peers.shared.tls {
-                Some(tls) => tls.refusals().record(&cause.into(), address),
-                None => tracing::debug!(%address, cause = cause.as_str(), "peer connection closed"),
+            match &peers.shared.trust {
+                Trust::Certificates(tls) => tls.refusals().record(&cause.into(), address),
+                Trust::Keys { .. } => tracing::debug!(%address, cause = cause.as_str(), "peer connection closed"),
             }
         });
     }
@@ -61,70 +61,64 @@ async fn accept(peers: &Peers, stream: TcpStream, address: SocketAddr) {
             // Count it before closing, so that a client that sees the close also sees the count.
             if error.is_bad_frame() {
                 peers.shared.counters.count_bad_frame();
-                if let (Some(tls), Stream::Plain(_)) = (&peers.shared.tls, &stream) {
+                if let (Trust::Certificates(tls), Stream::Plain(_)) = (&peers.shared.trust, &stream) {
                     tls.refusals().record(&Cause::Plaintext.into(), address);
                 }
-            }
-            if is_client_hello(&error) && peers.shared.tls.is_none() {
-                static WARNED: std::sync::Once = std::sync::Once::new();
-                WARNED.call_once(|| tracing::warn!(%address, "a peer uses TLS, but this node has no peer certificate"));
             }
             tracing::debug!(%address, %error, "peer connection closed");
         }
     }
 }
 
-/// Accepts TLS if both sides use it. Returns `None` if the connection or its TLS handshake fails.
+/// Accepts TLS if the caller starts it. Returns `None` if the connection or its TLS handshake fails.
 ///
-/// Plaintext passes here, because a node with TLS still answers probes, and sends other peers its reason for refusing
-/// them.
+/// Plaintext passes here, for probes, for peers of release 0.1.8, and to send others the reason for their refusal.
 async fn start_tls(peers: &Peers, stream: TcpStream, address: SocketAddr) -> Option<Stream> {
     stream.set_nodelay(true).ok()?;
-    match &peers.shared.tls {
-        Some(tls) if is_tls(&stream).await.ok()? => Some(Stream::Tls(Box::new(tls.accept(stream, address).await?))),
-        _ => Some(Stream::Plain(stream)),
+    if is_tls(&stream).await.ok()? {
+        peers.shared.trust.accept(stream, address).await
+    } else {
+        Some(Stream::Plain(stream))
     }
 }
 
-/// Answers the hello, and returns it if there is to be a link.
+/// Answers the hello, and returns it if there is to be a link. Only a peer that gets one learns this node's identity.
 async fn welcome(peers: &Peers, stream: &mut Stream, address: SocketAddr) -> Result<Option<Hello>, HandshakeError> {
     let hello = stream.read_hello().await?;
     let me = peers.shared.me;
     let nonce = peers.shared.nonce;
-    let identity = peers.identity();
     if hello.is_probe() {
-        // Probes are not authenticated, so a node with TLS does not reveal its cluster.
-        let revealed = if peers.shared.tls.is_none() { identity } else { None };
-        stream.write(&Welcome::new(me, nonce, revealed, None)).await?;
+        stream.write(&Welcome::new(me, nonce, None, None)).await?;
         return Ok(None);
     }
-    let peer = hello.node();
-    let incarnation = hello.incarnation();
-    if let Some(tls) = &peers.shared.tls {
-        if let Err(refusal) = authenticate(stream, &hello) {
-            peers.shared.counters.count_handshake_refused();
-            tls.refusals().record(&refusal, address);
-            stream.write(&Welcome::new(me, nonce, None, Some(&refusal.to_string()))).await?;
-            return Ok(None);
+    let objection = match judge(peers, stream, &hello).await {
+        Ok(()) => {
+            stream.write(&Welcome::new(me, nonce, peers.identity(), None).with_lifeline(peers.shared.lifeline)).await?;
+            return Ok(Some(hello));
         }
-    }
-    let objection = hello.objection(me, identity).or_else(|| peers.objection(peer, incarnation));
-    if let Some(objection) = objection {
-        peers.shared.counters.count_handshake_refused();
-        tracing::debug!(peer = peer.0, objection, "peer handshake rejected");
-    }
-    stream.write(&Welcome::new(me, nonce, identity, objection).with_lifeline(peers.shared.lifeline)).await?;
-    Ok(objection.is_none().then_some(hello))
+        Err(Denial::Untimely(objection)) => {
+            tracing::debug!(peer = hello.node().0, objection, "peer handshake rejected");
+            objection.to_owned()
+        }
+        Err(Denial::Unproven(refusal)) => {
+            peers.shared.trust.refusals().record(&refusal, address);
+            refusal.to_string()
+        }
+    };
+    peers.shared.counters.count_handshake_refused();
+    stream.write(&Welcome::new(me, nonce, None, Some(&objection))).await?;
+    Ok(None)
 }
 
-fn authenticate(stream: &Stream, hello: &Hello) -> Result<(), Refusal> {
-    match stream {
-        Stream::Plain(_) => Err(Cause::Plaintext.into()),
-        Stream::Tls(stream) => PeerTls::check_node(stream, hello.node().0),
+async fn judge(peers: &Peers, stream: &Stream, hello: &Hello) -> Result<(), Denial> {
+    let deny = |objection: Option<&'static str>| objection.map_or(Ok(()), |text| Err(Denial::Untimely(text)));
+    let trust = &peers.shared.trust;
+    let fits = deny(hello.objection(peers.shared.me, peers.identity()));
+    // A caller from another cluster has no registration here, so it is not looked up.
+    if fits.is_ok() || matches!(trust, Trust::Certificates(_)) {
+        trust.check(stream, hello, peers.registered(hello.node())).await?;
     }
-}
-
-/// A TLS handshake starts with the bytes 22 and 3, which are read as the low half of a frame's length.
-fn is_client_hello(error: &HandshakeError) -> bool {
-    matches!(error, HandshakeError::Frame(FrameError::TooLarge { bytes, .. }) if bytes & 0xffff == 0x0316)
+    fits?;
+    // This takes a place in the table of peers, so it follows the authentication.
+    deny(peers.objection(hello.node(), hello.incarnation()))
 }

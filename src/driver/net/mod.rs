@@ -1,7 +1,7 @@
-//! Peer connections over TCP, with or without mutual TLS.
+//! Peer connections over TCP, with mutual TLS.
 //!
 //! [`peers`] keeps one [`link`] per peer, and the [`listener`] accepts incoming ones. Both run on the node's own
-//! [`runtime`]. The byte formats are in [`wire`](crate::wire).
+//! [`runtime`], and [`trust`] authenticates the other end. The byte formats are in [`wire`](crate::wire).
 
 pub(crate) mod counters;
 mod frame;
@@ -13,3 +13,4 @@ pub(crate) mod peers;
 mod reconnect;
 pub(crate) mod runtime;
 mod stream;
+pub(crate) mod trust;

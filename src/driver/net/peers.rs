@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 
 use bequest_recovery::admin::AdminError;
 use bequest_recovery::backoff::Backoff;
-use bequest_security::PeerTls;
 use bytes::Bytes;
 use tokio::net::lookup_host;
 use tokio::runtime::Handle;
@@ -34,6 +33,7 @@ use super::lifeline;
 use super::link::{self, SendQueue};
 use super::reconnect::{connect, was_reset, CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN};
 use super::stream::Stream;
+use super::trust::{Registered, Trust, ENDED};
 use crate::driver::inbox::{Delivery, Inbox};
 use crate::replica::{Incarnation, Input, LinkEvent, LinkProgress, NodeId};
 use crate::wire::frame::{FrameError, FRAME_BYTES_MAX};
@@ -63,7 +63,7 @@ pub(crate) struct Shared {
     /// The port of this process's lifeline, if it has one.
     pub(crate) lifeline: Option<u16>,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) tls: Option<PeerTls>,
+    pub(crate) trust: Trust,
     inbox: Inbox,
     runtime: Handle,
     identity: watch::Sender<Option<Identity>>,
@@ -87,11 +87,12 @@ struct Peer {
     suspicion: Option<AbortHandle>,
 }
 
-// The incarnation and address to link to, from the core's latest `Dial`.
+// The incarnation, address and key to link to, from the core's latest `Dial`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct DialTarget {
     incarnation: Incarnation,
     address: String,
+    key: Bytes,
 }
 
 struct Link {
@@ -112,10 +113,10 @@ impl Peers {
         inbox: Inbox,
         runtime: Handle,
         counters: Arc<Counters>,
-        tls: Option<PeerTls>,
+        trust: Trust,
     ) -> Self {
         let identity = watch::Sender::new(None);
-        let shared = Shared { me, nonce, lifeline, counters, tls, inbox, runtime, identity, table: Mutex::default() };
+        let shared = Shared { me, nonce, lifeline, counters, trust, inbox, runtime, identity, table: Mutex::default() };
         Self { shared: Arc::new(shared) }
     }
 
@@ -129,13 +130,13 @@ impl Peers {
     }
 
     /// Keeps a link to this incarnation of the peer, or a later one, at this address.
-    pub(crate) fn dial(&self, peer: NodeId, incarnation: Incarnation, address: String) {
+    pub(crate) fn dial(&self, peer: NodeId, incarnation: Incarnation, address: String, key: Bytes) {
         let mut table = self.table();
         let Some(entry) = entry(&mut table, peer) else {
             tracing::warn!(peer = peer.0, limit = PEERS_MAX, "too many peers, not connecting");
             return;
         };
-        entry.target.send_replace(Some(DialTarget { incarnation, address }));
+        entry.target.send_replace(Some(DialTarget { incarnation, address, key }));
         if entry.link.as_ref().is_some_and(|link| link.incarnation < incarnation) {
             self.close(peer, entry);
         }
@@ -144,6 +145,12 @@ impl Peers {
             let targets = entry.target.subscribe();
             self.shared.runtime.spawn(self.clone().keep_dialling(peer, targets));
         }
+    }
+
+    /// Returns what the core's latest `Dial` has said of the peer.
+    pub(super) fn registered(&self, peer: NodeId) -> Option<Registered> {
+        let DialTarget { incarnation, key, .. } = self.table().get(&peer)?.target.borrow().clone()?;
+        Some(Registered { incarnation, key })
     }
 
     /// Ends the link to this incarnation of the peer, stops dialling it, and accepts only later incarnations.
@@ -300,11 +307,15 @@ impl Peers {
         self.report_progress(peer, LinkProgress::Accepted);
         stream.set_nodelay(true).map_err(FrameError::Ended)?;
         let hello = Hello::link(self.shared.me, self.shared.nonce, identity, peer).with_lifeline(self.shared.lifeline);
-        let greeted = timeout(HANDSHAKE_LIMIT, Stream::greet(stream, self.shared.tls.as_ref(), peer, &hello));
+        let greeted = timeout(HANDSHAKE_LIMIT, Stream::greet(stream, &self.shared.trust, (peer, &target.key), &hello));
         let (stream, welcome) = greeted.await.map_err(|_| HandshakeError::Deadline)??;
         let incarnation = welcome.accept(peer, identity)?;
+        // Plaintext proves nothing, and the claim of a later incarnation would keep that one's real process out.
+        if matches!(stream, Stream::Plain(_)) && incarnation != target.incarnation {
+            return Err(HandshakeError::OtherProcess);
+        }
         let link = self.establish(peer, incarnation, welcome.lifeline(), stream);
-        link.ok_or(HandshakeError::Stranger("an incarnation that has ended"))
+        link.ok_or(HandshakeError::Stranger(ENDED))
     }
 
     /// Why a link to this incarnation would be refused now, if it would. [`establish`](Self::establish) checks again.
@@ -475,7 +486,7 @@ impl Peer {
         }
         let dialed = self.target.borrow().as_ref().map_or(Incarnation(0), |target| target.incarnation);
         let linked = self.link.as_ref().map_or(Incarnation(0), |link| link.incarnation);
-        (incarnation < dialed.max(linked)).then_some("an incarnation that has ended")
+        (incarnation < dialed.max(linked)).then_some(ENDED)
     }
 }
 

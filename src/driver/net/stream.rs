@@ -3,12 +3,13 @@
 use std::io;
 use std::net::SocketAddr;
 
-use bequest_security::{PeerTls, Refusal};
+use bequest_security::{Cause, Refusal};
 use prost::Message;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use super::handshake;
+use super::trust::Trust;
 use crate::replica::NodeId;
 use crate::wire::frame::FrameError;
 use crate::wire::handshake::{HandshakeError, Hello, Welcome};
@@ -19,28 +20,29 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    /// Starts TLS if this node uses it, sends `hello` to `peer`, and reads the answer.
+    /// Starts TLS, sends `hello` to `peer`, whose registration has `key`, and reads the answer.
     pub(super) async fn greet(
-        mut stream: TcpStream,
-        tls: Option<&PeerTls>,
-        peer: NodeId,
+        stream: TcpStream,
+        trust: &Trust,
+        (peer, key): (NodeId, &[u8]),
         hello: &Hello,
     ) -> Result<(Self, Welcome), HandshakeError> {
-        let Some(tls) = tls else {
-            let welcome = handshake::greet(&mut stream, hello).await?;
-            return Ok((Self::Plain(stream), welcome));
-        };
         let greeted = async {
-            let mut stream = Box::new(tls.connect(peer.0, stream).await.map_err(FrameError::Ended)?);
-            let welcome = handshake::greet(&mut stream, hello).await?;
-            Ok((Self::Tls(stream), welcome))
+            let mut stream = trust.connect(peer, key, stream).await.map_err(FrameError::Ended)?;
+            let welcome = match &mut stream {
+                Self::Plain(stream) => handshake::greet(stream, hello).await?,
+                Self::Tls(stream) => handshake::greet(stream, hello).await?,
+            };
+            Ok((stream, welcome))
         };
         // In TLS 1.3, the rejection of this node's certificate arrives with the first read.
-        greeted.await.map_err(|error| match &error {
-            HandshakeError::Frame(FrameError::Ended(cause)) => {
-                Refusal::of_io(cause).map_or(error, |refusal| HandshakeError::Tls(refusal.to_string()))
+        greeted.await.map_err(|error| {
+            let HandshakeError::Frame(FrameError::Ended(cause)) = &error else { return error };
+            match Refusal::of_io(cause) {
+                Some(refusal) if refusal.cause() == Cause::UnknownKey => HandshakeError::OtherProcess,
+                Some(refusal) => HandshakeError::Tls(refusal.to_string()),
+                None => error,
             }
-            _ => error,
         })
     }
 

@@ -170,7 +170,7 @@ impl RestoreJob {
             if let Some(store) = &store {
                 caller.block_on(probe(&admin, name, store))??;
             }
-            caller.block_on(admin.create_cluster())??;
+            caller.block_on(crate::ops::bootstrap::create_cluster(&admin))??;
             let name = name.clone();
             let limits = info.limits.clone();
             let members = members.len();

@@ -130,7 +130,7 @@ pub enum BootstrapError {
         path: String,
     },
     /// ZooKeeper refused the request.
-    #[error("refused by zookeeper: path={path} reason={reason:?}; check the ACL and the credentials in the address")]
+    #[error("refused by zookeeper: path={path} reason={reason:?}; check the ACL, and look for a wrong secret or wrong credentials")]
     Refused {
         /// The znode.
         path: String,
@@ -159,6 +159,16 @@ pub enum BootstrapError {
     /// The remains of a deleted group of this name are corrupt, or its objects have not been removed.
     #[error("cannot replace the deleted group: {0}")]
     Replace(AdminError),
+    /// Strangers could read and change the new cluster in ZooKeeper. Nothing was created.
+    #[error(
+        "anyone who reaches ZooKeeper could read and change a new cluster: address={address}. Pass a --secret-file \
+         from `bequest secret new` (Credentials::secret); or pass --insecure (Admin::insecure) to admit everybody"
+    )]
+    #[non_exhaustive]
+    Unprotected {
+        /// ZooKeeper's address, without credentials.
+        address: String,
+    },
 }
 
 /// Names an API label in a message.

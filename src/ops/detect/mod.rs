@@ -21,7 +21,7 @@ use lookup::Lookup;
 use session::{Failure, Session};
 
 use crate::driver::runtime;
-use crate::security::Credentials;
+use crate::security::ClusterAddress;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 const SESSION_TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(600);
@@ -70,20 +70,20 @@ impl LeaderDetector {
     ///
     /// # Errors
     /// [`DetectError::Address`] or [`DetectError::Name`].
-    pub fn new(address: &str, group: &str) -> Result<Self, DetectError> {
-        Self::new_with(address, group, SESSION_TIMEOUT, &Credentials::new())
+    pub fn new(address: impl Into<ClusterAddress>, group: &str) -> Result<Self, DetectError> {
+        Self::with_session_timeout(address, group, SESSION_TIMEOUT)
     }
 
-    /// Like [`LeaderDetector::new`], with credentials and another session timeout. ZooKeeper may grant more or less.
+    /// Like [`LeaderDetector::new`], with another session timeout. ZooKeeper may grant more or less.
     ///
     /// # Errors
     /// [`DetectError::Address`], [`DetectError::Name`] or [`DetectError::SessionTimeout`].
-    pub fn new_with(
-        address: &str,
+    pub fn with_session_timeout(
+        address: impl Into<ClusterAddress>,
         group: &str,
         timeout: Duration,
-        credentials: &Credentials,
     ) -> Result<Self, DetectError> {
+        let ClusterAddress { address, credentials } = address.into();
         let address = address.parse()?;
         if !valid_group_name(group) {
             return Err(DetectError::Name { name: group.to_owned() });
@@ -91,7 +91,7 @@ impl LeaderDetector {
         if !SESSION_TIMEOUTS.contains(&timeout) {
             return Err(DetectError::SessionTimeout { given: timeout });
         }
-        let session = Session::connect(address, timeout, credentials);
+        let session = Session::connect(address, timeout, &credentials);
         let lookup = Lookup::new(group);
         let (publisher, state) = watch::channel(State::Starting);
         runtime::spawn(async move {

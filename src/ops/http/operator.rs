@@ -24,7 +24,7 @@ use crate::port::PortServer;
 use crate::replica::status::service::BalancerCheck;
 use crate::replica::status::Status;
 use crate::replica::status::{Mode, ReasonCode};
-use crate::security::{PeerTls, ZooKeeperSecurity};
+use crate::security::{Credentials, PeerTls};
 
 const UNUSED_REMEDY: &str = "if this node is not to run it, remove the member or call Node::leave";
 
@@ -129,7 +129,8 @@ impl Operator {
     }
 
     /// Adds the metrics of the port, and of the node's certificates and credentials.
-    pub fn register_port(&self, port: &PortServer, peers: Option<PeerTls>, zookeeper: ZooKeeperSecurity) {
+    pub fn register_port(&self, port: &PortServer, peers: Option<PeerTls>, credentials: &Credentials) {
+        let zookeeper = credentials.for_zookeeper();
         self.register(Security { peers, clients: port.security().clone(), zookeeper });
         self.register(self.port.get_or_init(|| port.clone()).clone());
     }

@@ -36,7 +36,8 @@ pub(super) fn peer_registered(
         state.outdated = Some(incarnation);
         env.effects.push(Effect::Peer(PeerEffect::Refuse { peer, incarnation }));
     } else {
-        env.effects.push(Effect::Peer(PeerEffect::Dial { peer, incarnation, address: addresses.peer.clone() }));
+        let address = addresses.peer.clone();
+        env.effects.push(Effect::Peer(PeerEffect::Dial { peer, incarnation, address, key: registration.peer_key }));
     }
     state.addresses = Some(addresses);
     state.registered = Some(incarnation);

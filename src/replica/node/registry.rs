@@ -211,6 +211,8 @@ impl Registry {
             incarnation,
             nonce: cx.config.nonce,
             addresses: Some(cx.config.addresses.clone()),
+            peer_key: cx.config.peer_key.clone(),
+            is_exposed: cx.config.is_exposed,
             ..Registration::new(cluster, cx.config.has_store_client)
         };
         let data = record::seal(&registration);

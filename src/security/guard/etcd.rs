@@ -4,18 +4,20 @@ use std::time::Duration;
 
 use axum::body::to_bytes;
 use axum::extract::Request;
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use bequest_etcd::proto::path::HEALTH_CHECK;
 use bequest_etcd::ServerConfig;
 use bequest_security::{Access, Caller, Cause, ClientPort, Refusal};
 
+use super::{revocation, GRPC_PERMISSION_DENIED};
+
 /// Anybody can send a login or a health check, so such a call must not hold the server's request memory.
 const ANONYMOUS_CALL_BYTES_MAX: usize = 4096;
 const ANONYMOUS_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const GRPC_INVALID_ARGUMENT: &str = "3";
-const GRPC_PERMISSION_DENIED: &str = "7";
 
 /// Lets etcd clients log in with any user name and one of the tokens of `port` as the password.
 pub fn with_login(config: ServerConfig, port: &ClientPort) -> ServerConfig {
@@ -29,10 +31,14 @@ pub(super) async fn check(port: &ClientPort, caller: Caller, request: Request, n
     let path = request.uri().path();
     let record = |refusal: &Refusal| port.refusals().record(refusal, caller.address);
     match port.authenticate(&caller, request.headers()) {
-        Ok(Access::ReadWrite) => next.run(request).await,
-        Ok(_) => {
-            let response = next.run(read_only(request)).await;
-            if fails_with(&response, StatusCode::FORBIDDEN, GRPC_PERMISSION_DENIED) {
+        Ok(access) => {
+            let request = if access == Access::ReadWrite { request } else { read_only(request) };
+            let kind = request.headers().get(CONTENT_TYPE).cloned();
+            let response = revocation::serve(port, access, request, next).await.unwrap_or_else(|refusal| {
+                record(&refusal);
+                refuse(&kind.map(|kind| (CONTENT_TYPE, kind)).into_iter().collect(), &refusal)
+            });
+            if access != Access::ReadWrite && fails_with(&response, StatusCode::FORBIDDEN, GRPC_PERMISSION_DENIED) {
                 record(&Cause::ReadOnly.into());
             }
             response
@@ -47,7 +53,7 @@ pub(super) async fn check(port: &ClientPort, caller: Caller, request: Request, n
         }
         Err(refusal) => {
             record(&refusal);
-            refuse(&request, &refusal)
+            refuse(request.headers(), &refusal)
         }
     }
 }
@@ -71,8 +77,8 @@ fn fails_with(response: &Response, http: StatusCode, grpc: &str) -> bool {
     response.status() == http || response.headers().get("grpc-status").is_some_and(|status| status == grpc)
 }
 
-fn refuse(request: &Request, refusal: &Refusal) -> Response {
-    let mut response = bequest_etcd::unauthenticated(request.headers());
+fn refuse(headers: &HeaderMap, refusal: &Refusal) -> Response {
+    let mut response = bequest_etcd::unauthenticated(headers);
     // Clients match etcd's message for an invalid token, and log in again. Without a token, that message misleads.
     if let (Cause::NoCredentials, Some(message)) = (refusal.cause(), response.headers_mut().get_mut("grpc-message")) {
         *message = HeaderValue::from_static("a client certificate or token is required");

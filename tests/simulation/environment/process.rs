@@ -428,7 +428,7 @@ impl World {
                 process.asked.record(id, &request, self.now);
                 self.submit(pid, id, urgency, request);
             }
-            Effect::Peer(PeerEffect::Dial { peer, incarnation, address }) => {
+            Effect::Peer(PeerEffect::Dial { peer, incarnation, address, .. }) => {
                 self.order_link(pid, peer, incarnation, address);
             }
             Effect::Peer(PeerEffect::Refuse { peer, incarnation }) => self.refuse_link(pid, peer, incarnation),

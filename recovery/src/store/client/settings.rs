@@ -1,25 +1,15 @@
-//! Credentials and connection settings, and the process-wide table of which stores they apply to.
+//! Credentials and connection settings for a snapshot store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-
-use crate::store::Location;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-static TABLE: Mutex<Table> = Mutex::new(Table { by_location: BTreeMap::new(), default: None });
-
-struct Table {
-    by_location: BTreeMap<Location, Settings>,
-    default: Option<Settings>,
-}
-
 /// How this process reaches a snapshot store.
 ///
-/// By default the settings come from the environment. Registered settings replace the environment entirely. Register
-/// them before a node first uses the store. `Debug` shows no values.
+/// By default the settings come from the environment. Those that are given to a node or an administrator replace the
+/// environment entirely. `Debug` shows no values.
 ///
 /// | Variable | Meaning |
 /// |---|---|
@@ -71,15 +61,6 @@ impl Settings {
         settings
     }
 
-    /// Returns the settings that apply to a store: those registered closest to it, or the default, or the
-    /// environment's.
-    pub fn of(location: &Location) -> Self {
-        let table = table();
-        // A location sorts after those that contain it.
-        let registered = table.by_location.iter().rev().find(|(outer, _)| outer.contains(location));
-        registered.map(|(_, settings)| settings).or(table.default.as_ref()).cloned().unwrap_or_else(Self::from_env)
-    }
-
     /// Uses a fixed access key.
     #[must_use]
     pub fn with_credentials(self, access_key_id: impl AsRef<str>, secret_access_key: impl AsRef<str>) -> Self {
@@ -119,16 +100,6 @@ impl Settings {
         Self { timeout: Some(timeout.max(Duration::from_millis(1))), ..self }
     }
 
-    /// Applies these settings to `location` and to every store below it.
-    pub fn register(&self, location: &Location) {
-        table().by_location.insert(location.clone(), self.clone());
-    }
-
-    /// Applies these settings to every store for which none are [registered](Self::register).
-    pub fn register_default(&self) {
-        table().default = Some(self.clone());
-    }
-
     pub(super) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(TIMEOUT)
     }
@@ -147,8 +118,4 @@ impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Settings").field("set", &self.variables.keys()).field("timeout", &self.timeout()).finish()
     }
-}
-
-fn table() -> MutexGuard<'static, Table> {
-    TABLE.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,8 +1,7 @@
 //! Sets and inspects the ACLs around a cluster.
 //!
-//! ZooKeeper does not inherit ACLs. With credentials, every znode created through the `Keeper` is private to its
-//! creator. This module handles the others: shared parents, a root that an operator created, and znodes written before
-//! credentials were added.
+//! The module `new_acl` chooses the ACL of each znode that is created through the `Keeper`. This one handles the others:
+//! shared parents, a root that an operator created, and znodes written before credentials were added.
 //!
 //! Each public function opens its own session and retries until ZooKeeper answers. The caller sets the time limit.
 
@@ -25,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Bounds the load that [`find_unprotected`] puts on ZooKeeper each time a node starts.
 const INSPECTED_MAX: usize = 256;
 
-/// Prepares the path of a new cluster whose address has credentials.
+/// Prepares the path of a new cluster that is to be private.
 ///
 /// Missing parents get the ACL of the znode above them, so whoever could use that znode can use them too. An existing
 /// root without data or children is closed to anonymous writers. A step that ZooKeeper denies is skipped: creating the
@@ -107,7 +106,12 @@ pub(super) async fn of_placeholder(client: &Client, ops: &[Op]) -> Result<Option
         record::open::<Registration>(data, None).is_ok_and(|found| !found.has_started()).then_some(parent)
     });
     let Some(parent) = parent else { return Ok(None) };
-    let acl = unless_refused(client.get_acl(parent).await)?.map(|(acl, _)| acl);
+    whole_acl(client, parent).await
+}
+
+/// Returns the ACL of a znode, or `None` if it is missing, or this session cannot read all of it.
+pub(super) async fn whole_acl(client: &Client, path: &str) -> Result<Option<Vec<Acl>>, Error> {
+    let acl = unless_refused(client.get_acl(path).await)?.map(|(acl, _)| acl);
     Ok(acl.filter(|acl| !acl.is_empty() && !acl.iter().any(is_masked)))
 }
 
@@ -122,11 +126,11 @@ async fn protect_root(client: &Client, root: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn creator() -> Acl {
+pub(super) fn creator() -> Acl {
     Acl::new(Permission::ALL, AuthId::authed())
 }
 
-fn lets_anyone_write(entry: &Acl) -> bool {
+pub(super) fn lets_anyone_write(entry: &Acl) -> bool {
     *entry.auth_id() == AuthId::anyone() && !Permission::READ.has(entry.permission())
 }
 

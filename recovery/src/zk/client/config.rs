@@ -1,6 +1,6 @@
 //! Settings of the ZooKeeper client.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,8 +33,10 @@ pub struct Config {
     /// The maximum size of all queued and in-flight requests; 64 MiB by default. Further requests are reported as
     /// unknown at once.
     pub queue_bytes_max: usize,
-    /// TLS and credentials; the [registered](Security::register) ones by default.
+    /// TLS and credentials; none by default.
     pub security: Security,
+    /// The client sets this once a server has demanded authentication, and has accepted the process's Kerberos ticket.
+    pub uses_ticket: Arc<AtomicBool>,
     /// Whether to keep measuring the servers, and to move to the fastest. That pays off only for a client that writes.
     pub prefers_fastest: bool,
     /// The client adds the transactions of its sessions and measurements to this.
@@ -48,7 +50,8 @@ impl Config {
     pub fn new(address: Address) -> Self {
         let session_timeout = Duration::from_secs(6);
         Self {
-            security: Security::of(&address.servers),
+            security: Security::new(),
+            uses_ticket: Arc::default(),
             address,
             session_timeout,
             window: 128,
@@ -62,6 +65,27 @@ impl Config {
             own_transactions: Arc::default(),
             cluster_path: None,
         }
+    }
+
+    /// Returns whether the sessions have an identity of any kind. A ticket shows only once there has been a session.
+    fn has_identity(&self) -> bool {
+        let is_configured = self.security.has_credentials(&self.address) || self.security.has_certificate();
+        is_configured || self.uses_ticket.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the sessions have no identity, although other hosts can reach ZooKeeper. Strangers could then
+    /// change whatever they create.
+    pub fn is_anonymous_on_network(&self) -> bool {
+        !self.has_identity() && !self.address.is_loopback()
+    }
+
+    /// Returns whether the identity is to make a new cluster's znodes private.
+    ///
+    /// A dedicated ensemble needs no ACLs. Without them, its secret can be replaced, and no new ACL can keep a server
+    /// from starting (ZOOKEEPER-4689).
+    pub fn needs_acls(&self) -> bool {
+        self.security.has_credentials(&self.address)
+            || (self.has_identity() && !self.security.is_for_dedicated_ensemble())
     }
 
     /// Sets the session timeout, and the deadline to 1.5 times that.

@@ -4,7 +4,8 @@ use std::fmt;
 use std::future::{poll_fn, Future};
 use std::io;
 use std::pin::pin;
-use std::sync::{mpsc, Once};
+use std::sync::atomic::Ordering;
+use std::sync::mpsc;
 use std::task::Poll;
 use std::time::Instant;
 
@@ -86,10 +87,7 @@ impl Opened {
 }
 
 /// Tries `server` once. If it demands authentication and none is configured, tries the process's Kerberos ticket.
-///
-/// New znodes stay open in that case. The ticket may be an operator's own, and its ACL would lock the nodes out.
 pub(super) async fn connect(config: &Config, security: &Security, server: Target) -> Result<Opened, Failure> {
-    static WARNED: Once = Once::new();
     let refused = match attempt(config, security, server.clone()).await {
         Err(failure) if failure.is_unauthenticated() && !security.has_credentials(&config.address) => failure,
         result => return result,
@@ -97,12 +95,7 @@ pub(super) async fn connect(config: &Config, security: &Security, server: Target
     let Ok(security) = security.clone().with_kerberos(DEFAULT_SERVICE) else { return Err(refused) };
     let opened =
         attempt(config, &security, server).await.map_err(|failure| Failure { error: refused.error, ..failure })?;
-    WARNED.call_once(|| {
-        tracing::warn!(
-            "ZooKeeper requires authentication, so this process uses its Kerberos ticket; new znodes are open to \
-             ZooKeeper's other clients unless you pass --zk-kerberos {DEFAULT_SERVICE}"
-        );
-    });
+    config.uses_ticket.store(true, Ordering::Relaxed);
     Ok(opened)
 }
 

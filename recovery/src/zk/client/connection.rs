@@ -4,6 +4,7 @@ use super::config::Config;
 use super::connect::{Expiry, Opened};
 use super::diagnostics::{Diagnostics, AUTH_FAILED};
 use super::log_limit::LogLimit;
+use super::new_acl::NewAcl;
 use super::reconfig::follow;
 use super::refusals::Refusals;
 use super::relay::STABLE_AFTER;
@@ -26,7 +27,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout, Instant};
 use tracing::{info, warn};
-use zookeeper_client::{Acls, Client, SessionState, StateWatcher};
+use zookeeper_client::{Client, SessionState, StateWatcher};
 
 /// The maximum number of urgent reads that are bundled directly behind a transaction. It covers what a candidate reads
 /// ahead, but not a long log of large segments.
@@ -89,6 +90,7 @@ struct Connectivity {
 pub(super) struct Connection {
     config: Config,
     ensemble: Ensemble,
+    new_acl: NewAcl,
     watchdog: Watchdog,
     survey: Option<Survey>,
     dispatcher: Arc<Dispatcher>,
@@ -107,6 +109,7 @@ impl Connection {
         let watchdog = Watchdog::new(ensemble.clone());
         let survey = config.prefers_fastest.then(|| Survey::new(ensemble.clone()));
         Self {
+            new_acl: NewAcl::new(&config),
             config,
             ensemble,
             watchdog,
@@ -228,11 +231,10 @@ impl Connection {
     }
 
     async fn serve(&mut self, Opened { client, server, diagnostics, credentials, expiry }: Opened) -> End {
-        let is_private = self.config.security.has_credentials(&self.config.address);
-        let acls = if is_private { Acls::creator_all() } else { Acls::anyone_all() };
+        let acl = self.new_acl.clone();
         let mut current = Current { client: Arc::new(client), server, diagnostics, credentials, expiry };
         let mut outstanding =
-            Outstanding::new(Arc::clone(&current.client), acls, current.diagnostics.clone(), self.refusals.clone());
+            Outstanding::new(Arc::clone(&current.client), acl, current.diagnostics.clone(), self.refusals.clone());
         // The task is aborted when the set is dropped.
         let mut following = JoinSet::new();
         following.spawn(follow(self.ensemble.clone(), Arc::clone(&current.client)));

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use super::transport::Target;
 use crate::zk::address::{Members, Server};
 
-/// The content of a cluster's root, which holds its UUID, and the zxid that created it.
-pub(super) type ClusterId = (Vec<u8>, i64);
+/// A cluster's UUID, and the zxid that created its root.
+pub(super) type ClusterId = (bytes::Bytes, i64);
 
 /// What the sessions of one client have learned about the ensemble.
 #[derive(Default)]

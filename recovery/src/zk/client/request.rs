@@ -8,7 +8,8 @@ use crate::zk::keeper::{
 };
 use std::sync::Arc;
 use zookeeper_client::{
-    Acls, Client, CreateMode, Error, MultiReadResult, MultiWriteError, MultiWriteResult, MultiWriter, OneshotWatcher,
+    Acl, Acls, Client, CreateMode, Error, MultiReadResult, MultiWriteError, MultiWriteResult, MultiWriter,
+    OneshotWatcher,
 };
 
 /// ZooKeeper's error code, which the library does not know.
@@ -101,12 +102,15 @@ impl Answer {
     }
 }
 
-/// Sends a request when first polled, and waits for the response.
-pub(super) async fn send_request(client: Arc<Client>, acls: Acls<'static>, request: Request) -> Answer {
+/// Sends a request when first polled, and waits for the response. `acl` is that of the znodes that it creates.
+pub(super) async fn send_request(client: Arc<Client>, acl: Result<Arc<[Acl]>, Error>, request: Request) -> Answer {
     let watched = Watched::by(&request);
     let answer = match request {
         Request::Multi(ops) => {
-            let answer = multi(&client, acls, &ops).await;
+            let answer = match acl {
+                Ok(acl) => multi(&client, &acl, &ops).await,
+                Err(error) => Answer::unknown(&error),
+            };
             return Answer { ops, ..answer };
         }
         Request::Get { ref path, watch: false } => {
@@ -178,7 +182,7 @@ pub(super) fn poll_guarded(
     std::panic::catch_unwind(poll).unwrap_or_else(|_| std::task::Poll::Ready(Answer::panicked()))
 }
 
-async fn multi(client: &Client, acls: Acls<'static>, ops: &[Op]) -> Answer {
+async fn multi(client: &Client, acl: &[Acl], ops: &[Op]) -> Answer {
     let mut writer = client.new_multi_writer();
     // A request that is refused here is never sent.
     if let Err((op, reason)) = check_limits(client.path(), ops) {
@@ -189,7 +193,7 @@ async fn multi(client: &Client, acls: Acls<'static>, ops: &[Op]) -> Answer {
         Ok(inherited) => inherited,
         Err(error) => return Answer::unknown(&error),
     };
-    let acls = inherited.as_deref().map_or(acls, Acls::new);
+    let acls = Acls::new(inherited.as_deref().unwrap_or(acl));
     for (index, op) in ops.iter().enumerate() {
         if let Err(error) = add(&mut writer, acls, op) {
             return reason(&error).map_or_else(|| Answer::unknown(&error), |reason| Answer::refused(index, reason));

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -24,6 +25,7 @@ use super::learned::{ClusterId, Learned};
 use super::names::Names;
 use super::transport::{rejected, Target};
 use crate::backoff::Backoff;
+use crate::format::record::{self, Cluster};
 use crate::zk::address::Address;
 
 /// The delay before a server is tried again. It grows by 1/32 of the outage, and by all of it after a rejection.
@@ -76,7 +78,10 @@ impl Ensemble {
     pub(super) async fn read_cluster(&self, client: &Client) -> Option<ClusterId> {
         let read = client.get_data(self.config.cluster_path.as_deref().unwrap_or("/"));
         let (data, stat) = timeout(self.config.session_timeout, read).await.ok()?.ok()?;
-        (!data.is_empty()).then_some((data, stat.czxid))
+        // The rest of the record can change.
+        let data = Bytes::from(data);
+        let id = record::open::<Cluster>(&data, None).map_or(data, |cluster| cluster.uuid);
+        (!id.is_empty()).then_some((id, stat.czxid))
     }
 
     /// Starts a search. It makes progress only while [`Search::next`] is polled.

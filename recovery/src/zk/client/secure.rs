@@ -29,7 +29,7 @@ const ATTEMPTS_MAX: u32 = 5;
 const ZNODES_IN_FLIGHT: usize = 16;
 const PROBE_PREFIX: &str = "acl-probe-";
 
-/// What [`secure`] did.
+/// What the restriction of a cluster's znodes has done.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Secured {
@@ -43,7 +43,7 @@ pub struct Secured {
     pub is_root_shared: bool,
 }
 
-/// An error from [`secure`]. Repeating the call is safe.
+/// An error from restricting a cluster's znodes. Repeating the call is safe.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SecureError {
@@ -52,7 +52,8 @@ pub enum SecureError {
     Previous(#[from] SecurityError),
     /// There are no current credentials.
     #[error(
-        "no credentials to secure the cluster with; pass --zk-credentials or --zk-kerberos, or put them in the address"
+        "no credentials to secure the cluster with; pass --zk-credentials, --zk-kerberos, or the --secret-file of a \
+         shared ensemble"
     )]
     NoCredentials,
     /// There is no cluster at the address.
@@ -90,26 +91,14 @@ pub enum SecureError {
     },
 }
 
-/// Grants the current credentials of `address` all access to the cluster's znodes, and removes everybody else's.
+/// Grants the credentials in `security` and `address` all access to the cluster's znodes, and removes everybody else's.
 ///
 /// This secures an open cluster. With `previous`, a [credentials file](Security::with_credentials_file) that has access
 /// now, it rotates the credentials. Nodes keep running. Parents of the cluster's path are not changed.
 ///
 /// # Errors
 /// See [`SecureError`].
-pub async fn secure(address: &Address, previous: Option<&Path>) -> Result<Secured, SecureError> {
-    secure_with(address, previous, &Security::of(&address.servers)).await
-}
-
-/// Secures a cluster with the credentials in `security`, instead of the [registered](Security::register) ones.
-///
-/// # Errors
-/// See [`SecureError`].
-pub async fn secure_with(
-    address: &Address,
-    previous: Option<&Path>,
-    security: &Security,
-) -> Result<Secured, SecureError> {
+pub async fn secure(address: &Address, previous: Option<&Path>, security: &Security) -> Result<Secured, SecureError> {
     if !security.has_credentials(address) {
         return Err(SecureError::NoCredentials);
     }

@@ -1,26 +1,18 @@
-//! TLS and credentials for ZooKeeper, and the process-wide table for clients that are given none.
+//! TLS and credentials for ZooKeeper.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use bequest_security::{ClientTls, FileStatus, Reloading, SecurityError};
+use bequest_security::{ClientTls, EnsembleKind, FileStatus, Reloading, Secret, SecurityError};
 use tokio::sync::watch;
 
 use super::credentials::Identities;
 use super::kerberos::{check_service, KerberosError};
-use crate::zk::address::{Address, Server};
-
-static TABLE: Mutex<Table> = Mutex::new(Table { by_server: Vec::new(), default: Security::new() });
-
-struct Table {
-    by_server: Vec<(Server, Security)>,
-    default: Security,
-}
+use crate::zk::address::{Address, Credentials};
 
 /// TLS and credentials for connections to ZooKeeper.
 ///
-/// Give them to the node or client that is to use them. One that is given none falls back on those that were
-/// [registered](Self::register) in the process before it started. Credentials in an address are used in addition.
+/// Give them to the node or client that is to use them. Credentials in an address are used in addition.
 #[derive(Clone, Debug)]
 pub struct Security {
     tls: Option<ClientTls>,
@@ -42,6 +34,9 @@ impl Security {
     }
 
     /// Uses TLS. Each server's certificate must name the host as it is written in the address.
+    ///
+    /// A client certificate without other credentials makes a new cluster private to the certificate's subject. In an
+    /// existing cluster, new znodes get the ACL of its znode `nodes`.
     #[must_use]
     pub fn with_tls(self, tls: ClientTls) -> Self {
         Self { tls: Some(tls), ..self }
@@ -82,21 +77,22 @@ impl Security {
         Self { follows_reconfig, ..self }
     }
 
-    /// Applies these settings to every address that shares a server with `address`, whatever its path.
-    pub fn register(&self, address: &Address) {
-        let mut table = table();
-        table.by_server.retain(|(server, _)| !address.servers.contains(server));
-        table.by_server.extend(address.servers.iter().map(|server| (server.clone(), self.clone())));
-    }
-
-    /// Applies these settings to every address for which none are [registered](Self::register).
-    pub fn register_default(&self) {
-        table().default = self.clone();
-    }
-
-    /// Returns whether sessions for `address` have credentials, from the address or from registered settings.
-    pub fn authenticates(address: &Address) -> bool {
-        Self::of(&address.servers).has_credentials(address)
+    /// Takes from a secret what is not set: TLS for a dedicated ensemble, or a digest identity for a shared one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_secret(mut self, secret: &Secret) -> Self {
+        match secret.ensemble() {
+            EnsembleKind::Dedicated => {
+                self.tls.get_or_insert_with(|| ClientTls::for_zookeeper(secret));
+            }
+            EnsembleKind::Shared if self.credentials.is_none() && self.kerberos.is_none() => {
+                let (user, password) = secret.zookeeper_digest();
+                let digests = vec![Credentials { user: user.to_owned(), password }];
+                self.credentials = Some(Reloading::fixed(Identities { digests, sasl: None }));
+            }
+            EnsembleKind::Shared => {}
+        }
+        self
     }
 
     /// Returns the TLS settings.
@@ -109,16 +105,21 @@ impl Security {
         self.credentials.as_ref().map(|credentials| credentials.status(None))
     }
 
-    /// Returns the settings that apply to these servers.
-    pub fn of(servers: &[Server]) -> Self {
-        let table = table();
-        let registered = table.by_server.iter().find(|(server, _)| servers.contains(server));
-        registered.map_or(&table.default, |(_, security)| security).clone()
-    }
-
     /// Returns whether sessions with these settings have credentials, from a file, Kerberos or `address`.
     pub fn has_credentials(&self, address: &Address) -> bool {
         self.credentials.is_some() || self.kerberos.is_some() || address.credentials.is_some()
+    }
+
+    /// Returns whether sessions with these settings present a client certificate.
+    #[doc(hidden)]
+    pub fn has_certificate(&self) -> bool {
+        self.tls.as_ref().is_some_and(ClientTls::has_certificate)
+    }
+
+    /// Returns whether the settings are for an ensemble that admits only the holders of the cluster's secret.
+    #[doc(hidden)]
+    pub fn is_for_dedicated_ensemble(&self) -> bool {
+        self.tls.as_ref().is_some_and(ClientTls::is_from_secret)
     }
 
     #[cfg(feature = "kerberos")]
@@ -156,8 +157,4 @@ impl Changes {
 /// Returns whether sessions with these settings authenticate with SASL DIGEST-MD5.
 pub fn uses_sasl_password(security: &Security) -> bool {
     security.credentials.as_ref().is_some_and(|file| file.get().sasl.is_some())
-}
-
-fn table() -> MutexGuard<'static, Table> {
-    TABLE.lock().unwrap_or_else(PoisonError::into_inner)
 }

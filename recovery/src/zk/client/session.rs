@@ -1,6 +1,7 @@
 //! The requests in flight on one session, and the reporting of their outcomes.
 
 use super::diagnostics::Diagnostics;
+use super::new_acl::NewAcl;
 use super::refusals::Refusals;
 use super::request::{chroot_bytes, frame_bytes, poll_guarded, read_together, send_request, Answer};
 use super::siblings::Siblings;
@@ -15,7 +16,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::time::Instant;
-use zookeeper_client::{Acls, Client};
+use zookeeper_client::Client;
 
 /// One request in flight, which may carry those of several callers.
 struct Flight {
@@ -85,7 +86,7 @@ async fn oldest_answered(flights: &mut VecDeque<Flight>) {
 /// The requests in flight and the watches of one session.
 pub(super) struct Outstanding {
     client: Arc<Client>,
-    acls: Acls<'static>,
+    new_acl: NewAcl,
     diagnostics: Diagnostics,
     refusals: Refusals,
     flights: VecDeque<Flight>,
@@ -98,10 +99,10 @@ pub(super) struct Outstanding {
 }
 
 impl Outstanding {
-    pub(super) fn new(client: Arc<Client>, acls: Acls<'static>, diagnostics: Diagnostics, refusals: Refusals) -> Self {
+    pub(super) fn new(client: Arc<Client>, new_acl: NewAcl, diagnostics: Diagnostics, refusals: Refusals) -> Self {
         Self {
             client,
-            acls,
+            new_acl,
             diagnostics,
             refusals,
             flights: VecDeque::new(),
@@ -145,7 +146,10 @@ impl Outstanding {
             _ => None,
         };
         self.shared += usize::from(bundle.is_some());
-        let answer = send_request(Arc::clone(&self.client), self.acls, request);
+        let creates = matches!(&request, Request::Multi(ops) if ops.iter().any(|op| matches!(op, Op::Create { .. })));
+        // This may wait for ZooKeeper. It does so here, where no later request can overtake this one.
+        let acl = if creates { self.new_acl.get(&self.client).await } else { Ok(Arc::default()) };
+        let answer = send_request(Arc::clone(&self.client), acl, request);
         self.start_flight(Flight { bundle, transaction_bytes, ..Flight::new(owners, Box::pin(answer)) }).await;
     }
 

@@ -52,7 +52,7 @@ pub(super) async fn dial(target: &Target, tls: Option<&ClientTls>) -> io::Result
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => rejected(
                 "closed during the TLS handshake (not a secureClientPort, or a client certificate is required)",
             ),
-            _ => explain(error),
+            _ => tls.refusal(&error).map_or(error, |refusal| rejected(refusal.to_string())),
         })?;
     let (reader, writer) = stream.split();
     Ok((Box::new(reader), Box::new(writer)))

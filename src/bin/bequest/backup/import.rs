@@ -14,7 +14,8 @@ use crate::recipes::secured;
 const PASSWORD_BYTES_MAX: usize = 4096;
 
 pub(super) async fn connect(Backup { import, .. }: &Backup) -> Result<Client> {
-    let credentials = import.security.load()?;
+    // A foreign etcd must not be sent the token of the cluster's secret.
+    let (credentials, _) = import.security.load(None)?;
     let endpoints = || import.from_etcd.iter().map(|text| text.trim());
     let client = secured(credentials.clone()).build(endpoints())?;
     let Some((name, file)) = import.user.clone().zip(import.password_file.clone()) else { return Ok(client) };
@@ -75,7 +76,7 @@ pub(super) fn caveats(imported: Imported) -> Vec<String> {
     }
     if had_authentication {
         lines.push(
-            "etcd's users and roles are not copied. Protect the nodes with --http-tokens or --http-client-ca."
+            "etcd's users and roles are not copied. Give its clients the tokens of `bequest secret for-clients`."
                 .to_owned(),
         );
     }

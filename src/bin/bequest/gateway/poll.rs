@@ -359,7 +359,11 @@ impl Port {
             Some(tls) => {
                 let name = ServerName::try_from(self.address.host().to_owned())?;
                 let secured = Box::pin(TlsConnector::from(tls.config()).connect(name, stream)).await;
-                Box::new(secured.context("TLS failed; check --cacert, and the names in the node's certificate")?)
+                Box::new(secured.map_err(|error| {
+                    let explained = tls.refusal(&error).map(|refusal| format!("TLS failed: {refusal}"));
+                    let text = explained.unwrap_or_else(|| "TLS failed; check that the node uses it".to_owned());
+                    anyhow::Error::new(error).context(text)
+                })?)
             }
             None => Box::new(stream),
         };

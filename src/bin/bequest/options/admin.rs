@@ -6,6 +6,7 @@ use bequest::admin::GroupKind;
 use clap::{Arg, ArgAction, Args, Subcommand};
 
 use super::place::{Cluster, Place};
+use super::security::Insecure;
 use super::time::duration;
 use super::values::{self, format_size};
 
@@ -34,6 +35,8 @@ pub(crate) struct Init {
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_COMPRESSION")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
     pub(crate) compression: bool,
+    #[command(flatten)]
+    pub(crate) access: Insecure,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use clap::{Arg, ArgAction, Args};
 use super::admin::{Format, LimitOptions};
 use super::cap::RateCap;
 use super::place::Cluster;
+use super::security::Insecure;
 use super::{values, ClientSecurity};
 
 #[derive(Args)]
@@ -95,6 +96,8 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_COMPRESSION")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
     pub(crate) compression: bool,
+    #[command(flatten)]
+    pub(crate) access: Insecure,
     #[command(flatten)]
     pub(crate) cap: RateCap,
     #[command(flatten)]

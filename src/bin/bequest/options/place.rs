@@ -7,7 +7,7 @@ use super::values;
 
 #[derive(Args)]
 pub(crate) struct Cluster {
-    /// ZooKeeper address, such as zk://zk1:2181,zk2:2181/prod. For authentication, put user:password@ before the hosts.
+    /// ZooKeeper address, such as zk://zk1:2181,zk2:2181/prod. For authentication, see --secret-file.
     // Passed on as typed: the library needs the exact text to find a cluster that was created under a misread path.
     #[arg(long, value_name = "URL", env = "BEQUEST_ZK")]
     pub(crate) zk: String,

@@ -3,21 +3,31 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure, Context, Result};
-use bequest::security::{ClientCredentials, ClientPort, ClientTls, PeerTls, ServerTls, Tokens, ZooKeeperSecurity};
+use bequest::security::{
+    ClientCredentials, ClientPort, ClientTls, ClusterAccess, Credentials, HostName, PeerTls, Secret, ServerTls, Tokens,
+    ZooKeeperSecurity,
+};
 use bequest::unstable::endpoint::clean;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::Args;
+use clap::{ArgAction, Args, Subcommand};
 
 use super::place::Cluster;
 use super::values;
+use crate::keys::Keys;
 
+const CLUSTER: &str = "Cluster security";
 const ZOOKEEPER: &str = "ZooKeeper security";
 const NODE: &str = "Node security";
 const CLIENT: &str = "Client security";
 
-/// Applies to every command that connects to ZooKeeper.
+/// Applies to every command.
 #[derive(Args)]
-pub(crate) struct ZooKeeperOptions {
+pub(crate) struct GlobalSecurity {
+    /// File with the cluster's secret, from `bequest secret new`. It opens ZooKeeper and the client ports, and gives a node's
+    /// client port TLS and tokens. Any other security option replaces its part of the secret.
+    #[arg(long, global = true, value_name = "FILE", value_parser = file(), help_heading = CLUSTER)]
+    #[arg(env = "BEQUEST_SECRET_FILE")]
+    secret_file: Option<PathBuf>,
     /// Connect to ZooKeeper with TLS, and trust the CA certificates in this PEM file.
     #[arg(long, global = true, value_name = "FILE", value_parser = file(), env = "BEQUEST_ZK_CA", help_heading = ZOOKEEPER)]
     zk_ca: Option<PathBuf>,
@@ -44,7 +54,7 @@ pub(crate) struct ZooKeeperOptions {
 /// The two ports of `serve`.
 #[derive(Args)]
 pub(crate) struct NodeSecurity {
-    /// Certificate for mutual TLS between peers. It needs the DNS name bequest-node-ID.
+    /// Certificate for mutual TLS between peers, instead of the keys that they register. It needs the DNS name bequest-node-ID.
     #[arg(long, value_name = "FILE", value_parser = file(), env = "BEQUEST_PEER_CERT", help_heading = NODE)]
     peer_cert: Option<PathBuf>,
     /// Private key of --peer-cert.
@@ -66,6 +76,15 @@ pub(crate) struct NodeSecurity {
     /// Require credentials, and accept the bearer tokens in this file: lines `read-only TOKEN` or `read-write TOKEN`.
     #[arg(long, value_name = "FILE", value_parser = file(), env = "BEQUEST_HTTP_TOKENS", help_heading = NODE)]
     http_tokens: Option<PathBuf>,
+    /// Further names by which clients reach this node, such as those of proxies. The secret's certificate lists them. On a
+    /// port without credentials, browsers may use them, and web pages on these hosts may write.
+    #[arg(long, value_name = "NAME,...", value_parser = host_name, value_delimiter = ',', help_heading = NODE)]
+    #[arg(env = "BEQUEST_HTTP_NAMES")]
+    http_names: Vec<HostName>,
+    /// While the clients of an open cluster move to TLS and tokens: also admit those without, and count their requests.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_ADMIT_ANONYMOUS", help_heading = NODE)]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    admit_anonymous: Option<bool>,
 }
 
 /// For commands that connect to a node's client port.
@@ -94,8 +113,78 @@ pub(crate) struct Secure {
     pub(crate) previous_credentials: Option<PathBuf>,
 }
 
-impl ZooKeeperOptions {
-    pub(crate) fn load(&self) -> Result<ZooKeeperSecurity> {
+#[derive(Args)]
+pub(crate) struct Insecure {
+    /// Record a new cluster as open to everybody who reaches it. Without this, ZooKeeper and the nodes' client ports need
+    /// protection unless they are on loopback.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_INSECURE")]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    pub(crate) insecure: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct Access {
+    /// What to record: closed or insecure [default: only print the record]
+    #[arg(value_parser = cluster_access)]
+    pub(crate) access: Option<ClusterAccess>,
+    #[command(flatten)]
+    pub(crate) cluster: Cluster,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum SecretCommand {
+    /// Make a secret, and print it or write it to a new private file.
+    New {
+        /// ZooKeeper will serve this cluster alone, with certificates from `secret for-zookeeper`. Without this flag, the
+        /// secret makes the cluster's znodes private on any ensemble.
+        #[arg(long)]
+        dedicated_ensemble: bool,
+        /// File to create [default: standard output]
+        #[arg(long, value_name = "FILE", value_parser = file())]
+        output: Option<PathBuf>,
+    },
+    /// Check the --secret-file, and print its fingerprint, which is public.
+    Show,
+    /// Write the CA's certificate, the tokens, and settings for curl and etcdctl. None of them opens ZooKeeper.
+    ForClients {
+        /// Directory to write to. The settings name its path.
+        #[arg(value_parser = super::directory())]
+        dir: PathBuf,
+    },
+    /// Write the trust store and the key store of one server of a dedicated ensemble. For a shared ensemble, write a file
+    /// like --zk-credentials instead.
+    ForZookeeper {
+        /// Directory to write to.
+        #[arg(value_parser = super::directory())]
+        dir: PathBuf,
+        /// The server's names and addresses, as zoo.cfg and --zk spell them. Loopback is always included.
+        #[arg(long, value_name = "NAME,...", value_parser = host_name, value_delimiter = ',')]
+        names: Vec<HostName>,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct AskZookeeper {
+    /// The server's client port.
+    #[arg(value_name = "HOST:PORT", value_parser = values::peer_address)]
+    pub(crate) server: String,
+    /// The command.
+    #[arg(value_parser = ["srvr", "mntr", "conf", "envi", "ruok", "stat", "cons", "isro"])]
+    pub(crate) word: String,
+}
+
+impl GlobalSecurity {
+    pub(crate) fn load(&self) -> Result<Keys> {
+        let secret = self.load_secret()?;
+        let credentials = Credentials::new().zookeeper(self.load_zookeeper()?);
+        Ok(Keys { credentials: secret.iter().cloned().fold(credentials, Credentials::secret), secret })
+    }
+
+    pub(crate) fn load_secret(&self) -> Result<Option<Secret>> {
+        Ok(self.secret_file.as_ref().map(Secret::load).transpose()?)
+    }
+
+    fn load_zookeeper(&self) -> Result<ZooKeeperSecurity> {
         let mut security = ZooKeeperSecurity::new().follow_reconfig(self.zk_follow_reconfig.unwrap_or(true));
         if let Some(tls) =
             client_tls(("--zk-ca", &self.zk_ca), ("--zk-cert", &self.zk_cert), ("--zk-key", &self.zk_key))?
@@ -119,8 +208,12 @@ impl NodeSecurity {
         Ok(files.map(|[certificate, key, ca]| PeerTls::load(node, certificate, key, ca)).transpose()?)
     }
 
+    /// Returns the port's settings, apart from those of the secret.
     pub(crate) fn load_client_port(&self) -> Result<ClientPort> {
-        let mut port = ClientPort::default();
+        let mut port = ClientPort::default().with_names(self.http_names.iter().cloned());
+        if self.admit_anonymous == Some(true) {
+            port = port.admitting_anonymous();
+        }
         match together([("--http-cert", &self.http_cert), ("--http-key", &self.http_key)])? {
             Some([certificate, key]) => {
                 port = port.with_tls(ServerTls::load(certificate, key, self.http_client_ca.as_deref())?);
@@ -135,15 +228,11 @@ impl NodeSecurity {
 }
 
 impl ClientSecurity {
-    pub(crate) fn load(&self) -> Result<ClientCredentials> {
-        let (credentials, _) = self.load_with_tls()?;
-        Ok(credentials)
-    }
-
-    /// Also returns the TLS settings, for a command that dials by itself.
-    pub(crate) fn load_with_tls(&self) -> Result<(ClientCredentials, Option<ClientTls>)> {
-        let mut credentials = ClientCredentials::default();
+    /// Takes what the options leave out from `secret`. Also returns the TLS settings, for a command that dials by itself.
+    pub(crate) fn load(&self, secret: Option<&Secret>) -> Result<(ClientCredentials, Option<ClientTls>)> {
+        let mut credentials = secret.map(ClientCredentials::from_secret).unwrap_or_default();
         let tls = client_tls(("--cacert", &self.cacert), ("--cert", &self.cert), ("--key", &self.key))?;
+        let tls = tls.or_else(|| secret.map(ClientTls::from_secret));
         if let Some(tls) = &tls {
             credentials = credentials.with_tls(tls.clone());
         }
@@ -152,6 +241,18 @@ impl ClientSecurity {
         }
         Ok((credentials, tls))
     }
+}
+
+fn host_name(text: &str) -> Result<HostName, String> {
+    clean(text)
+        .parse()
+        .map_err(|_| "expected DNS names or IP addresses, without a scheme, a port or a wildcard".to_owned())
+}
+
+fn cluster_access(text: &str) -> Result<ClusterAccess, String> {
+    let mut all = [ClusterAccess::Closed, ClusterAccess::Insecure].into_iter();
+    all.find(|access| clean(text).eq_ignore_ascii_case(&access.to_string()))
+        .ok_or("expected closed or insecure".to_owned())
 }
 
 /// A flag's name and value.

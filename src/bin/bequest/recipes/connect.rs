@@ -7,17 +7,18 @@ use bequest::admin::Admin;
 use bequest::etcd::client::{Builder, Client};
 use bequest::security::ClientCredentials;
 
+use crate::keys::Keys;
 use crate::options::recipes::{Nodes, Presence, Target};
 
 /// How often a long-running command looks for added and moved nodes.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 
-pub(super) async fn connect(target: Target) -> Result<Client> {
-    let builder = secured(target.security.load()?);
+pub(super) async fn connect(target: Target, keys: &Keys) -> Result<Client> {
+    let builder = secured(keys.client(&target.security)?);
     match target.nodes {
         Nodes::Endpoints(endpoints) => Ok(builder.build(endpoints)?),
         Nodes::ZooKeeper { zk, group } => {
-            let admin = Admin::connect(&zk).await?;
+            let admin = keys.admin(&zk).await?;
             let client = builder.build(Box::pin(look_up(&admin, &group)).await?)?;
             tokio::spawn(follow(client.clone(), admin, group));
             Ok(client)

@@ -12,6 +12,7 @@ use tracing::Instrument;
 
 use super::connect::{connect, own_name};
 use super::supervisor::{End, RestartDelay, Supervisor};
+use crate::keys::Keys;
 use crate::logging::print;
 use crate::options::recipes::{InPool, Supervised, Task, Worker};
 use crate::output::{print_list, Row};
@@ -19,7 +20,7 @@ use crate::output::{print_list, Row};
 /// Linux allows 128 KiB in one environment variable.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
-pub(super) async fn task(command: Task) -> Result<()> {
+pub(super) async fn task(command: Task, keys: &Keys) -> Result<()> {
     match command {
         Task::Add { tasks, value, pool } => {
             let bytes = value.len();
@@ -27,7 +28,7 @@ pub(super) async fn task(command: Task) -> Result<()> {
                 bytes <= VALUE_BYTES_MAX,
                 "--value is too long: bytes={bytes} limit={VALUE_BYTES_MAX}; pass a path"
             );
-            let pool = open(pool).await?;
+            let pool = open(pool, keys).await?;
             for task in tasks {
                 let added = pool.add_task(&task, value.clone()).await.with_context(|| format!("cannot add {task}"))?;
                 print(&if added {
@@ -38,7 +39,7 @@ pub(super) async fn task(command: Task) -> Result<()> {
             }
         }
         Task::Remove { tasks, pool } => {
-            let pool = open(pool).await?;
+            let pool = open(pool, keys).await?;
             for task in tasks {
                 let removed = pool.remove_task(&task).await.with_context(|| format!("cannot remove {task}"))?;
                 print(&if removed {
@@ -49,17 +50,21 @@ pub(super) async fn task(command: Task) -> Result<()> {
             }
         }
         Task::List { pool, format } => {
-            print_list("tasks", open(pool).await?.placement().await?.tasks.into_iter().map(task_row), format.json);
+            print_list(
+                "tasks",
+                open(pool, keys).await?.placement().await?.tasks.into_iter().map(task_row),
+                format.json,
+            );
         }
     }
     Ok(())
 }
 
-pub(super) async fn worker(command: Worker) -> Result<()> {
+pub(super) async fn worker(command: Worker, keys: &Keys) -> Result<()> {
     match command {
-        Worker::Run { supervised, pool } => run(supervised, pool).await,
+        Worker::Run { supervised, pool } => run(supervised, pool, keys).await,
         Worker::List { pool, format } => {
-            let workers = open(pool).await?.placement().await?.workers.into_iter();
+            let workers = open(pool, keys).await?.placement().await?.workers.into_iter();
             let rows = workers.map(|worker| Row(vec![("name", worker.name.into()), ("tasks", worker.tasks.into())]));
             print_list("workers", rows, format.json);
             Ok(())
@@ -67,8 +72,8 @@ pub(super) async fn worker(command: Worker) -> Result<()> {
     }
 }
 
-async fn open(options: InPool) -> Result<Pool> {
-    Ok(Pool::new(&connect(options.target).await?, &options.pool)?)
+async fn open(options: InPool, keys: &Keys) -> Result<Pool> {
+    Ok(Pool::new(&connect(options.target, keys).await?, &options.pool)?)
 }
 
 fn task_row(task: TaskInfo) -> Row {
@@ -86,10 +91,10 @@ fn task_row(task: TaskInfo) -> Row {
     ])
 }
 
-async fn run(supervised: Supervised, pool: InPool) -> Result<()> {
+async fn run(supervised: Supervised, pool: InPool, keys: &Keys) -> Result<()> {
     let supervisor = Arc::new(Supervisor::new(&supervised)?);
     let name = own_name(&supervised.presence);
-    let join = async { anyhow::Ok(open(pool).await?.join(&name, supervised.presence.ttl).await?) };
+    let join = async { anyhow::Ok(open(pool, keys).await?.join(&name, supervised.presence.ttl).await?) };
     let mut worker = tokio::select! {
         worker = Box::pin(join) => worker?,
         _ = supervisor.relay.shutdown() => return Ok(()),

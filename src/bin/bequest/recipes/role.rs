@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use super::connect::{connect, own_name};
 use super::helper::CANNOT_START;
 use super::supervisor::{End, RestartDelay, Supervisor};
+use crate::keys::Keys;
 use crate::options::recipes::{ListRole, Run};
 use crate::output::{print_list, Row};
 
@@ -19,13 +20,13 @@ const WITHDRAWAL_TIME: Duration = Duration::from_millis(500);
 /// The status of `--once` if the command was stopped because the role could not be kept: `EX_TEMPFAIL`.
 const ROLE_LOST: u8 = 75;
 
-pub(super) async fn run(Run { role: name, once, supervised, target }: Run) -> Result<ExitCode> {
+pub(super) async fn run(Run { role: name, once, supervised, target }: Run, keys: &Keys) -> Result<ExitCode> {
     let supervisor = Supervisor::new(&supervised)?;
     let shutdown = || supervisor.relay.shutdown();
     // A job that never ran must not look successful.
     let withdrawn = |signal: Signal| if once { killed_by(signal.as_raw()) } else { ExitCode::SUCCESS };
     let role = tokio::select! {
-        client = Box::pin(connect(target)) => Role::new(&client?, &name)?,
+        client = Box::pin(connect(target, keys)) => Role::new(&client?, &name)?,
         signal = shutdown() => return Ok(withdrawn(signal)),
     };
     let label = own_name(&supervised.presence);
@@ -73,8 +74,8 @@ fn killed_by(signal: i32) -> ExitCode {
     ExitCode::from(128 + signal as u8)
 }
 
-pub(super) async fn list(ListRole { role, format, target }: ListRole) -> Result<()> {
-    let candidates = Role::new(&connect(target).await?, &role)?.candidates().await?;
+pub(super) async fn list(ListRole { role, format, target }: ListRole, keys: &Keys) -> Result<()> {
+    let candidates = Role::new(&connect(target, keys).await?, &role)?.candidates().await?;
     let rows = candidates.into_iter().enumerate().map(|(rank, candidate)| {
         Row(vec![
             ("name", candidate.label.into()),

@@ -6,30 +6,31 @@ use anyhow::{Context, Result};
 use bequest::etcd::recipes::{Instance, MembershipEvent, Registry};
 
 use super::connect::{connect, own_name};
+use crate::keys::Keys;
 use crate::logging::write_line;
 use crate::options::recipes::{InService, Presence, Service};
 use crate::output::{print_list, Row};
 use crate::signals;
 
-pub(super) async fn service(command: Service) -> Result<()> {
+pub(super) async fn service(command: Service, keys: &Keys) -> Result<()> {
     match command {
-        Service::Register { service, presence, value } => register(service, presence, value).await,
+        Service::Register { service, presence, value } => register(service, presence, value, keys).await,
         Service::List { service, format } => {
-            print_list("instances", open(service).await?.instances().await?.into_iter().map(row), format.json);
+            print_list("instances", open(service, keys).await?.instances().await?.into_iter().map(row), format.json);
             Ok(())
         }
-        Service::Watch { service, format } => watch(open(service).await?, format.json).await,
+        Service::Watch { service, format } => watch(open(service, keys).await?, format.json).await,
     }
 }
 
-async fn open(options: InService) -> Result<Registry> {
-    Ok(Registry::new(&connect(options.target).await?, &options.service)?)
+async fn open(options: InService, keys: &Keys) -> Result<Registry> {
+    Ok(Registry::new(&connect(options.target, keys).await?, &options.service)?)
 }
 
-async fn register(service: InService, presence: Presence, value: String) -> Result<()> {
+async fn register(service: InService, presence: Presence, value: String, keys: &Keys) -> Result<()> {
     let name = own_name(&presence);
     let mut shutdown = signals::shutdown()?;
-    let register = async { anyhow::Ok(open(service).await?.register(&name, value, presence.ttl).await?) };
+    let register = async { anyhow::Ok(open(service, keys).await?.register(&name, value, presence.ttl).await?) };
     let registration = tokio::select! {
         registration = Box::pin(register) => registration?,
         () = &mut shutdown => return Ok(()),

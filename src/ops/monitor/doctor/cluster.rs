@@ -1,14 +1,12 @@
-//! Checks the cluster's znodes: its record, ACLs, quotas and write access.
+//! Checks the cluster's znodes: its record, quotas and write access.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, GroupView};
 use bequest_recovery::keeper::{Op, Reason, Refusal};
 use bequest_recovery::path::{GroupPaths, NODES};
 use bequest_recovery::record::{self, Cluster};
-use bequest_recovery::zookeeper::{acl, Security};
 use bytes::Bytes;
 use tokio::time::timeout;
 
@@ -17,8 +15,8 @@ use super::server::Reached;
 use crate::ops::footprint::Census;
 use crate::ops::quota::{self, Budget, Quota};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY: &str = "check that ZooKeeper answers, and run this again";
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RETRY: &str = "check that ZooKeeper answers, and run this again";
 
 /// Returns the names of the groups that any server lists.
 pub(super) async fn group_names(servers: &[Reached], root: &str, findings: &mut Vec<Finding>) -> BTreeSet<String> {
@@ -46,24 +44,6 @@ pub(super) async fn group_names(servers: &[Reached], root: &str, findings: &mut 
         findings.push(Check::new("cluster").error(message, "list only the servers of one ensemble"));
     }
     names
-}
-
-pub(super) async fn acls(address: &Address, security: &Security) -> Finding {
-    let check = Check::new("acl");
-    match timeout(TIMEOUT, acl::inspect(address, security)).await {
-        Ok(Ok(None)) => check.ok("none of the znodes sampled (up to 256) is writable by anyone"),
-        Ok(Ok(Some(path))) if security.has_credentials(address) => {
-            check.error(format!("anyone can modify {path} despite the credentials"), "run `bequest secure`")
-        }
-        Ok(Ok(Some(path))) => check.warning(
-            format!("anyone who reaches ZooKeeper can modify {path}"),
-            "give the nodes ZooKeeper credentials, and run `bequest secure`",
-        ),
-        Ok(Err(path)) => {
-            check.unchecked(format!("cannot read the ACL of {path}"), "run this with credentials that may read it")
-        }
-        Err(_) => check.unchecked("timed out reading the ACLs", RETRY),
-    }
 }
 
 /// Compares each hard quota with the groups under it. The remedy names the largest of them, or `only`.

@@ -3,6 +3,7 @@
 //! It dials only the servers in the address, each on a session of its own. It sends reads, and transactions that change
 //! nothing. It also contacts the snapshot store that a group names, where it writes and deletes one scratch object.
 
+mod access;
 mod cluster;
 mod compression;
 mod data;
@@ -34,7 +35,7 @@ use crate::driver::runtime;
 use crate::limits::heap::foreign_heap_bytes;
 use crate::ops::admin::{Admin, AdminError};
 use crate::ops::footprint::{Census, Footprint};
-use crate::security::Credentials;
+use crate::security::{ClusterAddress, Credentials};
 use report::Check;
 pub use report::{Diagnosis, Finding, Severity};
 use rules::Demands;
@@ -43,34 +44,32 @@ use server::Reached;
 /// How much [`doctor`] reads from a group's snapshot store.
 pub const STORE_READ_BYTES: u64 = 2 << 30;
 
-/// Checks the ensemble at `zk://[user:password@]host:port,host:port/path`, and that its groups can be recovered.
+/// Checks the ensemble at `zk://host:port,host:port/path`, and that its groups can be recovered.
 ///
 /// Every group, or only `group`, is read through each server from its newest snapshot and from the fallback, which takes
 /// as long as a rebirth each time. No node has to be running, and no data is changed. Servers that are down are
 /// findings, not errors. Dropping the future stops the examination.
 ///
-/// A snapshot store is checked once, with this process's credentials. If it holds more than
+/// A snapshot store is checked once, with the given credentials. If it holds more than
 /// [`STORE_READ_BYTES`], no object may be missing or empty, but only a sample of that size is verified.
 ///
 /// # Errors
 /// If the address is malformed or ambiguous.
-pub async fn doctor(address: &str, group: Option<&str>) -> Result<Diagnosis, AdminError> {
-    doctor_with(address, group, STORE_READ_BYTES, &Credentials::new()).await
+pub async fn doctor(address: impl Into<ClusterAddress>, group: Option<&str>) -> Result<Diagnosis, AdminError> {
+    doctor_reading(address, group, STORE_READ_BYTES).await
 }
 
-/// Like [`doctor`], but with these credentials, and reads up to about `store_read_bytes` from each group's snapshot store.
+/// Like [`doctor`], but reads up to about `store_read_bytes` from each group's snapshot store.
 ///
 /// # Errors
 /// As for [`doctor`].
-pub async fn doctor_with(
-    address: &str,
+pub async fn doctor_reading(
+    address: impl Into<ClusterAddress>,
     group: Option<&str>,
     store_read_bytes: u64,
-    credentials: &Credentials,
 ) -> Result<Diagnosis, AdminError> {
-    let address = address.to_owned();
+    let ClusterAddress { address, credentials } = address.into();
     let group = group.map(str::to_owned);
-    let credentials = credentials.clone();
     let (mut sender, result) = oneshot::channel();
     // Hashing whole snapshots would hold up the caller's other tasks.
     runtime::spawn_blocking(move || {
@@ -97,12 +96,12 @@ async fn examine(
         findings.push(Check::new("rebirth").unchecked("nothing else was checked", "make a server reachable first"));
     } else {
         // Connecting refuses an address that an earlier release read differently.
-        Admin::connect_with(address, credentials.clone()).await?;
+        Admin::connect(ClusterAddress::new(address, credentials.clone())).await?;
         let demands = Box::pin(check_cluster(&parsed, &servers, group, store_read_bytes, &mut findings)).await;
         let named: Vec<_> = servers.iter().map(|reached| (reached.server.to_string(), &reached.answers)).collect();
         let tick_max = servers.iter().filter_map(|server| server.answers.conf.number("tickTime")).max().unwrap_or(0);
         findings.extend(named.iter().flat_map(|(name, answers)| rules::server(name, answers, demands, tick_max)));
-        if uses_sasl_password(&credentials.for_zookeeper(&parsed)) {
+        if uses_sasl_password(&credentials.for_zookeeper()) {
             findings.extend(named.iter().map(|(name, answers)| release::sasl(name, answers)));
         }
         findings.push(placement::zookeeper_leader(&named));
@@ -195,7 +194,7 @@ async fn check_cluster(
         "to test a whole recovery, replace a follower's data as the runbook shows under \"Replace a node\"",
     ));
     let reached = Address { servers: servers.iter().map(|server| server.server.clone()).collect(), ..address.clone() };
-    findings.push(cluster::acls(&reached, &servers[0].connection.credentials().for_zookeeper(&reached)).await);
+    findings.extend(Box::pin(access::check(&reached, servers)).await);
     demands
 }
 

@@ -10,7 +10,7 @@ use super::facts::Listing;
 use super::peers;
 use super::server::{connect_all, Answers};
 use crate::ops::admin::AdminError;
-use crate::security::Credentials;
+use crate::security::ClusterAddress;
 
 /// What the servers in an address have answered.
 #[derive(Debug)]
@@ -44,9 +44,9 @@ impl Ensemble {
     ///
     /// # Errors
     /// If the address is malformed.
-    pub async fn ask(address: &str) -> Result<Self, AdminError> {
-        let address: Address = address.parse()?;
-        let attempts = connect_all(&address, &Credentials::new()).await;
+    pub async fn ask(cluster: &ClusterAddress) -> Result<Self, AdminError> {
+        let address: Address = cluster.address.parse()?;
+        let attempts = connect_all(&address, &cluster.credentials).await;
         let answers = attempts.into_iter().map(|attempt| attempt.map(|reached| reached.answers));
         Ok(Self { servers: address.servers.iter().cloned().zip(answers).collect() })
     }

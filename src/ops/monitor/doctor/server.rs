@@ -127,7 +127,7 @@ impl Reached {
         overdue: impl Future<Output = ()>,
     ) -> Result<Self, String> {
         let address = Address { servers: vec![server.clone()], ..address.clone() };
-        let security = credentials.for_zookeeper(&address);
+        let security = credentials.for_zookeeper();
         let connection = Connection::open(&address, credentials);
         let mut reached =
             Self { server: server.clone(), connection, answers: Answers::default(), security: security.clone() };

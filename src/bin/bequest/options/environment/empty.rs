@@ -10,11 +10,14 @@ use clap::{ArgMatches, Command, Error};
 use super::{innermost, variable};
 
 /// Each security option by its ID, and what happens without it.
-const OPTIONS: [(&[&str], &str); 11] = [
+const OPTIONS: [(&[&str], &str); 14] = [
+    (&["secret_file"], "nothing is derived from a secret"),
+    (&["http_names"], "the client port has no further names"),
+    (&["admit_anonymous"], "clients without TLS or credentials are not admitted beside others"),
     (&["http_tokens"], "the client port accepts no token"),
     (&["http_client_ca"], "the client port accepts no client certificate"),
     (&["http_cert", "http_key"], "the client port is not encrypted"),
-    (&["peer_cert", "peer_key", "peer_ca"], "peers are not authenticated"),
+    (&["peer_cert", "peer_key", "peer_ca"], "peers use the keys that they register"),
     (&["zk_credentials", "previous_credentials"], "no credentials are read from a file"),
     (&["zk_kerberos"], "Kerberos is used only if ZooKeeper requires it"),
     (&["zk_follow_reconfig"], "servers that replace the configured ones are dialled"),
@@ -41,7 +44,8 @@ pub(super) fn check(root: &Command, matches: &ArgMatches) -> Result<Vec<String>,
         let Some(effect) = effect_of_omitting(id) else { continue };
         let kind = match id {
             "zk_kerberos" => "a service name",
-            "zk_follow_reconfig" => "true or false",
+            "zk_follow_reconfig" | "admit_anonymous" => "true or false",
+            "http_names" => "a list of names",
             _ => "a file",
         };
         let empty_variable = variable(arg).filter(|name| std::env::var_os(name).is_some_and(|value| is_empty(&value)));
@@ -69,10 +73,13 @@ fn exposure(subcommand: &str, id: &str, matches: &ArgMatches) -> Option<&'static
     let lacks = |id| value(matches, id).is_none();
     let address = || value(matches, "zk")?.to_str()?.parse::<Address>().ok();
     match id {
+        "secret_file" if ["init", "serve", "restore"].contains(&subcommand) => {
+            Some("the cluster's secret would not be used")
+        }
+        _ if !lacks("secret_file") => None,
         "http_tokens" | "http_client_ca" if lacks("http_tokens") && lacks("http_client_ca") => {
             Some("anyone who reaches the client port could read and write")
         }
-        "peer_cert" | "peer_key" | "peer_ca" => Some("anyone who reaches the peer port could change the data"),
         "zk_credentials" | "zk_kerberos" if ["init", "serve", "restore"].contains(&subcommand) => {
             let is_anonymous = lacks("zk_credentials") && lacks("zk_kerberos") && address()?.credentials.is_none();
             is_anonymous.then_some("anyone who reaches ZooKeeper could change new znodes")

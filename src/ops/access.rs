@@ -1,0 +1,43 @@
+//! The calls of [`Admin`] that concern whom a cluster admits.
+
+use std::path::Path;
+
+use bequest_recovery::admin::{self, AdminError};
+use bequest_recovery::zookeeper::secure;
+
+use super::admin::Admin;
+use crate::driver::runtime;
+use crate::security::{ClusterAccess, SecureError, Secured};
+
+impl Admin {
+    /// Returns whom the cluster is meant to admit, or `None` if release 0.1.8 or earlier has created it, and nobody has
+    /// chosen since. Such a cluster works like an insecure one.
+    ///
+    /// # Errors
+    /// If the cluster does not exist.
+    pub async fn access(&self) -> Result<Option<ClusterAccess>, AdminError> {
+        admin::access(&self.connection.operation()).await
+    }
+
+    /// Records whom the cluster is meant to admit. It causes no failover, and protects nothing by itself: it makes nodes
+    /// refuse to serve without protection.
+    ///
+    /// # Errors
+    /// [`AdminError::NodesExposed`] if the cluster is to be closed while a running node lacks protection.
+    pub async fn set_access(&self, access: ClusterAccess) -> Result<bool, AdminError> {
+        admin::set_access(&self.connection.operation(), access).await
+    }
+
+    /// Grants this handle's ZooKeeper credentials all access to the cluster's znodes, and removes everybody else's.
+    ///
+    /// With `previous`, a [credentials file](crate::security::ZooKeeperSecurity::with_credentials_file) that has access
+    /// now, it rotates the credentials. Nodes keep running. Parents of the cluster's path are not changed.
+    ///
+    /// # Errors
+    /// See [`SecureError`].
+    pub async fn secure(&self, previous: Option<&Path>) -> Result<Secured, SecureError> {
+        let (address, config) =
+            self.address.as_ref().zip(self.connection.config()).ok_or(SecureError::NoCredentials)?;
+        runtime::within(Box::pin(secure(address, previous, &config.security))).await
+    }
+}
