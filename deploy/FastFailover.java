@@ -30,11 +30,14 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
+import javax.net.ssl.SSLSocket;
 import javax.security.sasl.SaslException;
 import org.apache.jute.BinaryInputArchive;
 import org.apache.jute.BinaryOutputArchive;
 import org.apache.jute.OutputArchive;
 import org.apache.zookeeper.Version;
+import org.apache.zookeeper.common.QuorumX509Util;
+import org.apache.zookeeper.common.X509Exception;
 import org.apache.zookeeper.metrics.MetricsContext;
 import org.apache.zookeeper.server.DataNode;
 import org.apache.zookeeper.server.DataTree;
@@ -65,9 +68,9 @@ import org.apache.zookeeper.server.quorum.QuorumPeerMain;
  * <li>{@link Routes} tells {@code bequest doctor} whether this server could follow each of the others.
  * </ul>
  *
- * <p>It runs ZooKeeper's own jars, but overrides methods of their classes and replaces two private fields: the queue of
- * an election's votes, and a follower's stream from its leader. Messages and files keep their formats, so servers with
- * and without it can form an ensemble. See docs/reference/zookeeper.md.
+ * <p>It runs ZooKeeper's own jars, but overrides methods of their classes and replaces three private fields: the queue
+ * of an election's votes, a follower's stream from its leader, and the source of TLS sockets. Messages and files keep
+ * their formats, so servers with and without it can form an ensemble. See docs/reference/zookeeper.md.
  */
 public final class FastFailover {
     private static final int DISK_TIMEOUT_MS = 10_000;
@@ -176,6 +179,11 @@ public final class FastFailover {
         Peer(int silenceLimit, int probePort) throws SaslException {
             this.silenceLimit = silenceLimit;
             this.probePort = probePort;
+            try {
+                privateField(QuorumPeer.class, "x509Util").set(this, new UndelayedTls());
+            } catch (ReflectiveOperationException | RuntimeException error) {
+                fallBack("a TLS handshake with a new leader takes longer", error);
+            }
         }
 
         /** The getter's name differs between releases. */
@@ -237,6 +245,8 @@ public final class FastFailover {
             if (follower != null) {
                 try {
                     follower.getSocket().setSoTimeout(silenceTimeoutMs());
+                    // Otherwise, closing a TLS socket waits for a writer that the silent leader has blocked.
+                    follower.getSocket().setSoLinger(true, 0);
                     watchHost(follower);
                 } catch (SocketException error) {
                     // The caller starts an election, as for any broken connection.
@@ -295,6 +305,16 @@ public final class FastFailover {
                     return getCurrentTick() + 4 * silenceLimit;
                 }
             };
+        }
+    }
+
+    /** ZooKeeper sets TCP_NODELAY only after a follower's handshake, which would wait for delayed acknowledgements. */
+    private static final class UndelayedTls extends QuorumX509Util {
+        @Override
+        public SSLSocket createSSLSocket() throws X509Exception, IOException {
+            SSLSocket socket = super.createSSLSocket();
+            socket.setTcpNoDelay(true);
+            return socket;
         }
     }
 
