@@ -31,9 +31,20 @@ setting() {
 
 # ask NUMBER PORT [REQUEST]: prints the response. Fails if there is no connection, or if it stays open.
 ask() {
-    # shellcheck disable=SC2016 # Expanded by the inner shell.
-    timeout 3 bash -c 'exec 3<>"/dev/tcp/$0/$1" && printf %s "$2" >&3 && head -c 1000 <&3' \
-        "${addresses[$1]}" "$2" "${3:-}" 2>/dev/null | tr -cd '[:print:]\n'
+    if [[ $2 == 2181 ]] && ((tls_step >= 3)); then
+        ask_with_tls "${hosts[$1]:-${addresses[$1]}}" "$3"
+    else
+        # shellcheck disable=SC2016 # Expanded by the inner shell.
+        timeout 3 bash -c 'exec 3<>"/dev/tcp/$0/$1" && printf %s "$2" >&3 && head -c 1000 <&3' \
+            "${addresses[$1]}" "$2" "${3:-}" 2>/dev/null
+    fi | tr -cd '[:print:]\n'
+}
+
+# ask_with_tls HOST WORD: prints the response, or why there is none.
+ask_with_tls() {
+    local host=$1
+    [[ $host != *:* || $host == \[* ]] || host="[$host]"
+    bequest ask-zookeeper "$host:2181" "$2" 2>&1
 }
 
 # serves NUMBER: whether that host's ZooKeeper is part of a quorum.
@@ -58,11 +69,21 @@ change() {
     [[ $is_dry ]] || "${@:2}"
 }
 
-# put SOURCE TARGET MODE: a crash leaves the whole file or the previous one.
+# put SOURCE TARGET MODE [GROUP]: a crash leaves the whole file or the previous one.
 put() {
-    install -D -m "$3" "$1" "$2.partial"
+    install -D -m "$3" ${4:+-g "$4"} "$1" "$2.partial"
     sync "$2.partial"
     mv -T "$2.partial" "$2"
+}
+
+# rewrite SOURCE TARGET: like `put`, but the target keeps its owner and its mode, and a link to it stays a link.
+rewrite() {
+    local target
+    target="$(realpath "$2")"
+    cp -p "$target" "$target.partial"
+    cat "$1" >"$target.partial"
+    sync "$target.partial"
+    mv -T "$target.partial" "$target"
 }
 
 # bequest ARGUMENT...: runs the program with the node's settings and credentials, and none of the caller's.
@@ -72,6 +93,8 @@ bequest() (
     while IFS= read -r line || [[ $line ]]; do
         [[ ! $line =~ ^[[:space:]]*((BEQUEST_|AWS_|KRB5)[A-Z0-9_]+)=[\"\']?(.*[^\"\'])[\"\']?$ ]] ||
             export "${BASH_REMATCH[1]}=${BASH_REMATCH[3]}"
-    done <"$settings"
+    done < <([[ ! -e $settings ]] || cat "$settings")
+    [[ ! $secret ]] || export BEQUEST_SECRET_FILE=$secret
+    [[ ! $is_anonymous ]] || unset BEQUEST_SECRET_FILE
     BEQUEST_LOG=warn exec "${program%/*}/bequest" "$@"
 )

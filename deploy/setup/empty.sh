@@ -16,9 +16,10 @@ has_data() {
     server_has_data || [[ -e $node_disk/rocksdb ]]
 }
 
-# identity NUMBER: what that host must have been told, for all three to set up the same cluster.
+# identity NUMBER: what that host must have been told, for all three to set up the same cluster. The fingerprint comes
+# last, so that a difference in it alone can be named.
 identity() {
-    say "host=$1 hosts=${hosts[1]},${hosts[2]},${hosts[3]} api=${api:-none}"
+    say "host=$1 hosts=${hosts[1]},${hosts[2]},${hosts[3]} api=${api:-none}${task:+ task=$task} secret=$fingerprint"
 }
 
 # answer IDENTITY: looks at the disks for each question, because a stored answer could outlive the first write.
@@ -26,9 +27,12 @@ answer() {
     if has_data; then say "data $1"; else say "empty $1"; fi
 }
 
-# Only a run with --new answers, so "empty" also means that the host's operator has called the cluster new.
+# Only --new and --replace-secret answer, with different identities. So "empty" also means that the host's operator has
+# called the cluster new.
 start_answering() {
-    setpriv --pdeathsig KILL systemd-socket-activate --listen "$(endpoint $answer_port)" --accept --inetd \
+    local listen=$answer_port
+    [[ ${addresses[number]} == 127.* ]] || listen="$(endpoint $answer_port)"
+    setpriv --pdeathsig KILL systemd-socket-activate --listen "$listen" --accept --inetd \
         "$program" --answer "$(identity "$number")" &>/dev/null 9<&- &
     responder=$!
 }
@@ -40,14 +44,29 @@ stop_answering() {
 
 # Whether the ensemble serves. With the hosts in another order, this server would take the ID of another.
 has_quorum() {
-    local n status=1
+    local n response status=1
     for n in 1 2 3; do
-        serves "$n" || continue
+        response="$(ask "$n" 2181 srvr)" || true
+        refuse_wrong_secret "$n" "$response"
+        [[ $response =~ Mode:\ (leader|follower) ]] || continue
         [[ ! $(ask "$n" 2181 conf) =~ serverId=([0-9]+) || ${BASH_REMATCH[1]} == "$n" ]] ||
             fail "${hosts[n]} is server ${BASH_REMATCH[1]}, but number $n in --hosts; list the hosts in their original order"
         status=0
     done
     return $status
+}
+
+# Prints "new" if the first host may make the secret, and otherwise "existing". A server that listens already has one.
+cluster_age() {
+    local n
+    for n in 1 2 3; do
+        # shellcheck disable=SC2016 # Expanded by the inner shell.
+        if [[ ! $is_new ]] || timeout 3 bash -c ': <>"/dev/tcp/$0/2181"' "${addresses[n]}" 2>/dev/null; then
+            say existing
+            return
+        fi
+    done
+    say new
 }
 
 # Succeeds once an empty server may start. If a quorum exists, it copies the data and does not vote. It may vote only if
@@ -63,6 +82,7 @@ may_start() {
         case $response in
         "empty $(identity "$n")") ;;
         data\ *) reason+="${hosts[n]} has data; " ;;
+        "empty $(fingerprint='' identity "$n")"?*) note_other_secret "$n" "${response##*=}" ;;
         empty\ *) reason+="${hosts[n]} was given ${response#* } instead of $(identity "$n"); " ;;
         *) reason+="${hosts[n]} does not answer on port $answer_port, so it may have data; " ;;
         esac

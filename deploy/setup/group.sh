@@ -18,7 +18,7 @@ find_group() {
     heap="$(property zookeeper ExecStart | grep -oP ' -Xmx\K\w+' | tail -n 1)" ||
         fail "$unit sets no heap; add -Xmx4g to its ExecStart, and restart ZooKeeper"
     # The hosts race to do this. Creation is atomic, and changes no group that exists.
-    reason="$(bequest init --voters 2,3 --api "$api" --zk-heap "${heap^^}" 2>&1)" || return 1
+    reason="$(bequest init --voters 2,3 --api "$api" --zk-heap "${heap^^}" ${is_insecure:+--insecure} 2>&1)" || return 1
     say "$reason"
     read_group
 }
@@ -36,6 +36,11 @@ await_group() {
         fail "node $number is not a member of the group; add it with \`bequest member add\`, or pass --no-group"
 }
 
+# A cluster of release 0.1.8 has no record of whom it admits.
+is_unrecorded() {
+    [[ $(bequest access 2>&1) == unrecorded ]]
+}
+
 node_runs() {
     read_group || return
     reason="node $number is not live"
@@ -47,6 +52,7 @@ start_group() {
         say "would wait for ZooKeeper and the group${is_new:+, and create the group if all hosts were empty}"
     else
         await_group
+        [[ ! $is_insecure ]] || ! is_unrecorded || change "record the cluster as insecure" bequest access insecure
     fi
     ((number == 1)) || start bequest
     [[ ! $has_gateway ]] || start bequest-gateway

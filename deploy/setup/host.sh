@@ -7,7 +7,7 @@ check_system() {
     [[ -d /run/systemd/system ]] || fail "systemd is not running; see \"Other systems\" in $guide"
     [[ -f $deploy/zoo.cfg ]] || fail "cannot find $deploy; run the bequest-setup that the package has installed"
     for name in ${has_group:+bequest} ${has_gateway:+bequest-gateway}; do
-        [[ $is_upgrade || $(property "$name" LoadState) == loaded ]] ||
+        [[ $task || $(property "$name" LoadState) == loaded ]] ||
             fail "systemd cannot load $name.service; install it as docs/guides/operations.md#installing shows"
     done
     # An unmounted disk looks like an empty one.
@@ -48,6 +48,7 @@ endpoint() {
 render_files() {
     local n endpoints=('' "${hosts[1]}:8101" "${hosts[2]}:8101" "${hosts[3]}:8101")
     cp "$deploy/zoo.cfg" "$work"
+    ((tls_step == 0)) || with_tls "$deploy/zoo.cfg" "$tls_step" >"$work/zoo.cfg"
     for n in 1 2 3; do sed -i "s/^server\.$n=[^:]*/server.$n=${hosts[n]}/" "$work/zoo.cfg"; done
     sed -e "s|^\(BEQUEST_ZK=zk://\)[^/]*|\1${hosts[1]}:2181,${hosts[2]}:2181,${hosts[3]}:2181|" \
         -e "s|^\(BEQUEST_NODE=\).*|\1$number|" \
@@ -57,6 +58,9 @@ render_files() {
     endpoints[number]="$(endpoint 8101)"
     say "BEQUEST_ENDPOINTS=${endpoints[2]},${endpoints[3]}" >"$work/gateway.env"
     say "$number" >"$work/myid"
+    uses_secret || return 0
+    node_credentials >>"$work/bequest.env"
+    gateway_credentials >>"$work/gateway.env"
 }
 
 # The package installs the sample, so only a file that differs from it is the operator's.
@@ -90,7 +94,7 @@ check_files() {
     [[ ${path:-$unit} == "$unit" ]] || fail "another ZooKeeper is installed as $path; remove it, or use another host"
     [[ ! -e $unit ]] || grep -qF "$config" "$unit" || fail "$unit does not use $config; move it away, or use another host"
     [[ ! $has_gateway || ! -e $gateway_settings || $(setting "$gateway_settings" BEQUEST_ENDPOINTS) ]] ||
-        fail "$gateway_settings names no nodes; add the line $(<"$work/gateway.env")"
+        fail "$gateway_settings names no nodes; add the line $(head -n 1 "$work/gateway.env")"
 }
 
 choose_units() {

@@ -28,8 +28,9 @@ adopt() {
 
 # The files that were kept may have come from another system too.
 check_access() {
-    local file
-    for file in "$config" "$launcher" "$home"/lib/*.jar; do
+    local file files=("$config" "$launcher" "$home"/lib/*.jar)
+    ! needs_secret || files+=("$server_key" "$server_ca")
+    for file in "${files[@]}"; do
         setpriv --reuid zookeeper --regid zookeeper --init-groups test -r "$file" ||
             fail "the user zookeeper cannot read $file; run \`chmod -R a+rX $home\` for a jar, and otherwise" \
                 "\`chgrp -R zookeeper ${config%/*} && chmod -R g+rX ${config%/*}\`"
@@ -42,6 +43,7 @@ install_files() {
     getent group zookeeper >/dev/null || change "add the group zookeeper" groupadd --system zookeeper
     getent passwd zookeeper >/dev/null || change "add the user zookeeper" \
         useradd --system --gid zookeeper --home-dir $disks --shell /usr/sbin/nologin zookeeper
+    ! needs_secret || install_credentials
     provide "$work/zoo.cfg" "$config"
     provide "$deploy/FastFailover.java" "$launcher"
     provide "$deploy/zookeeper.service" "$unit"
@@ -54,10 +56,12 @@ install_files() {
     ((number == 1)) || adopt "$(property bequest User)" "$node_disk"{,/rocksdb}
     [[ $is_dry ]] || check_access
     if has_own_settings; then
+        ! uses_secret || amend "$settings" node_credentials
         provide "$work/bequest.env" "$settings"
     elif ! cmp -s "$work/bequest.env" "$settings"; then
         change "write $settings" put "$work/bequest.env" "$settings" 600
     fi
+    ! uses_secret || amend "$gateway_settings" gateway_credentials
     [[ ! $has_gateway ]] || provide "$work/gateway.env" "$gateway_settings"
     [[ $is_dry ]] || systemctl daemon-reload
 }

@@ -8,7 +8,7 @@ java_remedy="install Java 11 or later with its compiler module, such as Debian's
 check_java() {
     local output
     [[ -x $java ]] || fail "$java does not exist; $java_remedy"
-    if [[ $is_upgrade || ! -e $home || ! -e $unit ]]; then
+    if [[ $task || ! -e $home || ! -e $unit ]]; then
         check_launcher
         return
     fi
@@ -22,7 +22,7 @@ check_launcher() {
     [[ ! -e $unit ]] || command="$(property zookeeper ExecStart)"
     if [[ $command =~ \ (/[^ ]+\.java)\  ]]; then
         file=${BASH_REMATCH[1]}
-        [[ -e $file || ! $is_upgrade ]] ||
+        [[ -e $file || ! $task ]] ||
             fail "$unit names $file, which does not exist; copy $deploy/FastFailover.java there"
         [[ -e $file ]] || file=$deploy/FastFailover.java
         run_check "$file" "$file"

@@ -47,7 +47,7 @@ check_port() {
         # The unit may just have restarted.
         [[ $'\n'$(listeners "$1")$'\n' == *$'\n'$inode$'\n'* ]] || continue
         [[ $2 != bequest-gateway ]] || remedy="stop that program for good, omit --gateway, or put the lines \
-$(<"$work/gateway.env") and BEQUEST_GATEWAY_LISTEN=127.0.0.1:PORT with a free port into $gateway_settings"
+$(head -n 1 "$work/gateway.env") and BEQUEST_GATEWAY_LISTEN=127.0.0.1:PORT with a free port into $gateway_settings"
         [[ $(property "$2" UnitFileState) != enabled ]] ||
             remedy+=". Until then, keep the unit from taking the port with \`systemctl disable --now $2\`"
         fail "$holder listens on port $1, which $2.service needs; $remedy"

@@ -50,12 +50,8 @@ is_older() {
 # Compares the copy of the archive with Apache's checksum, before any of its code runs as root.
 check_checksum() {
     local file=$source.sha512 found published
-    if [[ ! -e $file && ! -L $file ]]; then
-        [[ ! $is_upgrade ]] || fail "cannot verify ${source@Q}, because ${file@Q} does not exist; download both as" \
-            "$maintenance shows, or pass a directory that you trust"
-        warn "${source@Q} is not verified, because ${file@Q} does not exist; download both as $guide shows"
-        return
-    fi
+    [[ -e $file || -L $file ]] || fail "cannot verify ${source@Q}, because ${file@Q} does not exist; download both as" \
+        "$guide shows, or pass a directory that you trust"
     found="$(sha512sum <"$work/archive")" found=${found%% *}
     published="$(tr -cd '[:graph:]' <"$file")" || fail "cannot read ${file@Q}; download it again"
     [[ ${published,,} == *"$found"* ]] ||

@@ -55,6 +55,15 @@ survives_a_loss() {
     return 1
 }
 
+# A cluster whose access is not recorded serves as it always has, so that error alone does not fail a repair.
+check_errors() {
+    [[ $findings != *"summary: error=0 "* ]] || return 0
+    if [[ $findings != *"summary: error=1 "* ]] || ! grep -Eq '^error +access[ :]' <<<"$findings" || ! is_unrecorded; then
+        fail "the doctor has found errors; apply their remedies"
+    fi
+    warn "the cluster admits everybody; see \"Close an open cluster\" in $maintenance, or run \`bequest access insecure\`"
+}
+
 check_result() {
     local status=0 patience=$((wait_seconds < 60 ? wait_seconds : 60))
     # The doctor reports whatever is still missing after this.
@@ -64,5 +73,5 @@ check_result() {
     [[ ! $findings || (! $has_group && $status == 0) ]] || say "$findings"
     check_ports "${units[@]}"
     ((status == 0)) || fail "the cluster may not survive the loss of a host: $reason. Correct that, and repeat this command"
-    [[ ! $has_group || $findings == *"summary: error=0 "* ]] || fail "the doctor has found errors; apply their remedies"
+    [[ ! $has_group ]] || check_errors
 }

@@ -72,13 +72,6 @@ end_trial() {
     rename "$home.fallback" "$kept"
 }
 
-# Makes this host's server number 0, for `ask` and `serves`.
-find_own_server() {
-    local address
-    address="$(setting "$config" clientPortAddress)"
-    addresses[0]=${address:-127.0.0.1}
-}
-
 trial_is_over() {
     reason="the new release does not serve yet"
     ! exists "$home.next" && ! exists "$home.fallback"

@@ -2,26 +2,15 @@
 # Replaces this host's ZooKeeper with the release in $source, which may be older. All checks come before the first
 # change. The change itself is a trial that systemd completes or undoes; see trial.sh.
 
-# This server's name in zoo.cfg, and the release that it has.
-own_host='' installed=''
+# The release that this server has.
+installed=''
 
 check_installation() {
-    local file
-    for file in "$unit" "$config" "$settings" "$disks/data/myid"; do
-        [[ -e $file ]] || fail "$file does not exist; --upgrade-zookeeper needs a host that was set up as in $guide"
-    done
-    # The checks must see the unit that the restart will use.
-    [[ $(property zookeeper NeedDaemonReload) != yes ]] || change "reload systemd's units" systemctl daemon-reload
+    read_installation
     [[ $(property zookeeper ExecStart) == *"$home/"* ]] ||
         fail "zookeeper.service does not run the release in $home; upgrade it the way that you installed it"
     [[ -L $home ]] || ! mountpoint -q "$home" ||
         fail "$home is a mount point, which cannot be renamed; mount that disk elsewhere, and make $home a link to it"
-    [[ $(setting "$config" clientPort) == 2181 ]] || fail "$config lacks clientPort=2181, which this command needs; add it"
-    number="$(tr -cd 0-9 <"$disks/data/myid")"
-    [[ $(setting "$config" "server.$number") =~ ^(\[[^]]+\]|[^:]+): ]] ||
-        fail "$config has no line server.$number for the ID in $disks/data/myid; correct one of them"
-    own_host=${BASH_REMATCH[1]}
-    find_own_server
 }
 
 # await_trial SECONDS
@@ -53,10 +42,6 @@ clean_up() {
 # Whether the server serves with these very jars.
 runs_release() {
     diff -rq "$source/lib" "$home/lib" &>/dev/null && serves 0 && [[ $(ask 0 2181 srvr) == *"version: $version"[-,]* ]]
-}
-
-can_stop() {
-    reason="$(bequest can-stop "$own_host" --only zookeeper 2>&1)"
 }
 
 # Going back on a stopped server takes nothing away, and must work if the newer release has broken the whole ensemble.
@@ -93,11 +78,6 @@ prepare_unit() {
     put "$work/trial.conf" "$trial_settings" 644
     sync --file-system "$trial_settings"
     systemctl daemon-reload
-}
-
-own_server_serves() {
-    reason="the server on $own_host is in no quorum"
-    serves 0
 }
 
 run_trial() {

@@ -18,7 +18,7 @@ task() {
     say "== $1"
     first=$(($(wc -l <"$calls") + 1))
     "${@:2}"
-    on 4 'for host in zoo{1,2,3}; do bequest can-stop $host --zk $ZK --wait 2min; done'
+    on 1 'for host in zoo{1,2,3}; do bequest can-stop $host --zk $ZK --wait 2min; done'
     eventually has_called $(($(wc -l <"$calls") + 20))
     tail -n "+$first" "$calls" >"$run/task.log"
     awk -v name="$1" '$1 == "failed" { failed++ } $1 == "ok" && $2 > longest { longest = $2 }
@@ -53,9 +53,10 @@ reboot_hosts() {
 
 # Each host gets a package with a higher version than the installed one.
 upgrade_nodes() {
+    rm -rf /run/newer
     dpkg-deb --raw-extract "$run"/package/*.deb /run/newer
     sed -i '/^Version:/s/$/+newer/' /run/newer/DEBIAN/control
-    mkdir /run/shared/newer
+    mkdir -p /run/shared/newer
     dpkg-deb --root-owner-group -Znone --build /run/newer /run/shared/newer >/dev/null
     directory=/mnt/newer restarts 2,3 bequest maintain 1,2,3 "Upgrade the nodes and gateways" 2
     on 1 '[[ $(systemctl is-active bequest) == inactive ]]; dpkg-query --show bequest | grep +newer'
@@ -76,7 +77,7 @@ move_leadership() {
 
 # Sets $zookeeper_leader.
 find_zookeeper_leader() {
-    on 4 'bequest doctor --zk $ZK >output || true; grep -Po "zookeeper_leader server=zoo\K." output >/mnt/leader' &&
+    on 1 'bequest doctor --zk $ZK >output || true; grep -Po "zookeeper_leader server=zoo\K." output >/mnt/leader' &&
         zookeeper_leader=$(</run/shared/leader)
 }
 
@@ -91,7 +92,7 @@ move_zookeeper_leader() {
 
 # runs HOSTS VERSION: their servers serve with it now.
 runs() {
-    on "$1" "exec 3<>/dev/tcp/127.0.0.1/2181; printf srvr >&3; cat <&3 >answer
+    on "$1" "bequest ask-zookeeper 127.0.0.1:2181 srvr >answer
         grep '^Zookeeper version: ${2}[-,]' answer; grep -E '^Mode: (leader|follower)' answer
         test -f /opt/zookeeper/lib/zookeeper-$2.jar"
 }
@@ -205,17 +206,36 @@ check_zookeeper_upgrades() {
     task "interrupt upgrades of ZooKeeper" interrupt_upgrades
 }
 
-check_maintenance() {
-    local host
-    say "== a new cluster and a client's host for the maintenance guide"
-    for host in 1 2 3 4; do boot "$host"; done
-    together 1,2,3 "$new_cluster ${ZOOKEEPER_OLD_HOME:+--zookeeper /srv/old}"
+# Host 4 gets the clients' files, and its gateway uses them.
+equip_client() {
+    share_client_files
+    on 4 'cp -rpT /mnt/client /etc/bequest/client'
     guide=clients follow 4 "The gateway" 2
-    eventually on 4 'curl -fsS -X PUT -d 0 127.0.0.1:2379/kv/kept'
-    nsenter --target "${inits[4]}" --net scripts/lib/kept-writer >"$calls" &
-    eventually has_called 1
+}
 
+# The client uses TLS from the moment when /run/credentials exists.
+start_client() {
+    eventually on 4 'curl -fsS -X PUT -d 0 127.0.0.1:2379/kv/kept'
+    nsenter --target "${inits[4]}" --net scripts/lib/kept-writer /run/credentials >"$calls" &
+    client=$!
+    eventually has_called 1
     printf '%6s %6s %10s  %s\n' calls failed "longest ms" task >"$run/tasks.log"
+}
+
+stop_client() {
+    kill "$client"
+    rm /run/credentials
+    cat "$run/tasks.log"
+    ((${#failed_tasks[@]} == 0)) || fail "calls have failed during: ${failed_tasks[*]@Q}; see $calls"
+}
+
+check_maintenance() {
+    say "== a new cluster and a client's host for the maintenance guide"
+    set_up_cluster ${ZOOKEEPER_OLD_HOME:+--zookeeper /srv/old}
+    boot 4
+    equip_client
+    ln -s shared/client /run/credentials
+    start_client
     task "move the leadership" move_leadership
     task "upgrade the nodes" upgrade_nodes
     directory=/mnt/newer task "upgrade the gateway" \
@@ -228,6 +248,5 @@ check_maintenance() {
     else
         say "== not run: upgrades of ZooKeeper need ZOOKEEPER_OLD_HOME"
     fi
-    cat "$run/tasks.log"
-    ((${#failed_tasks[@]} == 0)) || fail "calls have failed during: ${failed_tasks[*]@Q}; see $calls"
+    stop_client
 }

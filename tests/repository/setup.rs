@@ -1,5 +1,7 @@
 //! The decisions of `bequest-setup`, with mocks for the network. `scripts/checks/systemd` runs it on hosts.
 
+mod secret;
+mod secure;
 mod upgrade;
 
 use std::fs;
@@ -42,6 +44,14 @@ fn bad_options_are_usage_errors_that_name_the_remedy() {
         ("--upgrade-zookeeper=", "--upgrade-zookeeper needs a value"),
         ("--upgrade-zookeeper a --zookeeper b", "--upgrade-zookeeper excludes --zookeeper"),
         ("--new --upgrade-zookeeper a", "--upgrade-zookeeper excludes --new"),
+        ("--upgrade-zookeeper a --secret-file b", "--upgrade-zookeeper excludes --secret-file"),
+        ("--hosts a,b,c --insecure --secret-file b", "--insecure excludes --secret-file"),
+        ("--hosts a,b,c --secret-file", "--secret-file needs a value"),
+        ("--secure", "--secure needs a step from 1 to 5"),
+        ("--secure=6", "--secure needs a step from 1 to 5"),
+        ("--secure 1 --hosts a,b,c", "--secure excludes --hosts"),
+        ("--secure 1 --replace-secret", "--replace-secret excludes --secure"),
+        ("--replace-secret --insecure", "--replace-secret excludes --insecure"),
     ] {
         let (status, output) = parse(&line.split(' ').collect::<Vec<_>>());
         assert!(status == 2 && output.contains(message), "{line}: {output}");
@@ -131,6 +141,7 @@ fn a_group_is_created_only_by_a_host_that_saw_a_new_cluster() {
         find_group || true"#;
     for (setup, status, output) in [
         ("touch permit", "no such cluster", "init --voters 2,3 --api kv --zk-heap 8G\n"),
+        ("touch permit; is_insecure=yes", "no such cluster", "init --voters 2,3 --api kv --zk-heap 8G --insecure\n"),
         (":", "no such cluster", ""),
         ("touch permit; mkdir -p node/rocksdb", "no such cluster", ""),
         ("touch permit; number=1", "no such cluster", ""),
@@ -165,8 +176,7 @@ fn an_archive_that_differs_from_its_checksum_is_neither_unpacked_nor_run() {
     for (publish, status, message) in [
         ("sha512sum z.tgz >z.tgz.sha512", 0, "verified"),
         ("sha512sum <z.tgz | tr a-f A-F | fold -w 40 | sed 's/$/\\r/' >z.tgz.sha512", 0, "verified"),
-        (":", 0, "warning: 'z.tgz' is not verified"),
-        ("is_upgrade=yes", 1, "cannot verify 'z.tgz'"),
+        (":", 1, "cannot verify 'z.tgz'"),
         ("sha512sum z.tgz >z.tgz.sha512; echo >>z.tgz", 1, "download both again"),
         ("sha256sum z.tgz >z.tgz.sha512", 1, "download both again"),
         ("touch z.tgz.sha512", 1, "download both again"),
@@ -231,6 +241,9 @@ fn the_command_succeeds_only_without_a_finding_that_puts_a_failover_in_doubt() {
         ("warning   standby group=kv: restoring", ":", 1),
         ("warning   gateway group=kv: one node", ":", 1),
         ("error     rebirth group=kv: corrupt", ":", 1),
+        ("error     access: exposed", ":", 1),
+        ("error     access: no record", "is_unrecorded() { :; }", 0),
+        ("error     rebirth group=kv: corrupt", "is_unrecorded() { :; }", 1),
         ("ok        ensemble: three", "state=activating", 1),
         ("ok        ensemble: three", "said=crashed", 1),
         ("error     cluster: no such cluster", "has_group=", 0),
