@@ -30,7 +30,8 @@ RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates
     && apt-get clean && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 10001 bequest \
     && useradd --no-log-init --uid 10001 --gid 10001 --home-dir /var/lib/bequest --shell /usr/sbin/nologin bequest \
-    && install -d -o bequest -g bequest /var/lib/bequest
+    && install -d -o bequest -g bequest /var/lib/bequest \
+    && install -d /etc/bequest
 COPY --from=build /out/ /
 # Numeric, so that Kubernetes can verify runAsNonRoot.
 USER 10001:10001

@@ -1,10 +1,10 @@
 # Two nodes on an existing ZooKeeper. Needs Kubernetes 1.31 or later, two hosts and a default storage class.
-# Set `image` and BEQUEST_ZK below, and create the group before you apply this file. See docs/guides/operations.md.
+# Set `image` and BEQUEST_ZK below, and create the Secret `bequest` and the group before you apply this file.
+# See docs/guides/operations.md.
 #
 # Do not run `bequest init` in an init container: if ZooKeeper lost its data, that would create an empty group.
-# TLS and authentication are off, so any pod in the cluster can read and write. See docs/guides/security.md.
 
-# The address for clients: http://bequest:8101.
+# The address for clients: https://bequest:8101.
 apiVersion: v1
 kind: Service
 metadata:
@@ -84,9 +84,15 @@ spec:
             - --advertise=$(POD_IP):7101
             - --http=[::]:8101
             - --http-advertise=bequest-$(POD_INDEX).bequest-nodes.$(POD_NAMESPACE).svc:8101
+            # The certificate lists these names too. Add any other that clients dial.
+            - --http-names=bequest,bequest.$(POD_NAMESPACE),bequest.$(POD_NAMESPACE).svc
+            - --http-names=bequest.$(POD_NAMESPACE).svc.cluster.local
+            - --http-names=bequest-$(POD_INDEX).bequest-nodes,bequest-$(POD_INDEX).bequest-nodes.$(POD_NAMESPACE)
           env:
             - name: BEQUEST_ZK
               value: zk://zookeeper:2181/bequest
+            - name: BEQUEST_SECRET_FILE
+              value: /etc/bequest/secret
             - name: POD_INDEX
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
@@ -101,10 +107,10 @@ spec:
             - {name: http, containerPort: 8101}
           # Passes without ZooKeeper and during a long restore, so no startup probe is needed.
           livenessProbe:
-            httpGet: {path: /livez, port: http}
+            httpGet: {path: /livez, port: http, scheme: HTTPS}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz, port: http, scheme: HTTPS}
             periodSeconds: 3
             timeoutSeconds: 3
           lifecycle:
@@ -120,10 +126,12 @@ spec:
             readOnlyRootFilesystem: true
           volumeMounts:
             - {name: data, mountPath: /var/lib/bequest}
+            - {name: secret, mountPath: /etc/bequest, readOnly: true}
             # For the temporary files of `bequest backup` and `bequest restore`.
             - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: tmp, emptyDir: {}}
+        - {name: secret, secret: {secretName: bequest, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata:
         name: data
