@@ -74,6 +74,11 @@ impl Client {
         Self { http: HttpClient::with_tls(timeout, credentials) }
     }
 
+    /// See [`HttpClient::with_credentials`].
+    pub fn with_credentials(timeout: Duration, credentials: &ClientCredentials) -> Self {
+        Self { http: HttpClient::with_credentials(timeout, credentials) }
+    }
+
     /// Writes a key and returns the log index of the write.
     pub async fn put(&self, node: SocketAddr, key: &str, value: String) -> Result<u64, RequestError> {
         let response = self.send(Method::PUT, node, &format!("/kv/{key}"), value).await?;

@@ -119,7 +119,7 @@ impl Cluster {
 /// # Errors
 /// [`Error::Ended`] if a node exits, or [`Error::NotReady`] with both statuses and logs after `timeout`.
 pub async fn wait_until_settled(nodes: [&Node; 2], timeout: Duration) -> Result<usize, Error> {
-    let client = Client::with_tls(STATUS_TIMEOUT, nodes[0].credentials.clone());
+    let client = Client::with_credentials(STATUS_TIMEOUT, &nodes[0].credentials);
     let started = Instant::now();
     loop {
         let statuses = match client.settled_leader(nodes.map(|node| node.http)).await {

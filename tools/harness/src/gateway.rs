@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use base64::prelude::{Engine, BASE64_STANDARD};
+use bequest_security::ClientCredentials;
 use hyper::{Method, StatusCode};
 use serde_json::{json, Value};
 
@@ -29,6 +30,11 @@ impl Gateway {
     /// A client that waits at most `timeout` for each response, or for the start of a stream.
     pub fn new(timeout: Duration) -> Self {
         Self { http: HttpClient::new(timeout) }
+    }
+
+    /// See [`HttpClient::with_credentials`].
+    pub fn with_credentials(timeout: Duration, credentials: &ClientCredentials) -> Self {
+        Self { http: HttpClient::with_credentials(timeout, credentials) }
     }
 
     /// Also sends the timeout to the server, as the deadline of every call and stream.

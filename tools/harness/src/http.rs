@@ -7,7 +7,7 @@ use bequest_security::ClientCredentials;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::header::{HeaderMap, HeaderValue, ACCEPT, LOCATION};
+use hyper::header::{HeaderMap, HeaderValue, ACCEPT, AUTHORIZATION, LOCATION};
 use hyper::{Method, StatusCode, Uri};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -60,6 +60,21 @@ impl HttpClient {
             .retry_canceled_requests(false)
             .build(connector);
         Self { client, timeout, headers: HeaderMap::new() }
+    }
+
+    /// Like [`with_tls`](Self::with_tls), but it also sends the current token of `credentials`.
+    ///
+    /// # Panics
+    /// If a header cannot hold the token.
+    #[must_use]
+    pub fn with_credentials(timeout: Duration, credentials: &ClientCredentials) -> Self {
+        let mut client = Self::with_tls(timeout, credentials.clone());
+        if let Some(token) = credentials.current_token() {
+            let mut value = HeaderValue::try_from(format!("Bearer {token}")).expect("a token is printable");
+            value.set_sensitive(true);
+            client.headers.insert(AUTHORIZATION, value);
+        }
+        client
     }
 
     /// Asks for JSON in every request.

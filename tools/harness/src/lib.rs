@@ -3,6 +3,7 @@
 //! **This crate is internal to `bequest`,** and may change in any release.
 //!
 //! - Processes: [`Cluster`] and [`Node`] for bequest, [`ZooKeeperServer`], [`Ensemble`], [`Etcd`] and [`Process`].
+//! - [`Security`], which closes nodes and ZooKeeper with one secret. Without it, they use plaintext.
 //! - Object stores: a [`TestStore`] on SeaweedFS or in a directory.
 //! - Faults: a TCP [`Proxy`], [`network`] namespaces and a [`ControlGroup`].
 //! - Observation: an HTTP [`client`], one for etcd's JSON [`gateway`], [`stats`] and a [`report`] writer.
@@ -50,13 +51,16 @@ mod process;
 mod program;
 mod proxy;
 pub mod report;
+mod security;
 mod served;
 mod server;
 pub mod stats;
 mod store;
+mod tunnel;
 
 #[cfg(feature = "certificates")]
 pub use authority::{Authority, Issued};
+pub use bequest_security::ClientCredentials;
 pub use cgroup::ControlGroup;
 pub use cluster::{wait_until_settled, Cluster};
 pub use duration::{parse_duration, parse_duration_in};
@@ -73,6 +77,8 @@ pub use port::free_port;
 pub use process::{Process, ProcessBuilder};
 pub use program::{data_folder, interruption, repeat_command};
 pub use proxy::{Close, Framing, Proxy};
+pub use security::Security;
 pub use served::{init, node_program, serve, subcommand};
 pub use server::{four_letter_word, Mode, ServerInfo, ZooKeeperServer, ZooKeeperServerBuilder};
 pub use store::{StoreKind, StoredObject, TestStore};
+pub use tunnel::Tunnel;

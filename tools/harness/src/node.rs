@@ -40,7 +40,7 @@ pub struct Node {
     pub options: Vec<String>,
     /// Extra environment variables.
     pub environment: Vec<(String, String)>,
-    /// The TLS settings with which clients reach the node.
+    /// The TLS settings and the token with which clients reach the node.
     pub credentials: ClientCredentials,
     /// The current process. It stays here after exiting on its own, so that its status can be read.
     pub process: Option<Process>,

@@ -23,6 +23,29 @@ pub enum Framing {
     Raw,
     /// As ZooKeeper's frames, each with a four-byte length. The first frame of a connection is its handshake.
     ZooKeeper,
+    /// As TLS 1.3 records that carry ZooKeeper's frames. Each record after the handshakes counts as one request,
+    /// although it may hold a heartbeat, several requests, or a part of a large one.
+    ZooKeeperOverTls,
+}
+
+impl Framing {
+    /// The frames with which a client opens a session.
+    fn handshake_frames(self) -> usize {
+        match self {
+            Self::Raw => 0,
+            Self::ZooKeeper => 1,
+            // Its hello, ChangeCipherSpec, its certificate with the proofs, and ZooKeeper's handshake.
+            Self::ZooKeeperOverTls => 4,
+        }
+    }
+
+    fn is_request(self, frame: &[u8]) -> bool {
+        match self {
+            Self::Raw => false,
+            Self::ZooKeeper => is_request(frame),
+            Self::ZooKeeperOverTls => true,
+        }
+    }
 }
 
 /// How a connection is closed.
@@ -146,7 +169,7 @@ impl Proxy {
     /// # Panics
     /// With [`Framing::Raw`], which cannot recognize requests.
     pub fn let_requests_through(&self, count: u64) {
-        assert_eq!(self.shared.framing, Framing::ZooKeeper, "requests are known only in ZooKeeper's framing");
+        assert_ne!(self.shared.framing, Framing::Raw, "requests are known only in ZooKeeper's framing");
         self.shared.flow.send_replace(Flow::Requests(count));
     }
 
@@ -293,18 +316,20 @@ struct Relay {
 impl Relay {
     /// Forwards requests until either side closes or fails.
     async fn forward_requests(&mut self, shared: &Shared) {
-        let mut handshake = shared.framing == Framing::ZooKeeper;
+        let mut handshake_frames = shared.framing.handshake_frames();
         loop {
             let frame = match shared.framing {
                 Framing::Raw => read_chunk(&mut self.read).await,
                 Framing::ZooKeeper => read_frame(&mut self.read).await,
+                Framing::ZooKeeperOverTls => read_record(&mut self.read).await,
             };
             let Some(frame) = frame else { break };
-            let counts = shared.framing == Framing::ZooKeeper && !handshake && is_request(&frame);
+            let handshake = handshake_frames > 0;
+            let counts = !handshake && shared.framing.is_request(&frame);
             // A handshake is always forwarded, but it also waits while the proxy is silent.
             let admitted = self.admit_request(shared, counts).await;
             let forward = handshake || admitted;
-            handshake = false;
+            handshake_frames = handshake_frames.saturating_sub(1);
             if counts {
                 let counter = if forward { &shared.forwarded } else { &shared.swallowed };
                 counter.fetch_add(1, Ordering::SeqCst);
@@ -378,6 +403,17 @@ async fn read_frame(read: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
     frame[..4].copy_from_slice(&header);
     read.read_exact(&mut frame[4..]).await.ok()?;
     Some(frame)
+}
+
+/// Reads the next TLS record, including its header: a type, a version and a length.
+async fn read_record(read: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
+    let mut header = [0; 5];
+    read.read_exact(&mut header).await.ok()?;
+    let [.., high, low] = header;
+    let mut record = header.to_vec();
+    record.resize(header.len() + usize::from(u16::from_be_bytes([high, low])), 0);
+    read.read_exact(&mut record[header.len()..]).await.ok()?;
+    Some(record)
 }
 
 /// Requests have IDs from 0 up. Heartbeats, authentication and the renewal of watches have negative ones.

@@ -1,17 +1,21 @@
 //! One ZooKeeper server as a child process.
 
+mod tls;
+
 use crate::launcher::{self, Launcher};
 use crate::process::Process;
 use crate::{free_port, Error, Installation};
+use bequest_security::{ClientCredentials, Secret, Stream};
 use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::fs;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
+use tls::Tls;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 // A server starts in about a second, but takes many times as long on a host that is compiling.
 const START_LIMIT: Duration = Duration::from_secs(90);
@@ -42,6 +46,7 @@ pub struct ZooKeeperServerBuilder {
     member: Option<u32>,
     shipped: bool,
     launcher: Option<bool>,
+    tls: Option<Tls>,
 }
 
 impl Default for ZooKeeperServerBuilder {
@@ -60,6 +65,7 @@ impl Default for ZooKeeperServerBuilder {
             member: None,
             shipped: false,
             launcher: None,
+            tls: None,
         }
     }
 }
@@ -120,6 +126,14 @@ impl ZooKeeperServerBuilder {
         let settings =
             settings.chain(ticks.iter().flat_map(|ticks| ["syncLimit", "silenceLimit"].map(|key| (key, &**ticks))));
         settings.fold(self, |builder, (key, value)| builder.setting(key, value))
+    }
+
+    /// Uses `deploy/zoo-tls.cfg`, so that every port needs a certificate from `secret`. The server's own certificate
+    /// also names `proxies`.
+    #[must_use]
+    pub fn closed(mut self, secret: &Secret, proxies: &[IpAddr]) -> Self {
+        self.tls = Some(Tls { secret: secret.clone(), proxies: proxies.to_vec() });
+        self
     }
 
     /// Whether to start it with `deploy/FastFailover.java`. Without a JDK, or on a ZooKeeper release that the launcher
@@ -226,6 +240,7 @@ impl ZooKeeperServerBuilder {
             prefix: self.prefix,
             process: None,
             address,
+            credentials: self.tls.as_ref().map(Tls::client).unwrap_or_default(),
             data_dirs: [dir.join("data"), dir.join("transactions")],
             dir,
             member: self.member,
@@ -234,7 +249,11 @@ impl ZooKeeperServerBuilder {
         };
         server.make_data_dirs()?;
         let config = server.config_path();
-        let text = configuration(&server, self.tick_ms, &self.settings);
+        let ports = match &self.tls {
+            Some(tls) => tls.install(&server.dir, address)?,
+            None => format!("clientPort={port}\nclientPortAddress={}\n", self.ip),
+        };
+        let text = configuration(&server, self.tick_ms, &ports, &self.settings);
         fs::write(&config, text).map_err(|source| Error::File { action: "write", path: config, source })?;
         Ok(server)
     }
@@ -250,16 +269,14 @@ impl ZooKeeperServerBuilder {
     }
 }
 
-fn configuration(server: &ZooKeeperServer, tick_ms: u64, settings: &[(String, String)]) -> String {
+fn configuration(server: &ZooKeeperServer, tick_ms: u64, ports: &str, settings: &[(String, String)]) -> String {
     let [data, transactions] = &server.data_dirs;
     let mut text = format!(
-        "tickTime={tick_ms}\ninitLimit=20\nsyncLimit=10\ndataDir={}\ndataLogDir={}\nclientPort={}\n\
-         clientPortAddress={}\nmaxClientCnxns=0\nadmin.enableServer=false\n\
+        "tickTime={tick_ms}\ninitLimit=20\nsyncLimit=10\ndataDir={}\ndataLogDir={}\n{ports}\
+         maxClientCnxns=0\nadmin.enableServer=false\n\
          4lw.commands.whitelist=srvr,mntr,ruok,stat\nautopurge.snapRetainCount=3\nautopurge.purgeInterval=1\n",
         data.display(),
         transactions.display(),
-        server.address.port(),
-        server.address.ip(),
     );
     for (key, value) in settings {
         text.push_str(&format!("{key}={value}\n"));
@@ -275,6 +292,7 @@ pub struct ZooKeeperServer {
     prefix: Vec<OsString>,
     process: Option<Process>,
     address: SocketAddr,
+    credentials: ClientCredentials,
     dir: PathBuf,
     data_dirs: [PathBuf; 2],
     member: Option<u32>,
@@ -291,6 +309,19 @@ impl ZooKeeperServer {
     /// Where clients connect.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// What a client needs to connect: a certificate if the server is [closed](ZooKeeperServerBuilder::closed).
+    pub fn credentials(&self) -> &ClientCredentials {
+        &self.credentials
+    }
+
+    /// Like [`four_letter_word`], with the server's [credentials](Self::credentials).
+    ///
+    /// # Errors
+    /// As [`four_letter_word`].
+    pub async fn ask(&self, command: &str) -> Result<String, Error> {
+        ask(self.address, &self.credentials, command).await
     }
 
     /// The folder of its data, configuration and log.
@@ -467,7 +498,7 @@ impl ZooKeeperServer {
     /// # Errors
     /// [`Error::Answer`] if it does not serve.
     pub async fn info(&self) -> Result<ServerInfo, Error> {
-        let answer = four_letter_word(self.address, "srvr").await?;
+        let answer = self.ask("srvr").await?;
         ServerInfo::parse(&answer).ok_or_else(|| Error::Answer {
             address: self.address,
             command: "srvr".to_owned(),
@@ -541,12 +572,26 @@ impl ServerInfo {
 /// # Errors
 /// [`Error::Answer`] if the server cannot be reached or does not answer in time.
 pub async fn four_letter_word(address: SocketAddr, command: &str) -> Result<String, Error> {
+    ask(address, &ClientCredentials::default(), command).await
+}
+
+/// Opens a connection to a client port.
+pub(crate) async fn connect(address: SocketAddr, credentials: &ClientCredentials) -> io::Result<Box<dyn Stream>> {
+    // ZooKeeper ignores the name of the protocol.
+    credentials.connect(&address.to_string(), b"zookeeper").await
+}
+
+async fn ask(address: SocketAddr, credentials: &ClientCredentials, command: &str) -> Result<String, Error> {
     let ask = async {
-        let mut stream = TcpStream::connect(address).await?;
+        let mut stream = connect(address, credentials).await?;
         stream.write_all(command.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        Ok::<_, std::io::Error>(answer)
+        stream.flush().await?;
+        let mut answer = Vec::new();
+        match stream.read_to_end(&mut answer).await {
+            // A server may close without TLS's close notification.
+            Err(error) if answer.is_empty() || error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
+            _ => Ok(String::from_utf8_lossy(&answer).into_owned()),
+        }
     };
     let failed = |answer: String| Error::Answer { address, command: command.to_owned(), answer };
     match tokio::time::timeout(ANSWER_LIMIT, ask).await {

@@ -2,5 +2,6 @@
 
 mod process;
 mod proxy;
+mod security;
 mod server;
 mod test_store;
