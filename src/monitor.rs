@@ -16,7 +16,7 @@
 //! # }
 //! ```
 
-pub use crate::ops::monitor::doctor::{doctor, doctor_reading, Diagnosis, Finding, Severity, STORE_READ_BYTES};
+pub use crate::ops::monitor::doctor::{doctor, doctor_with_read_limit, Diagnosis, Finding, Severity, STORE_READ_BYTES};
 pub use crate::ops::monitor::drill::{drill, DrillError, Transfer};
 pub use crate::ops::monitor::handle::Monitor;
 pub use crate::ops::monitor::inspect::{inspect, inspect_all, Inspection};

@@ -80,8 +80,9 @@ impl GroupBuilder {
     /// 2 s if it cannot connect. If a follower can write, the leader transfers its leadership 3 s after the store has
     /// refused a request. If the store hangs instead, it does so 6 s after the WAL has filled.
     ///
-    /// A process that runs as root gives each new file the owner of its directory. If that is writable by its group or
-    /// by everyone, and is not sticky, new objects grant the same users access, whatever the umask.
+    /// Objects in a directory are private to their owner, whatever the umask. A process that runs as root gives each the
+    /// owner of its directory. If that is writable by its group or by everyone, and is not sticky, new objects grant the
+    /// same users access. If only its owner and its group can read it, the group can read them too.
     ///
     /// A node restores from the store by installing a snapshot and then applying the log that follows it. If it crashes
     /// during the second step, it downloads the snapshot again, because it has not stored the hash that would prove how

@@ -191,7 +191,7 @@ async fn a_host_that_asks_to_reconnect_gets_a_goaway_and_learns_when_its_calls_a
     stream.write_all(&frame(DATA, END_STREAM, 1, b"body")).await.expect("it is open");
     assert_eq!(next_of(&mut stream, &[DATA, RESET]).await, Some(DATA));
     soon(asked).await;
-    assert!(etcd::waits_for_others("/v3lockpb.Lock/Lock") && !etcd::waits_for_others("/kv/lock/lock"));
+    assert!(waits_for_others("/v3lockpb.Lock/Lock") && !waits_for_others("/kv/lock/lock"));
 }
 
 #[tokio::test]

@@ -192,7 +192,7 @@ mod tests {
             let request = Request::Multi(vec![Op::Create { path: "/segment".into(), data, ephemeral: false }]);
             cap.cost(&request)[0].as_secs() as usize
         };
-        let overhead = charged(bytes::Bytes::new());
+        let overhead = charged(Bytes::new());
         let squares: String = (0..10_000u64).map(|number| (number * number).to_string()).collect();
         let text = compress(squares.as_bytes(), None).expect("digits compress");
         assert_eq!(charged(text.clone()), overhead + text.len());

@@ -1,6 +1,6 @@
 //! A link that is being set up is a reason to wait for a silent leader.
 //!
-//! A link takes up to five round trips until its first heartbeat, and an answer to a challenge takes up to four. Neither
+//! A link takes up to six round trips until its first heartbeat, and an answer to a challenge takes up to four. Neither
 //! fits the timeouts of a node that is much nearer to ZooKeeper than the leader is.
 //!
 //! Only an accepted connection begins the wait, so a host that is silent or refuses delays no failover. The kernel also

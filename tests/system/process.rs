@@ -20,7 +20,7 @@ pub(crate) mod names;
 mod namespaces;
 mod network;
 mod object_store;
-mod peer_port;
+pub(crate) mod peer_port;
 mod recreated;
 mod replacement;
 mod shortage;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{anyhow, Result};
 use bequest::config::HttpPort;
 use bequest::http::ClientSlot;
+use bequest::security::{close_if_exposed, Credentials, Secret};
 use bequest::{durable, Node};
 use bequest_rocksdb::{routes, Database, Replica, Store};
 use clap::Parser;
@@ -40,6 +41,9 @@ struct Options {
     /// The most log that a rebirth should replay after the newest snapshot. By default, about the database's size.
     #[arg(long, value_name = "BYTES")]
     replay_limit: Option<u64>,
+    /// The cluster's secret, from `bequest secret new`. It protects ZooKeeper's data and the HTTP port.
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
 }
 
 #[tokio::main]
@@ -53,10 +57,12 @@ async fn main() -> ExitCode {
 
 async fn serve(options: Options) -> Result<()> {
     let slot = ClientSlot::new();
-    let routes = routes(slot.clone());
+    let routes = close_if_exposed(routes(slot.clone()));
+    let secret = options.secret_file.map(Secret::load).transpose()?;
     let port = HttpPort::new(options.http).routes(move |operator| operator.merge(routes.clone()));
     let node = Node::builder(options.id)
         .zookeeper(options.zk)
+        .credentials(secret.into_iter().fold(Credentials::new(), Credentials::secret))
         .listen(options.listen)
         .data_dir(options.dir)
         .http(port)

@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -53,8 +54,9 @@ impl EnsembleKind {
 /// Give it to nodes and operators. Clients need only the [CA's certificate](Self::ca_pem) and a [token](Self::token),
 /// which do not open ZooKeeper. Nothing that derives from it expires. `Debug` shows only its fingerprint.
 #[derive(Clone)]
-pub struct Secret(Arc<Authority>);
+pub struct Secret(Arc<AssertUnwindSafe<Authority>>);
 
+/// It never changes, so a panic cannot leave it inconsistent.
 struct Authority {
     kind: EnsembleKind,
     fingerprint: String,
@@ -120,7 +122,7 @@ impl Secret {
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let issuer = CertifiedIssuer::self_signed(parameters, key).expect("the parameters are valid");
-        Self(Arc::new(Authority { kind, fingerprint, issuer }))
+        Self(Arc::new(AssertUnwindSafe(Authority { kind, fingerprint, issuer })))
     }
 
     /// Returns the secret as its one line of text.

@@ -1,5 +1,6 @@
 //! The formats of a group's configuration, and administration under lost replies, races and crashes, on the ZooKeeper model.
 
+mod access;
 mod compression;
 mod release;
 

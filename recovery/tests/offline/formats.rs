@@ -6,7 +6,6 @@
 use std::fmt::Write as _;
 
 use bequest_recovery::entry::{Entry, EntryHash, Position};
-use bequest_recovery::genesis::cluster_record;
 use bequest_recovery::record::{
     open, seal, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Genesis, Limits, Manifest, Pin, Pointer,
     ProbeAnswer, ProbeQuestion, RecordError, Registration, SnapshotName, Uuid, WalHeader, FORMAT,
@@ -59,7 +58,7 @@ fn records() -> Vec<(&'static str, Bytes)> {
     let chunks = vec![ChunkName { hash: Bytes::from_static(&[0xaa; 32]), length: 4096 }];
     let hash = end.hash.to_bytes();
     vec![
-        ("cluster", cluster_record(UUID)),
+        ("cluster", seal(&Cluster { format, uuid: uuid.clone(), access: 0 })),
         ("registration", seal(&registration)),
         ("challenge", seal(&Challenge { format, uuid: uuid.clone(), nonce: 5, incarnation: 7, doubts })),
         ("answer", seal(&Answer { format, uuid: uuid.clone(), nonce: 5, testimonies })),
@@ -122,7 +121,7 @@ fn every_flipped_bit_of_every_record_is_refused() {
 
 #[test]
 fn a_newer_format_is_refused_with_the_newest_that_is_understood() {
-    let newer = seal(&Cluster { format: FORMAT + 1, uuid: UUID.to_bytes() });
+    let newer = seal(&Cluster { format: FORMAT + 1, uuid: UUID.to_bytes(), access: 0 });
     let expected = RecordError::UnsupportedFormat { kind: "cluster", found: FORMAT + 1, max: FORMAT };
     assert_eq!(open::<Cluster>(&newer, None), Err(expected));
 }

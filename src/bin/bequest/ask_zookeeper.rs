@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{ensure, Context, Result};
 use bequest::config::Address;
 use bequest::unstable::zookeeper_security;
 use bequest_recovery::zookeeper::four_letter_word;
@@ -17,8 +17,11 @@ pub(crate) async fn ask(AskZookeeper { server, word }: AskZookeeper, keys: &Keys
     let address: Address = format!("zk://{server}").parse()?;
     let security = zookeeper_security(&keys.credentials);
     let asked = tokio::time::timeout(TIMEOUT, four_letter_word(&address.servers[0], &word, &security)).await;
-    let answer = asked.unwrap_or_else(|late| Err(late.into())).with_context(|| format!("no answer from {server}"))?;
-    anyhow::ensure!(!answer.is_empty(), "no answer from {server}; if it requires TLS, pass --secret-file or --zk-ca");
+    // A port with TLS waits for more bytes than a command has.
+    let silent =
+        || format!("no answer from {server}; check that it serves. If it has TLS, pass --secret-file or --zk-ca");
+    let answer = asked.with_context(silent)?.with_context(|| format!("no answer from {server}"))?;
+    ensure!(!answer.is_empty(), silent());
     // `mntr` separates its columns by tabs, which `print` would escape.
     answer.lines().for_each(|line| print(&line.replace('\t', " ")));
     Ok(())

@@ -36,7 +36,7 @@ pub(crate) async fn doctor(options: Doctor, keys: &Keys) -> Result<ExitCode> {
     let store_read_bytes = store_read_bytes.unwrap_or(monitor::STORE_READ_BYTES);
     let address = keys.address(&cluster.zk);
     let credentials = keys.client(&security)?;
-    let mut diagnosis = monitor::doctor_reading(address.clone(), group.as_deref(), store_read_bytes).await?;
+    let mut diagnosis = monitor::doctor_with_read_limit(address.clone(), group.as_deref(), store_read_bytes).await?;
     ask_nodes(address.clone(), &credentials, &mut diagnosis).await?;
     if let Some(group) = &group {
         let endpoints = gateway_endpoints.as_deref();

@@ -1,5 +1,6 @@
 //! TLS and authentication on real processes.
 
+mod access;
 mod certificates;
 mod clients;
 mod embedded;
@@ -9,7 +10,11 @@ mod formats;
 mod gateway;
 mod kerberos;
 mod monitoring;
+mod pages;
 mod peers;
+mod private;
 mod raw;
+mod revocation;
+mod secret;
 mod setup;
 mod zookeeper;

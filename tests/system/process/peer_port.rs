@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bequest::security::{PeerTls, Stream};
+use bequest_harness::Authority;
 use bequest_recovery::record::{open, Registration};
 use prost::Message as _;
 use protobuf::Message as _;
@@ -89,7 +91,7 @@ fn frame(payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-async fn read_frame(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+async fn read_frame(stream: &mut impl Stream) -> std::io::Result<Vec<u8>> {
     let length = stream.read_u32_le().await?;
     let _crc = stream.read_u32_le().await?;
     let mut payload = vec![0; length as usize];
@@ -132,9 +134,23 @@ async fn strangers_on_the_peer_port_are_hung_up_on_and_nobody_notices() {
     cluster.nothing_is_lost().await;
 }
 
+/// Starts a pair whose links have certificates. Unlike the key of a process, that of node 2 can be lent to a liar.
+async fn start_with_certificates() -> ProcessCluster {
+    let mut cluster = ProcessCluster::prepare(&[]).await;
+    let ca = Authority::create(cluster.dir());
+    for node in &mut cluster.nodes {
+        let issued = ca.issue_node(node.id, "127.0.0.1");
+        node.set("PEER_CERT", issued.certificate);
+        node.set("PEER_KEY", issued.key);
+        node.set("PEER_CA", ca.ca());
+    }
+    cluster.start_nodes().await;
+    cluster
+}
+
 /// A link to `target` in the name of `as_node`, which must be the higher one.
 struct Liar {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
     from: u64,
     to: u64,
     group: Vec<u8>,
@@ -144,22 +160,34 @@ async fn registered(operator: &Operator, node: u64) -> Registration {
     open(&operator.get(&format!("//nodes/{node:020}")).await.into(), None).expect("a registration")
 }
 
+/// The hello of a registered process.
+fn hello_of(mine: &Registration, node: u64, to_node: u64) -> wire::Hello {
+    let (magic, cluster) = (u64::from_le_bytes(*b"bequest\0"), mine.uuid.to_vec());
+    wire::Hello { magic, version: 2, cluster, node, to_node, incarnation: mine.incarnation, nonce: mine.nonce }
+}
+
+async fn greet(stream: &mut impl Stream, hello: &wire::Hello) -> wire::Welcome {
+    stream.write_all(&frame(&hello.encode_to_vec())).await.expect("it reads");
+    wire::Welcome::decode(read_frame(stream).await.expect("a welcome").as_slice()).expect("a welcome")
+}
+
+/// Returns why node 1, at `port`, refuses the exact hello of node 2 without TLS.
+pub(crate) async fn answer_to_plaintext(zk: &str, port: std::net::SocketAddr) -> String {
+    let zookeeper = zookeeper_client::Client::connect(zk.trim_start_matches("zk://")).await.expect("a session");
+    let (data, _) = zookeeper.get_data(&bequest_recovery::path::node(2)).await.expect("node 2 has started");
+    let hello = hello_of(&open(&data.into(), None).expect("a registration"), 2, 1);
+    greet(&mut TcpStream::connect(port).await.expect("it listens"), &hello).await.refused
+}
+
 impl Liar {
     async fn link(operator: &Operator, target: &Member, as_node: u64) -> Self {
         let mine = registered(operator, as_node).await;
-        let hello = wire::Hello {
-            magic: u64::from_le_bytes(*b"bequest\0"),
-            version: 2,
-            cluster: mine.uuid.to_vec(),
-            node: as_node,
-            to_node: target.id,
-            incarnation: mine.incarnation,
-            nonce: mine.nonce,
-        };
-        let mut stream = TcpStream::connect(target.listen).await.expect("it listens");
-        stream.write_all(&frame(&hello.encode_to_vec())).await.expect("it reads");
-        let welcome = read_frame(&mut stream).await.expect("a welcome");
-        let welcome = wire::Welcome::decode(welcome.as_slice()).expect("a welcome");
+        let file = |name: String| target.data_dir.with_file_name(name);
+        let [certificate, key] = ["pem", "key"].map(|kind| file(format!("node-{as_node}.{kind}")));
+        let tls = PeerTls::load(as_node, certificate, key, file("ca.pem".to_owned())).expect("valid files");
+        let stream = TcpStream::connect(target.listen).await.expect("it listens");
+        let mut stream: Box<dyn Stream> = Box::new(tls.connect(target.id, stream).await.expect("a handshake"));
+        let welcome = greet(&mut stream, &hello_of(&mine, as_node, target.id)).await;
         assert_eq!(welcome.refused, "", "the handshake is complete");
         // The genesis record has the group's uuid where all records have it.
         let group = open::<bequest_recovery::record::Genesis>(&operator.get("").await.into(), None);
@@ -171,7 +199,7 @@ impl Liar {
     async fn send(&mut self, fill: impl FnOnce(&mut wire::Envelope)) -> bool {
         let mut envelope = wire::Envelope { from: self.from, to: self.to, ..wire::Envelope::default() };
         fill(&mut envelope);
-        self.stream.write_all(&frame(&envelope.encode_to_vec())).await.is_ok()
+        self.stream.write_all(&frame(&envelope.encode_to_vec())).await.is_ok() && self.stream.flush().await.is_ok()
     }
 
     async fn raft(&mut self, message: &Message) -> bool {
@@ -282,7 +310,7 @@ async fn lie(operator: &Operator, target: &Member, as_node: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_survives_every_impossible_message_in_its_follower_s_name() {
-    let mut cluster = ProcessCluster::start(&[]).await;
+    let mut cluster = start_with_certificates().await;
     cluster.write(5, 10).await;
     let (leader, follower) = cluster.settled().await;
     assert_eq!(cluster.nodes[leader].id, 1, "the lower node is the one that is dialed");
@@ -300,7 +328,7 @@ async fn a_leader_survives_every_impossible_message_in_its_follower_s_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_survives_every_impossible_message_in_its_leader_s_name() {
-    let mut cluster = ProcessCluster::start(&[]).await;
+    let mut cluster = start_with_certificates().await;
     cluster.write(5, 10).await;
     // Node 2 leads.
     cluster.nodes[0].kill().await;
@@ -319,29 +347,20 @@ async fn a_link_of_another_cluster_node_or_version_is_refused_by_name() {
     let mut cluster = ProcessCluster::start(&[]).await;
     let operator = cluster.operator().await;
     let mine = registered(&operator, 2).await;
-    let hello = wire::Hello {
-        magic: u64::from_le_bytes(*b"bequest\0"),
-        version: 2,
-        cluster: mine.uuid.to_vec(),
-        node: 2,
-        to_node: 1,
-        incarnation: mine.incarnation,
-        nonce: mine.nonce,
-    };
+    let hello = hello_of(&mine, 2, 1);
     let cases = [
         (wire::Hello { cluster: vec![9; 16], ..hello.clone() }, "other cluster"),
         (wire::Hello { cluster: Vec::new(), ..hello.clone() }, "other cluster"),
         (wire::Hello { version: 1, ..hello.clone() }, "other protocol version"),
         (wire::Hello { to_node: 5, ..hello.clone() }, "other node expected"),
         (wire::Hello { node: 1, ..hello.clone() }, "not the ID of a peer"),
-        (wire::Hello { incarnation: 0, ..hello }, "an incarnation that has ended"),
+        (wire::Hello { incarnation: 0, ..hello.clone() }, "an incarnation that has ended"),
+        (hello, "this port requires TLS"),
     ];
     for (hello, reason) in cases {
         let mut stream = TcpStream::connect(cluster.nodes[0].listen).await.expect("it listens");
-        stream.write_all(&frame(&hello.encode_to_vec())).await.expect("it reads");
-        let welcome = read_frame(&mut stream).await.expect("an answer");
-        let welcome = wire::Welcome::decode(welcome.as_slice()).expect("an answer");
-        assert!(welcome.refused.contains(reason), "{reason}: {welcome:?}");
+        let welcome = greet(&mut stream, &hello).await;
+        assert!(welcome.refused.contains(reason) && welcome.incarnation == 0, "{reason}: {welcome:?}");
     }
     cluster.nodes[0].wait_for("mode", "full").await;
     cluster.write(3, 10).await;

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use bequest_harness::client::Client;
 use bequest_harness::{Cluster, Node};
+use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 
+use crate::process::peer_port::answer_to_plaintext;
 use crate::support::program::{check, command};
 use crate::support::wait::{eventually, TIMEOUT};
 use crate::support::zookeeper::ZooKeeper;
@@ -143,4 +145,50 @@ async fn rolling_upgrade_under_load_loses_no_acknowledged_write() -> TestResult 
     cluster.nodes.iter().try_for_each(|node| node.wipe())?;
     cluster.start()?;
     load.verify(&cluster, "rebirth").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released program in BEQUEST_RELEASED_BIN"]
+async fn rolling_upgrade_under_load_fails_no_call_and_closes_the_peer_port() -> TestResult {
+    let released = std::env::var("BEQUEST_RELEASED_BIN").or(Err("set BEQUEST_RELEASED_BIN to a released `bequest`"))?;
+    // Whichever node is upgraded first dials, or is dialled by, one of the earlier release.
+    for order in [[0, 1], [1, 0]] {
+        let (dir, zookeeper) = (tempfile::tempdir()?, ZooKeeper::shared().await);
+        let mut cluster = Cluster::new(Path::new(&released), &zookeeper.url(), dir.path())?;
+        cluster.nodes.iter_mut().for_each(|node| node.options.push("--forward".to_owned()));
+        cluster.init(&[]).await?;
+        cluster.start()?;
+        cluster.wait_until_settled(TIMEOUT).await?;
+        // A call holds the lock, so none is on its way to a node when that stops.
+        let targets = RwLock::new(Vec::from(cluster.addresses()));
+        let write = async {
+            let client = Client::new(TIMEOUT);
+            for number in 0_usize.. {
+                let targets = targets.read().await;
+                let written = client.put(targets[number % targets.len()], &number.to_string(), String::new()).await;
+                written.unwrap_or_else(|error| panic!("call {number} has failed: {error}"));
+            }
+        };
+        let upgrade = async {
+            for at in order {
+                *targets.write().await = vec![cluster.nodes[1 - at].http];
+                cluster.nodes[at].shut_down().await?;
+                cluster.nodes[at].program = env!("CARGO_BIN_EXE_bequest").into();
+                cluster.nodes[at].start()?;
+                cluster.wait_until_settled(TIMEOUT).await?;
+                *targets.write().await = cluster.addresses().into();
+                check(command(&zookeeper.url(), "drill"), 0, "").await;
+            }
+            TestResult::Ok(())
+        };
+        tokio::select! {
+            () = write => unreachable!("the writer does not stop"),
+            upgraded = Box::pin(upgrade) => upgraded?,
+        }
+        assert_eq!(answer_to_plaintext(&zookeeper.url(), cluster.nodes[0].listen).await, "this port requires TLS");
+        check(command(&zookeeper.url(), "doctor"), 1, "error     access").await;
+        check(command(&zookeeper.url(), "access closed"), 0, "recorded").await;
+        check(command(&zookeeper.url(), "doctor"), 0, "ok        access").await;
+    }
+    Ok(())
 }

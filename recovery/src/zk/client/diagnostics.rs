@@ -66,7 +66,7 @@ impl Diagnostics {
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
                 self.record_attempt(
                     "closed during the handshake (no quorum, a read-only server, maxClientCnxns or maxCnxns reached, \
-                     connection throttling, or TLS is required)",
+                     connection throttling, or TLS is required: see --secret-file)",
                 );
             }
             _ => self.record_attempt(&error.to_string()),

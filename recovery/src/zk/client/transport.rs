@@ -11,7 +11,7 @@ use futures_rustls::TlsConnector;
 
 use super::security::Security;
 use crate::zk::address::Server;
-use crate::zk::keeper::Cause;
+use crate::zk::keeper::{Cause, Fault};
 
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
@@ -52,7 +52,12 @@ pub(super) async fn dial(target: &Target, tls: Option<&ClientTls>) -> io::Result
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => rejected(
                 "closed during the TLS handshake (not a secureClientPort, or a client certificate is required)",
             ),
-            _ => tls.refusal(&error).map_or(error, |refusal| rejected(refusal.to_string())),
+            _ => match tls.refusal(&error) {
+                Some(refusal) if refusal.cause() == bequest_security::Cause::WrongSecret => {
+                    rejected(Fault::Authentication.cause(refusal.to_string()))
+                }
+                _ => explain(error),
+            },
         })?;
     let (reader, writer) = stream.split();
     Ok((Box::new(reader), Box::new(writer)))

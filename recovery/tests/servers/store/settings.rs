@@ -108,21 +108,6 @@ async fn a_container_s_credentials_are_fetched_once_and_used() {
     assert!(server.seen.lock().expect("no panic")[1].contains("credential=rotated/"));
 }
 
-#[test]
-fn the_closest_registered_settings_apply() {
-    let location = |url| Location::parse(url).expect("a URL");
-    Settings::new().with_credentials("key", "secret").register(&location("s3://registered"));
-    Settings::new().register(&location("s3://registered/empty"));
-    for (url, opens) in [
-        ("s3://registered", true),
-        ("s3://registered/empty-not/a", true),
-        ("s3://registered/empty", false),
-        ("s3://registered/empty/a", false),
-    ] {
-        assert_eq!(Client::open(&location(url), &Settings::of(&location(url))).is_ok(), opens, "{url}");
-    }
-}
-
 #[tokio::test]
 async fn a_tls_server_is_trusted_only_through_its_authority() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -18,7 +18,7 @@ pub(crate) use number::{count, first_port, format_size, node_id, node_ids, size,
 
 /// Returns whether `text` looks like a URL with credentials, or a part of one.
 pub(crate) fn may_hold_password(text: &str) -> bool {
-    text.contains('@') || is_zookeeper_address(text)
+    text.contains('@') || is_zookeeper_address(text) || bequest::security::Secret::parse(text).is_ok()
 }
 
 fn is_zookeeper_address(text: &str) -> bool {

@@ -1,7 +1,10 @@
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 
-use bequest_recovery::record::Uuid;
+use bequest_recovery::keeper::{Keeper, KeeperEvent, Outcome, Reply, Request, RequestId, SessionNumber, Stat, Urgency};
+use bequest_recovery::path;
+use bequest_recovery::record::{seal, Registration, Uuid};
+use bequest_security::PeerKey;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -10,14 +13,59 @@ use super::*;
 use crate::driver::inbox::tests::{inbox, Waiting};
 use crate::driver::net::listener::listen;
 use crate::driver::net::runtime::IoRuntime;
+use crate::driver::requester::{self, Requester};
 use crate::wire::frame::put_frame;
 
 const LIMIT: Duration = Duration::from_secs(20);
 const CLUSTER: Uuid = Uuid([7; 16]);
 const NONCE: u64 = 77;
 
+/// A ZooKeeper that only answers reads.
+#[derive(Default)]
+struct Znodes {
+    content: Mutex<HashMap<String, Bytes>>,
+    waiting: Arc<requester::Waiting>,
+}
+
+thread_local! {
+    /// Each test has its own.
+    static ZNODES: Arc<Znodes> = Arc::default();
+}
+
+impl Keeper for Znodes {
+    fn unwatch(&self, _: String) {}
+
+    fn submit(&self, id: RequestId, _: Urgency, request: Request) {
+        let Request::Get { path, .. } = request else { panic!("links only read") };
+        let found = self.content.lock().expect("no panic").get(&path).map(|data| (data.clone(), Stat::default()));
+        let outcome = Outcome::Ok(Reply::Data(found));
+        self.waiting.intercept(KeeperEvent::Outcome { id, session: SessionNumber(1), outcome });
+    }
+}
+
+fn store(path: String, data: Bytes) {
+    ZNODES.with(|znodes| znodes.content.lock().expect("no panic").insert(path, data));
+}
+
+fn register(node: u64, incarnation: u64, peer_key: Bytes) {
+    store(path::node(node), seal(&Registration { incarnation, peer_key, ..Registration::new(CLUSTER, false) }));
+}
+
+/// Asks `listener` for a link as an incarnation of node 2, with TLS if there is a key. Returns the link or the refusal.
+async fn claim(listener: &Linked, incarnation: u64, key: Option<&PeerKey>) -> Result<Stream, String> {
+    let identity = Identity { cluster: CLUSTER, incarnation: Incarnation(incarnation) };
+    let zookeeper = ZNODES.with(|znodes| Requester::new(&(znodes.clone() as Arc<dyn Keeper>), Arc::default()));
+    let trust = Trust::new(None, key.cloned().unwrap_or_else(PeerKey::generate), zookeeper);
+    let expected = if key.is_some() { &listener.key[..] } else { &[] };
+    let stream = TcpStream::connect(listener.address).await.expect("listens");
+    let hello = Hello::link(NodeId(2), 1, identity, NodeId(1));
+    let (stream, welcome) = Stream::greet(stream, &trust, (NodeId(1), expected), &hello).await.expect("answered");
+    welcome.accept(NodeId(1), identity).map(|_| stream).map_err(|error| error.to_string())
+}
+
 /// A node that consists only of its links.
 struct Linked {
+    key: Bytes,
     peers: Peers,
     inputs: Waiting,
     address: SocketAddr,
@@ -38,13 +86,19 @@ impl Linked {
         let address = listener.local_addr().expect("bound");
         let (inbox, inputs) = inbox();
         let counters = Arc::<Counters>::default();
-        let peers = Peers::new(NodeId(id), nonce, lifeline, inbox, runtime.handle().clone(), counters, None);
+        let zookeeper =
+            ZNODES.with(|znodes| Requester::new(&(znodes.clone() as Arc<dyn Keeper>), znodes.waiting.clone()));
+        let own = PeerKey::generate();
+        let key = Bytes::copy_from_slice(own.public());
+        let trust = Trust::new(None, own, zookeeper);
+        let peers = Peers::new(NodeId(id), nonce, lifeline, inbox, runtime.handle().clone(), counters, trust);
         runtime.handle().spawn(listen(peers.clone(), listener));
-        Self { peers, inputs, address, runtime }
+        Self { key, peers, inputs, address, runtime }
     }
 
     fn registered(id: u64, incarnation: u64, address: Option<SocketAddr>) -> Self {
         let linked = Self::listen(id, id * 100 + incarnation, address);
+        register(id, incarnation, linked.key.clone());
         linked.peers.identify(Identity { cluster: CLUSTER, incarnation: Incarnation(incarnation) });
         linked
     }
@@ -52,12 +106,13 @@ impl Linked {
     fn with_lifeline(id: u64, lifeline: &std::net::TcpListener) -> Self {
         let port = lifeline.local_addr().expect("bound").port();
         let linked = Self::listen_with_lifeline(id, NONCE, None, Some(port));
+        register(id, 1, linked.key.clone());
         linked.peers.identify(Identity { cluster: CLUSTER, incarnation: Incarnation(1) });
         linked
     }
 
     fn dial(&self, peer: u64, incarnation: u64, to: &Self) {
-        self.peers.dial(NodeId(peer), Incarnation(incarnation), to.address.to_string());
+        self.peers.dial(NodeId(peer), Incarnation(incarnation), to.address.to_string(), to.key.clone());
     }
 
     /// The next input, which must be a step towards a link.
@@ -231,7 +286,12 @@ fn one_reachable_node_suffices_for_a_link_that_stays_when_the_other_becomes_reac
         let other = Linked::registered(other_id, 1, None);
         let closed = TcpSocket::new_v4().expect("a socket");
         closed.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-        other.peers.dial(NodeId(hidden_id), Incarnation(1), closed.local_addr().expect("bound").to_string());
+        other.peers.dial(
+            NodeId(hidden_id),
+            Incarnation(1),
+            closed.local_addr().expect("bound").to_string(),
+            hidden.key.clone(),
+        );
         assert_eq!(other.next(), format!("{hidden_id} refused"), "the first refusal is reported, whichever ID dials");
         hidden.dial(other_id, 1, &other);
         assert_eq!((hidden.next(), other.next()), (format!("{other_id} up 1"), format!("{hidden_id} up 1")));
@@ -247,7 +307,7 @@ fn either_id_reports_an_accepted_connection_before_any_answer_and_then_its_failu
     for (own, peer) in [(1, 2), (2, 1)] {
         let node = Linked::registered(own, 1, None);
         let mute = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        node.peers.dial(NodeId(peer), Incarnation(1), mute.local_addr().expect("bound").to_string());
+        node.peers.dial(NodeId(peer), Incarnation(1), mute.local_addr().expect("bound").to_string(), node.key.clone());
         assert_eq!(node.next_progress(), LinkProgress::Accepted);
         drop(mute);
         assert_eq!(node.next_progress(), LinkProgress::Failed);
@@ -387,14 +447,9 @@ fn idle_connections_do_not_keep_nodes_out() {
 fn a_peer_that_does_not_read_costs_bounded_memory_and_no_time() {
     let low = Linked::registered(1, 1, None);
     let client = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let identity = Identity { cluster: CLUSTER, incarnation: Incarnation(1) };
-    let deaf = client.block_on(async {
-        let mut stream = TcpStream::connect(low.address).await.expect("listens");
-        let hello = Hello::link(NodeId(2), 1, identity, NodeId(1));
-        let welcome = greet(&mut stream, &hello).await.expect("answered");
-        welcome.accept(NodeId(1), identity).expect("linked");
-        stream
-    });
+    let key = PeerKey::generate();
+    register(2, 1, Bytes::copy_from_slice(key.public()));
+    let deaf = client.block_on(claim(&low, 1, Some(&key))).expect("linked");
     assert_eq!(low.next(), "2 up 1");
     let message = Bytes::from(vec![1; 256 * 1024]);
     for _ in 0..4096 {
@@ -406,4 +461,61 @@ fn a_peer_that_does_not_read_costs_bounded_memory_and_no_time() {
     // The peer sends no keepalive either, so the link times out.
     assert_eq!(low.next(), "2 down");
     drop(deaf);
+}
+
+#[test]
+fn only_the_holder_of_the_registered_key_gets_a_link() {
+    let client = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let [key, other] = [PeerKey::generate(), PeerKey::generate()];
+    let public = Bytes::copy_from_slice(key.public());
+    register(2, 5, public.clone());
+    store(path::live(2), Bytes::new());
+    for is_dialled in [false, true] {
+        let low = Linked::registered(1, 1, None);
+        let mute = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        if is_dialled {
+            low.peers.dial(NodeId(2), Incarnation(5), mute.local_addr().expect("bound").to_string(), public.clone());
+        }
+        for (incarnation, key, cause) in [
+            (5, None, "requires TLS"),
+            (5, Some(&other), "the key is not the one"),
+            (6, Some(&key), "not known yet"),
+            (6, None, "not known yet"),
+            (4, Some(&key), ENDED),
+        ] {
+            let refusal = client.block_on(claim(&low, incarnation, key)).err().expect(cause);
+            assert!(refusal.contains(cause), "{refusal}");
+        }
+        assert_eq!(low.peers.table().len(), usize::from(is_dialled), "a stranger takes no place in the table");
+        let _link = client.block_on(claim(&low, 5, Some(&key))).expect("linked");
+        assert_eq!(low.next(), "2 up 5");
+    }
+}
+
+#[test]
+fn a_process_without_a_key_links_in_plaintext_only_while_it_runs_and_until_it_is_upgraded() {
+    let client = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let low = Linked::registered(1, 1, None);
+    register(2, 1, Bytes::new());
+    assert!(client.block_on(claim(&low, 1, None)).is_err_and(|refusal| refusal.contains("not known yet")));
+    store(path::live(2), Bytes::new());
+    let _link = client.block_on(claim(&low, 1, None)).expect("linked");
+    assert_eq!(low.next(), "2 up 1");
+
+    let upgraded = Linked::registered(2, 2, None);
+    low.dial(2, 2, &upgraded);
+    assert_eq!([low.next(), low.next()], ["2 down", "2 up 2"]);
+    for (incarnation, cause) in [(1, ENDED), (2, "requires TLS")] {
+        assert!(client.block_on(claim(&low, incarnation, None)).is_err_and(|refusal| refusal.contains(cause)));
+    }
+}
+
+#[test]
+fn a_dialer_rejects_a_process_with_another_key() {
+    let (low, high) = (Linked::registered(1, 1, None), Linked::registered(2, 1, None));
+    high.peers.dial(NodeId(1), Incarnation(1), low.address.to_string(), high.key.clone());
+    assert_eq!([high.next_progress(), high.next_progress()], [LinkProgress::Accepted, LinkProgress::Failed]);
+    assert_eq!(low.next_within(Duration::ZERO), None);
+    high.dial(1, 1, &low);
+    assert_eq!(high.next(), "1 up 1");
 }

@@ -56,14 +56,14 @@ pub const STORE_READ_BYTES: u64 = 2 << 30;
 /// # Errors
 /// If the address is malformed or ambiguous.
 pub async fn doctor(address: impl Into<ClusterAddress>, group: Option<&str>) -> Result<Diagnosis, AdminError> {
-    doctor_reading(address, group, STORE_READ_BYTES).await
+    doctor_with_read_limit(address, group, STORE_READ_BYTES).await
 }
 
 /// Like [`doctor`], but reads up to about `store_read_bytes` from each group's snapshot store.
 ///
 /// # Errors
 /// As for [`doctor`].
-pub async fn doctor_reading(
+pub async fn doctor_with_read_limit(
     address: impl Into<ClusterAddress>,
     group: Option<&str>,
     store_read_bytes: u64,

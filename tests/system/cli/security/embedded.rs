@@ -6,8 +6,8 @@ use bequest::admin::{AdminError, GroupBuilder};
 use bequest::backup::{BackupJob, RestoreJob};
 use bequest::config::StoreSettings;
 use bequest::election::LeaderDetector;
-use bequest::monitor::{doctor_with, Severity};
-use bequest::security::{secure_zookeeper_with, ClientTls, Credentials, ZooKeeperSecurity};
+use bequest::monitor::{doctor_with_read_limit, Severity};
+use bequest::security::{ClientTls, ClusterAddress, Credentials, ZooKeeperSecurity};
 use bequest::{Admin, KvClient, Node};
 use bequest_harness::{free_address, Authority, TestStore, ZooKeeperServer};
 
@@ -18,7 +18,6 @@ use crate::support::TestResult;
 /// A cluster that only its owner can reach: the port needs TLS, the znodes a password, and an S3 store a key.
 struct Tenant {
     zk: String,
-    security: ZooKeeperSecurity,
     credentials: Credentials,
 }
 
@@ -32,11 +31,15 @@ impl Tenant {
         let variables = store.environment().into_iter();
         let settings =
             variables.fold(StoreSettings::new(), |settings, (name, value)| settings.with_variable(name, value));
-        Ok(Self { zk, credentials: Credentials::new().zookeeper(security.clone()).store(settings), security })
+        Ok(Self { zk, credentials: Credentials::new().zookeeper(security).store(settings) })
+    }
+
+    fn address(&self) -> ClusterAddress {
+        ClusterAddress::new(&self.zk, self.credentials.clone())
     }
 
     async fn admin(&self) -> Result<Admin, AdminError> {
-        Admin::connect_with(&self.zk, self.credentials.clone()).await
+        Admin::connect(self.address()).await
     }
 
     async fn join(&self, group: &str, dir: &tempfile::TempDir) -> TestResult<(Node, KvClient)> {
@@ -61,8 +64,6 @@ async fn two_tenants() -> TestResult {
     let server = ca.secure_zookeeper(ZooKeeperServer::builder(), &["127.0.0.1"]);
     let server = server.setting("secureClientPort", port.port()).setting("secureClientPortAddress", port.ip());
     let _zookeeper = ZooKeeper::configured(server).await;
-    // The fallback for the store has no key, whatever the environment holds.
-    StoreSettings::new().register(&store.url().parse()?);
     let ann = Tenant::new(&ca, format!("zk://{port}/tenants/ann"), "ann", &store)?;
     let bob = Tenant::new(&ca, format!("zk://{port}/tenants/bob"), "bob", &store)?;
     let (admin, dirs) = (ann.admin().await?, [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?]);
@@ -73,11 +74,11 @@ async fn two_tenants() -> TestResult {
         (ann.join("orders", &dirs[0]).await?, bob.join("orders", &dirs[1]).await?);
     anns.put("owner", "ann").await?;
     bobs.put("owner", "bob").await?;
-    let denied = Admin::connect_with(&ann.zk, bob.credentials.clone()).await?.group("orders").await;
+    let denied = Admin::connect(ClusterAddress::new(&ann.zk, bob.credentials.clone())).await?.group("orders").await;
     assert!(matches!(denied, Err(AdminError::Refused { .. })), "{denied:?}");
-    let mut detector = LeaderDetector::new_with(&ann.zk, "orders", Duration::from_secs(30), &ann.credentials)?;
+    let mut detector = LeaderDetector::with_session_timeout(ann.address(), "orders", Duration::from_secs(30))?;
     assert_eq!(detector.next().await?.map(|leader| leader.node.0), Some(1));
-    assert_eq!(secure_zookeeper_with(&ann.zk.parse()?, None, &ann.security).await?.changed, 0);
+    assert_eq!(admin.secure(None).await?.changed, 0);
     let file = dir.path().join("backup");
     BackupJob::new("orders", &file).run(&admin).await?;
     node.shutdown().await?;
@@ -87,7 +88,7 @@ async fn two_tenants() -> TestResult {
     BackupJob::new("copy", dir.path().join("second")).run(&admin).await?;
     let (node, copy) = ann.join("copy", &dirs[2]).await?;
     assert_eq!((copy.get("owner").await?, bobs.get("owner").await?), (Some("ann".into()), Some("bob".into())));
-    let findings = doctor_with(&ann.zk, Some("copy"), 1 << 20, &ann.credentials).await?.findings;
+    let findings = doctor_with_read_limit(ann.address(), Some("copy"), 1 << 20).await?.findings;
     for check in ["server", "acl", "store"] {
         let severities: Vec<_> = findings.iter().filter(|it| it.check == check).map(|it| it.severity).collect();
         assert!(severities.contains(&Severity::Ok) && !severities.contains(&Severity::Error), "{check}: {findings:#?}");

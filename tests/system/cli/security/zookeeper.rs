@@ -6,7 +6,7 @@ use std::path::Path;
 use base64::prelude::{Engine, BASE64_STANDARD};
 use bequest::admin::Admin;
 use bequest::config::Address;
-use bequest::security::{ClientTls, ZooKeeperSecurity};
+use bequest::security::{ClientTls, ClusterAddress, Credentials, ZooKeeperSecurity};
 use bequest_harness::{free_address, Authority, Installation, ZooKeeperServer, ZooKeeperServerBuilder};
 use bequest_recovery::zookeeper::four_letter_word;
 use zookeeper_client::{Acl, AuthId, Client, Error, Permission, SaslOptions};
@@ -150,17 +150,14 @@ async fn tls_and_sasl(installation: Installation) {
         (zk.parse().expect("valid"), ClientTls::load(ca.ca(), Some((&own.certificate, &own.key))));
     let security =
         ZooKeeperSecurity::new().with_tls(tls.expect("valid")).with_credentials_file(&credentials).expect("valid");
-    security.register(&address);
+    let secured = ClusterAddress::new(&zk, Credentials::new().zookeeper(security.clone()));
     for _ in 0..20 {
-        assert_eq!(Admin::connect(&zk).await.expect("valid").groups().await.expect("access").len(), 2);
+        assert_eq!(Admin::connect(secured.clone()).await.expect("valid").groups().await.expect("access").len(), 2);
     }
     assert_has(
-        &four_letter_word(&address.servers[0], "srvr", &ZooKeeperSecurity::of(&address.servers))
-            .await
-            .expect("an answer"),
+        &four_letter_word(&address.servers[0], "srvr", &security).await.expect("an answer"),
         &["Mode: standalone"],
     );
-    ZooKeeperSecurity::new().register(&address);
 
     let wrong_password = cluster.file("wrong", "sasl bequest:wrong-s3cr3t\n");
     let foreign = other_ca.issue("foreign", &["127.0.0.1"]);

@@ -89,7 +89,7 @@ impl Member {
 
     /// A client with the credentials that this node requires.
     pub(crate) fn client(&self) -> Client {
-        Client::with_tls(TIMEOUT, self.credentials.clone())
+        Client::with_credentials(TIMEOUT, &self.credentials)
     }
 
     pub(crate) async fn keys(&self) -> Vec<String> {

@@ -1,9 +1,9 @@
-//! The token file, the file of ZooKeeper credentials, and PEM.
+//! The cluster's secret, the token file, the file of ZooKeeper credentials, PEM, and host names.
 
 use std::path::Path;
 
 use bequest_recovery::zookeeper::Identities;
-use bequest_security::{parse_authorities, TokenTable};
+use bequest_security::{parse_authorities, HostName, Secret, TokenTable};
 
 /// No error may contain this, wherever it stands in a file.
 const SECRET: &str = "s3cr3t";
@@ -26,7 +26,15 @@ pub fn secrets(data: &[u8]) -> bool {
     });
     let authorities = parse_authorities(Path::new("bundle"), data).map_err(|error| error.to_string());
     let authorities = authorities.map(|found| assert!(!found.is_empty(), "nobody would be trusted"));
-    let results = [tokens, identities, authorities];
+    let secret = Secret::parse(text).map(|secret| {
+        let again = Secret::parse(&secret.reveal()).expect("a revealed secret is valid");
+        assert_eq!(again.fingerprint(), secret.fingerprint());
+    });
+    for name in text.parse::<HostName>().into_iter().chain(HostName::of_address(text)) {
+        assert!(name.as_str().is_ascii(), "a certificate could not hold it");
+        assert_eq!(name.as_str().parse().as_ref(), Ok(&name));
+    }
+    let results = [tokens, identities, authorities, secret];
     assert!(results.iter().filter_map(|result| result.as_ref().err()).all(|error| !error.contains(SECRET)));
     results.iter().any(Result::is_ok)
 }
@@ -40,6 +48,9 @@ pub fn secret_seeds() -> Vec<Vec<u8>> {
         "sasl ann:s3cr3t\nsasl bob:s3cr3t\n",
         include_str!("../../../../tests/system/cli/security/openssl/ca.pem"),
         "\u{feff}-----BEGIN CERTIFICATE-----\r\ns3cr3t\r\n-----END CERTIFICATE----------BEGIN s3cr3t-----",
+        include_str!("../../../../tests/system/cli/security/fixtures/secret"),
+        "bequest-shared-s3cr3t\n",
+        "https://Node-1.example.:8101/",
     ];
     texts.map(Vec::from).into()
 }

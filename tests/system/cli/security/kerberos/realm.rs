@@ -173,10 +173,10 @@ async fn commands(realm: &Realm, cluster: &ProcessCluster, zk: &str) {
     let password = cluster.file("password", "sasl bequest:s3cr3t\n");
     check(as_user("cached", "secure").arg("--zk-credentials").arg(password), 1, "remove the `sasl` line").await;
 
-    // Without the flag, the ticket opens the session, and the cluster is open until it is secured.
+    // Without the flag, the ticket opens the session, and makes a new cluster private too.
     let open = |user, line| realm.run_as(user, command(&format!("{zk}-open"), line).env("BEQUEST_LOG", "warn"));
-    check(open("cached", "init --voters 1,2"), 0, "new znodes are open").await;
-    check(open("stranger", "group list"), 0, "kv").await;
+    check(open("cached", "init --voters 1,2"), 0, "is created").await;
+    check(open("stranger", "group list"), 1, "NoAuth").await;
     check(open("cached", "secure --zk-kerberos zookeeper"), 0, "secured").await;
     check(open("stranger", "secure --zk-kerberos zookeeper"), 1, "access denied").await;
 }
