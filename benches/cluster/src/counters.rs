@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{anyhow, Context, Result};
-use bequest_harness::{four_letter_word, HttpClient, Method};
+use bequest_harness::{HttpClient, Method, ZooKeeperServer};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -19,8 +19,8 @@ impl From<String> for Counters {
 }
 
 impl Counters {
-    pub(crate) async fn of_zookeeper(server: SocketAddr) -> Result<Self> {
-        Ok(Self(four_letter_word(server, "mntr").await?))
+    pub(crate) async fn of_zookeeper(server: &ZooKeeperServer) -> Result<Self> {
+        Ok(Self(server.ask("mntr").await?))
     }
 
     pub(crate) async fn of_node(node: SocketAddr) -> Result<Self> {

@@ -12,15 +12,19 @@ pub(crate) mod zookeeper;
 use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest_harness::{network, Authority, Cluster, Ensemble, Etcd, ZooKeeperServerBuilder};
+use bequest_harness::{network, Cluster, Ensemble, Etcd, Security, ZooKeeperServerBuilder};
 
 use crate::run::Run;
 use disks::Disks;
 use nodes::Nodes;
 
+/// Describes [`Deployment::open_twin`] in a report.
+pub(crate) const OPEN_TWIN: &str =
+    "bequest-open: the same as an open cluster on its own ensemble, with TLS only between the nodes";
 const ETCD_MEMBERS: usize = 3;
 /// etcd keeps 100,000 entries in memory between its snapshots. Larger values than this would exhaust the memory.
 const ETCD_VALUE_BYTES_MAX: usize = 8 << 10;
@@ -35,14 +39,17 @@ pub(crate) enum Topology {
     Sites(Disks),
 }
 
-/// A directory and a network in which servers are started.
+/// A directory and a network in which servers are started. They are open unless it is [closed](Self::closed).
+#[derive(Clone)]
 pub(crate) struct Deployment<'a> {
     pub(crate) run: &'a Run,
     pub(crate) dir: PathBuf,
-    topology: Topology,
+    topology: Rc<Topology>,
     /// The last byte of the latest address on the switch.
-    last_host: Cell<u8>,
-    authority: Option<Authority>,
+    last_host: Rc<Cell<u8>>,
+    security: Security,
+    /// Names the directory and the cables of ZooKeeper's servers.
+    pub(crate) ensemble_name: &'static str,
 }
 
 impl<'a> Deployment<'a> {
@@ -52,7 +59,14 @@ impl<'a> Deployment<'a> {
         if matches!(topology, Topology::Switch) {
             network::add_switch(switch_address(1)).map_err(anyhow::Error::msg)?;
         }
-        Ok(Self { run, dir: run.dir.clone(), topology, last_host: Cell::new(1), authority: None })
+        Ok(Self {
+            run,
+            dir: run.dir.clone(),
+            topology: Rc::new(topology),
+            last_host: Rc::new(Cell::new(1)),
+            security: Security::Open,
+            ensemble_name: "zookeeper",
+        })
     }
 
     /// Runs one part of a benchmark on loopback, and deletes its data if it succeeds. Errors are prefixed with `name`.
@@ -66,9 +80,17 @@ impl<'a> Deployment<'a> {
         Ok(result)
     }
 
-    /// Enables mutual TLS on all connections of bequest's nodes.
-    pub(crate) fn with_tls(self, is_enabled: bool) -> Self {
-        Self { authority: is_enabled.then(|| Authority::create(self.dir.join("tls"))), ..self }
+    /// Closes the cluster with a new secret, unless `--open` was given.
+    pub(crate) fn closed(self) -> Result<Self> {
+        if self.run.common.open {
+            return Ok(self);
+        }
+        Ok(Self { security: Security::closed(self.dir.join("security"))?, ..self })
+    }
+
+    /// Makes room for an open cluster with its own ensemble, in the same directory and network.
+    pub(crate) fn open_twin(&self) -> Self {
+        Self { security: Security::Open, ensemble_name: "zk-open", ..self.clone() }
     }
 
     /// Starts ZooKeeper, and warms it up for at most `warm_up`.
@@ -78,30 +100,22 @@ impl<'a> Deployment<'a> {
 
     pub(crate) async fn zookeeper_with(
         &self,
-        mut server: ZooKeeperServerBuilder,
+        server: ZooKeeperServerBuilder,
         servers: u32,
         warm_up: Duration,
     ) -> Result<Ensemble> {
-        let (dir, mut hosts) = (self.dir.join("zookeeper"), Vec::new());
+        let (dir, mut hosts) = (self.dir.join(self.ensemble_name), Vec::new());
         for at in 0..servers as usize {
             let data = ["data", "transactions"].map(|name| dir.join(format!("{}/{name}", at + 1)));
-            hosts.extend(self.host(&cable("zookeeper", at), at, &data)?);
+            hosts.extend(self.host(&cable(self.ensemble_name, at), at, &data)?);
         }
-        if let Some(authority) = &self.authority {
-            let addresses: Vec<String> = hosts.iter().map(|(ip, _)| ip.to_string()).collect();
-            let names: Vec<&str> = addresses.iter().map(String::as_str).chain(["127.0.0.1"]).collect();
-            // The warm-up and the bare clients use plaintext on the same port. With port unification, ZooKeeper 3.9
-            // registers the X.509 provider too late by itself.
-            server = authority
-                .secure_zookeeper(server, &names)
-                .setting("client.portUnification", true)
-                .setting("authProvider.x509", "org.apache.zookeeper.server.auth.X509AuthenticationProvider");
-        }
+        let server = self.security.configure_zookeeper(server, &[]);
         // A standalone server has no quorum whose timers the launcher could change.
         let server = if servers == 1 { server.launcher(false) } else { server };
         let ensemble = Ensemble::builder(servers).server(server).hosts(hosts).dir(dir).start().await?;
         let version = ensemble.servers()[0].wait_until_serving().await?.version;
         self.run.versions.zookeeper.get_or_init(|| version);
+        self.run.versions.security.get_or_init(|| self.security.describe());
         if !self.run.common.quick && !warm_up.is_zero() {
             warm_up::run(ensemble.servers(), warm_up).await?;
         }
@@ -121,26 +135,19 @@ impl<'a> Deployment<'a> {
                 node.set_http(SocketAddr::new(ip, 8080));
                 node.prefix = prefix;
             }
-            if let Some(authority) = &self.authority {
-                let issued = authority.secure_node(node);
-                authority.secure_zookeeper_client(node, &issued);
-                // The certificate must also be valid for a proxy's address.
-                let names = [&format!("bequest-node-{}", node.id), &node.http.ip().to_string(), "127.0.0.1"];
-                authority.issue(&format!("node-{}", node.id), &names);
-            }
+            self.security.configure_node(node);
         }
-        let gateway = gateway::Launcher::new(&cluster, self.authority.as_ref(), &dir);
+        let gateway = gateway::Launcher::new(&cluster, &self.security, &dir);
         Ok(Nodes::new(cluster, gateway, place, self.run.seed))
     }
 
     /// The options of an embedded node, whose cluster and directory are called `name`.
     pub(crate) fn embedded(&self, name: &str, ensemble: &Ensemble, id: u64) -> crate::node::Options {
-        let issued = self.authority.as_ref().map(|authority| authority.issue_node(id, "127.0.0.1"));
         crate::node::Options {
             id,
             keeper: format!("zk://{}/{name}", ensemble.addresses()),
             disk: self.dir.join(format!("{name}-{id}")),
-            tls: issued.map(|_| self.dir.join("tls")),
+            secret_file: self.security.secret_file(),
             seed: self.run.seed,
             ..Default::default()
         }
@@ -160,7 +167,7 @@ impl<'a> Deployment<'a> {
     }
 
     pub(crate) fn disks(&self) -> Option<&Disks> {
-        match &self.topology {
+        match &*self.topology {
             Topology::Sites(disks) => Some(disks),
             Topology::Loopback | Topology::Switch => None,
         }
@@ -168,7 +175,7 @@ impl<'a> Deployment<'a> {
 
     /// Makes room for a server with these `data` directories. Returns its address and its command prefix.
     fn host(&self, cable: &str, site: usize, data: &[PathBuf]) -> Result<Option<(IpAddr, Vec<String>)>> {
-        match &self.topology {
+        match &*self.topology {
             Topology::Loopback => Ok(None),
             Topology::Switch => {
                 self.last_host.set(self.last_host.get() + 1);
@@ -192,13 +199,6 @@ pub(crate) fn cable(system: &str, server: usize) -> String {
 
 fn switch_address(host: u8) -> IpAddr {
     Ipv4Addr::new(10, 77, 40, host).into()
-}
-
-pub(crate) fn describe_tls(is_enabled: bool) -> &'static str {
-    match is_enabled {
-        true => "TLS: mutual, on every connection of bequest; ZooKeeper runs on Netty; all else is plaintext",
-        false => "TLS: off",
-    }
 }
 
 /// What etcd needs to sustain a full load with values of up to `bytes`.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{ensure, Context, Result};
 use bequest::admin::GroupBuilder;
 use bequest::config::DiskSync;
-use bequest::security::{ClientTls, PeerTls, ZooKeeperSecurity};
+use bequest::security::{ClusterAddress, Credentials, Secret};
 use bequest::{Admin, Group, Limits, Node, NodeBuilder, ReplicaRole, Status};
 use bequest_harness::free_address;
 use clap::Args;
@@ -66,9 +66,9 @@ pub(crate) struct Options {
     /// Uses the fast failover timers.
     #[arg(long)]
     pub(crate) fast_failover: bool,
-    /// Uses mutual TLS with the certificates in this directory.
+    /// The secret of a closed cluster.
     #[arg(long)]
-    pub(crate) tls: Option<PathBuf>,
+    pub(crate) secret_file: Option<PathBuf>,
     /// Takes orders from this address, and exits when it closes the connection.
     #[arg(long)]
     pub(crate) control: Option<SocketAddr>,
@@ -91,13 +91,23 @@ impl Options {
             ("--fast-failover", self.fast_failover),
         ];
         words.extend(switches.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_string()));
-        let paths = [("--disk", &self.disk)].into_iter().chain(self.tls.iter().map(|dir| ("--tls", dir)));
+        let paths =
+            [("--disk", &self.disk)].into_iter().chain(self.secret_file.iter().map(|file| ("--secret-file", file)));
         words.into_iter().map(OsString::from).chain(paths.flat_map(|(flag, path)| [flag.into(), path.into()])).collect()
     }
 
     pub(crate) fn group_names(&self) -> Vec<String> {
         let numbered = |count| (0..count).map(|group| format!("group-{group:04}")).collect();
         self.groups.map_or_else(|| vec![GROUP.to_owned()], numbered)
+    }
+
+    pub(crate) fn address(&self) -> Result<ClusterAddress> {
+        Ok(ClusterAddress::new(&self.keeper, self.credentials()?))
+    }
+
+    fn credentials(&self) -> Result<Credentials> {
+        let Some(file) = &self.secret_file else { return Ok(Credentials::new()) };
+        Ok(Credentials::new().secret(Secret::load(file)?))
     }
 
     /// Opens the node and joins its groups.
@@ -115,13 +125,7 @@ impl Options {
         if self.fast_failover {
             builder = builder.fast_failover(FAST_FAILOVER);
         }
-        if let Some(dir) = &self.tls {
-            let [certificate, key] = ["pem", "key"].map(|extension| dir.join(format!("node-{}.{extension}", self.id)));
-            let ca = dir.join("ca.pem");
-            let zookeeper = ZooKeeperSecurity::new().with_tls(ClientTls::load(&ca, Some((&certificate, &key)))?);
-            builder = builder.credentials(bequest::security::Credentials::new().zookeeper(zookeeper));
-            builder = builder.peer_tls(PeerTls::load(self.id, certificate, key, ca)?);
-        }
+        builder = builder.credentials(self.credentials()?);
         let (node, names) = (Arc::new(builder.open().await?), Arc::new(self.group_names()));
         let join = |(node, names): (Arc<Node>, Arc<Vec<String>>), at| async move {
             let name = &names[at as usize];
@@ -138,12 +142,12 @@ pub(crate) fn builder(id: u64, url: &str, dir: PathBuf) -> Result<NodeBuilder> {
 }
 
 /// Creates groups of the nodes 1 and 2.
-pub(crate) async fn init_groups(url: &str, names: Vec<String>, limits: Limits) -> Result<()> {
-    let create = |(url, names, limits): (String, Arc<Vec<String>>, Limits), at| async move {
+pub(crate) async fn init_groups(address: ClusterAddress, names: Vec<String>, limits: Limits) -> Result<()> {
+    let create = |(address, names, limits): (ClusterAddress, Arc<Vec<String>>, Limits), at| async move {
         let group = GroupBuilder::new(&names[at as usize], &[1, 2]).limits(limits);
-        Admin::connect(&url).await?.create(group).await.map(drop).context("cannot create a group")
+        Admin::connect(address).await?.create(group).await.map(drop).context("cannot create a group")
     };
-    let (count, state) = (names.len() as u64, (url.to_owned(), Arc::new(names), limits));
+    let (count, state) = (names.len() as u64, (address, Arc::new(names), limits));
     // The first group also creates the cluster.
     create(state.clone(), 0).await?;
     parallel(&state, 1..count, JOINERS, create).await.map(drop)
@@ -151,7 +155,7 @@ pub(crate) async fn init_groups(url: &str, names: Vec<String>, limits: Limits) -
 
 /// Creates key-value groups, and opens two nodes with the default settings in this process. The first leads them all.
 pub(crate) async fn embed(url: &str, dir: &Path, names: &[&str]) -> Result<Vec<(Node, Vec<Group>)>> {
-    init_groups(url, names.iter().map(ToString::to_string).collect(), bequest::limits::default_limits()).await?;
+    init_groups(url.into(), names.iter().map(ToString::to_string).collect(), bequest::limits::default_limits()).await?;
     let mut nodes = Vec::new();
     for (id, role) in [(1, ReplicaRole::Leader), (2, ReplicaRole::Follower)] {
         let (node, mut groups) = (builder(id, url, dir.join(format!("node-{id}")))?.open().await?, Vec::new());

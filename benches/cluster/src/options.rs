@@ -37,6 +37,10 @@ pub(crate) struct Common {
     /// Starts ZooKeeper ensembles without deploy/FastFailover.java.
     #[arg(long)]
     pub(crate) no_launcher: bool,
+    /// Runs an open cluster. By default, one secret gives ZooKeeper mutual TLS, and the client ports TLS and tokens.
+    /// Each report says which it has measured.
+    #[arg(long)]
+    pub(crate) open: bool,
     /// Directory for data and logs, on the disk to measure. Temporary by default.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,

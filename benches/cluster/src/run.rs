@@ -29,11 +29,13 @@ pub(crate) struct Run {
     pub(crate) versions: Versions,
 }
 
-/// The versions of the servers that were started.
+/// The versions and the protection of the servers that were started.
 #[derive(Debug, Default)]
 pub(crate) struct Versions {
     pub(crate) zookeeper: OnceLock<String>,
     pub(crate) etcd: OnceLock<String>,
+    /// That of the first ensemble.
+    pub(crate) security: OnceLock<&'static str>,
 }
 
 impl Run {
@@ -64,6 +66,13 @@ impl Run {
         report.about(format!("ZooKeeper {first}; etcd {second}"));
         if etcd.is_some_and(|version| version != ETCD_VERSION) {
             report.about(format!("the reference is etcd {ETCD_VERSION}: select it with --etcd for comparable figures"));
+        }
+        if let Some(security) = self.versions.security.get() {
+            report.about(format!("the cluster is {security}"));
+            report.detail("security", security);
+        }
+        if etcd.is_some() {
+            report.about("etcd is open: no TLS to clients or between members, and no authentication");
         }
         report.about(zookeeper::server(&self.common).describe_shipped_ensemble());
         report.detail("versions", json!({ "zookeeper": zookeeper, "etcd": etcd }));

@@ -117,6 +117,22 @@ async fn read_measures_alone_and_with_writes_on_an_ensemble_too() {
     assert_eq!(wrong_answers(&json), Vec::<String>::new());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: a benchmark run"]
+async fn one_run_compares_a_closed_cluster_with_an_open_one() {
+    let (output, json) = load("append", &["bequest", "bequest-open"], &["--bytes", "100"]).await;
+    assert!(output.contains("the cluster is closed") && output.contains("of bequest / bequest-open"), "{output}");
+    assert!(answered(&json, "bequest") > 0 && answered(&json, "bequest-open") > 0, "{output}");
+    let program = node_program();
+    let (output, json) =
+        bench(&["failover", "--kinds=all,kill,keeper", "--only=bequest,bequest-open", "--program", &program]).await;
+    assert_eq!(json["measurements"].as_array().map(Vec::len), Some(6), "{output}");
+    assert!(output.contains("all nodes restart: bequest / bequest-open"), "{output}");
+    let (output, _) =
+        bench(&["failover", "--open", "--kinds=link,kill", "--only=bequest", "--program", &program]).await;
+    assert!(output.contains("the cluster is open"), "{output}");
+}
+
 /// The node program: beside the program under test.
 fn node_program() -> String {
     let program = Path::new(env!("CARGO_BIN_EXE_bench")).with_file_name("bequest");

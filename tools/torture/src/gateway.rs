@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use bequest_harness::{free_address, Process};
+use bequest_harness::{free_address, Process, Security};
 
 #[derive(Debug)]
 pub(crate) struct Gateway {
@@ -15,11 +15,12 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     /// No fault hits it, and nothing restarts it: it must find the nodes again by itself.
-    pub(crate) fn start(program: &Path, nodes: [SocketAddr; 2], dir: &Path) -> Result<Self> {
+    pub(crate) fn start(program: &Path, nodes: [SocketAddr; 2], security: &Security, dir: &Path) -> Result<Self> {
         let address = free_address()?;
         let log = dir.join("gateway.log");
         let options = [format!("--listen={address}"), format!("--endpoints={},{}", nodes[0], nodes[1])];
         let process = Process::builder(program).arg("gateway").args(options).env("BEQUEST_LOG", "info");
-        Ok(Self { address, process: process.log(&log).spawn()?, log })
+        let process = security.configure_gateway(process).log(&log).spawn()?;
+        Ok(Self { address, process, log })
     }
 }

@@ -8,6 +8,7 @@ use bequest_harness::client::{Client, Item, RequestError};
 
 use super::etcd;
 use super::history::{Outcome, Request};
+use super::load::LoadConfig;
 
 /// Keys per page of a listing.
 const PAGE_KEYS: usize = 1000;
@@ -21,10 +22,11 @@ pub(crate) enum Transport {
 
 impl Transport {
     /// A client of etcd's API if there is a journal for it.
-    pub(crate) fn new(timeout: Duration, journal: Option<&Arc<etcd::Journal>>) -> Self {
+    pub(crate) fn new(timeout: Duration, config: &LoadConfig) -> Self {
+        let LoadConfig { credentials, journal, .. } = config;
         match journal {
-            Some(journal) => Self::Etcd(etcd::Store::new(timeout, Arc::clone(journal)).with_deadlines()),
-            None => Self::KeyValue(Client::new(timeout)),
+            Some(journal) => Self::Etcd(etcd::Store::new(timeout, credentials, Arc::clone(journal)).with_deadlines()),
+            None => Self::KeyValue(Client::with_credentials(timeout, credentials)),
         }
     }
 

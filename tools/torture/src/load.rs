@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bequest_harness::client::{RequestError, Router};
+use bequest_harness::ClientCredentials;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -57,6 +58,8 @@ const SURGE_TIMEOUTS_MS: [u64; 4] = [20, 100, 300, 1000];
 pub(crate) struct LoadConfig {
     /// The addresses of the nodes, and of the gateway if there is one.
     pub(crate) nodes: Vec<SocketAddr>,
+    /// What clients present to all of them.
+    pub(crate) credentials: ClientCredentials,
     /// How many clients there are.
     pub(crate) clients: u64,
     /// How long a client pauses after a request.
@@ -215,7 +218,7 @@ impl Client {
     pub(crate) fn new(config: &LoadConfig, shared: &Arc<Shared>, seed: u64) -> Self {
         Self {
             process: shared.next_process(),
-            http: Transport::new(config.timeout, config.journal.as_ref()),
+            http: Transport::new(config.timeout, config),
             nodes: config.nodes.clone(),
             router: Router::new(&config.nodes, 0),
             random: StdRng::seed_from_u64(seed),
@@ -246,12 +249,12 @@ impl Client {
         for burst in 0..SURGE_BURSTS {
             tokio::time::sleep_until(start + interval * burst).await;
             let timeout = SURGE_TIMEOUTS_MS[self.random.random_range(0..SURGE_TIMEOUTS_MS.len())];
-            self.http = Transport::new(Duration::from_millis(timeout), config.journal.as_ref());
+            self.http = Transport::new(Duration::from_millis(timeout), &config);
             self.router = Router::new(&self.nodes, self.random.random_range(0..self.nodes.len()));
             let value = format!("{:.<SURGE_VALUE_BYTES$}", self.shared.next_value());
             self.send_retrying(&key, &Request::Write(Some(value)), Duration::ZERO).await;
             tokio::time::sleep(interval / 2).await;
-            self.http = Transport::new(config.timeout, config.journal.as_ref());
+            self.http = Transport::new(config.timeout, &config);
             self.send(&key, &Request::Read).await;
             if start.elapsed() > length {
                 break;

@@ -117,6 +117,7 @@ async fn run_test(options: &Options, in_namespaces: &Result<(), String>, dir: &P
     let shared = Shared::new(clock);
     let config = LoadConfig {
         nodes: world.client_addresses(),
+        credentials: world.security.client(),
         clients: options.clients,
         pause: options.pause,
         timeout: options.timeout,
@@ -125,7 +126,8 @@ async fn run_test(options: &Options, in_namespaces: &Result<(), String>, dir: &P
     };
     let mut load = Load::start(&config, &shared);
     let mut workload = config.journal.clone().map(|journal| {
-        etcd::Workload::start(&etcd::Store::new(config.timeout, journal), &config.nodes, config.pause, seed)
+        let store = etcd::Store::new(config.timeout, &config.credentials, journal);
+        etcd::Workload::start(&store, &config.nodes, config.pause, seed)
     });
     let mut nemesis = Nemesis::new(clock);
     nemesis.wait_until_served(&mut world, &shared, options.patience).await?;
@@ -156,7 +158,7 @@ async fn run_test(options: &Options, in_namespaces: &Result<(), String>, dir: &P
     world.note("stopped the clients; reading all keys");
     let (last, read) = last_reads(&mut world, &config, &shared, &records, options.patience).await;
     records.extend(read);
-    check_local_states(&mut world, &Transport::new(LOCAL_READ_TIMEOUT, config.journal.as_ref()), &last).await;
+    check_local_states(&mut world, &Transport::new(LOCAL_READ_TIMEOUT, &config), &last).await;
     let mut etcd_fields = String::new();
     if let Some(workload) = workload {
         let findings = workload.finish(CATCH_UP_TIMEOUT).await;
@@ -195,6 +197,7 @@ async fn run_test(options: &Options, in_namespaces: &Result<(), String>, dir: &P
         failures: &world.failures,
         skipped: &skipped,
         zookeeper: &zookeeper,
+        security: world.security.describe(),
         records: &records,
         spans: &nemesis.spans,
         rounds: &nemesis.rounds,

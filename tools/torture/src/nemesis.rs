@@ -205,7 +205,8 @@ impl Nemesis {
     async fn check_gateway(&mut self, world: &mut World, timeout: Duration) {
         let began = Instant::now();
         while let Some(gateway) = &world.gateway {
-            let found = Client::new(timeout).status(gateway.address).await.map(|status| status.role);
+            let client = Client::with_credentials(timeout, &world.security.client());
+            let found = client.status(gateway.address).await.map(|status| status.role);
             if found.as_ref().is_ok_and(|role| role == "leader") {
                 self.gateway_checks += 1;
                 return;

@@ -37,6 +37,9 @@ pub(crate) struct Options {
     /// Runs no `bequest gateway`. By default, clients use one beside the nodes' own addresses.
     #[arg(long)]
     pub(crate) no_gateway: bool,
+    /// Runs an open cluster. By default, one secret gives ZooKeeper mutual TLS, and the client ports TLS and tokens.
+    #[arg(long)]
+    pub(crate) open: bool,
     /// Runs the nodes with --fast-failover.
     #[arg(long)]
     pub(crate) fast_failover: bool,

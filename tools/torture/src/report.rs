@@ -24,6 +24,7 @@ pub(crate) struct Report<'a> {
     pub(crate) failures: &'a [String],
     pub(crate) skipped: &'a [(Kind, String)],
     pub(crate) zookeeper: &'a str,
+    pub(crate) security: &'a str,
     pub(crate) records: &'a [Record],
     pub(crate) spans: &'a [Span],
     pub(crate) rounds: &'a [Round],
@@ -38,6 +39,7 @@ impl Report<'_> {
             .title(Html::verdict(self.clean, title))
             .lines([self.last_line])
             .paragraph(format!("Seed {}. ZooKeeper {}, three servers. {}", self.seed, self.zookeeper, self.recovery()))
+            .paragraph(format!("The cluster is {}.", self.security))
             .append(self.checks())
             .heading("Availability, latency and faults")
             .append(self.timeline())
@@ -216,6 +218,7 @@ mod tests {
             failures: &["node 1 ended".to_owned()],
             skipped: &[(Kind::DiskFull, "not permitted".to_owned())],
             zookeeper: "3.9.5",
+            security: "open",
             records: &[record],
             spans: &spans,
             rounds: &[Round { faults_ended: Moment(2_000_000_000), served: Moment(2_500_000_000) }],

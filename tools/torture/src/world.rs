@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use bequest_harness::client::Client;
 use bequest_harness::{
     confine, free_address, node_program, subcommand, Cluster, Ensemble, Error, Framing, Process, ProcessBuilder, Proxy,
-    StoreKind, ZooKeeperServer,
+    Security, StoreKind, ZooKeeperServer,
 };
 
 use super::fault::Kind;
@@ -91,6 +91,7 @@ pub(crate) struct World {
     /// For each node, the proxy through which the other node reaches it.
     pub(crate) peers: [Proxy; 2],
     pub(crate) store: Option<Store>,
+    pub(crate) security: Security,
     http: Client,
     /// Present if rolling upgrades are among the faults.
     pub(crate) releases: Option<Releases>,
@@ -120,14 +121,19 @@ impl World {
             server = server.installation(releases.old.installation.clone());
         }
         println!("{}", server.describe_shipped_ensemble());
+        let security = if options.open { Security::Open } else { Security::closed(dir.join("security"))? };
+        println!("the cluster is {}", security.describe());
+        let server = security.configure_zookeeper(server, &[Cable::ZooKeeper(0).near(), Cable::ZooKeeper(1).near()]);
         let ensemble = Ensemble::builder(3).server(server).hosts(hosts).dir(dir.join("zookeeper")).start().await?;
         let store = match permitted.store {
             Some(kind) => Some(Store::start(kind, permitted.links, &dir.join("store")).await?),
             None => None,
         };
         let mut cluster = Cluster::new(&program, &format!("zk://{}/torture", ensemble.addresses()), dir)?;
+        cluster.nodes.iter_mut().for_each(|node| security.configure_node(node));
         create_group(&mut cluster, options.api, store.as_ref()).await?;
 
+        let framing = if options.open { Framing::ZooKeeper } else { Framing::ZooKeeperOverTls };
         let mut zookeeper_proxies = [Vec::new(), Vec::new()];
         let mut peers = Vec::new();
         let mut nodes = Vec::new();
@@ -135,7 +141,7 @@ impl World {
             let endpoints = Endpoints::of(id, permitted.links)?;
             for (member, server) in ensemble.servers().iter().enumerate() {
                 let address = endpoints.zookeeper_proxies[member];
-                zookeeper_proxies.push(Proxy::start_at(address, server.address(), Framing::ZooKeeper).await?);
+                zookeeper_proxies.push(Proxy::start_at(address, server.address(), framing).await?);
             }
             peers.push(Proxy::start_at(endpoints.advertise, endpoints.listen, Framing::Raw).await?);
             let disk = disks(dir)[id].clone();
@@ -151,9 +157,9 @@ impl World {
         let (Ok(nodes), Ok(peers)) = (<[Node; 2]>::try_from(nodes), peers.try_into()) else {
             unreachable!("two of each were made")
         };
-        let http = Client::new(STATUS_TIMEOUT);
+        let http = Client::with_credentials(STATUS_TIMEOUT, &security.client());
         let addresses = nodes.each_ref().map(|node| node.inner.http);
-        let gateway = (!options.no_gateway).then(|| Gateway::start(&program, addresses, dir)).transpose()?;
+        let gateway = (!options.no_gateway).then(|| Gateway::start(&program, addresses, &security, dir)).transpose()?;
         let mut world = Self {
             nodes,
             gateway,
@@ -162,6 +168,7 @@ impl World {
             zookeeper_proxies,
             peers,
             store,
+            security,
             http,
             releases,
             clock,
@@ -255,7 +262,7 @@ impl World {
 
     /// The position of a node that claims to lead. Unlike [`World::settled_leader`], it barely waits for a silent one.
     pub(crate) async fn leader(&self) -> Option<usize> {
-        let http = Client::new(STATUS_TIMEOUT / 10);
+        let http = Client::with_credentials(STATUS_TIMEOUT / 10, &self.security.client());
         for (at, address) in self.addresses().into_iter().enumerate() {
             if http.status(address).await.is_ok_and(|status| status.role == "leader") {
                 return Some(at);
@@ -269,6 +276,7 @@ impl World {
         let node = &self.nodes[0].inner;
         let command =
             subcommand(&node.program, arguments, &format!("zk://{}/torture", self.ensemble.addresses()), &node.group);
+        let command = self.security.environment().iter().fold(command, |command, (key, value)| command.env(key, value));
         match &self.store {
             Some(store) => store.inner.configure(command),
             None => command,

@@ -50,6 +50,7 @@ async fn two_real_nodes_stay_linearizable_and_lose_nothing_under_a_nemesis() {
         ));
     }
 
+    assert!(output.contains("the cluster is closed"), "{output}");
     for what in ["a follower served writes and reads", "the gateway led to the leader"] {
         let checks = output.lines().find_map(|line| line.strip_prefix(&format!("checks in which {what}: ")));
         assert!(checks.is_some_and(|checks| checks != "0"), "{output}");
@@ -179,6 +180,16 @@ async fn surges_apply_no_refused_write_and_lose_nothing() {
         let writes = output.lines().find_map(|line| line.strip_prefix("writes in surges:"));
         assert!(writes.is_some_and(|writes| !writes.contains(" 0 ack") && !writes.contains(" 0 refused")), "{output}");
     }
+}
+
+#[tokio::test]
+#[ignore = "half a minute of faults on an open cluster"]
+async fn an_open_cluster_loses_nothing() {
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let command = torture(dir.path(), "kill,wipe-both,node-add,keeper-requests");
+    let ran = command.args(["--open", "--minutes", "30s"]).run(RUN_TIMEOUT).await;
+    let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+    assert!(status.success() && output.contains("the cluster is open"), "{status}:\n{output}");
 }
 
 #[tokio::test]

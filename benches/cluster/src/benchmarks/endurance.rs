@@ -65,7 +65,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     report.about(format!("load: {WRITERS} writers; every acknowledged write is read back after the next death"));
     report.about("disk and memory: those of the larger node, once both are linked again");
 
-    let deployment = Deployment::new(run, Topology::Loopback)?;
+    let deployment = Deployment::new(run, Topology::Loopback)?.closed()?;
     let ensemble = deployment.zookeeper(3, warm_up::LIMIT).await?;
     let mut nodes = deployment.nodes("endurance", &ensemble, &options.program.find()?)?;
     nodes.launch(default_limits(), &[]).await?;
@@ -154,7 +154,7 @@ async fn kill(nodes: &mut Nodes, at: usize, with_disk: bool) -> Result<()> {
 
 async fn sample(kind: Death, downtime_ms: f64, nodes: &Nodes, ensemble: &Ensemble) -> Result<Sample> {
     let server = &ensemble.servers()[0];
-    let counters = Counters::of_zookeeper(server.address()).await?;
+    let counters = Counters::of_zookeeper(server).await?;
     let pair = || nodes.cluster.nodes.iter();
     let memory_kib = pair().filter_map(|node| node.pid()).map(resident_kib).max().unwrap_or(0);
     Ok(Sample {

@@ -11,8 +11,8 @@ use anyhow::{ensure, Context, Result};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::deployment::describe_tls;
 use crate::deployment::warm_up::{self, Compilers};
+use crate::deployment::OPEN_TWIN;
 use crate::load::balanced::{self, Balancer, Impact};
 use crate::load::writers::WRITERS;
 use crate::options::{chosen, name, seconds, selects, within, Common, Program};
@@ -66,9 +66,6 @@ pub(crate) struct Options {
     /// Runs the nodes with --fast-failover.
     #[arg(long)]
     fast_failover: bool,
-    /// Runs the nodes with mutual TLS between them, to ZooKeeper and on their client ports.
-    #[arg(long)]
-    tls: bool,
     #[command(flatten)]
     balanced: balanced::Options,
     #[command(flatten)]
@@ -105,12 +102,20 @@ enum Fault {
 enum Contender {
     /// Two nodes, over HTTP.
     Bequest,
+    /// The same as an open cluster, on its own ensemble. Measured only if --only names it.
+    BequestOpen,
     /// Three members of etcd with their default timers.
     Etcd,
     /// The same with timers that are ten times as fast, or as --etcd-timeout says.
     EtcdFast,
     /// A bare client of ZooKeeper, by the client library that bequest uses.
     Zookeeper,
+}
+
+impl Contender {
+    fn is_ours(self) -> bool {
+        matches!(self, Self::Bequest | Self::BequestOpen)
+    }
 }
 
 impl Fault {
@@ -131,8 +136,8 @@ impl Fault {
 
     fn contenders(self) -> &'static [Contender] {
         match self {
-            Self::Keeper => &[Contender::Bequest, Contender::Zookeeper],
-            _ => &[Contender::Bequest, Contender::Etcd, Contender::EtcdFast],
+            Self::Keeper => &[Contender::Bequest, Contender::BequestOpen, Contender::Zookeeper],
+            _ => &[Contender::Bequest, Contender::BequestOpen, Contender::Etcd, Contender::EtcdFast],
         }
     }
 
@@ -152,6 +157,13 @@ impl Fault {
 impl Options {
     pub(crate) fn needs_namespaces(&self) -> bool {
         self.faults().into_iter().any(Fault::cuts_cables)
+    }
+
+    fn selects(&self, contender: Contender) -> bool {
+        match contender {
+            Contender::BequestOpen => self.only.contains(&contender),
+            _ => selects(&self.only, &contender),
+        }
     }
 
     fn faults(&self) -> Vec<Fault> {
@@ -209,7 +221,7 @@ fn select(options: &Options, run: &Run, report: &mut Report) -> Vec<Series> {
         } else if fault.affects_zookeeper() && options.servers < SERVERS_MIN {
             report.skip(fault.title(), &format!("{} servers do not survive it, --servers 3 do", options.servers));
         } else {
-            let contenders = fault.contenders().iter().filter(|contender| selects(&options.only, contender));
+            let contenders = fault.contenders().iter().filter(|contender| options.selects(**contender));
             all.extend(contenders.map(|&contender| Series {
                 fault,
                 contender,
@@ -223,10 +235,10 @@ fn select(options: &Options, run: &Run, report: &mut Report) -> Vec<Series> {
 
 /// Fails our leader until ZooKeeper's compilers are done. This load is new to them.
 async fn warm_up(systems: &mut Systems<'_>, all: &[Series], limit: Duration) -> Result<()> {
-    let ours = all.iter().filter(|series| series.contender == Contender::Bequest && !series.fault.affects_zookeeper());
-    let (mut compilers, mut count) = (Compilers::watch(systems.ensemble.servers(), limit), 0);
+    let ours = all.iter().filter(|series| series.contender.is_ours() && !series.fault.affects_zookeeper());
+    let (mut compilers, mut count) = (Compilers::watch(systems.zookeeper_servers(), limit), 0);
     while compilers.are_busy() {
-        for series in ours.clone().cycle().take(WARM_UP_FAULTS) {
+        for series in ours.clone().cycle().take(WARM_UP_FAULTS.max(ours.clone().count())) {
             systems.measure(series.fault, series.contender).await?;
             count += 1;
             println!("warm-up: failover {count}");
@@ -247,7 +259,7 @@ async fn take_turns(systems: &mut Systems<'_>, all: &mut [Series], rounds: usize
                 let outage = systems.measure(*fault, *contender).await;
                 let outage = outage.with_context(|| format!("{title} ({system}), round {}", round + 1))?;
                 done += 1;
-                println!("{done:>4}/{total}  {title:<38}{system:<12}{outage}");
+                println!("{done:>4}/{total}  {title:<38}{system:<14}{outage}");
                 outages.push(outage);
             }
         }
@@ -264,7 +276,7 @@ async fn take_balanced_turns(
     run: &Run,
 ) -> Result<()> {
     let has_proxy = |contender| match contender {
-        Contender::Bequest => true,
+        Contender::Bequest | Contender::BequestOpen => true,
         Contender::Etcd | Contender::EtcdFast => balancer.serves_etcd(),
         Contender::Zookeeper => false,
     };
@@ -293,11 +305,14 @@ async fn take_balanced_turns(
 fn describe(options: &Options, run: &Run, rounds: usize, report: &mut Report) {
     let settings = if options.fast_failover { "--fast-failover" } else { "its defaults" };
     report.about(format!("{rounds} faults of each kind, each after {:?} of load", options.rest(run)));
-    report.about(describe_tls(options.tls));
     report.about(format!("load: {} writers of 100 bytes, each with a millisecond between its writes", options.writers));
     report.about(format!("bequest: two nodes with {settings} on {} ZooKeeper servers, over HTTP", options.servers));
+    if options.selects(Contender::BequestOpen) {
+        report.about(OPEN_TWIN);
+    }
     report.about(format!("etcd: three members, over gRPC; etcd-fast: {}", options.etcd_fast_timers().join(" ")));
-    report.about("zookeeper: multi[check, setData] by a bare client with the nodes' session timeout");
+    report
+        .about("zookeeper: multi[check, setData] by a bare client with the nodes' session timeout; a tunnel adds TLS");
     report.about("downtime: the longest time between two acknowledged writes around a fault, over all writers");
     report.about("before: the same in the 0.3 s before a fault, as a baseline");
     report.about("the leaders' host: bequest loses its leader and ZooKeeper's at once; etcd loses its leader");

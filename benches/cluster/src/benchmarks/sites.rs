@@ -151,7 +151,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     let rest = options.rest.unwrap_or(Duration::from_millis(run.quick_or(500, 3000)));
     let mut sweep = Sweep {
         options,
-        deployment: Deployment::new(run, Topology::Sites(disks))?,
+        deployment: Deployment::new(run, Topology::Sites(disks))?.closed()?,
         rows,
         repeat: options.repeat.unwrap_or(run.quick_or(1, 3)),
         rest,
@@ -207,7 +207,7 @@ impl Sweep<'_> {
         let quota = format!("--quota-backend-bytes={}", self.options.fill.state_limit().saturating_mul(4));
         let etcd = self.deployment.etcd(&name(contender), &[&[quota.as_str()], contender.arguments()].concat()).await?;
         let members: Vec<_> = SITES.into_iter().zip(etcd_addresses(&etcd)).collect();
-        self.fill(&members).await?;
+        self.fill(&members, None).await?;
         let rows: Vec<Row> = self.rows.iter().filter_map(|row| row.for_etcd()).collect();
         for row in chosen(&rows, &[]).repeat(self.repeat) {
             let trial = self.trial(row, &members, None).await?;
@@ -229,8 +229,9 @@ impl Sweep<'_> {
         nodes.init(Limits { state_bytes: fill.state_limit(), ..default_limits() }, arguments).await?;
         if fill.bytes > 0 {
             let near = placement::move_zookeeper_leader(&ensemble, false).await?;
-            self.fill(&placement::start_nodes(&mut nodes, near, &[]).await?).await?;
-            let counters = Counters::of_zookeeper(zookeeper::leader(&ensemble).await?.address()).await?;
+            let servers = placement::start_nodes(&mut nodes, near, &[]).await?;
+            self.fill(&servers, Some(&nodes)).await?;
+            let counters = Counters::of_zookeeper(zookeeper::leader(&ensemble).await?).await?;
             let held = size_in_words(counters.get("zk_approximate_data_size")? as u64);
             report.about(format!("ZooKeeper held {held} after filling"));
         }
@@ -289,7 +290,7 @@ impl Sweep<'_> {
     async fn trial(&self, row: Row, servers: &[(usize, SocketAddr)], nodes: Option<&Nodes>) -> Result<Trial> {
         let has_fault = !matches!(row, Row::LatencyNear | Row::LatencyFar | Row::Throughput);
         let balancer = self.balancer.as_ref().filter(|_| has_fault);
-        Trial::start(servers, &self.values, self.rest, balancer, nodes.map(|nodes| &nodes.gateway)).await
+        Trial::start(servers, &self.values, self.rest, balancer, nodes).await
     }
 
     /// `other` is the site of a follower, or of the ZooKeeper server to pause.
@@ -317,14 +318,14 @@ impl Sweep<'_> {
         trial.downtime(fault, ensemble).await
     }
 
-    async fn fill(&self, servers: &[(usize, SocketAddr)]) -> Result<()> {
+    async fn fill(&self, servers: &[(usize, SocketAddr)], nodes: Option<&Nodes>) -> Result<()> {
         if self.options.fill.bytes == 0 {
             return Ok(());
         }
         sites::bypass_delay(true)?;
-        let trial = Trial::start(servers, &self.values, Duration::ZERO, None, None).await?;
+        let trial = Trial::start(servers, &self.values, Duration::ZERO, None, nodes).await?;
         let leader = trial.leader(None).await?;
-        self.options.fill.write(trial.into_address(leader)?, &self.values).await?;
+        self.options.fill.write(trial.into_server(leader)?, &self.values).await?;
         sites::bypass_delay(false)
     }
 }

@@ -83,7 +83,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     let quotas = cpu_quota.iter().flat_map(|cores| ["node1", "node2"].map(|name| ControlGroup::cpu(name, *cores)));
     let quotas: Vec<_> =
         quotas.collect::<Result<_, _>>().map_err(anyhow::Error::msg).context("cannot apply --cpu-quota")?;
-    let deployment = Deployment::new(run, Topology::Loopback)?;
+    let deployment = Deployment::new(run, Topology::Loopback)?.closed()?;
     let ensemble = deployment.zookeeper(3, warm_up::LIMIT).await?;
     let mut nodes = deployment.nodes("soak", &ensemble, &program)?;
     nodes.launch(default_limits(), &[]).await?;
@@ -92,7 +92,7 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     }
     let gateway = nodes.gateway.start().await?;
     let client = nodes.client_through(gateway.address, state / bytes as u64);
-    let (servers, credentials) = (nodes.cluster.addresses(), &nodes.cluster.nodes[0].credentials);
+    let (servers, credentials) = (nodes.cluster.addresses(), nodes.credentials());
     let balancer = match haproxy::program() {
         Some(program) => Some(haproxy::start(&program, &servers, credentials, &run.dir).await?),
         None => None,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{ensure, Context, Result};
 use clap::Args;
 
-use crate::deployment::{describe_tls, etcd_settings, Deployment};
+use crate::deployment::{etcd_settings, Deployment, OPEN_TWIN};
 use crate::load::{Kind, Timing};
 use crate::node::PROPOSAL_BYTES_IN_FLIGHT;
 use crate::options::{name, seconds, within, Common, IN_FLIGHT_MAX, VALUE_BYTES_MAX};
@@ -47,22 +47,19 @@ pub(crate) struct Options {
     /// Numbers of connections that etcd and bare ZooKeeper are measured with; 1,4,16 by default.
     #[arg(long, value_name = "CONNECTIONS", value_delimiter = ',', value_parser = within(64))]
     connections: Vec<usize>,
-    /// Runs the nodes with mutual TLS between them and to ZooKeeper. The load uses the library, not a client port.
-    #[arg(long)]
-    tls: bool,
 }
 
 pub(super) async fn run(kind: Kind, options: &Options, run: &Run, report: &mut Report) -> Result<()> {
     let plan = Plan::new(kind, options, run.common.quick);
     let parts = plan.parts();
     ensure!(!parts.is_empty(), "no measurement is selected: check --only and --in-flight");
-    describe(&plan, options.tls, report);
+    describe(&plan, report);
     let mut all = Vec::new();
     let ended = async {
         for part in &parts {
             let name = format!("{} ZooKeeper servers, values of up to {} B", part.servers, part.largest);
             let measure = async |deployment: Deployment<'_>| {
-                let mut systems = Systems::start(kind, part, &deployment.with_tls(options.tls)).await?;
+                let mut systems = Systems::start(kind, part, &deployment.closed()?).await?;
                 take_turns(&mut systems, part, &plan, run, &mut all).await
             };
             Deployment::part(run, &name, measure).await?;
@@ -99,11 +96,14 @@ async fn take_turns(systems: &mut Systems, part: &Part, plan: &Plan, run: &Run, 
     Ok(())
 }
 
-fn describe(plan: &Plan, tls: bool, report: &mut Report) {
+fn describe(plan: &Plan, report: &mut Report) {
     let Timing { warm_up, seconds } = plan.timing;
     report.detail("timing", plan.timing);
     report.about(format!("{} repetitions of {seconds} s after {warm_up} s of warm-up", plan.repeat));
-    report.about(describe_tls(tls));
+    report.about("bequest: the load uses the library, not a client port; a tunnel adds TLS for the bare clients");
+    if plan.contenders.contains(&Contender::BequestOpen) {
+        report.about(OPEN_TWIN);
+    }
     report.about("load: closed loop, with a fixed number of requests in flight");
     report.about("etcd: three members, default timers; gRPC to its leader, put and linearizable range");
     report.about(format!(

@@ -1,30 +1,29 @@
 //! `bequest gateway` in front of the nodes.
 
-use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use bequest_harness::{free_address, Authority, Cluster, Process};
+use bequest_harness::{free_address, Cluster, Process, Security};
 
 use crate::wait::SETTLE_TIMEOUT;
 
 /// What is needed to start a gateway for one cluster.
 pub(crate) struct Launcher {
     program: PathBuf,
-    options: Vec<OsString>,
+    endpoints: String,
+    security: Security,
     log: PathBuf,
 }
 
 impl Launcher {
-    pub(super) fn new(cluster: &Cluster, authority: Option<&Authority>, dir: &Path) -> Self {
-        let mut options = vec![format!("--endpoints={}", cluster.endpoints()).into()];
-        if let Some(authority) = authority {
-            let issued = authority.issue("gateway", &["bequest-read-only"]);
-            options.extend(["--cacert".into(), authority.ca().into()]);
-            options.extend(["--cert".into(), issued.certificate.into(), "--key".into(), issued.key.into()]);
+    pub(super) fn new(cluster: &Cluster, security: &Security, dir: &Path) -> Self {
+        Self {
+            program: cluster.nodes[0].program.clone(),
+            endpoints: cluster.endpoints(),
+            security: security.clone(),
+            log: dir.join("gateway.log"),
         }
-        Self { program: cluster.nodes[0].program.clone(), options, log: dir.join("gateway.log") }
     }
 
     /// Whether the program has the subcommand. `--program` may name a release that predates it.
@@ -39,7 +38,8 @@ impl Launcher {
         std::fs::write(&self.log, "")?;
         let address = free_address()?;
         let command = Process::builder(&self.program).arg("gateway").arg(format!("--listen={address}"));
-        let process = command.args(&self.options).env("BEQUEST_LOG", "info").log(&self.log).spawn()?;
+        let command = self.security.configure_gateway(command).args(["--endpoints", &self.endpoints]);
+        let process = command.env("BEQUEST_LOG", "info").log(&self.log).spawn()?;
         process.wait_for_log("it leads", SETTLE_TIMEOUT).await?;
         Ok(Gateway { address, log: self.log.clone(), process })
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Context, Result};
+use bequest::security::ClientCredentials;
 use bequest::Limits;
 use bequest_harness::client::{Client, Status};
 use bequest_harness::{Cluster, Node};
@@ -74,8 +75,9 @@ impl Nodes {
         const BODY: &str = r#"{"group":"kv"}"#;
         let node = &self.cluster.nodes[leader];
         let mut stream = node.credentials.connect(&node.http.to_string(), b"http/1.1").await?;
-        let head =
-            "POST /leader/transfer HTTP/1.1\r\nHost: node\r\nConnection: close\r\nContent-Type: application/json";
+        let mut head = format!("POST /leader/transfer HTTP/1.1\r\nHost: {}\r\n", node.http);
+        head.extend(node.credentials.current_token().map(|token| format!("Authorization: Bearer {token}\r\n")));
+        head.push_str("Connection: close\r\nContent-Type: application/json");
         stream.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{BODY}", BODY.len()).as_bytes()).await?;
         let mut response = String::new();
         tokio::time::timeout(self.timeout, stream.read_to_string(&mut response)).await??;
@@ -137,10 +139,10 @@ impl Nodes {
 
     /// Starts writers behind the gateway and HAProxy.
     pub(crate) async fn balanced(&self, balancer: &Balancer, recovery_timeout: Duration) -> Result<Balanced> {
-        let (credentials, values) = (&self.cluster.nodes[0].credentials, self.values.clone());
-        let tls = credentials.clone();
+        let (credentials, values) = (self.credentials(), self.values.clone());
+        let own = credentials.clone();
         let connect = move |address: SocketAddr| {
-            let client = Client::with_tls(recovery_timeout, tls.clone());
+            let client = Client::with_credentials(recovery_timeout, &own);
             Arc::new(Http { client, servers: vec![address], keys: WRITER_KEYS, digits: 4, values: values.clone() })
         };
         balancer.start(&self.cluster.addresses(), Some(&self.gateway), credentials, connect, recovery_timeout).await
@@ -162,6 +164,10 @@ impl Nodes {
     }
 
     pub(crate) fn client(&self, timeout: Duration) -> Client {
-        Client::with_tls(timeout, self.cluster.nodes[0].credentials.clone())
+        Client::with_credentials(timeout, self.credentials())
+    }
+
+    pub(crate) fn credentials(&self) -> &ClientCredentials {
+        &self.cluster.nodes[0].credentials
     }
 }

@@ -11,7 +11,7 @@ use bequest_harness::ZooKeeperServer;
 use tokio::task::JoinSet;
 use zookeeper_client::{Client, Error};
 
-use crate::load::bare::{connect, PERSISTENT};
+use crate::load::bare::{connect, Entrances, PERSISTENT};
 use crate::machine::busy_threads;
 
 /// The usual limit on a warm-up.
@@ -31,11 +31,12 @@ const COMPILER_THREADS: [&str; 2] = ["C1 CompilerThre", "C2 CompilerThre"];
 pub(super) async fn run(servers: &[ZooKeeperServer], limit: Duration) -> Result<()> {
     println!("warming up ZooKeeper for up to {limit:?}");
     let mut compilers = Compilers::watch(servers, limit);
-    let client = connect(&servers[0].address().to_string()).await?;
+    let entrances = Entrances::to(servers).await?;
+    let client = connect(&entrances.addresses()[0]).await?;
     client.create(ROOT, b"", &PERSISTENT).await?;
     let (done, mut workers) = (Arc::<AtomicBool>::default(), JoinSet::new());
-    for server in servers.iter().cycle().take(servers.len() * SESSIONS_PER_SERVER) {
-        let session = connect(&server.address().to_string()).await?;
+    for address in entrances.addresses().iter().cycle().take(servers.len() * SESSIONS_PER_SERVER) {
+        let session = connect(address).await?;
         workers.spawn(keep_working(session, format!("{ROOT}/{}", workers.len()), done.clone()));
     }
     while compilers.are_busy() {
@@ -60,9 +61,9 @@ pub(crate) struct Compilers {
 }
 
 impl Compilers {
-    pub(crate) fn watch(servers: &[ZooKeeperServer], limit: Duration) -> Self {
+    pub(crate) fn watch<'a>(servers: impl IntoIterator<Item = &'a ZooKeeperServer>, limit: Duration) -> Self {
         Self {
-            pids: servers.iter().filter_map(ZooKeeperServer::pid).collect(),
+            pids: servers.into_iter().filter_map(ZooKeeperServer::pid).collect(),
             began: Instant::now(),
             limit,
             last: None,

@@ -24,7 +24,7 @@ pub(crate) struct Worker {
 impl Worker {
     /// Creates the groups, and starts the second node once the first leads them all.
     pub(crate) async fn start_pair([first, second]: [node::Options; 2], limits: Limits) -> Result<[Self; 2]> {
-        node::init_groups(&first.keeper, first.group_names(), limits).await?;
+        node::init_groups(first.address()?, first.group_names(), limits).await?;
         let mut leader = Self::start(first).await?;
         leader.order(Order::Lead).await?;
         Ok([leader, Self::start(second).await?])

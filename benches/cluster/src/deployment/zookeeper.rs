@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest_harness::{four_letter_word, Ensemble, ZooKeeperServer, ZooKeeperServerBuilder};
+use bequest_harness::{Ensemble, ZooKeeperServer, ZooKeeperServerBuilder};
 
 use crate::options::Common;
 
@@ -47,7 +47,7 @@ pub(crate) async fn received(ensemble: &Ensemble) -> Result<u64> {
 }
 
 async fn statistic(server: &ZooKeeperServer, prefix: &str, radix: u32) -> Result<u64> {
-    let text = four_letter_word(server.address(), "srvr").await?;
+    let text = server.ask("srvr").await?;
     let number = text.lines().find_map(|line| u64::from_str_radix(line.strip_prefix(prefix)?.trim(), radix).ok());
     number.with_context(|| format!("unexpected response: {text}"))
 }

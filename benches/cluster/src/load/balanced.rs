@@ -10,7 +10,7 @@ use bequest::security::ClientCredentials;
 use bequest_harness::Process;
 use clap::Args;
 
-use super::grpc::Grpc;
+use super::grpc::{Grpc, Server};
 use super::values::Values;
 use super::writers::{Window, Writers};
 use super::Target;
@@ -101,18 +101,14 @@ impl Balancer {
         &self,
         servers: &[SocketAddr],
         gateway: Option<&gateway::Launcher>,
+        credentials: &ClientCredentials,
         values: &Values,
         recovery_timeout: Duration,
     ) -> Result<Balanced> {
         let values = values.clone();
-        self.start(
-            servers,
-            gateway,
-            &ClientCredentials::default(),
-            move |address| Grpc::new(&[address], &values),
-            recovery_timeout,
-        )
-        .await
+        let own = credentials.clone();
+        let connect = move |address| Grpc::new(&[Server { address, credentials: own.clone() }], &values);
+        self.start(servers, gateway, credentials, connect, recovery_timeout).await
     }
 
     /// Returns when the clients are ready for a fault. `connect` makes a client of one address.

@@ -12,12 +12,13 @@ use bequest::etcd::client::Call;
 use bequest::etcd::proto::{
     CompactionRequest, MoveLeaderRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
+use bequest::security::ClientCredentials;
 use http::uri::{PathAndQuery, Uri};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tonic::body::Body;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
@@ -30,18 +31,33 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
+/// A client port, and the credentials for it. An address converts into one without any.
+#[derive(Clone, Debug)]
+pub(crate) struct Server {
+    pub(crate) address: SocketAddr,
+    pub(crate) credentials: ClientCredentials,
+}
+
+impl From<SocketAddr> for Server {
+    fn from(address: SocketAddr) -> Self {
+        Self { address, credentials: ClientCredentials::default() }
+    }
+}
+
 /// One connection. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     sender: SendRequest<Body>,
     origin: Uri,
+    authorization: Option<AsciiMetadataValue>,
 }
 
 impl Connection {
-    pub(crate) async fn open(server: SocketAddr) -> Result<Self> {
-        let stream = TcpStream::connect(server).await.context("cannot connect")?;
-        stream.set_nodelay(true)?;
-        Self::over(stream, server).await
+    pub(crate) async fn open(server: impl Into<Server>) -> Result<Self> {
+        let Server { address, credentials } = server.into();
+        let stream = credentials.connect(&address.to_string(), b"h2").await.context("cannot connect")?;
+        let authorization = credentials.current_token().map(|token| format!("Bearer {token}").parse()).transpose()?;
+        Ok(Self { authorization, ..Self::over(stream, address).await? })
     }
 
     pub(crate) async fn over(
@@ -57,7 +73,7 @@ impl Connection {
             .await?;
         // A connection error is reported by the next request.
         tokio::spawn(connection);
-        Ok(Self { sender, origin: format!("http://{server}").parse()? })
+        Ok(Self { sender, origin: format!("http://{server}").parse()?, authorization: None })
     }
 
     /// Makes one unary call, without retries.
@@ -73,7 +89,10 @@ impl Connection {
         tokio::time::timeout(timeout, self.call(request)).await.map_err(|_| Status::deadline_exceeded("timed out"))?
     }
 
-    async fn call<C: Call>(&self, request: Request<C>) -> Result<C::Response, Status> {
+    async fn call<C: Call>(&self, mut request: Request<C>) -> Result<C::Response, Status> {
+        if let Some(value) = &self.authorization {
+            request.metadata_mut().insert("authorization", value.clone());
+        }
         let mut sender = self.sender.clone();
         let transport = tower::service_fn(move |request| sender.send_request(request));
         let path = PathAndQuery::from_static(C::PATH);
@@ -87,20 +106,20 @@ impl Connection {
 /// Puts and ranges, with one connection per route. A route connects on first use, and again after a disconnection.
 #[derive(Debug)]
 pub(crate) struct Grpc {
-    routes: Vec<(SocketAddr, Mutex<Option<Connection>>)>,
+    routes: Vec<(Server, Mutex<Option<Connection>>)>,
     values: Values,
 }
 
 impl Grpc {
     /// One route to each server.
-    pub(crate) fn new(servers: &[SocketAddr], values: &Values) -> Arc<Self> {
-        let routes = servers.iter().map(|server| (*server, Mutex::default())).collect();
+    pub(crate) fn new(servers: &[impl Clone + Into<Server>], values: &Values) -> Arc<Self> {
+        let routes = servers.iter().map(|server| (server.clone().into(), Mutex::default())).collect();
         Arc::new(Self { routes, values: values.clone() })
     }
 
     /// Several routes to one server. They connect now, so that concurrent requests share them from the start.
-    pub(crate) async fn connect(server: SocketAddr, connections: usize, values: &Values) -> Result<Arc<Self>> {
-        let client = Self::new(&vec![server; connections], values);
+    pub(crate) async fn connect(server: impl Into<Server>, connections: usize, values: &Values) -> Result<Arc<Self>> {
+        let client = Self::new(&vec![server.into(); connections], values);
         for route in 0..connections {
             client.connection(route).await?;
         }
@@ -113,7 +132,7 @@ impl Grpc {
         if let Some(connection) = open {
             return Ok(connection);
         }
-        let connection = Connection::open(*server).await?;
+        let connection = Connection::open(server.clone()).await?;
         *lock(slot) = Some(connection.clone());
         Ok(connection)
     }
@@ -142,17 +161,19 @@ pub(crate) fn check_range(response: &RangeResponse) -> Result<()> {
     Ok(())
 }
 
-pub(crate) async fn status(server: SocketAddr) -> Result<StatusResponse> {
+pub(crate) async fn status(server: impl Into<Server>) -> Result<StatusResponse> {
+    let server = server.into();
+    let address = server.address;
     let status = Connection::open(server).await?.ask_within(StatusRequest {}, STATUS_TIMEOUT).await;
-    status.with_context(|| format!("no status from {server}"))
+    status.with_context(|| format!("no status from {address}"))
 }
 
 /// Waits until all servers name the same leader, and returns its position. One that was paused may be out of date.
-pub(crate) async fn leader(servers: &[SocketAddr]) -> Result<usize> {
+pub(crate) async fn leader(servers: &[impl Clone + Into<Server>]) -> Result<usize> {
     let agreed = async || {
         let mut statuses = Vec::new();
         for server in servers {
-            let Ok(status) = status(*server).await else { return Ok(None) };
+            let Ok(status) = status(server.clone()).await else { return Ok(None) };
             statuses.push((status.header.unwrap_or_default().member_id, status.leader));
         }
         Ok(statuses.iter().position(|(id, _)| statuses.iter().all(|(_, leader)| leader == id)))
@@ -168,8 +189,10 @@ pub(crate) async fn move_leader(leader: SocketAddr, successor: SocketAddr) -> Re
 }
 
 /// Discards the history up to the current revision. With `physical`, it also waits for the deletion.
-pub(crate) async fn compact(server: SocketAddr, physical: bool) -> Result<()> {
-    let request = CompactionRequest { revision: status(server).await?.header.unwrap_or_default().revision, physical };
+pub(crate) async fn compact(server: impl Into<Server>, physical: bool) -> Result<()> {
+    let server = server.into();
+    let revision = status(server.clone()).await?.header.unwrap_or_default().revision;
+    let request = CompactionRequest { revision, physical };
     match Connection::open(server).await?.ask_within(request, SETTLE_TIMEOUT).await {
         // Nothing was written since the last compaction.
         Err(status) if status.code() == tonic::Code::OutOfRange => Ok(()),

@@ -7,7 +7,7 @@ use anyhow::{ensure, Context, Result};
 use bytes::Bytes;
 use zookeeper_client::{Client, Error};
 
-use super::bare::{connect, connect_with, transact, BALLOT, PERSISTENT};
+use super::bare::{connect, connect_with, transact, Entrances, BALLOT, PERSISTENT};
 use super::threads::Threads;
 use super::values::Values;
 use super::{lock, parallel, Case, Measured, Target, Timing};
@@ -120,14 +120,14 @@ impl Writes {
 
 /// Overwrites a few znodes in one session, which reconnects by itself and is replaced if it expires.
 pub(crate) struct Updates {
-    servers: String,
+    servers: Entrances,
     client: Mutex<Client>,
     values: Values,
 }
 
 impl Updates {
-    pub(crate) async fn connect(servers: String, values: &Values) -> Result<Arc<Self>> {
-        let client = connect_with(&servers, NODE_SESSION_TIMEOUT).await?;
+    pub(crate) async fn connect(servers: Entrances, values: &Values) -> Result<Arc<Self>> {
+        let client = connect_with(&servers.joined(), NODE_SESSION_TIMEOUT).await?;
         for path in (0..UPDATED_ZNODES).map(Self::path).chain([BALLOT.to_owned()]) {
             create_if_missing(&client, &path).await?;
         }
@@ -147,7 +147,7 @@ impl Target for Updates {
         writer.add_set_data(&Self::path(number), &self.values.value(number, bytes), None)?;
         let result = writer.commit().await;
         if result.is_err() && client.state().is_terminated() {
-            let replacement = connect_with(&self.servers, NODE_SESSION_TIMEOUT).await?;
+            let replacement = connect_with(&self.servers.joined(), NODE_SESSION_TIMEOUT).await?;
             *lock(&self.client) = replacement;
         }
         Ok(result.map(drop)?)
@@ -156,11 +156,12 @@ impl Target for Updates {
 
 /// Opens a session for each write, with a route to each server. That needs a quorum, and unlike a write in an old
 /// session, it does not depend on the library's reconnection delay.
-pub(crate) struct Sessions(pub(crate) Vec<String>);
+pub(crate) struct Sessions(pub(crate) Entrances);
 
 impl Target for Sessions {
     async fn write(&self, route: usize, _number: u64, _bytes: usize) -> Result<()> {
-        let opened = Client::connector().with_fail_eagerly().connect(&self.0[route % self.0.len()]).await;
+        let servers = self.0.addresses();
+        let opened = Client::connector().with_fail_eagerly().connect(&servers[route % servers.len()]).await;
         if opened.is_err() {
             // A flood of refused connections would slow the election down.
             tokio::time::sleep(Duration::from_millis(10)).await;

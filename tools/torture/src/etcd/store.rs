@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bequest_harness::client::RequestError;
 use bequest_harness::gateway::{bytes, list, number, prefix, text, Gateway};
+use bequest_harness::ClientCredentials;
 use serde_json::{json, Value as Json};
 
 use super::journal::{Journal, Read, Transaction, Write, ROLE};
@@ -23,8 +24,8 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    pub(crate) fn new(timeout: Duration, journal: Arc<Journal>) -> Self {
-        Self { gateway: Gateway::new(timeout), journal }
+    pub(crate) fn new(timeout: Duration, credentials: &ClientCredentials, journal: Arc<Journal>) -> Self {
+        Self { gateway: Gateway::with_credentials(timeout, credentials), journal }
     }
 
     pub(crate) fn with_deadlines(self) -> Self {

@@ -208,6 +208,10 @@ fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Repo
     for theirs in all.iter().filter(|series| series.fault == ours.fault && series.has_recovered()) {
         let goal = match theirs.contender {
             Contender::Bequest => continue,
+            Contender::BequestOpen => {
+                report.ratio(format!("{fault}: bequest / bequest-open"), divide(ours, theirs), Some(AtMost(1.1)));
+                continue;
+            }
             Contender::Zookeeper => {
                 report.ratio(format!("{fault}: bequest / bare client"), divide(ours, theirs), Some(AtMost(1.1)));
                 continue;
@@ -251,6 +255,12 @@ mod tests {
         let keeper =
             [(Fault::Keeper, Contender::Bequest, &[500.0][..]), (Fault::Keeper, Contender::Zookeeper, &[250.0])];
         assert_eq!(verdicts(false, &keeper), ["500.00 -", "2.00 missed: at most 1.1"]);
+    }
+
+    #[test]
+    fn a_closed_cluster_may_be_down_a_tenth_longer_than_an_open_one() {
+        let all = [(Fault::All, Contender::Bequest, &[240.0][..]), (Fault::All, Contender::BequestOpen, &[200.0])];
+        assert_eq!(verdicts(false, &all), ["240.00 -", "1.20 missed: at most 1.1"]);
     }
 
     #[test]

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure, Context, Result};
 use bequest::limits::default_limits;
-use bequest_harness::{network, Ensemble, Etcd, Process};
+use bequest::security::ClientCredentials;
+use bequest_harness::{network, Ensemble, Etcd, Process, ZooKeeperServer};
 use tokio::time::{sleep, timeout};
 
 use super::clients::Clients;
@@ -16,6 +17,7 @@ use super::{all_dead, Contender, Fault, Options};
 use crate::deployment::nodes::Nodes;
 use crate::deployment::{cable, etcd_addresses, Deployment, Topology};
 use crate::load::balanced::Balancer;
+use crate::load::bare::Entrances;
 use crate::load::grpc::{self, Grpc};
 use crate::load::values::Values;
 use crate::load::writers::Writers;
@@ -28,13 +30,39 @@ const RECONNECTION_TIME: Duration = Duration::from_millis(300);
 
 pub(super) struct Systems<'a> {
     // The nodes are dropped before their servers.
-    nodes: Option<Nodes>,
+    nodes: BTreeMap<Contender, Nodes>,
     /// Paused between their turns. Even when idle, members with fast timers use a quarter of a core.
     etcd: BTreeMap<Contender, Etcd>,
     bare: Option<Arc<Updates>>,
-    pub(super) ensemble: Ensemble,
+    zookeeper: ZooKeeper,
+    open_zookeeper: Option<ZooKeeper>,
     values: Values,
     trial: Trial<'a>,
+}
+
+/// An ensemble, and the name of its cables.
+struct ZooKeeper {
+    ensemble: Ensemble,
+    name: &'static str,
+}
+
+impl ZooKeeper {
+    async fn start(deployment: &Deployment<'_>, options: &Options) -> Result<Self> {
+        let ensemble = deployment.zookeeper(options.servers, options.warm_up()).await?;
+        Ok(Self { ensemble, name: deployment.ensemble_name })
+    }
+
+    async fn launch_nodes(
+        &self,
+        deployment: &Deployment<'_>,
+        contender: Contender,
+        options: &Options,
+    ) -> Result<Nodes> {
+        let mut nodes = deployment.nodes(&name(contender), &self.ensemble, &options.program.find()?)?;
+        nodes.add_options(if options.fast_failover { &["--fast-failover"] } else { &[] });
+        nodes.launch(default_limits(), &[]).await?;
+        Ok(nodes)
+    }
 }
 
 impl<'a> Systems<'a> {
@@ -42,11 +70,23 @@ impl<'a> Systems<'a> {
     pub(super) async fn start(options: &'a Options, run: &Run, all: &[Series]) -> Result<Self> {
         println!("starting the servers");
         let topology = if run.namespaces.is_ok() { Topology::Switch } else { Topology::Loopback };
-        let deployment = Deployment::new(run, topology)?.with_tls(options.tls);
-        let ensemble = deployment.zookeeper(options.servers, options.warm_up()).await?;
-        let (values, trial) = (Values::printable(run.seed), Trial { options, rest: options.rest(run), balancer: None });
-        let mut systems = Self { nodes: None, etcd: BTreeMap::new(), bare: None, ensemble, values, trial };
+        let deployment = Deployment::new(run, topology)?.closed()?;
+        let mut systems = Self {
+            nodes: BTreeMap::new(),
+            etcd: BTreeMap::new(),
+            bare: None,
+            zookeeper: ZooKeeper::start(&deployment, options).await?,
+            open_zookeeper: None,
+            values: Values::printable(run.seed),
+            trial: Trial { options, rest: options.rest(run), balancer: None },
+        };
         let takes_part = |contender| all.iter().any(|series| series.contender == contender);
+        if takes_part(Contender::BequestOpen) {
+            let twin = deployment.open_twin();
+            let zookeeper = systems.open_zookeeper.insert(ZooKeeper::start(&twin, options).await?);
+            let nodes = zookeeper.launch_nodes(&twin, Contender::BequestOpen, options).await?;
+            systems.nodes.insert(Contender::BequestOpen, nodes);
+        }
         for (contender, arguments) in [(Contender::Etcd, Vec::new()), (Contender::EtcdFast, options.etcd_fast_timers())]
         {
             if takes_part(contender) {
@@ -56,15 +96,18 @@ impl<'a> Systems<'a> {
             }
         }
         if takes_part(Contender::Zookeeper) {
-            systems.bare = Some(Updates::connect(systems.ensemble.addresses(), &systems.values).await?);
+            let entrances = Entrances::to(systems.zookeeper.ensemble.servers()).await?;
+            systems.bare = Some(Updates::connect(entrances, &systems.values).await?);
         }
         if takes_part(Contender::Bequest) {
-            let nodes =
-                systems.nodes.insert(deployment.nodes("bequest", &systems.ensemble, &options.program.find()?)?);
-            nodes.add_options(if options.fast_failover { &["--fast-failover"] } else { &[] });
-            nodes.launch(default_limits(), &[]).await?;
+            let nodes = systems.zookeeper.launch_nodes(&deployment, Contender::Bequest, options).await?;
+            systems.nodes.insert(Contender::Bequest, nodes);
         }
         Ok(systems)
+    }
+
+    pub(super) fn zookeeper_servers(&self) -> impl Iterator<Item = &ZooKeeperServer> {
+        self.open_zookeeper.iter().chain([&self.zookeeper]).flat_map(|zookeeper| zookeeper.ensemble.servers())
     }
 
     /// Puts all further load behind proxies.
@@ -76,16 +119,20 @@ impl<'a> Systems<'a> {
     pub(super) async fn measure(&mut self, fault: Fault, contender: Contender) -> Result<Outage> {
         let missing = "the system was not started";
         match contender {
-            Contender::Bequest => {
-                let nodes = self.nodes.as_mut().context(missing)?;
+            Contender::Bequest | Contender::BequestOpen => {
+                let nodes = self.nodes.get_mut(&contender).context(missing)?;
+                let zookeeper = match contender {
+                    Contender::BequestOpen => self.open_zookeeper.as_mut().context(missing)?,
+                    _ => &mut self.zookeeper,
+                };
                 nodes.leader().await?;
-                let outage = self.trial.bequest(fault, nodes, &mut self.ensemble).await?;
+                let outage = self.trial.bequest(fault, &name(contender), nodes, zookeeper).await?;
                 nodes.leader().await?;
                 Ok(outage)
             }
             Contender::Zookeeper => {
                 let clients = self.trial.load(self.bare.as_ref().context(missing)?, 1).await?;
-                self.trial.kill_zookeeper_leader(clients, &mut self.ensemble).await
+                self.trial.kill_zookeeper_leader(clients, &mut self.zookeeper.ensemble).await
             }
             Contender::Etcd | Contender::EtcdFast => {
                 let etcd = self.etcd.get_mut(&contender).context(missing)?;
@@ -120,7 +167,8 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    async fn bequest(&self, fault: Fault, nodes: &mut Nodes, ensemble: &mut Ensemble) -> Result<Outage> {
+    async fn bequest(&self, fault: Fault, name: &str, nodes: &mut Nodes, zookeeper: &mut ZooKeeper) -> Result<Outage> {
+        let ensemble = &mut zookeeper.ensemble;
         let clients = match &self.balancer {
             Some(balancer) => Clients::Balanced(nodes.balanced(balancer, self.options.patience).await?),
             None => self.load(&nodes.writer_client(), 2).await?,
@@ -139,10 +187,10 @@ impl Trial<'_> {
             ensure!(successor.role == "leader", "the leadership has not moved");
             return Ok(Outage { succession: Some(successor.succession), ..outage });
         }
-        let mut cables = vec![cable("bequest", leader)];
+        let mut cables = vec![cable(name, leader)];
         if fault == Fault::Host {
             // It is cut first. In the other order, a failover could begin while ZooKeeper still serves.
-            cables.insert(0, cable("zookeeper", ensemble.wait_for_leader().await?));
+            cables.insert(0, cable(zookeeper.name, ensemble.wait_for_leader().await?));
         }
         let victim = Victim { fault, process: nodes.cluster.nodes[leader].process()?, cables };
         let outage = clients.observe(victim.strike(self.options.patience)).await?;
@@ -167,7 +215,10 @@ impl Trial<'_> {
         // Otherwise the history would grow from fault to fault. The next compaction makes up for one that fails.
         drop(grpc::compact(members[grpc::leader(&members).await?], true).await);
         let clients = match &self.balancer {
-            Some(balancer) => Clients::Balanced(balancer.grpc(&members, None, values, self.options.patience).await?),
+            Some(balancer) => {
+                let anonymous = ClientCredentials::default();
+                Clients::Balanced(balancer.grpc(&members, None, &anonymous, values, self.options.patience).await?)
+            }
             None => self.load(&Grpc::new(&members, values), members.len()).await?,
         };
         if fault.kills_all() {

@@ -30,9 +30,9 @@ pub(super) struct Idle {
 impl Idle {
     /// Waits for `time`. Leaves out the heap, because measuring it is work for ZooKeeper.
     pub(super) async fn measure(server: &ZooKeeperServer, nodes: [u32; 2], time: Duration) -> Result<Self> {
-        let before = Counters::of_zookeeper(server.address()).await?;
+        let before = Counters::of_zookeeper(server).await?;
         tokio::time::sleep(time).await;
-        let after = Counters::of_zookeeper(server.address()).await?;
+        let after = Counters::of_zookeeper(server).await?;
         // The second reading counts itself.
         let requests = after.get("zk_packets_received")? - before.get("zk_packets_received")? - 1.0;
         Ok(Self {

@@ -44,7 +44,7 @@ pub(super) async fn measure(
 ) -> Result<Sustained> {
     let ensemble = deployment.zookeeper(1, warm_up::LIMIT).await?;
     let options = |id| node::Options { fast_failover, ..deployment.embedded(NAME, &ensemble, id) };
-    node::init_groups(&options(1).keeper, vec![GROUP.to_owned()], default_limits()).await?;
+    node::init_groups(options(1).address()?, vec![GROUP.to_owned()], default_limits()).await?;
     let (_node, groups) = options(1).open().await?;
     node::wait_for(&groups, |status| status.role == ReplicaRole::Leader).await.context("the node does not lead")?;
     let follower = Worker::start(options(2)).await?;
@@ -80,7 +80,7 @@ async fn overwrite(
         results.wal_segments_max = results.wal_segments_max.max(status.wal_segments);
         results.resident.iter_mut().zip(pids).for_each(|(samples, pid)| samples.push(resident_mib(pid)));
         // A busy server may not respond in time.
-        if let Ok(counters) = Counters::of_zookeeper(server.address()).await {
+        if let Ok(counters) = Counters::of_zookeeper(server).await {
             let get = |name| counters.get(name).map_or(0, |value| value as u64);
             results.znodes_max = results.znodes_max.max(get("zk_znode_count"));
             results.keeper_bytes_max = results.keeper_bytes_max.max(get("zk_approximate_data_size"));

@@ -1,6 +1,5 @@
 //! The data that both systems get before the first measurement.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -9,7 +8,7 @@ use bequest::etcd::proto::PutRequest;
 use bequest::limits::default_limits;
 use clap::Args;
 
-use crate::load::grpc::{self, Connection};
+use crate::load::grpc::{self, Connection, Server};
 use crate::load::values::Values;
 use crate::load::{self, Target};
 use crate::options::{size, size_in_words};
@@ -63,8 +62,8 @@ impl Fill {
         format!("{written} written first, to a state of {state}, which bequest keeps in {place}")
     }
 
-    pub(super) async fn write(&self, server: SocketAddr, values: &Values) -> Result<()> {
-        let (connection, began) = (Connection::open(server).await?, Instant::now());
+    pub(super) async fn write(&self, server: Server, values: &Values) -> Result<()> {
+        let (connection, began) = (Connection::open(server.clone()).await?, Instant::now());
         let filler = Arc::new(Filler { server, connection, overwrite: self.overwrite, values: values.clone() });
         load::fill(&filler, 0..self.bytes.div_ceil(VALUE_BYTES as u64), VALUE_BYTES, 1).await.context("cannot fill")?;
         println!("wrote {} in {:.1?}", size_in_words(self.bytes), began.elapsed());
@@ -73,7 +72,7 @@ impl Fill {
 }
 
 struct Filler {
-    server: SocketAddr,
+    server: Server,
     connection: Connection,
     overwrite: bool,
     values: Values,
@@ -86,7 +85,7 @@ impl Target for Filler {
         self.connection.ask_within(put, SETTLE_TIMEOUT).await?;
         if self.overwrite && key == 0 {
             // The next compaction makes up for one that fails.
-            drop(grpc::compact(self.server, false).await);
+            drop(grpc::compact(self.server.clone(), false).await);
         }
         Ok(())
     }

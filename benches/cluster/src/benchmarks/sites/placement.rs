@@ -8,7 +8,7 @@ use bequest_harness::{Ensemble, Mode};
 
 use crate::deployment::nodes::Nodes;
 use crate::deployment::sites::{self, NODE_SITES, SITES, THIRD_SITE};
-use crate::load::bare::connect;
+use crate::load::bare::{connect, Entrances};
 use crate::wait::poll;
 
 const ELECTION_ATTEMPTS: u32 = 10;
@@ -42,7 +42,8 @@ pub(super) async fn move_zookeeper_leader(ensemble: &Ensemble, far: bool) -> Res
         // The server with the newest transaction wins, so its rival must miss one. Opening a session is one.
         let (server, rival) = (&ensemble.servers()[wanted], SITES.iter().sum::<usize>() - leader - wanted);
         sites::unplug(rival)?;
-        let _session = connect(&server.address().to_string()).await;
+        let entrance = Entrances::to([server]).await?;
+        let _session = connect(&entrance.joined()).await;
         sites::unplug(leader)?;
         sites::plug(rival)?;
         let leads = async || Ok(server.info().await.ok().filter(|info| info.mode == Mode::Leader));

@@ -5,14 +5,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Context, Result};
+use bequest::security::ClientCredentials;
 use bequest_harness::{Ensemble, ZooKeeperServer};
 use tokio::time::timeout;
 
 use super::results::{Figure, Figures};
 use crate::deployment::disks::Disks;
-use crate::deployment::{gateway, sites};
+use crate::deployment::nodes::Nodes;
+use crate::deployment::sites;
 use crate::load::balanced::{Balanced, Balancer};
-use crate::load::grpc::{self, Grpc};
+use crate::load::bare::Entrances;
+use crate::load::grpc::{self, Grpc, Server};
 use crate::load::values::{Values, SMALL_BYTES};
 use crate::load::writers::{Window, Writers, WRITERS};
 use crate::load::zookeeper::Sessions;
@@ -65,8 +68,9 @@ impl Fault<'_> {
     async fn probe(self, ensemble: &Ensemble) -> Result<Writers> {
         let is_paused = |server: &ZooKeeperServer| matches!(self, Self::Pause(paused) if paused.pid() == server.pid());
         let servers = ensemble.servers().iter().enumerate().filter(|(site, it)| self.spares(*site) && !is_paused(it));
-        let sessions = Arc::new(Sessions(servers.map(|(_, server)| server.address().to_string()).collect()));
-        let writer = Writers::start(&sessions, sessions.0.len(), 1, TIMEOUT);
+        let entrances = Entrances::to(servers.map(|(_, server)| server)).await?;
+        let routes = entrances.addresses().len();
+        let writer = Writers::start(&Arc::new(Sessions(entrances)), routes, 1, TIMEOUT);
         writer.run_for(Duration::ZERO).await?;
         Ok(writer)
     }
@@ -76,7 +80,7 @@ impl Fault<'_> {
 pub(super) struct Trial {
     sites: Vec<usize>,
     /// The server in each of these sites.
-    addresses: Vec<SocketAddr>,
+    servers: Vec<Server>,
     writers: Writers,
     balanced: Option<Balanced>,
     values: Values,
@@ -89,10 +93,13 @@ impl Trial {
         values: &Values,
         rest: Duration,
         balancer: Option<&Balancer>,
-        gateway: Option<&gateway::Launcher>,
+        nodes: Option<&Nodes>,
     ) -> Result<Self> {
         let (sites, addresses): (Vec<_>, Vec<_>) = servers.iter().copied().unzip();
-        let client = Grpc::new(&addresses, values);
+        let credentials = nodes.map_or_else(ClientCredentials::default, |nodes| nodes.credentials().clone());
+        let servers =
+            Vec::from_iter(addresses.iter().map(|&address| Server { address, credentials: credentials.clone() }));
+        let client = Grpc::new(&servers, values);
         for (route, address) in addresses.iter().enumerate() {
             let write = async || {
                 Ok(timeout(ATTEMPT_TIMEOUT, client.write(route, 0, SMALL_BYTES)).await.ok().and_then(Result::ok))
@@ -102,30 +109,31 @@ impl Trial {
         let writers = Writers::start(&client, addresses.len(), WRITERS, TIMEOUT);
         let (mut balanced, began) = (None, Instant::now());
         if let Some(balancer) = balancer {
-            balanced = Some(balancer.grpc(&addresses, gateway, values, TIMEOUT).await?);
+            let gateway = nodes.map(|nodes| &nodes.gateway);
+            balanced = Some(balancer.grpc(&addresses, gateway, &credentials, values, TIMEOUT).await?);
         }
         writers.run_for(rest.saturating_sub(began.elapsed())).await?;
-        Ok(Self { sites, addresses, writers, balanced, values: values.clone() })
+        Ok(Self { sites, servers, writers, balanced, values: values.clone() })
     }
 
     /// Waits for a leader, in `wanted` if that is given, and returns its site.
     pub(super) async fn leader(&self, wanted: Option<usize>) -> Result<usize> {
         let is_placed = async || {
-            let site = self.sites[grpc::leader(&self.addresses).await?];
+            let site = self.sites[grpc::leader(&self.servers).await?];
             Ok(wanted.is_none_or(|wanted| wanted == site).then_some(site))
         };
         poll("a leader beside ZooKeeper's; load hides the distances, so use an idle machine", TIMEOUT, is_placed).await
     }
 
-    /// Stops the writers, and returns the address of the server in `site`.
-    pub(super) fn into_address(self, site: usize) -> Result<SocketAddr> {
-        Ok(self.addresses[self.sites.iter().position(|it| *it == site).context("no server in this site")?])
+    /// Stops the writers, and returns the server in `site`.
+    pub(super) fn into_server(self, site: usize) -> Result<Server> {
+        Ok(self.servers[self.sites.iter().position(|it| *it == site).context("no server in this site")?].clone())
     }
 
     /// Times single calls to the server in `site`.
     pub(super) async fn latency(self, site: usize) -> Result<Figures> {
         let values = self.values.clone();
-        let client = Grpc::connect(self.into_address(site)?, 1, &values).await?;
+        let client = Grpc::connect(self.into_server(site)?, 1, &values).await?;
         let put = median_time(async || client.write(0, 0, SMALL_BYTES).await).await?;
         Ok(vec![(Figure::Put, put), (Figure::Range, median_time(async || client.read(0, 0).await).await?)])
     }
@@ -133,7 +141,7 @@ impl Trial {
     /// Saturates the server in `site`, for `length` after an equally long warm-up.
     pub(super) async fn throughput(self, site: usize, length: Duration) -> Result<Figures> {
         let values = self.values.clone();
-        let client = Grpc::connect(self.into_address(site)?, 1, &values).await?;
+        let client = Grpc::connect(self.into_server(site)?, 1, &values).await?;
         let measured =
             load::measure(&client, Case::writes(SMALL_BYTES, IN_FLIGHT), Timing::new(length, length)).await?;
         Ok(vec![(Figure::Rate, measured.per_second())])
@@ -169,8 +177,8 @@ impl Trial {
     /// The highest term among the servers that survive `fault`.
     async fn term(&self, fault: Fault<'_>) -> Result<u64> {
         let mut term = 0;
-        for (_, address) in self.sites.iter().zip(&self.addresses).filter(|(site, _)| fault.spares(**site)) {
-            term = term.max(grpc::status(*address).await?.raft_term);
+        for (_, server) in self.sites.iter().zip(&self.servers).filter(|(site, _)| fault.spares(**site)) {
+            term = term.max(grpc::status(server.clone()).await?.raft_term);
         }
         Ok(term)
     }

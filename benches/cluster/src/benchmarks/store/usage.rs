@@ -41,7 +41,7 @@ impl Usage {
             self.disk_bytes = self.disk_bytes.max(free_before.saturating_sub(free));
             self.zookeeper_resident_mib = resident;
             // A busy server may not answer in time.
-            if let Ok(counters) = Counters::of_zookeeper(server.address()).await {
+            if let Ok(counters) = Counters::of_zookeeper(server).await {
                 let bytes = counters.get("zk_approximate_data_size")?;
                 self.zookeeper_data_bytes = self.zookeeper_data_bytes.max(bytes as u64);
             }

@@ -24,6 +24,8 @@ pub(super) enum Contender {
     BequestSynced,
     /// The same as bequest without comparing digests. Measured only if --only names it.
     BequestNoDigests,
+    /// The same as bequest in an open cluster, on its own ensemble. Measured only if --only names it.
+    BequestOpen,
     /// The same two nodes as bequest, through the follower's client handle.
     BequestFollower,
     /// One transaction for each write or read, by the client library that bequest uses.
@@ -41,7 +43,7 @@ impl Contender {
     pub(super) fn pair(self) -> Option<Self> {
         match self {
             Self::BequestFollower => Some(Self::Bequest),
-            Self::Bequest | Self::BequestSynced | Self::BequestNoDigests => Some(self),
+            Self::Bequest | Self::BequestSynced | Self::BequestNoDigests | Self::BequestOpen => Some(self),
             Self::Zookeeper | Self::Threads | Self::Segments | Self::Etcd => None,
         }
     }
@@ -51,7 +53,7 @@ impl Contender {
             Self::BequestSynced | Self::BequestNoDigests => case.kind == Kind::Append,
             Self::Threads => case.in_flight == 1 && case.writers == 0,
             Self::Segments => false,
-            Self::Bequest | Self::BequestFollower | Self::Zookeeper | Self::Etcd => true,
+            Self::Bequest | Self::BequestOpen | Self::BequestFollower | Self::Zookeeper | Self::Etcd => true,
         }
     }
 }
@@ -108,7 +110,7 @@ pub(super) struct Plan {
     servers: Vec<u32>,
     in_flight: Vec<usize>,
     connections: Vec<usize>,
-    contenders: Vec<Contender>,
+    pub(super) contenders: Vec<Contender>,
 }
 
 impl Plan {
@@ -120,7 +122,7 @@ impl Plan {
             Kind::Read => &[1, 256, 4096],
         };
         let is_selected = |contender: &Contender| match contender {
-            Contender::BequestNoDigests => options.only.contains(contender),
+            Contender::BequestNoDigests | Contender::BequestOpen => options.only.contains(contender),
             _ => selects(&options.only, contender),
         };
         Self {

@@ -53,6 +53,9 @@ impl Comparison<'_> {
         let Entry { contender, case, .. } = self.ours.entry;
         let is_append = case.kind == Kind::Append;
         let (is_small, is_saturated) = (case.bytes <= 100, case.in_flight == 4096);
+        if contender == Contender::Bequest {
+            self.add(Contender::BequestOpen, "requests/s", Measured::per_second, Some(AtLeast(0.9)));
+        }
         match contender {
             Contender::BequestFollower if case.in_flight == 1 => {
                 self.add(
@@ -94,7 +97,7 @@ impl Comparison<'_> {
         let ours = self.ours.entry;
         let is_comparable = |theirs: Case| match rival {
             Contender::Segments => true,
-            _ if rival == Contender::Bequest || ours.case.in_flight == 1 => theirs == ours.case,
+            _ if rival.pair().is_some() || ours.case.in_flight == 1 => theirs == ours.case,
             _ => Case { in_flight: ours.case.in_flight, ..theirs } == ours.case,
         };
         let candidates = self.all.iter().filter(|Series { entry, .. }| {
@@ -121,7 +124,7 @@ impl Comparison<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::Contender::{Bequest, BequestFollower, Etcd, Segments, Zookeeper};
+    use super::Contender::{Bequest, BequestFollower, BequestOpen, Etcd, Segments, Zookeeper};
     use super::*;
 
     /// The system, the size of values, the requests in flight, and each repetition's rate and median latency.
@@ -157,6 +160,16 @@ mod tests {
     fn large_writes_are_compared_with_segments_in_bytes() {
         let found = verdicts(&[(Bequest, 65536, 4096, &[(100, 1)]), (Segments, 102_400, 8, &[(128, 1)])]);
         assert_eq!(found, ["0.50 missed: at least 0.7"]);
+    }
+
+    #[test]
+    fn a_closed_cluster_is_compared_with_an_open_one_under_the_same_load() {
+        let found = verdicts(&[
+            (Bequest, 100, 16, &[(80, 1)]),
+            (BequestOpen, 100, 16, &[(100, 1)]),
+            (BequestOpen, 100, 4096, &[(900, 1)]),
+        ]);
+        assert_eq!(found, ["0.80 missed: at least 0.9"]);
     }
 
     #[test]

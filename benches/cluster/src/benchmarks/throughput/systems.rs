@@ -13,6 +13,7 @@ use super::plan::{Contender, Entry, Part};
 use crate::deployment::warm_up::{self, Compilers};
 use crate::deployment::worker::Worker;
 use crate::deployment::{etcd_addresses, etcd_settings, zookeeper, Deployment};
+use crate::load::bare::Entrances;
 use crate::load::grpc::{self, Grpc};
 use crate::load::values::Values;
 use crate::load::zookeeper::Via;
@@ -36,13 +37,14 @@ pub(super) struct Systems {
     /// With its leader's address.
     etcd: Option<(Etcd, SocketAddr)>,
     ensemble: Option<Ensemble>,
+    open_ensemble: Option<Ensemble>,
     values: Values,
 }
 
 impl Systems {
     pub(super) async fn start(kind: Kind, part: &Part, deployment: &Deployment<'_>) -> Result<Self> {
         let values = Values::new(deployment.run.seed);
-        let mut systems = Self { pairs: BTreeMap::new(), etcd: None, ensemble: None, values };
+        let mut systems = Self { pairs: BTreeMap::new(), etcd: None, ensemble: None, open_ensemble: None, values };
         if part.entries.iter().any(|entry| entry.contender == Contender::Etcd) {
             let etcd = deployment.etcd("etcd", etcd_settings(part.largest)).await?;
             let members = etcd_addresses(&etcd);
@@ -60,6 +62,14 @@ impl Systems {
             if systems.pairs.contains_key(&contender) {
                 continue;
             }
+            let twin = deployment.open_twin();
+            let (deployment, ensemble) = match contender {
+                Contender::BequestOpen => {
+                    let ensemble = twin.zookeeper(part.servers, warm_up::LIMIT).await?;
+                    (&twin, &*systems.open_ensemble.insert(ensemble))
+                }
+                _ => (deployment, &*ensemble),
+            };
             let options = [1, 2].map(|id| node::Options {
                 synced: contender == Contender::BequestSynced,
                 no_digests: contender == Contender::BequestNoDigests,
@@ -77,7 +87,7 @@ impl Systems {
     pub(super) async fn warm_up(&mut self, entry: &Entry, timing: Timing, once: bool) -> Result<()> {
         let case = Case { in_flight: entry.case.in_flight.max(FIRST_WARM_UP_IN_FLIGHT), ..entry.case };
         let timing = Timing { warm_up: 0.0, seconds: timing.warm_up * FIRST_WARM_UP_FACTOR };
-        let mut compilers = Compilers::watch(self.ensemble.as_ref().map_or(&[], Ensemble::servers), warm_up::LIMIT);
+        let mut compilers = Compilers::watch(self.ensembles().flat_map(Ensemble::servers), warm_up::LIMIT);
         while compilers.are_busy() {
             self.measure(&Entry { case, ..*entry }, timing).await?;
             if once {
@@ -88,7 +98,9 @@ impl Systems {
     }
 
     pub(super) async fn measure(&mut self, entry: &Entry, timing: Timing) -> Result<Measured> {
-        self.settle().await?;
+        for ensemble in self.ensembles() {
+            settle(ensemble).await?;
+        }
         let Entry { case, contender, connections, .. } = *entry;
         if let Some(pair) = contender.pair().and_then(|pair| self.pairs.get_mut(&pair)) {
             return pair[usize::from(contender == Contender::BequestFollower)].measure(case, timing).await;
@@ -103,17 +115,21 @@ impl Systems {
         // The leader is the best case for a bare client. Nodes get all addresses, and choose for themselves.
         let server = zookeeper::leader(self.ensemble.as_ref().context("ZooKeeper was not started")?).await?;
         let via = if contender == Contender::Threads { Via::Threads } else { Via::Sessions(connections) };
-        load::zookeeper::measure(&server.address().to_string(), via, &self.values, case, timing).await
+        let entrance = Entrances::to([server]).await?;
+        load::zookeeper::measure(&entrance.joined(), via, &self.values, case, timing).await
     }
 
-    /// Waits for the background work of the previous load, such as the upload of a snapshot. Then frees disk space.
-    async fn settle(&self) -> Result<()> {
-        let Some(ensemble) = &self.ensemble else { return Ok(()) };
-        for server in ensemble.servers() {
-            server.wait_until_serving().await?;
-        }
-        let received = async || zookeeper::received(ensemble).await;
-        zookeeper::wait_until_quiet(received, QUIET_REQUESTS, QUIET_INTERVAL, QUIET_INTERVALS_MAX).await?;
-        Ok(zookeeper::purge(ensemble).await?)
+    fn ensembles(&self) -> impl Iterator<Item = &Ensemble> {
+        self.ensemble.iter().chain(&self.open_ensemble)
     }
+}
+
+/// Waits for the background work of the previous load, such as the upload of a snapshot. Then frees disk space.
+async fn settle(ensemble: &Ensemble) -> Result<()> {
+    for server in ensemble.servers() {
+        server.wait_until_serving().await?;
+    }
+    let received = async || zookeeper::received(ensemble).await;
+    zookeeper::wait_until_quiet(received, QUIET_REQUESTS, QUIET_INTERVAL, QUIET_INTERVALS_MAX).await?;
+    Ok(zookeeper::purge(ensemble).await?)
 }
