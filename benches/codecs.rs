@@ -5,7 +5,7 @@
 use std::hint::black_box;
 
 use bequest_recovery::entry::{Entry, Position};
-use bequest_recovery::record::{self, Addresses, Ballot, Uuid, FORMAT};
+use bequest_recovery::record::{self, Addresses, Ballot, FORMAT, Uuid};
 use bequest_recovery::segment;
 use bytes::{Bytes, BytesMut};
 use criterion::{Criterion, Throughput};

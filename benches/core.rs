@@ -15,7 +15,7 @@ use bequest::unstable::replica::{
     Answer, Apply, Config, Core, DiskEffect, DiskEvent, Effect, GroupEffect, GroupInput, GroupNumber, Input, Join,
     KeeperEffect, MachineEffect, MachineEvent, NodeEffect, NodeId, Now, PeerEffect, Token,
 };
-use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup};
+use bequest_recovery::genesis::{NewGroup, cluster_parents, cluster_record};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, SessionNumber};
 use bequest_recovery::model::{SessionId, ZooModel};
 use bequest_recovery::record::{Addresses, Limits, Uuid};

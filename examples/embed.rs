@@ -44,7 +44,7 @@ impl Restore for Restored<'_> {
     }
 
     fn finish(self: Box<Self>, _applied: u64, _rows: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
-        self.0 .0 = self.1;
+        self.0.0 = self.1;
         Ok(())
     }
 }

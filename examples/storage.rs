@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::routing::{get, post};
-use axum::{body::Bytes, http::StatusCode, Router};
+use axum::{Router, body::Bytes, http::StatusCode};
 use bequest::limits::LARGE_PROPOSAL_BYTES_MAX;
 use bequest::session::SessionRequest;
-use bequest::{http::HttpError, Node, TypedClient, TypedStateMachine};
+use bequest::{Node, TypedClient, TypedStateMachine, http::HttpError};
 use serde_bytes::ByteBuf;
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The default state limit of a group. It must be the same on every node.
 const STATE_BYTES_MAX: usize = 512 << 20;

@@ -2,9 +2,9 @@
 use std::collections::BTreeMap;
 
 use axum::extract::{Path, State};
-use axum::{routing::get, Router};
-use bequest::{http::HttpError, Node, TypedClient, TypedStateMachine};
-use tokio::signal::unix::{signal, SignalKind};
+use axum::{Router, routing::get};
+use bequest::{Node, TypedClient, TypedStateMachine, http::HttpError};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The holder of each reserved seat.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]

@@ -7,7 +7,7 @@
 
 pub use bequest_storage::SyncingWriter;
 
-pub use crate::state_machine::durable::{adapter::Durable, CopyKind, CopyOpener, DurableStateMachine};
+pub use crate::state_machine::durable::{CopyKind, CopyOpener, DurableStateMachine, adapter::Durable};
 pub use crate::state_machine::files::{CopyJob, CouldNotCheck, Error, Received, Result, Staging};
 pub use crate::state_machine::traits::FlushJob;
 

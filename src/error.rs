@@ -79,7 +79,9 @@ pub enum ProposeError {
     #[error("node is shutting down")]
     ShuttingDown,
     /// A session's request was addressed to a different group. The call had no effect.
-    #[error("request sent to another group: name={name} uuid={found}, session's group uuid={expected}; send it to a replica of the group that opened the session")]
+    #[error(
+        "request sent to another group: name={name} uuid={found}, session's group uuid={expected}; send it to a replica of the group that opened the session"
+    )]
     OtherGroup {
         /// The name of the group that the request was addressed to.
         name: String,
@@ -181,13 +183,17 @@ fn rollback_remedy(found: &str) -> &'static str {
 #[non_exhaustive]
 pub enum GroupError {
     /// ZooKeeper has no metadata for the group. Joining never creates a group.
-    #[error("no such group: path={path}; check the ZooKeeper path. A new group is created once, with `bequest init`. If it was there, ZooKeeper lost it: restore ZooKeeper's data, and keep the nodes' directories")]
+    #[error(
+        "no such group: path={path}; check the ZooKeeper path. A new group is created once, with `bequest init`. If it was there, ZooKeeper lost it: restore ZooKeeper's data, and keep the nodes' directories"
+    )]
     NoSuchGroup {
         /// The path of the missing znode.
         path: String,
     },
     /// The local disk belongs to another group of the same name.
-    #[error("other group: name={name} local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory. Only if every group in it was restored from a backup, empty the directory with `mv DIR/rocksdb DIR/old-1`")]
+    #[error(
+        "other group: name={name} local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory. Only if every group in it was restored from a backup, empty the directory with `mv DIR/rocksdb DIR/old-1`"
+    )]
     OtherGroup {
         /// The group's name.
         name: String,
@@ -205,7 +211,9 @@ pub enum GroupError {
         voters: Vec<u64>,
     },
     /// This node has been removed from the group. Its local data is kept.
-    #[error("removed from the group: node={node} members={members:?}; retire this node, or run `bequest member add {node}` and restart it or join again")]
+    #[error(
+        "removed from the group: node={node} members={members:?}; retire this node, or run `bequest member add {node}` and restart it or join again"
+    )]
     Removed {
         /// This node.
         node: u64,
@@ -213,7 +221,9 @@ pub enum GroupError {
         members: Vec<u64>,
     },
     /// The group has been deleted. A running node erases its copy within seconds, and any other after it is opened.
-    #[error("group was deleted: name={name} uuid={uuid}; to reuse the name, run `bequest init` and restart this node or join again")]
+    #[error(
+        "group was deleted: name={name} uuid={uuid}; to reuse the name, run `bequest init` and restart this node or join again"
+    )]
     Deleted {
         /// The group's name.
         name: String,
@@ -251,7 +261,9 @@ pub enum GroupError {
     },
     /// An object in the snapshot store is missing or corrupt, no other snapshot avoids it, and no member has the
     /// state to replace it. It is never skipped.
-    #[error("unreadable in the snapshot store: object={object} {what}; no node has the state to replace it, so put the object back and restart this node or join again, or restore a backup")]
+    #[error(
+        "unreadable in the snapshot store: object={object} {what}; no node has the state to replace it, so put the object back and restart this node or join again, or restore a backup"
+    )]
     #[non_exhaustive]
     ObjectUnreadable {
         /// The object's URL.
@@ -270,15 +282,15 @@ pub enum GroupError {
         max: u32,
     },
     /// Another ZooKeeper client wrote to this leader's WAL.
-    #[error("wal conflict: path={path} differs from what this leader wrote; two writers: stop the other ZooKeeper client, then run `bequest doctor`")]
+    #[error(
+        "wal conflict: path={path} differs from what this leader wrote; two writers: stop the other ZooKeeper client, then run `bequest doctor`"
+    )]
     WalConflict {
         /// The znode's path.
         path: String,
     },
     /// ZooKeeper denies access.
-    #[error(
-        "access denied by zookeeper: path={path}; check the ACL, and look for a wrong secret or wrong credentials"
-    )]
+    #[error("access denied by zookeeper: path={path}; check the ACL, and look for a wrong secret or wrong credentials")]
     Denied {
         /// The znode's path.
         path: String,
@@ -301,7 +313,9 @@ pub enum GroupError {
         what: String,
     },
     /// The durable state machine holds the state of a different group.
-    #[error("state machine belongs to another group: stored uuid={stored} joined uuid={joined}; check the ZooKeeper path, the group name and the location of the state machine's data. Only if the group was restored from a backup, move that data aside")]
+    #[error(
+        "state machine belongs to another group: stored uuid={stored} joined uuid={joined}; check the ZooKeeper path, the group name and the location of the state machine's data. Only if the group was restored from a backup, move that data aside"
+    )]
     ForeignState {
         /// The UUID of the group that wrote the state.
         stored: Uuid,
@@ -309,7 +323,9 @@ pub enum GroupError {
         joined: Uuid,
     },
     /// The durable state machine has lost client sessions that the library gave it to store.
-    #[error("state machine lost client session rows: applied={applied}; StateMachine::commit and Restore::finish must store `rows`, and recover must return them. Fix that, then delete the state machine's data to rebuild it from ZooKeeper")]
+    #[error(
+        "state machine lost client session rows: applied={applied}; StateMachine::commit and Restore::finish must store `rows`, and recover must return them. Fix that, then delete the state machine's data to rebuild it from ZooKeeper"
+    )]
     RowsLost {
         /// The index that the state machine recovered.
         applied: u64,
@@ -356,7 +372,9 @@ pub enum RebuildError {
 #[non_exhaustive]
 pub enum NodeError {
     /// The chroot holds no cluster. Starting a node never creates one.
-    #[error("no such cluster: path={path}; check the ZooKeeper path. A new cluster is created once, with `bequest init`. If it was there, ZooKeeper lost it: restore ZooKeeper's data, and keep the nodes' directories")]
+    #[error(
+        "no such cluster: path={path}; check the ZooKeeper path. A new cluster is created once, with `bequest init`. If it was there, ZooKeeper lost it: restore ZooKeeper's data, and keep the nodes' directories"
+    )]
     NoSuchCluster {
         /// The path of the missing znode.
         path: String,
@@ -380,7 +398,9 @@ pub enum NodeError {
         address: String,
     },
     /// Another process registered as this node later.
-    #[error("superseded: id={id} incarnation={incarnation} newer={newer} address={address}; another process runs as this node: stop one of them permanently")]
+    #[error(
+        "superseded: id={id} incarnation={incarnation} newer={newer} address={address}; another process runs as this node: stop one of them permanently"
+    )]
     Superseded {
         /// The node's ID.
         id: u64,
@@ -392,15 +412,15 @@ pub enum NodeError {
         address: String,
     },
     /// ZooKeeper denies access.
-    #[error(
-        "access denied by zookeeper: path={path}; check the ACL, and look for a wrong secret or wrong credentials"
-    )]
+    #[error("access denied by zookeeper: path={path}; check the ACL, and look for a wrong secret or wrong credentials")]
     Denied {
         /// The znode's path.
         path: String,
     },
     /// A record of the node or the cluster is corrupt, or has a newer format.
-    #[error("record refused: path={path} {what}; run a newer release if the format is unsupported, or else `bequest doctor`")]
+    #[error(
+        "record refused: path={path} {what}; run a newer release if the format is unsupported, or else `bequest doctor`"
+    )]
     Record {
         /// The znode's path.
         path: String,

@@ -11,8 +11,8 @@ use bequest_recovery::record::Uuid;
 use bytes::{Bytes, BytesMut};
 
 use crate::replica::{Incarnation, NodeId};
-use crate::wire::frame::{put_frame, Header, FRAME_BYTES_MAX, HEADER_BYTES};
-use crate::wire::handshake::{Hello, Identity, Welcome, HANDSHAKE_BYTES_MAX};
+use crate::wire::frame::{FRAME_BYTES_MAX, HEADER_BYTES, Header, put_frame};
+use crate::wire::handshake::{HANDSHAKE_BYTES_MAX, Hello, Identity, Welcome};
 
 pub use crate::replica::fuzzing::{envelopes, messages};
 

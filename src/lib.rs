@@ -175,5 +175,5 @@ pub use {
     ops::{admin::Admin, backup},
     replica::status::{ReplicaRole, Status},
     state_machine::join_context::JoinContext,
-    state_machine::typed::{codec::CodecError, Typed, TypedStateMachine},
+    state_machine::typed::{Typed, TypedStateMachine, codec::CodecError},
 };

@@ -13,8 +13,8 @@ pub use crate::command::LARGE_PROPOSAL_BYTES_MAX;
 pub use crate::state_machine::traits::CHUNK_BYTES_MAX;
 #[cfg(feature = "node-lite")]
 pub use heap::{
-    limits_for_zookeeper_heap, limits_for_zookeeper_heap_with_store, zookeeper_heap_bytes,
-    zookeeper_heap_bytes_with_store, HeapTooSmall,
+    HeapTooSmall, limits_for_zookeeper_heap, limits_for_zookeeper_heap_with_store, zookeeper_heap_bytes,
+    zookeeper_heap_bytes_with_store,
 };
 
 /// The maximum size of a command that fits one log entry, and of any in the key-value store, in bytes. See `Client::proposal_bytes_max`.

@@ -16,11 +16,11 @@
 //! # }
 //! ```
 
-pub use crate::ops::monitor::doctor::{doctor, doctor_with_read_limit, Diagnosis, Finding, Severity, STORE_READ_BYTES};
-pub use crate::ops::monitor::drill::{drill, DrillError, Transfer};
+pub use crate::ops::monitor::doctor::{Diagnosis, Finding, STORE_READ_BYTES, Severity, doctor, doctor_with_read_limit};
+pub use crate::ops::monitor::drill::{DrillError, Transfer, drill};
 pub use crate::ops::monitor::handle::Monitor;
-pub use crate::ops::monitor::inspect::{inspect, inspect_all, Inspection};
-pub use crate::ops::monitor::metrics::{encode_text, METRICS_CONTENT_TYPE};
+pub use crate::ops::monitor::inspect::{Inspection, inspect, inspect_all};
+pub use crate::ops::monitor::metrics::{METRICS_CONTENT_TYPE, encode_text};
 pub use crate::ops::monitor::overview::{GroupOverview, MemberOverview, Overview, ZooKeeperOverview};
 pub use crate::ops::monitor::page::Page;
 pub use crate::ops::monitor::printable::Printable;

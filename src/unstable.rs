@@ -4,7 +4,7 @@
 #[cfg(feature = "node-lite")]
 pub use crate::{
     client::group::count_overload,
-    node::access::{check_access, with_exposed_port, AccessError},
+    node::access::{AccessError, check_access, with_exposed_port},
     node::listen,
     node::running::wait_for_standbys,
     node::settings::endpoint,
@@ -13,7 +13,7 @@ pub use crate::{
     ops::backup::{rescue::with_likely_limits, restore::check_restore},
     ops::group_builder::with_limits_between,
     ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, NO_ROUTES_REMEDY},
-    ops::monitor::doctor::gateway::{add_foreign_node, add_gateway, Destination},
+    ops::monitor::doctor::gateway::{Destination, add_foreign_node, add_gateway},
     ops::monitor::doctor::members::add_missing_links,
     ops::monitor::doctor::nodes::{add_node_latencies, add_nodes_without_routes, add_store_report},
     ops::monitor::doctor::quorum::{ClientEndpoint, Ensemble},
@@ -24,7 +24,7 @@ pub use crate::{
 pub use crate::{
     ops::http::operator::{Operator, SoleGroup},
     ops::http::operator_routes,
-    port::{announce_shutdown, follow_leadership, label::Label, PortServer},
+    port::{PortServer, announce_shutdown, follow_leadership, label::Label},
 };
 
 // The simulator, the model checker and the benchmarks.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bequest::admin::GroupBuilder;
 use bequest::{Admin, Client, Node, OpenError, Status};
-use bequest_harness::{free_port, ZooKeeperServer};
+use bequest_harness::{ZooKeeperServer, free_port};
 
 #[path = "system/support/counter.rs"]
 mod counter;
@@ -14,7 +14,7 @@ mod counter;
 mod wait;
 
 use counter::Counter;
-use wait::{eventually, require, TIMEOUT};
+use wait::{TIMEOUT, eventually, require};
 
 async fn wait_until_leader(client: &Client) {
     eventually("the leadership", async || require(client.status(), Status::is_serving_leader)).await;

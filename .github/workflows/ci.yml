@@ -18,7 +18,7 @@ jobs:
     # The scripts install Debian's packages, and some tests create namespaces and mounts.
     container:
       # Pinned, because each release of Rust adds lints.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5

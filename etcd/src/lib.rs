@@ -13,4 +13,4 @@ mod server;
 pub mod store;
 
 pub use backend::{Backend, BackendError, BackendStatus, ProposalError, Proposer};
-pub use server::{is_call, is_login, unauthenticated, Access, Connection, Server, ServerConfig, ServerStats};
+pub use server::{Access, Connection, Server, ServerConfig, ServerStats, is_call, is_login, unauthenticated};

@@ -22,7 +22,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keys::{Key, Subject, NAME_BYTES_MAX};
+use keys::{Key, NAME_BYTES_MAX, Subject};
 use pool::{Assignment, Name, Pool};
 
 pub(crate) use keys::PREFIX;

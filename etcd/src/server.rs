@@ -32,12 +32,12 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
+use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::{get, post};
-use axum::Router;
-use http::header::CONTENT_TYPE;
 use http::HeaderMap;
+use http::header::CONTENT_TYPE;
 
 pub use self::caller::Access;
 pub use self::config::ServerConfig;
@@ -45,8 +45,8 @@ pub use self::memory::Connection;
 use self::replica::Replica;
 pub use self::stats::ServerStats;
 use self::wire::Wire;
-use crate::store::Reader;
 use crate::Backend;
+use crate::store::Reader;
 
 /// The gRPC services and the gateway's prefixes. Calls under them that are not supported answer Unimplemented.
 const PREFIXES: [&str; 11] = [
@@ -96,7 +96,7 @@ impl Server {
     /// Completes when this node has caught up with a leader for the first time, or the server shuts down.
     ///
     /// Calls wait until then. A listener that also delays its HTTP/2 handshake keeps gRPC clients on the other nodes.
-    pub fn ready(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub fn ready(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.replica.health.startup()
     }
 

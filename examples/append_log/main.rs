@@ -17,8 +17,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bequest::config::HttpPort;
-use bequest::{durable, Node};
-use tokio::signal::unix::{signal, SignalKind};
+use bequest::{Node, durable};
+use tokio::signal::unix::{SignalKind, signal};
 
 use store::Log;
 

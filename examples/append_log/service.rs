@@ -6,14 +6,14 @@
 //!
 //! After status 504, any part of the body may have been appended. Every other error means that this attempt appended nothing.
 
+use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
-use axum::Router;
 use bequest::durable::DurableClient;
 use bequest::http::{ClientSlot, HttpError};
 use bequest::{Bytes, TypedError};
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use serde_bytes::ByteBuf;
 
 use super::store::{Append, Log, Outcome};

@@ -10,8 +10,8 @@ mod tail;
 mod upload;
 mod writer;
 
-pub use log::{format_indexes, IndexError, LogReader};
+pub use log::{IndexError, LogReader, format_indexes};
 pub use metadata::{Marks, Metadata, Survivor};
-pub use reader::{verify, FileError, FileReader, FileSummary, Item, Prefix};
+pub use reader::{FileError, FileReader, FileSummary, Item, Prefix, verify};
 pub use restore::{Plan, Random, RestoreError, Restored};
 pub use writer::FileWriter;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 pub use crate::format::configuration::Configuration;
 use crate::format::path::{self, GroupPaths, WalName};
-use crate::format::record::{self, Ballot, WalHeader, FORMAT};
+use crate::format::record::{self, Ballot, FORMAT, WalHeader};
 use crate::planted;
 use crate::zk::keeper::{Op, Reason, Refusal, Request};
 

@@ -19,7 +19,7 @@ mod pass;
 mod pin;
 
 use std::collections::BTreeMap;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::pin;
 
@@ -29,7 +29,7 @@ use futures::stream::{self, StreamExt};
 
 use crate::admin::transport::{exists, get};
 use crate::admin::{self, AdminError, GroupView, Transport};
-use crate::format::catalog::{total_bytes, Catalog};
+use crate::format::catalog::{Catalog, total_bytes};
 use crate::format::compression::open_chunk;
 use crate::format::entry::{Entry, Position};
 use crate::format::pack::{ObjectName, Pack};
@@ -37,7 +37,7 @@ use crate::format::record::ChunkName;
 use crate::wal::reader::{End, Pass};
 use crate::zk::keeper::{Outcome, Reason, Request, SessionNumber};
 pub use defect::Defect;
-pub use objects::{fetch, Fetched, ObjectStore, Route, StoreError};
+pub use objects::{Fetched, ObjectStore, Route, StoreError, fetch};
 use pass::{Batch, Chosen, Horizon, RunningPass};
 use pin::Pin;
 
@@ -139,11 +139,7 @@ pub enum ExportError {
 
 impl From<Defect> for ExportError {
     fn from(defect: Defect) -> Self {
-        if defect.is_object {
-            Self::Object(defect)
-        } else {
-            Self::Corrupt(defect)
-        }
+        if defect.is_object { Self::Object(defect) } else { Self::Corrupt(defect) }
     }
 }
 

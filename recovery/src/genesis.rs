@@ -8,7 +8,7 @@ use crate::format::configuration::Configuration;
 use crate::format::entry::{Entry, Position};
 use crate::format::epoch::first_index;
 use crate::format::path::{self, GroupPaths, WalName};
-use crate::format::record::{self, Ballot, Genesis, Limits, Pointer, Uuid, FORMAT};
+use crate::format::record::{self, Ballot, FORMAT, Genesis, Limits, Pointer, Uuid};
 use crate::format::segment;
 use crate::planted;
 use crate::zk::keeper::Op;

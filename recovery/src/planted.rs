@@ -19,7 +19,7 @@ macro_rules! planted {
 }
 
 #[cfg(planted)]
-pub use chosen::{choose, is_any_chosen, is_chosen, Bug};
+pub use chosen::{Bug, choose, is_any_chosen, is_chosen};
 
 #[cfg(planted)]
 mod chosen {

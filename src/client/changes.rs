@@ -31,7 +31,9 @@ pub enum ChangesError {
     /// The changes are not in this node's [history](crate::NodeBuilder::change_history).
     ///
     /// Read the state with [`read_stale`](crate::Client::read_stale), and open a new stream at the returned index plus one.
-    #[error("changes compacted: requested={requested} oldest={oldest}; read the state and resume after its index, or raise change_history")]
+    #[error(
+        "changes compacted: requested={requested} oldest={oldest}; read the state and resume after its index, or raise change_history"
+    )]
     Compacted {
         /// The index that the stream has reached.
         requested: u64,

@@ -45,7 +45,9 @@ pub enum ElectionError {
         node: u64,
     },
     /// This node stepped down, but the target did not take over. Another node, or this one, was elected instead.
-    #[error("transfer target did not take over: node={node} leader={leader}; check that it has joined the group, is a candidate and has caught up")]
+    #[error(
+        "transfer target did not take over: node={node} leader={leader}; check that it has joined the group, is a candidate and has caught up"
+    )]
     NotElected {
         /// The target.
         node: u64,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
 
-use super::admission::{Flow, Refusal, Request, Waiting, DEFAULT_TIMEOUT};
+use super::admission::{DEFAULT_TIMEOUT, Flow, Refusal, Request, Waiting};
 use super::group::Group;
 use crate::busy::Busy;
 use crate::command::{Command, Control};

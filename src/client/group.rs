@@ -1,13 +1,13 @@
 //! [`Group`]: a replica's channels to the event loop, the checks of every command, and the leader-only path.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
-use tokio::sync::{watch, Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::admission::{Admission, Flow, Refusal, Request, Waiting};
 use super::gate::Gate;
@@ -16,15 +16,15 @@ use super::quota::Quota;
 use super::replica_calls::ReplicaCalls;
 use super::reporter::Reporter;
 use crate::busy::{Busy, BusyCause};
-use crate::command::{Command, COMMAND_OVERHEAD_BYTES_MAX};
+use crate::command::{COMMAND_OVERHEAD_BYTES_MAX, Command};
 use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::Observations;
 use crate::driver::runtime;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
-use crate::replica::status::ReplicaRole;
 use crate::replica::GroupNumber;
+use crate::replica::status::ReplicaRole;
 use crate::state_machine::stamp::Stamp;
 
 // Maximum stale reads queued for the state machine.

@@ -1,14 +1,14 @@
 //! The types that typed calls exchange with a group, and their errors.
 
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::forward::Committed;
 use crate::error::{ProposeError, ReadError};
-use crate::state_machine::durable::adapter::Durable;
 use crate::state_machine::durable::DurableStateMachine;
-use crate::state_machine::typed::codec::{self, CodecError};
+use crate::state_machine::durable::adapter::Durable;
 use crate::state_machine::typed::TypedStateMachine;
+use crate::state_machine::typed::codec::{self, CodecError};
 
 /// The types that a typed client exchanges with its group. Not exported, so that nothing else implements it.
 pub trait Messages {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::admission::Flow;
 use super::forward::{self, Caller, Committed};
 use super::group::Group;
-use super::messages::{decode_answer, Messages, TypedError};
+use super::messages::{Messages, TypedError, decode_answer};
 use super::sequence::Sequences;
 use crate::busy::Busy;
 use crate::command::Command;

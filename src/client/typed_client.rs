@@ -7,10 +7,10 @@ use std::time::Duration;
 use super::changes::TypedChanges;
 use super::forward::Committed;
 use super::handle::Client;
-use super::messages::{decode_answer, Messages, TypedError};
+use super::messages::{Messages, TypedError, decode_answer};
 use super::session::{SessionRequest, TypedSession};
 use crate::error::ReadError;
-use crate::state_machine::typed::{codec, TYPE_QUERY};
+use crate::state_machine::typed::{TYPE_QUERY, codec};
 
 /// A handle for typed writes and reads on any node, with the guarantees of [`Client`].
 ///

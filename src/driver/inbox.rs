@@ -10,8 +10,8 @@
 //!
 //! The event loop handles these events before client calls, so load does not make a leader look dead.
 
-use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::error::NodeError;
 use crate::replica::{GroupNumber, Input, MachineEvent, NodeId};

@@ -4,8 +4,9 @@
 //! small jobs, on a few cores that they share with ZooKeeper, that costs more than the jobs themselves.
 
 use std::sync::atomic::{
-    fence, AtomicUsize,
+    AtomicUsize,
     Ordering::{Relaxed, SeqCst},
+    fence,
 };
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 

@@ -6,7 +6,7 @@
 //!
 //! async-io's timers need no runtime either, but each new one wakes the reactor, which the Raft threads wait on.
 
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};

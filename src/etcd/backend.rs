@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use bequest_etcd::{proto, Backend, BackendError, BackendStatus, ProposalError, Proposer};
+use bequest_etcd::{Backend, BackendError, BackendStatus, ProposalError, Proposer, proto};
 use bequest_recovery::backup::Metadata;
 use bytes::Bytes;
 use prost::Message;

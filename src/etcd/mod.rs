@@ -23,8 +23,8 @@ pub(crate) mod group;
 pub(crate) mod machine;
 mod replica;
 
-pub use bequest_etcd::{client, proto, recipes, Access, Connection, Server, ServerConfig, ServerStats};
-pub use group::{group_builder, API, WAL_BYTES_MIN};
+pub use bequest_etcd::{Access, Connection, Server, ServerConfig, ServerStats, client, proto, recipes};
+pub use group::{API, WAL_BYTES_MIN, group_builder};
 pub use replica::Etcd;
 
 use crate::backup::{BackupError, BackupInfo, RescueJob};

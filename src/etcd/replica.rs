@@ -1,7 +1,7 @@
 //! One node's replica of a group with etcd's API.
 
 use std::net::Ipv4Addr;
-use std::sync::{mpsc, Arc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use axum::Router;
@@ -13,7 +13,7 @@ use super::group::API;
 use super::machine::EtcdMachine;
 use crate::driver::requester::Requester;
 use crate::port::PortServer;
-use crate::security::{with_login, ClientPort, HostName, Secret, Tokens};
+use crate::security::{ClientPort, HostName, Secret, Tokens, with_login};
 use crate::{Group, JoinContext, JoinError, Node, ReplicaRole};
 
 /// Time to send the responses that are in flight when the group has stopped.
@@ -135,10 +135,16 @@ impl Etcd {
             self.stopped().await;
             port.drain(None, RESPONSES_TIMEOUT).await;
         };
+        let follow_access = async {
+            match gate {
+                Some(gate) => gate.follow(&self.zookeeper).await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
             () = port.clone().serve(listener, self.router()) => {}
             () = lifecycle => {}
-            Some(never) = async { Some(gate?.follow(&self.zookeeper).await) } => match never {},
+            never = follow_access => match never {},
         }
     }
 

@@ -1,12 +1,12 @@
 //! The HTTP status of each error of a call. The matches have no wildcard, so that a new error needs a decision here.
 
-use axum::http::{header, StatusCode};
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::busy::BusyCause;
-use crate::state_machine::applier::without_panic_text;
 #[cfg(feature = "node")]
 use crate::KvClientError;
+use crate::busy::BusyCause;
+use crate::state_machine::applier::without_panic_text;
 use crate::{GroupError, ProposeError, ReadError, TypedError};
 
 /// A failed request. Return it from a handler, in which `?` then converts the errors of every client.

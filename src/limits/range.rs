@@ -2,8 +2,8 @@
 
 use bequest_recovery::record::Limits;
 
-use super::usage::Usage;
 use super::LARGE_PROPOSAL_BYTES_MAX;
+use super::usage::Usage;
 
 /// Fitted sizes are multiples of this, which is also the lowest valid WAL limit.
 const STEP_BYTES: u64 = 64 << 10;
@@ -84,7 +84,7 @@ pub(crate) fn combine(first: &Limits, second: &Limits, operation: fn(u64, u64) -
 mod tests {
     use bequest_recovery::genesis::DEFAULT_LIMITS;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::limits::limits_for_zookeeper_heap;

@@ -29,7 +29,7 @@ pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> 
     loop {
         let cause = match requester.request(Request::Get { path: "/".to_owned(), watch: false }).await {
             Outcome::Ok(Reply::Data(found)) if found.as_ref().is_none_or(|(data, _)| data.is_empty()) => {
-                return Ok(false)
+                return Ok(false);
             }
             Outcome::Ok(_) => match probe_request_sizes(requester).await {
                 (Outcome::Ok(_), _) => return Ok(true),

@@ -5,7 +5,7 @@ use bequest_recovery::kind::GroupKind;
 use super::listen::remedy;
 use super::settings::ConfigError;
 use crate::error::{GroupError, NodeError};
-use crate::ops::bootstrap::{api_name, BootstrapError};
+use crate::ops::bootstrap::{BootstrapError, api_name};
 
 /// An error from [`NodeBuilder::open`](crate::NodeBuilder::open). Nothing is left running.
 #[derive(Debug, thiserror::Error)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::compression::open_chunk;
-use bequest_recovery::export::{fetch, ObjectStore};
+use bequest_recovery::export::{ObjectStore, fetch};
 use bequest_recovery::keeper::{Outcome, Reply, Request};
 use bequest_recovery::pack::Pack;
 use bequest_recovery::path::GroupPaths;

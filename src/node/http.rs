@@ -1,20 +1,20 @@
 //! The HTTP port of an embedded node: its settings and its threads.
 
 use std::net::SocketAddr;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use axum::Router;
 use bequest_recovery::admin;
-use futures::{stream, StreamExt};
-use tokio::net::{lookup_host, TcpListener};
+use futures::{StreamExt, stream};
+use tokio::net::{TcpListener, lookup_host};
 use tokio::runtime::{Builder, Runtime};
 
 use super::cluster::{check_membership, read_group};
 use super::error::OpenError;
-use super::settings::{endpoint, Settings};
+use super::settings::{Settings, endpoint};
 use crate::driver::requester::Requester;
 use crate::driver::runtime;
 use crate::ops::http::operator::Operator;

@@ -4,12 +4,12 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{watch, Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::driver::monitor::health::Observations;
 use crate::driver::runtime;
-use crate::replica::status::Status;
 use crate::replica::LocalGroup;
+use crate::replica::status::Status;
 
 /// Bytes per semaphore permit.
 const UNIT_BYTES: u64 = 1024;

@@ -8,7 +8,7 @@ use bequest_recovery::record::RecordError;
 use super::error::JoinError;
 use crate::driver::requester::Requester;
 use crate::error::GroupError;
-use crate::ops::kind::{examine, Depth};
+use crate::ops::kind::{Depth, examine};
 use crate::security::Credentials;
 use crate::state_machine::kind::{Evidence, Joiner};
 

@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use rustix::net::sockopt::set_ipv6_v6only;
 use tokio::net::{TcpListener, TcpSocket};
 
-use super::settings::endpoint::{host, Host};
+use super::settings::endpoint::{Host, host};
 use crate::driver::monitor::log_relay;
 
 const BACKLOG: u32 = 1024;
@@ -187,11 +187,7 @@ mod tests {
             ("[::1]:7", Errno::AFNOSUPPORT, Err(Some(Errno::AFNOSUPPORT))),
         ] {
             let bind = |address: SocketAddr| async move {
-                if address.is_ipv4() {
-                    Ok(address.to_string())
-                } else {
-                    Err(ipv6_error.into())
-                }
+                if address.is_ipv4() { Ok(address.to_string()) } else { Err(ipv6_error.into()) }
             };
             let bound = bind_with(address.parse().expect("an address"), bind).await;
             assert_eq!(bound.map_err(|error| Errno::from_io_error(&error)), expected, "{address}");

@@ -22,7 +22,7 @@ use super::settings::Settings;
 use super::threads::Threads;
 use crate::driver::apply::Machines;
 use crate::driver::disk::{Disk, DiskSync};
-use crate::driver::event_loop::inputs::{channels, Calls};
+use crate::driver::event_loop::inputs::{Calls, channels};
 use crate::driver::event_loop::raft::{CloseSession, Driver};
 use crate::driver::event_loop::state::NodeState;
 use crate::driver::event_loop::thread::RaftThread;

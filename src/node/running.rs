@@ -10,19 +10,19 @@ use bequest_recovery::record::{Genesis, Uuid};
 use bequest_storage::unstable::machines;
 use tokio::sync::watch;
 
-use super::cleaner::{find_deleted, Cleaner};
+use super::cleaner::{Cleaner, find_deleted};
 use super::cluster::Metadata;
 use super::error::{JoinError, OpenError};
 #[cfg(feature = "http")]
 use super::http::HttpServer;
 use super::join_budget::{JoinBudget, Loaded};
 use super::kind::{self, Runs};
-use super::open::{open, Components};
+use super::open::{Components, open};
 use super::replicas::{Replicas, Reserved};
 use super::settings::Settings;
 use super::threads::Threads;
 use super::{cluster, history, local_store, standby};
-use crate::client::admission::{common_origin, Admission, Load};
+use crate::client::admission::{Admission, Load, common_origin};
 use crate::client::gate::Gate;
 use crate::client::group::{Group, Shared};
 use crate::client::quota::Quota;

@@ -16,7 +16,7 @@ use bequest_storage::Options;
 pub use self::error::ConfigError;
 use crate::driver::disk::DiskSync;
 use crate::driver::sandbox::Sandbox;
-use crate::replica::{Config, NodeId, RateCap, ENTRY_MEMORY};
+use crate::replica::{Config, ENTRY_MEMORY, NodeId, RateCap};
 use crate::security::Credentials;
 
 const ELECTION_TIMEOUT_HEARTBEATS_MIN: u32 = 3;
@@ -257,11 +257,7 @@ fn check_storage(options: &Options) -> Result<(), ConfigError> {
 }
 
 fn require(holds: bool, field: &'static str, value: impl ToString, what: &'static str) -> Result<(), ConfigError> {
-    if holds {
-        Ok(())
-    } else {
-        Err(ConfigError::Field { field, value: value.to_string(), what })
-    }
+    if holds { Ok(()) } else { Err(ConfigError::Field { field, value: value.to_string(), what }) }
 }
 
 fn millis(bounds: RangeInclusive<u128>, duration: Duration) -> bool {

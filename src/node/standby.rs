@@ -8,9 +8,9 @@ use crate::client::group::Group;
 use crate::driver::monitor::health::Observations;
 use crate::driver::runtime;
 use crate::ops::monitor::printable::Printable;
+use crate::replica::MemberLink;
 use crate::replica::status::ReplicaRole;
 use crate::replica::status::{Need, Readiness};
-use crate::replica::MemberLink;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A transfer that takes longer continues while the node stops.

@@ -54,19 +54,19 @@ mod text;
 
 pub use background::{Progress, Stage};
 #[doc(inline)]
-pub use bequest_recovery::backup::{format_indexes, FileError, IndexError, RestoreError, Restored};
+pub use bequest_recovery::backup::{FileError, IndexError, RestoreError, Restored, format_indexes};
 #[doc(inline)]
-pub use bequest_recovery::epoch::{epoch_of, EPOCH_MAX};
+pub use bequest_recovery::epoch::{EPOCH_MAX, epoch_of};
 #[doc(inline)]
 pub use bequest_recovery::export::{Defect, ExportError, StoreError};
-pub use entries::{entry, Entries};
+pub use entries::{Entries, entry};
 pub use error::{BackupError, RescueError};
 #[cfg(feature = "etcd")]
 pub use import::ImportJob;
 pub use info::{BackupInfo, Dropped, Imported, Rescued};
 pub use log_entry::{EntryKind, LogEntry};
 pub use rescue::RescueJob;
-pub use restore::{verify, RestoreJob};
+pub use restore::{RestoreJob, verify};
 pub use save::BackupJob;
 
 // A restore chooses the first index of an epoch, and the state machines read the epoch from that index.

@@ -11,14 +11,14 @@ use bequest_recovery::admin::{self, AdminError, BadLimit, GroupView};
 use bequest_recovery::backup::Metadata;
 use bequest_recovery::genesis::{self, cluster_parents};
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
-use bequest_recovery::path::{valid_group_name, GroupPaths};
-use bequest_recovery::record::{is_valid_api, open, seal, Cluster, Genesis, Limits, Record, Uuid};
+use bequest_recovery::path::{GroupPaths, valid_group_name};
+use bequest_recovery::record::{Cluster, Genesis, Limits, Record, Uuid, is_valid_api, open, seal};
 use bequest_recovery::store::Location;
-use bequest_recovery::zookeeper::{acl, Config};
+use bequest_recovery::zookeeper::{Config, acl};
 use bytes::Bytes;
 
-pub(crate) use self::error::api_name;
 pub use self::error::BootstrapError;
+pub(crate) use self::error::api_name;
 use super::admin::Admin;
 use super::connection::{Connection, TIMEOUT};
 use super::footprint::Footprint;
@@ -26,8 +26,8 @@ use super::group_builder::GroupBuilder;
 use super::quota::Budget;
 use super::store_admin;
 use crate::driver::runtime;
-use crate::limits::range::{combine, LimitRange, LOWEST};
-use crate::limits::{default_limits, default_limits_with_store, VOTERS_MAX};
+use crate::limits::range::{LOWEST, LimitRange, combine};
+use crate::limits::{VOTERS_MAX, default_limits, default_limits_with_store};
 use crate::node_id::NodeId;
 use crate::security::{ClusterAccess, Credentials};
 
@@ -94,11 +94,7 @@ fn check_voters(voters: &[u64]) -> Result<Vec<u64>, BootstrapError> {
     let valid = sorted.len() == voters.len()
         && (1..=VOTERS_MAX).contains(&sorted.len())
         && sorted.iter().all(|voter| NodeId(*voter).is_valid());
-    if valid {
-        Ok(sorted)
-    } else {
-        Err(BootstrapError::Voters { voters: voters.to_vec() })
-    }
+    if valid { Ok(sorted) } else { Err(BootstrapError::Voters { voters: voters.to_vec() }) }
 }
 
 /// A validated request for a group.

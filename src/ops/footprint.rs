@@ -144,7 +144,7 @@ pub(super) async fn read(zk: &Connection, path: &str, request: fn(String) -> Req
             match zk.send(request(path.to_owned())).await {
                 Outcome::Ok(reply) => return Ok(reply),
                 Outcome::Refused(Refusal { reason, .. }) => {
-                    return Err(AdminError::Refused { path: path.into(), reason })
+                    return Err(AdminError::Refused { path: path.into(), reason });
                 }
                 Outcome::Unknown(_) => {}
             }

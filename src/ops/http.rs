@@ -16,12 +16,12 @@ mod transfer;
 
 use std::sync::Arc;
 
+use axum::Router;
 use axum::extract::State;
-use axum::http::{header, HeaderValue};
+use axum::http::{HeaderValue, header};
 use axum::middleware::map_response_with_state;
 use axum::response::Response;
 use axum::routing::{get, post};
-use axum::Router;
 
 use self::operator::Operator;
 use crate::security::close_if_exposed;

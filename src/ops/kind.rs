@@ -14,7 +14,7 @@ use super::admin::Admin;
 use super::store_access::StoreAccess;
 use crate::driver::runtime;
 use crate::security::Credentials;
-use crate::state_machine::kind::{kind_of, Evidence, Sample};
+use crate::state_machine::kind::{Evidence, Sample, kind_of};
 
 /// This many commands decide by majority, if nothing proves the kind.
 const COMMANDS_MAX: usize = 100;

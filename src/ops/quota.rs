@@ -11,12 +11,12 @@ use std::collections::VecDeque;
 
 use bequest_recovery::admin::AdminError;
 use bequest_recovery::keeper::{Reply, Request};
-use bequest_recovery::path::{GroupPaths, GROUPS, NODES};
+use bequest_recovery::path::{GROUPS, GroupPaths, NODES};
 use bequest_recovery::record::Limits;
 
 use super::connection::Connection;
 use super::footprint::{self, Census, Footprint, TreeSize};
-use crate::limits::range::{LimitRange, LOWEST};
+use crate::limits::range::{LOWEST, LimitRange};
 use crate::limits::usage::Usage;
 
 const UNLIMITED: u64 = u64::MAX;
@@ -214,7 +214,9 @@ impl Budget {
             Some(Limits { wal_bytes, wal_segments, state_bytes }) => format!(
                 ", or use the limits `--state-bytes {state_bytes} --wal-bytes {wal_bytes} --wal-segments {wal_segments}`"
             ),
-            None if group.with_limits(&LOWEST).peak().fits(*limit) => ", or lower the limits of the groups there".into(),
+            None if group.with_limits(&LOWEST).peak().fits(*limit) => {
+                ", or lower the limits of the groups there".into()
+            }
             None => String::new(),
         };
         format!("ask ZooKeeper's operator for {}{lower}", commands.join(" and "))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bequest_recovery::admin::{self, AdminError};
 use bequest_recovery::record::Uuid;
-use bequest_recovery::store::{Location, Reply, Request, DELETE_NAMES_MAX};
+use bequest_recovery::store::{DELETE_NAMES_MAX, Location, Reply, Request};
 
 use super::connection::Connection;
 use crate::security::Credentials;

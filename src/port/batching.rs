@@ -8,13 +8,13 @@
 //!
 //! Refusing calls would not relieve the CPU, because a refusal costs about as much as a small call.
 
-use std::future::{poll_fn, Future};
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::future::{Future, poll_fn};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::task::{Context, Poll};
 
-use futures::task::AtomicWaker;
 use futures::FutureExt;
+use futures::task::AtomicWaker;
 use hyper::rt::Executor;
 
 /// The bytes that a connection may read per turn: a few hundred small requests.

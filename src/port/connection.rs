@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{to_bytes, Body, HttpBody};
-use axum::http::{header, HeaderValue, Request, StatusCode, Version};
+use axum::body::{Body, HttpBody, to_bytes};
+use axum::http::{HeaderValue, Request, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use bequest_security::accept_opened;
@@ -28,12 +28,12 @@ use super::preface::Scanned;
 use super::reconnect::Registration;
 use super::request_body::RequestBody;
 use super::socket::{IdleExemption, Socket};
-use super::unread::{Limit, Unread, STREAM_BYTES};
-use super::{etcd, Phase, Shared, NOTICE_TIME};
+use super::unread::{Limit, STREAM_BYTES, Unread};
+use super::{NOTICE_TIME, Phase, Shared, etcd};
 use crate::client::admission::Flow;
 use crate::security::guard::forbid;
 use crate::security::pages::Site;
-use crate::security::{is_health_check, Access, Caller};
+use crate::security::{Access, Caller, is_health_check};
 
 /// Pings keep a quiet HTTP/2 connection from reaching the idle timeout, and detect a dead client.
 const PING_INTERVAL: Duration = Duration::from_secs(45);
@@ -212,10 +212,10 @@ impl Connection {
         }
         if !self.port.gate.is_open() {
             request.extensions_mut().insert(self.port.gate.clone());
-            if matches!(api, Api::Grpc | Api::Gateway) {
-                if let Some(refusal) = self.port.gate.refuse(api == Api::Grpc).await {
-                    return Ok(refusal);
-                }
+            if matches!(api, Api::Grpc | Api::Gateway)
+                && let Some(refusal) = self.port.gate.refuse(api == Api::Grpc).await
+            {
+                return Ok(refusal);
             }
         }
         let is_read = request.method().is_safe();
@@ -292,10 +292,11 @@ impl Connection {
 
     fn check(&self, request: &Request<RequestBody>, api: Api) -> Result<(), Overload> {
         // A request without valid credentials goes on to the guard, which refuses it.
-        if !self.place.is_writer() && api != Api::Operator {
-            if let Ok(access) = self.port.security.authenticate(&self.caller, request.headers()) {
-                self.admit(access)?;
-            }
+        if !self.place.is_writer()
+            && api != Api::Operator
+            && let Ok(access) = self.port.security.authenticate(&self.caller, request.headers())
+        {
+            self.admit(access)?;
         }
         if self.place.is_writer() && request.version() != Version::HTTP_2 && !self.meter.protect() {
             return Err(Overload::LongHeadRefused);
@@ -323,11 +324,7 @@ impl Connection {
     }
 
     fn limit(&self) -> Limit {
-        if self.place.is_admitted() {
-            Limit::ADMITTED
-        } else {
-            Limit::PROVISIONAL
-        }
+        if self.place.is_admitted() { Limit::ADMITTED } else { Limit::PROVISIONAL }
     }
 
     fn refuse(&self, overload: Overload, api: Api) -> Response {

@@ -1,9 +1,9 @@
 //! What the port needs from etcd's server. Without that feature, no request is one of its calls.
 
 #[cfg(not(feature = "etcd"))]
-pub(super) use absent::{is_call, Connection};
+pub(super) use absent::{Connection, is_call};
 #[cfg(feature = "etcd")]
-pub(super) use bequest_etcd::{is_call, Connection};
+pub(super) use bequest_etcd::{Connection, is_call};
 
 /// Whether a call waits for a lock or an election, which can take any time.
 pub(crate) fn waits_for_others(path: &str) -> bool {

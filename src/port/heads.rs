@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use axum::http::Request;
 use tokio::sync::Notify;
 
-use super::overload::Overload;
 use super::Shared;
+use super::overload::Overload;
 use crate::driver::sync::lock;
 
 /// The limit on an HTTP/1.1 request line and its headers. It leaves as much for headers as for the longest URL.
@@ -123,11 +123,7 @@ impl Meter {
     /// the bodies of an admitted connection get them.
     pub(super) fn read_bytes_max(&self) -> usize {
         let state = lock(&self.state);
-        if state.bodies > 0 && state.is_admitted {
-            usize::MAX
-        } else {
-            STEP_BYTES - state.head_bytes % STEP_BYTES
-        }
+        if state.bodies > 0 && state.is_admitted { usize::MAX } else { STEP_BYTES - state.head_bytes % STEP_BYTES }
     }
 
     pub(super) fn record_admission(&self) {

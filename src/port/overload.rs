@@ -52,7 +52,7 @@ impl Overloads {
         tracing::warn!(%cause, total, "{message}: {detail}");
     }
 
-    pub(super) fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+    pub(super) fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         let tallies = *lock(&self.0);
         TEXTS.into_iter().zip(tallies).map(|((cause, _), (count, _))| (cause, count))
     }

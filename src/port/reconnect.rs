@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::label::Label;
 use crate::driver::sync::lock;

@@ -5,17 +5,17 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::http::{header, Request, Version};
+use axum::http::{Request, Version, header};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::runtime::Handle;
 
 use super::heads::{InBody, Meter};
-use super::unread::{Unread, STREAM_BYTES};
+use super::unread::{STREAM_BYTES, Unread};
 
 /// How long a client may continue to send after its response.
 pub(super) const DISCARD_TIME_MAX: Duration = Duration::from_secs(30);

@@ -1,10 +1,10 @@
 //! Accounts for the memory of responses, from the handler's return until the socket has taken them.
 
+use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicUsize,
     Ordering::{Acquire, Relaxed, Release},
 };
-use std::sync::Arc;
 
 use bytes::Bytes;
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bequest_recovery::catalog::LOGS_MAX;
 use bequest_recovery::compression::plain_len;
-use bequest_recovery::keeper::{Op, Request, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
+use bequest_recovery::keeper::{Op, PADDING_TRANSACTIONS, Request, UNPADDED_BYTES_MAX};
 use bequest_recovery::model::frame_bytes;
 use bequest_recovery::pack::PACK_BYTES;
 use bequest_recovery::record::{Addresses, Uuid};
 use bytes::Bytes;
 
-use super::ids::NodeId;
 use super::PROPOSAL_BYTES_MAX;
+use super::ids::NodeId;
 
 /// The most that compression multiplies a cap on bytes by. Real data shrinks by less. Without a bound, constant values
 /// would cost almost nothing, and a cap that throttles them in a plain group would never be reached.

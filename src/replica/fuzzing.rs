@@ -7,9 +7,9 @@ use raft::eraftpb::{Entry as RaftEntry, EntryType, Message, MessageType};
 
 use super::group::RepairRequest;
 use super::message::{Body, Envelope};
-use super::raft::engine::{conf_state, Engine};
+use super::raft::engine::{Engine, conf_state};
 use super::raft::log::Log;
-use super::raft::validate::{decode_raft, encode_raft, is_of_another_history, judge, Holder, Judgement};
+use super::raft::validate::{Holder, Judgement, decode_raft, encode_raft, is_of_another_history, judge};
 use crate::fuzzing::source::Source;
 use crate::replica::{Entries, NodeId};
 
@@ -197,12 +197,12 @@ fn message(source: &mut Source<'_>, engine: &Engine, holder: Holder, peer: NodeI
 
 #[cfg(test)]
 mod tests {
+    use super::super::Incarnation;
     use super::super::message::{
         Attempts, EntryDigests, Forward, ForwardBody, Fragment, FreshSnapshot, GroupLast, GroupVersion, Heartbeat,
         Hello, LeadRequest, RaftBytes, ReadIndex, Refused, ReplicaReport, StoreCheck, StoreChecked, TransferRequest,
         WalEnd,
     };
-    use super::super::Incarnation;
     use super::*;
     use crate::command::Command;
     use crate::fuzzing::source::replay;

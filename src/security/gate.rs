@@ -5,17 +5,17 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::middleware::{from_fn, Next};
-use axum::response::Response;
 use axum::Router;
+use axum::extract::Request;
+use axum::middleware::{Next, from_fn};
+use axum::response::Response;
 use bequest_recovery::admin;
 use bequest_security::Cause;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::guard::{forbid, is_health_check, without_reason};
 use super::ClusterAccess;
+use super::guard::{forbid, is_health_check, without_reason};
 use crate::driver::requester::Requester;
 
 const READ_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,14 +4,14 @@
 pub(super) mod etcd;
 mod revocation;
 
-use axum::body::{to_bytes, Body};
+use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
-use axum::http::{header, HeaderValue, Method, StatusCode, Version};
-use axum::middleware::{from_fn_with_state, Next};
+use axum::http::{HeaderValue, Method, StatusCode, Version, header};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use bequest_security::{Access, Caller, Cause, ClientPort, Refusal};
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::pages::Site;
 
@@ -38,11 +38,7 @@ const BASIC_CHALLENGE: &str = "Basic realm=\"bequest\"";
 /// for an unknown host. [`ClientPort::with_names`] allows both for a host.
 pub fn guard(router: Router, port: &ClientPort) -> Router {
     let router = require_credentials(router, port);
-    if port.admits_anonymous() {
-        router.layer(from_fn_with_state(port.clone(), refuse_pages))
-    } else {
-        router
-    }
+    if port.admits_anonymous() { router.layer(from_fn_with_state(port.clone(), refuse_pages)) } else { router }
 }
 
 async fn refuse_pages(State(port): State<ClientPort>, request: Request, next: Next) -> Response {
@@ -59,11 +55,7 @@ async fn refuse_pages(State(port): State<ClientPort>, request: Request, next: Ne
 
 /// The part of [`guard`] for a server that refuses web pages by itself.
 pub(crate) fn require_credentials(router: Router, port: &ClientPort) -> Router {
-    if port.requires_credentials() {
-        router.layer(from_fn_with_state(port.clone(), check))
-    } else {
-        router
-    }
+    if port.requires_credentials() { router.layer(from_fn_with_state(port.clone(), check)) } else { router }
 }
 
 async fn check(

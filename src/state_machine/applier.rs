@@ -7,7 +7,7 @@ mod restoring;
 mod stream;
 
 use std::ops::RangeInclusive;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use bequest_recovery::entry::Entry;
@@ -20,14 +20,14 @@ pub use self::stream::SnapshotStream;
 use super::audit::SessionAudit;
 use super::binding::{self, Binding};
 use super::digest::{Digests, EntryDigest};
-use super::limit::{StateLimit, LIMIT_ROW};
+use super::limit::{LIMIT_ROW, StateLimit};
 use super::preamble::Header;
 use super::run::Run;
 use super::sessions::{Admission, SessionTable};
 use super::stamp::Stamp;
 use super::time::{GroupTime, TIME_ROW};
 use super::traits::{FlushJob, MachineError, StateMachine};
-use super::version::{GroupVersion, FIRST_VERSION};
+use super::version::{FIRST_VERSION, GroupVersion};
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::{Apply, Token};

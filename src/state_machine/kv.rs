@@ -140,7 +140,7 @@ impl Restore for KeyValueRestore<'_> {
 #[cfg(test)]
 mod tests {
     use bequest_recovery::entry::Entry;
-    use bequest_storage::{kv_response::Response, KvCommand, KvQuery, KvResponse, Options};
+    use bequest_storage::{KvCommand, KvQuery, KvResponse, Options, kv_response::Response};
     use prost::Message;
 
     use super::*;

@@ -22,4 +22,4 @@ mod conformance;
 mod world;
 
 pub use cluster::{Cluster, ClusterBuilder, ClusterError};
-pub use conformance::{check_state_machine, Conformance, Rule, Violation};
+pub use conformance::{Conformance, Rule, Violation, check_state_machine};

@@ -8,9 +8,9 @@ use bequest_recovery::keeper::{Keeper, KeeperEvent, Op, Outcome, Request, Reques
 use bequest_recovery::model::{Delivery, Served, SessionId, ZooModel};
 use bequest_recovery::record::Uuid;
 
+use crate::NodeId;
 use crate::driver::sandbox::{Sandbox, Sink};
 use crate::driver::sync::lock;
-use crate::NodeId;
 
 /// Short, so that a leader without ZooKeeper steps down soon.
 const SESSION_TIMEOUT_MS: u64 = 1_000;

@@ -186,11 +186,7 @@ impl Directory {
         let vanished = || StorageError::Vanished { dir: self.path.clone() };
         let held = self.lock.metadata().map_err(|_| vanished())?;
         let named = fs::metadata(self.path.join(LOCK_FILE)).map_err(|_| vanished())?;
-        if (held.dev(), held.ino()) == (named.dev(), named.ino()) {
-            Ok(())
-        } else {
-            Err(vanished())
-        }
+        if (held.dev(), held.ino()) == (named.dev(), named.ino()) { Ok(()) } else { Err(vanished()) }
     }
 
     /// An unused name for a quarantine directory.

@@ -31,7 +31,9 @@ pub enum StorageError {
         max: u32,
     },
     /// The directory belongs to another node or another cluster.
-    #[error("data directory belongs to another node: found={found}, given={given}; check the data directory and the node id")]
+    #[error(
+        "data directory belongs to another node: found={found}, given={given}; check the data directory and the node id"
+    )]
     IdentityMismatch {
         /// The identity stored in the directory.
         found: Identity,

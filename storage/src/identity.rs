@@ -3,7 +3,7 @@
 //! The identity has its own file, so that it needs no RocksDB and survives a corrupt one. RocksDB holds a copy, which
 //! is the only one that version 0.1.0 reads and writes.
 
-use crate::directory::{io_error, read_if_there, write_durably, Directory, IDENTITY_FILE};
+use crate::directory::{Directory, IDENTITY_FILE, io_error, read_if_there, write_durably};
 use crate::error::StorageError;
 use crate::ids::Identity;
 use crate::record;

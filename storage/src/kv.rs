@@ -55,8 +55,8 @@ mod snapshot;
 mod space;
 
 pub use chunk::CHUNK_BYTES_MAX;
+pub use command::{KEY_BYTES_MAX, KvAnswer, KvCommand, KvPair, KvQuery, KvResponse, VALUE_BYTES_MAX};
 pub use command::{kv_answer, kv_command, kv_query, kv_response};
-pub use command::{KvAnswer, KvCommand, KvPair, KvQuery, KvResponse, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 pub use machine::{KvError, KvMachine, KvOptions, Recovered, SCAN_BYTES_MAX, SCAN_PAIRS_MAX};
 pub use restore::KvRestore;
 pub use snapshot::KvSnapshot;

@@ -54,11 +54,11 @@ mod syncing;
 pub use error::{Remedy, StorageError};
 pub use ids::{GroupMeta, GroupUuid, Identity};
 #[cfg(feature = "rocksdb")]
-pub use kv::{kv_answer, kv_command, kv_query, kv_response};
+pub use kv::{CHUNK_BYTES_MAX, KEY_BYTES_MAX, Recovered, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, VALUE_BYTES_MAX};
 #[cfg(feature = "rocksdb")]
 pub use kv::{KvAnswer, KvCommand, KvError, KvMachine, KvOptions, KvPair, KvQuery, KvResponse, KvRestore, KvSnapshot};
 #[cfg(feature = "rocksdb")]
-pub use kv::{Recovered, CHUNK_BYTES_MAX, KEY_BYTES_MAX, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, VALUE_BYTES_MAX};
+pub use kv::{kv_answer, kv_command, kv_query, kv_response};
 pub use log::{Base, HardState, Known, LocalLog, LogBatch, LogEntry, LogSlot};
 pub use options::Options;
 pub use store::{Opened, Store};

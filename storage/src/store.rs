@@ -12,9 +12,9 @@ use crate::error::StorageError;
 use crate::identity;
 use crate::ids::{GroupMeta, GroupUuid, Identity};
 #[cfg(feature = "rocksdb")]
-use crate::kv::{self, database::Database, KvMachine, KvOptions};
+use crate::kv::{self, KvMachine, KvOptions, database::Database};
 use crate::latch::Latch;
-use crate::log::{check::check, journal::Journal, load::load, LocalLog, LogBatch, LogEntry};
+use crate::log::{LocalLog, LogBatch, LogEntry, check::check, journal::Journal, load::load};
 use crate::options::Options;
 
 /// A node's local storage. Clones share one open store. The directory is unlocked when the last clone, and everything

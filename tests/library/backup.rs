@@ -4,9 +4,9 @@ mod poison;
 mod repeated;
 
 use std::path::{Path, PathBuf};
-use std::sync::{mpsc, Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 
-use bequest::backup::{verify, BackupJob, RescueJob, RestoreJob, Stage};
+use bequest::backup::{BackupJob, RescueJob, RestoreJob, Stage, verify};
 use bequest::limits::default_limits;
 use bequest::storage::{GroupMeta, HardState, Identity, LogBatch, LogEntry, Options, Store};
 use bequest::testkit::{Cluster, ClusterError};

@@ -9,8 +9,8 @@ use bequest::{MachineError, ReadError, Restore, RowChange, Snapshot, StateMachin
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use crate::set::{Defect, Set};
 use crate::TestResult;
+use crate::set::{Defect, Set};
 
 const SHORT: Duration = Duration::from_millis(100);
 

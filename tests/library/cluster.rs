@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use bequest::limits::default_limits;
-use bequest::testkit::{check_state_machine, Cluster, ClusterError};
+use bequest::testkit::{Cluster, ClusterError, check_state_machine};
 use bequest::{Limits, ReadError, Typed};
 
 use crate::set::{Defect, Set};

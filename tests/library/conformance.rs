@@ -1,4 +1,4 @@
-use bequest::testkit::{check_state_machine, Rule};
+use bequest::testkit::{Rule, check_state_machine};
 
 use crate::set::{Defect, Set};
 

@@ -10,12 +10,12 @@ use std::time::UNIX_EPOCH;
 use bequest::backup::{BackupJob, RestoreJob};
 use bequest::durable::{self, CopyJob, Durable, DurableClient, DurableStateMachine, Received};
 use bequest::limits::default_limits;
-use bequest::testkit::{check_state_machine, Cluster, ClusterBuilder};
+use bequest::testkit::{Cluster, ClusterBuilder, check_state_machine};
 use bequest::{Bytes, Limits, MachineError, Recovered, RowChange, Stamp, StateMachine};
 use serde::{Deserialize, Serialize};
 
-use crate::wait::{eventually, require};
 use crate::TestResult;
+use crate::wait::{eventually, require};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Defect {

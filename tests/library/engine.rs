@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{channel, Sender};
+use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use bequest::durable::{
     self, CopyJob, CopyKind, CouldNotCheck, Durable, DurableClient, DurableStateMachine, FlushJob, Received,
 };
 use bequest::limits::default_limits;
-use bequest::testkit::{check_state_machine, Cluster, Rule};
+use bequest::testkit::{Cluster, Rule, check_state_machine};
 use bequest::unstable::apply::Applier;
 use bequest::unstable::command::Command;
 use bequest::unstable::replica::Apply;
@@ -23,8 +23,8 @@ use bequest::{Bytes, Limits, ReasonCode, RowChange, Stamp, StateMachine};
 use bequest_recovery::entry::Entry;
 use serde::{Deserialize, Serialize};
 
-use crate::wait::{eventually, require};
 use crate::TestResult;
+use crate::wait::{eventually, require};
 
 /// A copy waits this long for two later commands.
 const COPY_WAIT: Duration = Duration::from_millis(200);
@@ -104,10 +104,10 @@ impl DurableStateMachine for Engine {
                 None => self.contents.rows.remove(&key[..]),
             };
         }
-        if let Some((job, _)) = self.waiting_copy.take_if(|(_, count)| self.contents.count >= *count) {
-            if job.send(self.contents.clone()).is_ok() {
-                self.host.late_count.store(self.contents.count, Ordering::Relaxed);
-            }
+        if let Some((job, _)) = self.waiting_copy.take_if(|(_, count)| self.contents.count >= *count)
+            && job.send(self.contents.clone()).is_ok()
+        {
+            self.host.late_count.store(self.contents.count, Ordering::Relaxed);
         }
         if self.is_copy {
             write(&self.path, &self.contents)?;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use bequest::backup::{verify, BackupJob, RestoreJob};
-use bequest::testkit::Cluster;
 use bequest::ReadError;
+use bequest::backup::{BackupJob, RestoreJob, verify};
+use bequest::testkit::Cluster;
 
-use crate::set::{Defect, Set};
 use crate::TestResult;
+use crate::set::{Defect, Set};
 
 async fn call_everything() -> TestResult {
     let mut cluster = Cluster::builder(|_, dir| Set::open(dir, Defect::None)).start().await?;

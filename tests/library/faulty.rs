@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use bequest::backup::RestoreJob;
 use bequest::durable::{CopyJob, Durable, DurableClient, DurableStateMachine, Received, Result};
 use bequest::limits::default_limits;
-use bequest::monitor::{inspect, Inspection};
+use bequest::monitor::{Inspection, inspect};
 use bequest::testkit::Cluster;
 use bequest::{Limits, NodeBuilder, ReasonCode, RowChange, Stamp, Status};
 use serde::{Deserialize, Serialize};
@@ -155,11 +155,7 @@ impl DurableStateMachine for List {
     }
 
     fn verify_copy(path: &Path) -> Result<()> {
-        if Contents::read(path)?.is_corrupt {
-            Err("bad page".into())
-        } else {
-            Ok(())
-        }
+        if Contents::read(path)?.is_corrupt { Err("bad page".into()) } else { Ok(()) }
     }
 
     fn open_copy(&self, path: &Path) -> Result<Self> {

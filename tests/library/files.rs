@@ -9,7 +9,7 @@ use bequest::durable::{self, Staging};
 use bequest::limits::CHUNK_BYTES_MAX;
 use bequest::{Bytes, MachineError, Snapshot};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use tempfile::TempDir;
 
 use crate::TestResult;

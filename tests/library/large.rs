@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bequest::limits::{default_limits, LARGE_PROPOSAL_BYTES_MAX, PROPOSAL_BYTES_MAX};
+use bequest::limits::{LARGE_PROPOSAL_BYTES_MAX, PROPOSAL_BYTES_MAX, default_limits};
 use bequest::testkit::Cluster;
 use bequest::{Limits, MachineError, ProposeError, Restore, Snapshot, StateMachine};
 use bytes::Bytes;
@@ -51,7 +51,7 @@ impl Restore for Restoring<'_> {
     }
 
     fn finish(self: Box<Self>, _: u64, _: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
-        self.0 .0 = self.1;
+        self.0.0 = self.1;
         Ok(())
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bequest::testkit::{check_state_machine, Cluster, Rule};
+use bequest::testkit::{Cluster, Rule, check_state_machine};
 use bequest::{Typed, TypedClient, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 
-use crate::wait::{eventually, require};
 use crate::TestResult;
+use crate::wait::{eventually, require};
 
 const CORRECT: u8 = 0;
 const FORGETS_USES_TIME: u8 = 1;

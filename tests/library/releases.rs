@@ -4,13 +4,13 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
-use bequest::testkit::{check_state_machine, Cluster, ClusterError, Rule};
+use bequest::testkit::{Cluster, ClusterError, Rule, check_state_machine};
 use bequest::{ProposeError, Stamp, Typed, TypedClient, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 
+use crate::TestResult;
 use crate::set::{Defect, Set};
 use crate::wait::{eventually, require};
-use crate::TestResult;
 
 const CORRECT: u8 = 0;
 const FORGETS_VERSION: u8 = 1;

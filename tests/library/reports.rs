@@ -1,15 +1,15 @@
 //! What replicas learn about each other: stops, divergences and versions.
 
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use bequest::testkit::Cluster;
 use bequest::{Client, Limits, ReasonCode, Stamp, Status, Typed, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 
-use crate::wait::{eventually, require};
 use crate::TestResult;
+use crate::wait::{eventually, require};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Lottery {

@@ -78,7 +78,7 @@ impl StateMachine for Set {
             Defect::RandomAnswer => return rand::random::<u128>().to_string().into(),
             Defect::AnswerDependsOnRole if self.leads => return "leader".into(),
             Defect::AnswersWithSeconds => {
-                return UNIX_EPOCH.elapsed().expect("after 1970").as_secs().to_string().into()
+                return UNIX_EPOCH.elapsed().expect("after 1970").as_secs().to_string().into();
             }
             Defect::AnswersWithUptime => return self.opened.elapsed().as_secs().to_string().into(),
             Defect::WritesBeforeCommit => self.save(),

@@ -4,7 +4,7 @@
 use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::failover::{Bounds, Broken, FailoverModel};
-use crate::{describe_path, CALM};
+use crate::{CALM, describe_path};
 
 /// A removed rule, the bounds to search, and the invariant that breaks.
 const TABLE: &[(Broken, Bounds, &str)] = &[

@@ -1,7 +1,7 @@
 //! How the scripts choose RocksDB, protoc and packages. Cargo, apt and the conda clients are mocks.
 
 use std::fs;
-use std::os::unix::fs::{symlink, PermissionsExt};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;

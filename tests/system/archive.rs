@@ -12,9 +12,9 @@ use std::time::Duration;
 use bequest::Limits;
 use bequest_harness::ZooKeeperServer;
 
-use crate::support::embedded::{group_of, Cluster};
-use crate::support::zookeeper::ZooKeeper;
 use crate::support::TestResult;
+use crate::support::embedded::{Cluster, group_of};
+use crate::support::zookeeper::ZooKeeper;
 
 async fn start(limits: Limits) -> TestResult<Cluster> {
     start_on(ZooKeeper::shared().await, limits).await

@@ -5,17 +5,17 @@ mod embed;
 
 use std::process::Stdio;
 
-use rustix::process::{kill_process, Pid, Signal};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
+use crate::support::TestResult;
 use crate::support::http::send;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{check, command, example_path};
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 /// Creates a group whose nodes are examples. The cluster's own nodes stay stopped.
 async fn create_group(group: &str, voters: &str) -> ProcessCluster {

@@ -8,13 +8,13 @@ mod zoo_cfg;
 
 use std::time::Duration;
 
-use bequest::storage::{kv_response, KvCommand, KvResponse};
+use bequest::storage::{KvCommand, KvResponse, kv_response};
 use bequest::{Bytes, ProposeError};
 
+use crate::support::TestResult;
 use crate::support::embedded::{Cluster, Replica};
 use crate::support::leader::get;
 use crate::support::wait::eventually_within;
-use crate::support::TestResult;
 
 /// These servers have slow disks or nearly full heaps.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(120);

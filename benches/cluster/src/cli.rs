@@ -5,7 +5,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::benchmarks::Benchmark;
 use crate::node;
-use crate::options::{selects, Common};
+use crate::options::{Common, selects};
 
 /// The benchmarks of `all`.
 const ALL: [&str; 7] = ["append", "read", "failover", "rebirth", "groups", "etcd", "store"];

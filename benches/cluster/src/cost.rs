@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{field, read, TICKS_PER_SECOND};
+use crate::machine::{TICKS_PER_SECOND, field, read};
 
 /// Totals over all cores. They are zero without `/proc`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]

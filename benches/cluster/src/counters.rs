@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{anyhow, Context, Result};
+use anyhow::{Context, Result, anyhow};
 use bequest_harness::{HttpClient, Method, ZooKeeperServer};
 
 const TIMEOUT: Duration = Duration::from_secs(30);

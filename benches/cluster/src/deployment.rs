@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest_harness::{network, Cluster, Ensemble, Etcd, Security, ZooKeeperServerBuilder};
+use bequest_harness::{Cluster, Ensemble, Etcd, Security, ZooKeeperServerBuilder, network};
 
 use crate::run::Run;
 use disks::Disks;

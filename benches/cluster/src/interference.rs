@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::cost::Cost;
-use crate::machine::{cpu_times, field, read, TICKS_PER_SECOND};
+use crate::machine::{TICKS_PER_SECOND, cpu_times, field, read};
 
 /// Time is stolen in bursts, so a small share already lengthens latencies and downtimes.
 const STOLEN_PERCENT_MAX: f64 = 2.0;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest::admin::GroupBuilder;
 use bequest::config::DiskSync;
 use bequest::security::{ClusterAddress, Credentials, Secret};
@@ -14,14 +14,14 @@ use bequest::{Admin, Group, Limits, Node, NodeBuilder, ReplicaRole, Status};
 use bequest_harness::free_address;
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use crate::load::library::{Library, Sharded};
-use crate::load::values::{Values, SMALL_BYTES};
-use crate::load::{self, parallel, Case, Target, Timing};
+use crate::load::values::{SMALL_BYTES, Values};
+use crate::load::{self, Case, Target, Timing, parallel};
 use crate::options::IN_FLIGHT_MAX;
 use crate::report::millis;
 use crate::wait::SETTLE_TIMEOUT;
@@ -261,7 +261,7 @@ impl Executor {
             Order::LeadHalf => self.lead_half().await?,
             Order::Fill => load::fill_for_reads(&self.single).await?,
             Order::Measure(case, timing) if self.is_sharded => {
-                return Ok(json!(load::measure(&self.sharded, case, timing).await?))
+                return Ok(json!(load::measure(&self.sharded, case, timing).await?));
             }
             Order::Measure(case, timing) => return Ok(json!(self.measure_single(case, timing).await?)),
             Order::ServeAll => return Ok(json!(self.serve_all().await?)),

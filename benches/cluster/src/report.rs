@@ -9,7 +9,7 @@ use anyhow::Result;
 use bequest_harness::report::Line;
 use bequest_harness::stats::Spread;
 use serde::Serialize;
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::interference::Interference;
 use overview::Overview;

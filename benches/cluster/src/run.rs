@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest_harness::{data_folder, interruption};
 use serde::Serialize;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::deployment::zookeeper;
 use crate::interference::Reading;
 use crate::machine::Machine;
 use crate::options::{Common, UNKNOWN_COMMIT};
-use crate::report::{render, Report};
+use crate::report::{Report, render};
 
 /// The version that the published figures and the goals are based on.
 const ETCD_VERSION: &str = "3.5.16";
@@ -41,11 +41,7 @@ pub(crate) struct Versions {
 impl Run {
     /// Selects a default: the first with `--quick`, or else the second.
     pub(crate) fn quick_or<T>(&self, quick: T, full: T) -> T {
-        if self.common.quick {
-            quick
-        } else {
-            full
-        }
+        if self.common.quick { quick } else { full }
     }
 
     /// The order of `count` systems in a round. It varies, so that none always goes first or follows the same one.

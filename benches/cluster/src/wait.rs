@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 
 /// How long a system may take to have a leader and followers. Generous, for large logs on busy hosts.
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -9,8 +9,8 @@ use std::{fmt, io};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
-use http::uri::{PathAndQuery, Uri};
 use http::StatusCode;
+use http::uri::{PathAndQuery, Uri};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use prost::Message;
@@ -209,11 +209,7 @@ fn mark_unprocessed(error: hyper::Error) -> tower::BoxError {
     let is_ignored =
         |cause: &h2::Error| cause.is_go_away() && cause.is_remote() && cause.reason() == Some(h2::Reason::NO_ERROR);
     let cause = std::error::Error::source(&error).and_then(|cause| cause.downcast_ref());
-    if error.is_canceled() || cause.is_some_and(is_ignored) {
-        Unprocessed.into()
-    } else {
-        error.into()
-    }
+    if error.is_canceled() || cause.is_some_and(is_ignored) { Unprocessed.into() } else { error.into() }
 }
 
 /// A proxy or another API answers in plain HTTP, whose body tonic would report as a corrupt message.
@@ -233,7 +229,7 @@ fn check_http_status<B>(result: hyper::Result<http::Response<B>>) -> Result<http
 mod tests {
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

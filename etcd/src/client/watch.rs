@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status, Streaming};
@@ -12,7 +12,7 @@ use super::endpoint::{Connection, Endpoint};
 use super::error::Error;
 use super::rotation::{Retry, Rotation, Timeouts};
 use crate::proto::watch_request::RequestUnion;
-use crate::proto::{path, Event, WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::proto::{Event, WatchCreateRequest, WatchRequest, WatchResponse, path};
 
 /// Keeps a server that ends every stream from causing a busy loop.
 const RESUME_PAUSE: Duration = Duration::from_millis(20);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 use super::clock::BootTime;
-use super::session::{Session, RELEASE_TIMEOUT};
+use super::session::{RELEASE_TIMEOUT, Session};
 
 /// Why the work under a [`Claim`] must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-use rustix::time::{clock_gettime, ClockId};
+use rustix::time::{ClockId, clock_gettime};
 
 // `Instant` stops while the host is suspended, and leases do not. The monotonic clock of macOS keeps running.
 #[cfg(target_os = "linux")]

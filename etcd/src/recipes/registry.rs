@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::mirror::{Change, Mirror};
-use super::occupy::{occupy, Occupied};
+use super::occupy::{Occupied, occupy};
 use super::requests::{check_name, list, one_key, with_prefix};
 use super::session::RELEASE_TIMEOUT;
 use crate::client::{Client, Error};

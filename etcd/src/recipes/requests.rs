@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::client::{prefix_end, Client, Code, Error};
-use crate::placement::keys::{is_name, NAME_BYTES_MAX};
+use crate::client::{Client, Code, Error, prefix_end};
+use crate::placement::keys::{NAME_BYTES_MAX, is_name};
 use crate::proto::compare::{CompareTarget, TargetUnion};
 use crate::proto::request_op::Request;
 use crate::proto::{Compare, KeyValue, RangeRequest, RequestOp, TxnRequest};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::claim::{Claim, Signal, StopReason};
 use super::mirror::Mirror;
-use super::occupy::{occupy, Occupied};
+use super::occupy::{Occupied, occupy};
 use super::requests::{check_name, list, with_prefix};
 use crate::client::{Client, Error};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::clock::BootTime;
-use super::requests::{is_lease_missing, persist, RETRY_PAUSE};
+use super::requests::{RETRY_PAUSE, is_lease_missing, persist};
 use crate::client::{Client, Error};
 use crate::proto::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
 

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, Semaphore};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::claim::{Claim, Signal, StopReason};
 use super::mirror::{Change, Mirror};
 use super::occupy::occupy;
 use super::requests::{if_created, one_key, pause_after, persist, with_prefix};
-use super::session::{Session, RELEASE_TIMEOUT};
+use super::session::{RELEASE_TIMEOUT, Session};
 use crate::client::{Client, Error};
 use crate::placement::keys::{self, Key, Subject};
 use crate::proto::request_op::Request;

@@ -5,7 +5,7 @@
 use super::config::REQUEST_BYTES_MAX;
 use crate::proto::request_op::Request;
 use crate::proto::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use crate::store::{Command, ANSWER_BYTES_MAX};
+use crate::store::{ANSWER_BYTES_MAX, Command};
 
 /// A response without keys, or the fields of a key beside its name and value.
 const FRAMING_BYTES: usize = 64;

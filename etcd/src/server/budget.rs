@@ -1,7 +1,7 @@
 //! A shared limit on memory or on a number of things, which refuses instead of queueing.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 pub(super) struct Budget {
     used: AtomicUsize,
@@ -22,7 +22,7 @@ impl Budget {
     /// Takes `amount` if it fits.
     pub(super) fn charge(self: &Arc<Self>, amount: usize) -> Option<Charge> {
         let fits = |used: usize| used.checked_add(amount).filter(|sum| *sum <= self.max);
-        self.used.fetch_update(Relaxed, Relaxed, fits).ok()?;
+        self.used.try_update(Relaxed, Relaxed, fits).ok()?;
         Some(Charge { budget: self.clone(), amount })
     }
 

@@ -1,8 +1,8 @@
 //! Takes a request to its handler, and the handler's result back to the client.
 
-use std::future::{pending, ready, Future};
-use std::sync::atomic::Ordering::Relaxed;
+use std::future::{Future, pending, ready};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use futures::future::BoxFuture;
-use futures::{stream, FutureExt, StreamExt};
-use tokio::time::{timeout_at, Instant};
+use futures::{FutureExt, StreamExt, stream};
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::budget::Charge;
@@ -19,7 +19,7 @@ use super::caller::Caller;
 use super::lane::Lane;
 use super::memory::{Purpose, Reply, Reservation, SMALL_BYTES_MAX};
 use super::replica::Replica;
-use super::wire::{pace, Framing, Inbound, Message, Messages, Replies};
+use super::wire::{Framing, Inbound, Message, Messages, Replies, pace};
 use super::{auth, cluster, election, errors, health, kv, lease, lock, maintenance, watch};
 use crate::proto::path;
 

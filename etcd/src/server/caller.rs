@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use http::request::Parts;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use super::budget::Charge;
@@ -14,9 +14,9 @@ use super::memory::{Account, Purpose, Reply, Reservation, SMALL_BYTES_MAX};
 use super::replica::{Budgets, Replica};
 use super::wire::Wire;
 use super::{answer, errors};
-use crate::store::{Answer, Command};
 use crate::BackendError::{Busy, NoLeader, TimedOut, Unknown};
 use crate::Proposer;
+use crate::store::{Answer, Command};
 
 /// The pause before an essential command is proposed again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -198,7 +198,7 @@ impl Caller {
     }
 
     /// Completes, with the reason, when this caller's stream or open-ended wait must end.
-    pub(super) fn interruption(&self) -> impl Future<Output = Status> + Send + 'static {
+    pub(super) fn interruption(&self) -> impl Future<Output = Status> + Send + 'static + use<> {
         self.replica.health.interruption(self.needs_leader)
     }
 }
@@ -222,7 +222,7 @@ fn parse_timeout(value: &[u8]) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

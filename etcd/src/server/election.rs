@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use futures::{stream, TryStreamExt};
+use futures::{TryStreamExt, stream};
 use prost::Message;
 use tonic::{Code, Status};
 

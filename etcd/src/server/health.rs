@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures::stream;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::errors;
 use super::wire::Messages;
-use crate::proto::health::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
 use crate::proto::AlarmType;
+use crate::proto::health::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
 use crate::store::Reader;
 use crate::{Backend, BackendStatus};
 
@@ -84,7 +84,7 @@ impl Health {
     }
 
     /// Completes after the first barrier, or when the server stops.
-    pub(super) fn startup(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub(super) fn startup(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         let mut state = self.state.subscribe();
         async move { drop(state.wait_for(|state| state.condition != Condition::Starting || state.is_stopping).await) }
     }
@@ -96,7 +96,7 @@ impl Health {
     }
 
     /// Completes, with the reason, when a stream or an open-ended wait must end.
-    pub(super) fn interruption(&self, needs_leader: bool) -> impl Future<Output = Status> + Send + 'static {
+    pub(super) fn interruption(&self, needs_leader: bool) -> impl Future<Output = Status> + Send + 'static + use<> {
         let mut state = self.state.subscribe();
         let backend = self.backend.clone();
         let ends = move |state: &State| state.is_stopping || (needs_leader && state.condition == Condition::LeaderLost);

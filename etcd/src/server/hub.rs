@@ -14,20 +14,20 @@ mod table;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, Semaphore};
-use tokio::time::{interval_at, Instant, Interval, MissedTickBehavior};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::Status;
 
 use self::dispatcher::{Dispatcher, Order, Reminders};
 use self::index::StreamId;
 use self::responses::Responses;
-pub(super) use self::stream::{check, RANGE_BYTES_MAX};
+pub(super) use self::stream::{RANGE_BYTES_MAX, check};
 use super::budget::Budget;
 use super::caller::Caller;
 use super::config::ServerConfig;

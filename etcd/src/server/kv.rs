@@ -12,7 +12,7 @@ use crate::proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use crate::store::{check, is_read_only, Answer, Command};
+use crate::store::{Answer, Command, check, is_read_only};
 
 pub(super) async fn range(caller: Caller, request: RangeRequest) -> Result<Reply<RangeResponse>, Status> {
     let replica = &caller.replica;

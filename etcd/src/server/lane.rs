@@ -1,7 +1,7 @@
 //! Limits the threads that do blocking work on the store.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};

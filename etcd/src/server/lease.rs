@@ -1,13 +1,13 @@
 //! The Lease service. Renewals go through the log, so they survive failovers.
 
-use futures::{stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use tonic::Status;
 
 use super::caller::{Caller, Effort};
 use super::errors;
 use super::memory::{Purpose, Reply};
 use super::read::read;
-use super::wire::{pace, Messages, Replies};
+use super::wire::{Messages, Replies, pace};
 use crate::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,

@@ -3,7 +3,7 @@
 use std::future::ready;
 use std::time::Duration;
 
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;

@@ -6,7 +6,7 @@
 //! the call arrived, because that key could belong to the client's next Lock.
 
 use bytes::Bytes;
-use futures::{stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use tonic::Status;
 
 use super::caller::{Caller, Effort};

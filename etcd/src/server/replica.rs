@@ -16,7 +16,7 @@ use super::config::ServerConfig;
 use super::errors;
 use super::health::Health;
 use super::hub::Watches;
-use super::lane::{Gate, Lane, LargeThreads, LANE_WIDTHS};
+use super::lane::{Gate, LANE_WIDTHS, Lane, LargeThreads};
 use super::memory::ResponseMemory;
 use super::stats::Counters;
 use crate::proto::ResponseHeader;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::{stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use tonic::Status;
 
 use super::caller::Caller;

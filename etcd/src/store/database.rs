@@ -4,12 +4,12 @@
 //! buffers are flushed in order. A crash therefore leaves the state of some earlier write, never a part of one.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use rocksdb::{properties, BlockBasedOptions, Cache, DBCompressionType, DBPinnableSlice, ErrorKind, LogLevel};
-use rocksdb::{FlushOptions, Options, ReadOptions, WriteBatch, WriteOptions, DB};
+use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBPinnableSlice, ErrorKind, LogLevel, properties};
+use rocksdb::{DB, FlushOptions, Options, ReadOptions, WriteBatch, WriteOptions};
 
 use super::error::Fault;
 
@@ -226,10 +226,10 @@ struct Files {
 
 impl Drop for Files {
     fn drop(&mut self) {
-        if !self.keep.load(Relaxed) {
-            if let Err(error) = std::fs::remove_dir_all(&self.path) {
-                tracing::debug!(%error, path = %self.path.display(), "unused database remains until the next start");
-            }
+        if !self.keep.load(Relaxed)
+            && let Err(error) = std::fs::remove_dir_all(&self.path)
+        {
+            tracing::debug!(%error, path = %self.path.display(), "unused database remains until the next start");
         }
     }
 }

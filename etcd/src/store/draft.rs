@@ -7,7 +7,7 @@ use super::error::{Failure, StoreError};
 use super::index::Change;
 use super::limits::{ANSWER_BYTES_MAX, KEPT_BYTES_MAX};
 use super::plan::{Operation, Plan};
-use super::rows::{header, Meta, Version};
+use super::rows::{Meta, Version, header};
 use super::state::State;
 use super::view::{Budget, View};
 use crate::placement::Placer;

@@ -7,8 +7,8 @@ use super::error::{Fault, StoreError};
 use super::published::{Pin, Published, Reading};
 use super::rows::{Position, Record};
 use super::view::FRAMING_BYTES;
-use crate::proto::event::EventType;
 use crate::proto::Event;
+use crate::proto::event::EventType;
 
 /// What a caller wants to know about the changes of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

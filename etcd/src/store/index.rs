@@ -71,7 +71,7 @@ impl Index {
         &'a self,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
         revision: i64,
-    ) -> impl Iterator<Item = (&'a Bytes, Option<Version>)> {
+    ) -> impl Iterator<Item = (&'a Bytes, Option<Version>)> + use<'a> {
         let mut keys = self.keys.range::<[u8], _>(bounds).peekable();
         let buried = (revision < self.buried_at).then(|| self.buried.range::<[u8], _>(bounds));
         let mut buried = buried.unwrap_or_default().peekable();
@@ -232,7 +232,7 @@ fn as_of(versions: &VecDeque<Version>, revision: i64) -> Option<Version> {
 mod tests {
     use std::ops::Bound::Unbounded;
 
-    use rand::{rngs::StdRng, Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
 

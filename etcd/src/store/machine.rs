@@ -14,7 +14,7 @@ use super::error::{Failure, Fault, StoreError};
 use super::index::Change;
 use super::keyspace::Keyspace;
 use super::limits::{ALARMS_MAX, GRANT_PAUSE_MAX, LEASES_MAX, TTL_SECONDS_MIN};
-use super::rows::{header, nanoseconds, Lifetime, Meta, Record, LIBRARY, META};
+use super::rows::{LIBRARY, Lifetime, META, Meta, Record, header, nanoseconds};
 use crate::proto::alarm_request::AlarmAction;
 use crate::proto::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionResponse};
 use crate::proto::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse};

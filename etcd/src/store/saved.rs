@@ -18,7 +18,7 @@ use ring::digest::{Context, SHA256};
 pub(crate) use self::stream::StreamWriter;
 use super::chunk::ChunkWriter;
 use super::limits::{LEASES_MAX, TTL_SECONDS_MAX, TTL_SECONDS_MIN, VERSION_OVERHEAD_BYTES};
-use super::rows::{Lifetime, Meta, Position, Record, Version, META};
+use super::rows::{Lifetime, META, Meta, Position, Record, Version};
 use crate::proto::KeyValue;
 
 const CHECKSUM_BYTES: usize = 32;

@@ -7,7 +7,7 @@ use super::chunk::ChunkWriter;
 use super::database::Caching;
 use super::error::Fault;
 use super::published::Reading;
-use super::rows::{Lifetime, Meta, LEASE, META};
+use super::rows::{LEASE, Lifetime, META, Meta};
 
 /// The state as of one commit. The same log gives the same chunks on every replica.
 ///

@@ -9,7 +9,7 @@ use super::database::{Caching, Database};
 use super::error::Fault;
 use super::index::{Change, Index};
 use super::leases::Leases;
-use super::rows::{Lifetime, Meta, Position, Record, Version, HISTORY, LEASE, LIBRARY, META};
+use super::rows::{HISTORY, LEASE, LIBRARY, Lifetime, META, Meta, Position, Record, Version};
 
 /// Keys or versions that are handled while the index is locked once. It bounds how long a writer or reader waits.
 pub(super) const LOCKED_STEP: usize = 256;

@@ -10,8 +10,8 @@ use super::allowance::{Fit, Reserve};
 use super::error::{Failure, Fault, StoreError};
 use super::index::Change;
 use super::limits::WORK_MAX;
-use super::rows::{header, Version};
-use super::state::{State, LOCKED_STEP};
+use super::rows::{Version, header};
+use super::state::{LOCKED_STEP, State};
 use crate::proto::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::range_request::{SortOrder, SortTarget};
 use crate::proto::{Compare, KeyValue, RangeRequest, RangeResponse};
@@ -45,11 +45,7 @@ impl Budget {
 
     /// Discards a response whose ranges lack their keys.
     pub(super) fn fit<T>(&self, response: T) -> Fit<T> {
-        if self.is_denied {
-            Fit::Needs(self.answer_bytes)
-        } else {
-            Fit::Built(response)
-        }
+        if self.is_denied { Fit::Needs(self.answer_bytes) } else { Fit::Built(response) }
     }
 
     pub(super) fn add_to_answer(&mut self, bytes: usize) -> Result<(), StoreError> {

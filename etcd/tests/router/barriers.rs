@@ -4,8 +4,8 @@ use std::future::Future;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bequest_etcd::store::Command;
-use futures::future::join_all;
 use futures::FutureExt;
+use futures::future::join_all;
 use tokio::task::unconstrained;
 
 use super::fixture::*;

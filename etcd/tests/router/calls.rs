@@ -6,7 +6,7 @@ use bequest_etcd::proto::request_op::Request;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::Command;
 use bequest_etcd::{Access, BackendError, ServerConfig};
-use futures::{stream, FutureExt, TryStreamExt};
+use futures::{FutureExt, TryStreamExt, stream};
 use prost::Message;
 use tonic::Code;
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::Router;
+use axum::body::Body;
 use bequest_etcd::proto::watch_request::RequestUnion;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::{Command, Fault, Store};
@@ -16,7 +16,7 @@ use bequest_etcd::{
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::{stream, Stream, StreamExt};
+use futures::{Stream, StreamExt, stream};
 use prost::Message;
 use tokio::sync::{mpsc, watch};
 use tonic::{Code, Status, Streaming};

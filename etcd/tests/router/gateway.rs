@@ -1,15 +1,15 @@
 //! The JSON gateway.
 
 use axum::body::Body;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bequest_etcd::proto::*;
 use bequest_etcd::store::NESTING_MAX;
 use futures::stream;
 use http_body_util::BodyExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
-use serde_json::{json, Value};
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
 
 use super::fixture::*;
 

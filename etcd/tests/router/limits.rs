@@ -5,7 +5,7 @@ use bequest_etcd::proto::watch_request::RequestUnion;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::NESTING_MAX;
 use bequest_etcd::{Access, ServerConfig};
-use futures::{stream, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, stream};
 use prost::Message;
 use tonic::Code;
 

@@ -1,14 +1,14 @@
 //! Reads whose responses exceed the response limit.
 
+use bequest_etcd::ServerConfig;
 use bequest_etcd::proto::range_request::{SortOrder, SortTarget};
 use bequest_etcd::proto::request_op::Request;
 use bequest_etcd::proto::response_op::Response;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::Command;
-use bequest_etcd::ServerConfig;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tonic::Code;
 
 use super::fixture::*;

@@ -3,14 +3,14 @@
 use std::io::{self, Cursor, ErrorKind};
 
 use bequest_etcd::proto::*;
-use bequest_etcd::store::{Command, SavedState, Store, LEASES_MAX};
+use bequest_etcd::store::{Command, LEASES_MAX, SavedState, Store};
 use futures::stream;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tonic::{Code, Streaming};
 
-use super::fixture::{put, soon, Node};
+use super::fixture::{Node, put, soon};
 
 /// Each has the result of the same requests: see [`every_format_gives_the_same_keys`].
 const DATABASE: &[u8] = include_bytes!("../fixtures/saved-etcd-3.5.db");

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use axum::body::Body;
+use bequest_etcd::ServerConfig;
 use bequest_etcd::proto::request_op::Request;
 use bequest_etcd::proto::watch_request::RequestUnion;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::Command;
-use bequest_etcd::ServerConfig;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use futures::{stream, FutureExt, Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use http::Response;
 use http_body_util::BodyExt;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fixture::*;
 
@@ -45,9 +45,9 @@ async fn leave_unread(node: &Node, path: &str, request: &[u8], count: usize) -> 
     let responses =
         until_pause(stream::iter(0..count).map(|_| node.post(path, kind, request.to_vec())).buffer_unordered(count))
             .await;
-    assert!(responses
-        .iter()
-        .all(|response| response.status() == 200 && !response.headers().contains_key("grpc-status")));
+    assert!(
+        responses.iter().all(|response| response.status() == 200 && !response.headers().contains_key("grpc-status"))
+    );
     responses
 }
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bequest_etcd::ServerConfig;
 use bequest_etcd::proto::request_op::Request;
 use bequest_etcd::proto::watch_request::RequestUnion;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::Command;
-use bequest_etcd::ServerConfig;
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fixture::*;
 

@@ -5,7 +5,7 @@ use bequest_etcd::proto::request_op::Request as Operation;
 use bequest_etcd::proto::{DeleteRangeRequest, LeaseRevokeRequest, PutRequest};
 use bequest_etcd::store::{Command, Interest, StoreError};
 
-use super::replica::{compact, delete, everything, grant, put, put_request, txn, Replica, AMPLE};
+use super::replica::{AMPLE, Replica, compact, delete, everything, grant, put, put_request, txn};
 
 #[test]
 fn the_compacted_revision_stays_readable_with_its_deletions() {

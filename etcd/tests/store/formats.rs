@@ -10,7 +10,7 @@ use bequest_etcd::store::{Command, Fault, Store};
 use bytes::Bytes;
 use prost::Message;
 
-use super::replica::{grant, put, put_leased, random_command, Replica};
+use super::replica::{Replica, grant, put, put_leased, random_command};
 use super::requests::Requests;
 
 /// Makes the log compact automatically.

@@ -6,7 +6,7 @@ use bequest_etcd::proto::LeaseTimeToLiveRequest;
 use bequest_etcd::store::{Answer, StoreError};
 use tonic::Code;
 
-use super::replica::{assert_refused, grant, put, put_leased, renew, Replica, AMPLE};
+use super::replica::{AMPLE, Replica, assert_refused, grant, put, put_leased, renew};
 
 const SECOND: Duration = Duration::from_secs(1);
 const INSTANT: Duration = Duration::from_nanos(1);

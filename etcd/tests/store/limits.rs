@@ -7,11 +7,11 @@ use bequest_etcd::proto::request_op::Request as Operation;
 use bequest_etcd::proto::response_op::Response;
 use bequest_etcd::proto::{AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest, LeaseRevokeRequest};
 use bequest_etcd::proto::{Compare, PutRequest, RangeRequest, TxnRequest};
-use bequest_etcd::store::{Command, StoreError, ANSWER_BYTES_MAX, LEASES_MAX, NESTING_MAX, RENEWALS_MAX};
+use bequest_etcd::store::{ANSWER_BYTES_MAX, Command, LEASES_MAX, NESTING_MAX, RENEWALS_MAX, StoreError};
 use tonic::Code;
 
+use super::replica::{AMPLE, Replica, renew, txn, txn_request};
 use super::replica::{assert_refused, compact, delete, everything, grant, put, put_leased, put_request};
-use super::replica::{renew, txn, txn_request, Replica, AMPLE};
 
 fn alarm(action: AlarmAction, member_id: u64, alarm: AlarmType) -> Command {
     Command::Alarm(AlarmRequest { action: action as i32, member_id, alarm: alarm as i32 })

@@ -6,9 +6,9 @@ use std::time::Duration;
 use bequest_etcd::proto::event::EventType;
 use bequest_etcd::proto::{Event, KeyValue, LeaseTimeToLiveRequest};
 use bequest_etcd::store::{Command, Interest, StoreError};
-use rand::Rng;
+use rand::RngExt;
 
-use super::replica::{chunks_of, compact, random_command, Replica, AMPLE};
+use super::replica::{AMPLE, Replica, chunks_of, compact, random_command};
 use super::requests::Requests;
 
 /// Small enough to refuse writes, to compact automatically, and never to do either.

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use bequest_etcd::store::{Fault, Store, StoreError};
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
-use super::replica::{compact, everything, grant, put, put_leased, random_command, Replica, AMPLE};
+use super::replica::{AMPLE, Replica, compact, everything, grant, put, put_leased, random_command};
 use super::requests::Requests;
 
 fn files_in(dir: &Path) -> Vec<String> {

@@ -10,7 +10,7 @@ use bequest_etcd::proto::{CompactionRequest, DeleteRangeRequest, Event, KeyValue
 use bequest_etcd::proto::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use bequest_etcd::store::{Answer, Command, Fault, Interest, LeaseRenewRequest, Reader, Snapshot, Store, StoreError};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use tempfile::TempDir;
 
 use super::requests::{Request, Requests};

@@ -6,7 +6,7 @@ use bequest_etcd::proto::{Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseR
 use bequest_etcd::proto::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Go sorts up to 12 elements stably, so with more keys etcd would order ties arbitrarily.
 const KEYS: [&[u8]; 10] = [b"\0", b"a", b"a\0", b"a/1", b"a/2", b"b", b"b/1", b"c", b"\xff", b"\xff\xff"];
@@ -158,11 +158,7 @@ impl Requests {
     }
 
     fn sometimes<T: Default>(&mut self, chance: f64, draw: impl FnOnce(&mut Self) -> T) -> T {
-        if self.rng.random_bool(chance) {
-            draw(self)
-        } else {
-            T::default()
-        }
+        if self.rng.random_bool(chance) { draw(self) } else { T::default() }
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {

@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use bequest::durable::{CopyJob, CopyKind, CopyOpener, DurableStateMachine, FlushJob, Received, Result};
 use bequest::{RowChange, Stamp};
 use rocksdb::properties::{CUR_SIZE_ALL_MEM_TABLES, LIVE_SST_FILES_SIZE};
-use rocksdb::{ColumnFamily, DBCompressionType, FlushOptions, IteratorMode, Options, WriteBatch, DB};
+use rocksdb::{ColumnFamily, DB, DBCompressionType, FlushOptions, IteratorMode, Options, WriteBatch};
 use serde_bytes::ByteBuf;
 
 use crate::command::{self, Answer, Command};

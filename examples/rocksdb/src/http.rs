@@ -5,14 +5,14 @@ use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bequest::Bytes;
 use bequest::http::{ClientSlot, HttpError};
 use bequest::limits::PROPOSAL_BYTES_MAX;
 use bequest::session::SessionRequest;
-use bequest::Bytes;
 use serde::Deserialize;
 use serde_bytes::ByteBuf;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::{Command, Replica};
 

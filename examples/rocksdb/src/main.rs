@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{anyhow, Result};
+use anyhow::{Result, anyhow};
 use bequest::config::HttpPort;
 use bequest::http::ClientSlot;
-use bequest::security::{close_if_exposed, Credentials, Secret};
-use bequest::{durable, Node};
-use bequest_rocksdb::{routes, Database, Replica, Store};
+use bequest::security::{Credentials, Secret, close_if_exposed};
+use bequest::{Node, durable};
+use bequest_rocksdb::{Database, Replica, Store, routes};
 use clap::Parser;
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 /// The API label, which keeps other programs from joining the group.

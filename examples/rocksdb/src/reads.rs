@@ -3,9 +3,9 @@
 use axum::http::StatusCode;
 use bequest::durable::{self, DurableClient};
 use bequest::http::HttpError;
-use rocksdb::{Direction, IteratorMode, PrefixRange, ReadOptions, DB};
+use rocksdb::{DB, Direction, IteratorMode, PrefixRange, ReadOptions};
 
-use crate::adapter::{family, Database, Store, DATA};
+use crate::adapter::{DATA, Database, Store, family};
 use crate::verify::is_corruption;
 
 /// A scan ends once it has this much. That bounds its memory, and how long a restore waits for it.

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use bequest::durable::{CouldNotCheck, Error, Result};
-use rocksdb::{ErrorKind, IteratorMode, ReadOptions, DB};
+use rocksdb::{DB, ErrorKind, IteratorMode, ReadOptions};
 
 use crate::adapter::{family, options};
 

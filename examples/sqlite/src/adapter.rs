@@ -6,7 +6,7 @@ use bequest::durable::{self, CopyJob, CopyOpener, DurableStateMachine, Received}
 use bequest::{RowChange, Stamp};
 use rusqlite::OpenFlags;
 
-use crate::{digest, live, pages, readers, verify, Database, Outcome, Statement};
+use crate::{Database, Outcome, Statement, digest, live, pages, readers, verify};
 
 impl DurableStateMachine for Database {
     type Command = Vec<Statement>;

@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bequest::{durable, Stamp};
-use rusqlite::{ffi, Connection, ErrorCode};
+use bequest::{Stamp, durable};
+use rusqlite::{Connection, ErrorCode, ffi};
 
 use crate::limits::Limits;
 use crate::sandbox::Sandbox;
-use crate::sql::{self, has_code, Error, Outcome, Statement};
+use crate::sql::{self, Error, Outcome, Statement, has_code};
 use crate::transaction::Transaction;
 use crate::{live, wal};
 

@@ -1,7 +1,7 @@
 //! A sampled digest of the database, which the replicas compare.
 
-use rusqlite::types::ValueRef;
 use rusqlite::Connection;
+use rusqlite::types::ValueRef;
 use twox_hash::XxHash3_128;
 
 use crate::sql;

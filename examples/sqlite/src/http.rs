@@ -9,10 +9,10 @@ use axum::routing::post;
 use axum::{Json, Router};
 use bequest::durable::DurableClient;
 use bequest::http::HttpError;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::sync::SetOnce;
 
-use crate::{verify, Database, Error, Readers};
+use crate::{Database, Error, Readers, verify};
 
 /// A node's replica. Requests wait until it is set.
 pub type Replica = Arc<SetOnce<(DurableClient<Database>, Arc<Readers>)>>;

@@ -7,9 +7,9 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use anyhow::{anyhow, ensure, Context, Error, Result};
-use bequest::durable::{DurableStateMachine, SyncingWriter};
+use anyhow::{Context, Error, Result, anyhow, ensure};
 use bequest::Stamp;
+use bequest::durable::{DurableStateMachine, SyncingWriter};
 use rusqlite::config::DbConfig;
 use rusqlite::limits::Limit;
 use rusqlite::types::ToSqlOutput;
@@ -18,7 +18,7 @@ use rusqlite::{Connection, ErrorCode};
 use crate::progress::step;
 use crate::sql::{self, VALUE_BYTES_MAX};
 use crate::wal::beside;
-use crate::{sandbox, verify, Database, Settings, Statement};
+use crate::{Database, Settings, Statement, sandbox, verify};
 
 /// The database itself, and its journals.
 const SUFFIXES: [&str; 3] = ["", "-wal", "-journal"];

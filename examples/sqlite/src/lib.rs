@@ -18,7 +18,7 @@ mod verify;
 mod wal;
 
 pub use database::{Database, Settings};
-pub use http::{sql_routes, Replica};
+pub use http::{Replica, sql_routes};
 pub use import::import;
 pub use readers::Readers;
 pub use sql::{Error, Outcome, Statement};

@@ -4,8 +4,8 @@
 //! large values would run for hours. A recursive statement therefore starts with a low limit on values, and pays more
 //! for each step if that limit must be raised. Versions 1 and 2 treat every statement that way.
 
-use crate::sql::{Statement, VALUE_BYTES_MAX};
 use crate::Settings;
+use crate::sql::{Statement, VALUE_BYTES_MAX};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {

@@ -7,16 +7,16 @@ use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{anyhow, Result};
-use bequest::admin::{create_from, GroupBuilder};
+use anyhow::{Result, anyhow};
+use bequest::admin::{GroupBuilder, create_from};
 use bequest::config::HttpPort;
 use bequest::security::{
-    close_if_exposed, ClientPort, ClusterAddress, Credentials, Secret, ServerTls, Tokens, ZooKeeperSecurity,
+    ClientPort, ClusterAddress, Credentials, Secret, ServerTls, Tokens, ZooKeeperSecurity, close_if_exposed,
 };
-use bequest::{durable, limits, Admin, Node};
-use bequest_sqlite::{import, sql_routes, Database, Readers, Replica, Settings};
-use clap::{value_parser, ArgAction, Args, Parser};
-use tokio::signal::unix::{signal, SignalKind};
+use bequest::{Admin, Node, durable, limits};
+use bequest_sqlite::{Database, Readers, Replica, Settings, import, sql_routes};
+use clap::{ArgAction, Args, Parser, value_parser};
+use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 /// The API label, which keeps other programs from joining the group.

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::path::Path;
 
 use bequest::durable::{self, SyncingWriter};
-use rusqlite::backup::{Backup, StepResult};
 use rusqlite::Connection;
+use rusqlite::backup::{Backup, StepResult};
 
 use crate::database::PAGE_BYTES;
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, ErrorCode, OpenFlags};
-use tokio::sync::{oneshot, RwLock, Semaphore};
+use tokio::sync::{RwLock, Semaphore, oneshot};
 
 use crate::live::{self, Pool};
-use crate::sql::{self, has_code, Error, Outcome, Room, Statement};
+use crate::sql::{self, Error, Outcome, Room, Statement, has_code};
 use crate::{verify, wal};
 
 const RESULT_BYTES_MAX: usize = 8 << 20;

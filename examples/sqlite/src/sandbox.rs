@@ -7,10 +7,10 @@ use bequest::Stamp;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::hooks::{Action, AuthAction, AuthContext, Authorization};
 use rusqlite::types::{ToSqlOutput, Value, ValueRef};
-use rusqlite::{params_from_iter, Connection};
+use rusqlite::{Connection, params_from_iter};
 use twox_hash::XxHash3_128;
 
-use crate::sql::{self, require, Error, VALUE_BYTES_MAX};
+use crate::sql::{self, Error, VALUE_BYTES_MAX, require};
 
 const STEPS_PER_PROGRESS_CALL: i32 = 1000;
 /// `randomblob` and `zeroblob` take one step for any size, so their results have their own limit per transaction.
@@ -256,7 +256,7 @@ fn call_date(original: &Connection, function: &str, stamp: Stamp, given: Vec<Val
         let text = arguments[index].as_bytes().unwrap_or_default().split(|byte| *byte == 0).next();
         match (&*text.unwrap_or_default().to_ascii_lowercase(), times.contains(&index)) {
             (b"localtime" | b"utc", false) => {
-                return Err(Error::Rejected("'localtime' and 'utc' depend on the node; use them in a query".into()))
+                return Err(Error::Rejected("'localtime' and 'utc' depend on the node; use them in a query".into()));
             }
             (b"now", true) => arguments[index] = now,
             (b"subsec" | b"subsecond", true) => {

@@ -1,13 +1,13 @@
 //! Statements and their results, and the rules that all SQL from callers must follow.
 
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rusqlite::config::DbConfig;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::types::{Value, ValueRef};
-use rusqlite::{ffi, params_from_iter, Connection, ErrorCode};
+use rusqlite::{Connection, ErrorCode, ffi, params_from_iter};
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Number, Value as Json};
+use serde_json::{Number, Value as Json, json};
 
 /// The maximum size of a string, a blob or a row.
 pub(crate) const VALUE_BYTES_MAX: i32 = 1 << 20;
@@ -117,11 +117,7 @@ pub(crate) fn authorize(context: AuthContext<'_>) -> Authorization {
         AuthAction::CreateVtable { .. } => false,
         _ => true,
     };
-    if is_allowed {
-        Authorization::Allow
-    } else {
-        Authorization::Deny
-    }
+    if is_allowed { Authorization::Allow } else { Authorization::Deny }
 }
 
 /// Returns whether SQL in lower case defines a deferred foreign key.

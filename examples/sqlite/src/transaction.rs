@@ -7,7 +7,7 @@ use rusqlite::{CachedStatement, Connection, ErrorCode, StatementStatus};
 use crate::foreign_keys::ForeignKeys;
 use crate::limits::Limits;
 use crate::sandbox::Sandbox;
-use crate::sql::{self, has_code, Error, Outcome, Room, Statement, VALUE_BYTES_MAX};
+use crate::sql::{self, Error, Outcome, Room, Statement, VALUE_BYTES_MAX, has_code};
 
 const RESULT_BYTES_MAX: usize = 512 << 10;
 /// Preparing a statement takes steps only if it is not cached, so they are not counted. This is far more than it needs.

@@ -15,7 +15,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 #[cfg(target_os = "linux")]
 use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{mpsc, Arc};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -90,11 +90,7 @@ fn reachable(address: SocketAddr) -> Vec<SocketAddr> {
     }
     let ipv4 = SocketAddr::from((Ipv4Addr::LOCALHOST, address.port()));
     let ipv6 = SocketAddr::from((Ipv6Addr::LOCALHOST, address.port()));
-    if address.is_ipv6() {
-        vec![ipv6, ipv4]
-    } else {
-        vec![ipv4]
-    }
+    if address.is_ipv6() { vec![ipv6, ipv4] } else { vec![ipv4] }
 }
 
 fn run(address: IpAddr, nonce: u64, stopped: &AtomicBool, bound_sender: &mpsc::Sender<io::Result<SocketAddr>>) {

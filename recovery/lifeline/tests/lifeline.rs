@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use bequest_lifeline::{Lifeline, CONNECTIONS_MAX};
+use bequest_lifeline::{CONNECTIONS_MAX, Lifeline};
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 

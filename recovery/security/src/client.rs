@@ -13,10 +13,10 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
-use crate::material::{provider, Identity, IdentityPaths, Material};
+use crate::material::{Identity, IdentityPaths, Material, provider};
 use crate::refusal::Refusal;
 use crate::reload::{FileStatus, Reloading};
 use crate::tokens::parse_token;

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::net::{lookup_host, TcpStream};
+use tokio::net::{TcpStream, lookup_host};
 
 /// How long the first address is tried alone, so that a healthy host usually sees only one connection.
 const HEAD_START: Duration = Duration::from_millis(100);

@@ -16,7 +16,7 @@ pub(crate) fn explain(error: &Error) -> (Cause, String) {
     let text = match error {
         Error::InvalidCertificate(error) => return certificate(error),
         Error::NoCertificatesPresented => {
-            return (Cause::NoCertificate, "give the other side a certificate".to_owned())
+            return (Cause::NoCertificate, "give the other side a certificate".to_owned());
         }
         Error::AlertReceived(alert) => format!("the other side {} (alert {alert:?})", rejection(*alert)),
         Error::InvalidMessage(_) => {

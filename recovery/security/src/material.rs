@@ -13,9 +13,9 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{Error, RootCertStore};
 
 use crate::certificate::Certificate;
-use crate::explain::{explain, SUPPORTED_KEYS};
+use crate::explain::{SUPPORTED_KEYS, explain};
 use crate::files::Files;
-use crate::{pem, SecurityError};
+use crate::{SecurityError, pem};
 
 /// `rustls` refuses 64 KiB of handshake messages, so every connection with a much longer chain would fail.
 const CHAIN_BYTES_MAX: usize = 48 << 10;
@@ -180,13 +180,8 @@ impl Material {
         for _ in 0..=chain.len() {
             let Some((certificate, path, is_authority)) = next else { break };
             let is_checked = !is_authority || certificate.expiry() < self.now;
-            if is_checked {
-                if let Some(problem) = certificate.invalidity(self.now) {
-                    return Err(SecurityError::invalid(
-                        path,
-                        format!("line {}: the {what} {problem}", certificate.line),
-                    ));
-                }
+            if is_checked && let Some(problem) = certificate.invalidity(self.now) {
+                return Err(SecurityError::invalid(path, format!("line {}: the {what} {problem}", certificate.line)));
             }
             self.expiries.push(certificate.expiry());
             let is_root = certificate.issuer == certificate.subject;

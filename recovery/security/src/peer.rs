@@ -17,10 +17,10 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use crate::cause::Cause;
 use crate::files::Files;
-use crate::material::{check_name, provider, IdentityPaths, Material};
+use crate::material::{IdentityPaths, Material, check_name, provider};
 use crate::refusal::{Refusal, Refusals};
 use crate::reload::{FileStatus, Reloading};
-use crate::{handshake, SecurityError};
+use crate::{SecurityError, handshake};
 
 /// A node's certificate for mutual TLS 1.3 with its peers. Clones share the files and the counters.
 ///

@@ -4,8 +4,8 @@
 //! and `pem` silently lose a CA in such files, as the test `pem_libraries_lose_a_ca_silently` shows. No error quotes the
 //! file.
 
-use base64::engine::general_purpose::STANDARD_NO_PAD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";

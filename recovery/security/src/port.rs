@@ -1,24 +1,24 @@
 //! Authentication on the client port: the handshake of each connection, and the credentials of each request.
 
 use std::borrow::{Borrow, Cow};
-use std::future::{ready, Future};
+use std::future::{Future, ready};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
-use http::header::{AUTHORIZATION, ORIGIN};
+use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
+use http::header::{AUTHORIZATION, ORIGIN};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 use crate::cause::Cause;
 use crate::client::Stream;
-use crate::handshake::{self, is_tls, Handshakes};
+use crate::handshake::{self, Handshakes, is_tls};
 use crate::refusal::{Refusal, Refusals, Tally};
-use crate::server::{access_of, ServerTls};
+use crate::server::{ServerTls, access_of};
 use crate::tokens::{Access, Tokens};
 use crate::{HostName, Secret};
 
@@ -258,7 +258,11 @@ impl ClientPort {
     /// Returns a future that completes once the token in these headers grants less than `access`. Returns `None` if that
     /// cannot happen.
     #[doc(hidden)]
-    pub fn revocation(&self, headers: &HeaderMap, access: Access) -> Option<impl Future<Output = ()> + Send + 'static> {
+    pub fn revocation(
+        &self,
+        headers: &HeaderMap,
+        access: Access,
+    ) -> Option<impl Future<Output = ()> + Send + 'static + use<>> {
         self.tokens.as_ref().filter(|tokens| tokens.can_change())?;
         let Presented { tokens, token, .. } = self.token(headers)?;
         Some(tokens.revocation(token.into_owned(), access))

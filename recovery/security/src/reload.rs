@@ -11,8 +11,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::watch;
 
-use crate::files::Files;
 use crate::SecurityError;
+use crate::files::Files;
 
 const POLL: Duration = Duration::from_millis(400);
 

@@ -9,20 +9,20 @@ use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
 
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
-use rustls::pki_types::PrivateKeyDer;
 use rustls::RootCertStore;
+use rustls::pki_types::PrivateKeyDer;
 
-use crate::files::{Files, BYTE_ORDER_MARK};
+use crate::SecurityError;
+use crate::files::{BYTE_ORDER_MARK, Files};
 use crate::material::Identity;
 use crate::names::HostName;
 use crate::tokens::Access;
-use crate::SecurityError;
 
 const DEDICATED_PREFIX: &str = "bequest-dedicated-";
 const SHARED_PREFIX: &str = "bequest-shared-";

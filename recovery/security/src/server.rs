@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::ServerConfig;
 
-use crate::material::{check_name, provider, Identity, IdentityPaths, Material};
+use crate::material::{Identity, IdentityPaths, Material, check_name, provider};
 use crate::reload::{FileStatus, Reloading};
 use crate::tokens::Access;
 use crate::{HostName, Secret, SecurityError};

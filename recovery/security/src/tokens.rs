@@ -1,9 +1,9 @@
 //! Bearer tokens, and the file that lists them.
 
-use std::future::{pending, Future};
+use std::future::{Future, pending};
 use std::path::Path;
 
-use crate::files::{entries, BYTE_ORDER_MARK};
+use crate::files::{BYTE_ORDER_MARK, entries};
 use crate::reload::{FileStatus, Reloading};
 use crate::{Secret, SecurityError};
 
@@ -53,7 +53,11 @@ impl Tokens {
     }
 
     /// Completes once `token` grants less than `access`.
-    pub(crate) fn revocation(&self, token: Vec<u8>, access: Access) -> impl Future<Output = ()> + Send + 'static {
+    pub(crate) fn revocation(
+        &self,
+        token: Vec<u8>,
+        access: Access,
+    ) -> impl Future<Output = ()> + Send + 'static + use<> {
         let mut tables = self.0.subscribe();
         async move {
             let is_revoked = tables.wait_for(|table| table.access(&token) < Some(access)).await.is_ok();

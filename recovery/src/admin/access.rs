@@ -1,7 +1,7 @@
 //! Reads and changes the record of whom a cluster admits.
 
 use super::error::AdminError;
-use super::transport::{children, get, transact, Transport};
+use super::transport::{Transport, children, get, transact};
 use super::view::{registration, require_cluster, unreadable};
 use crate::format::access::ClusterAccess;
 use crate::format::path::{self, NODES};

@@ -13,12 +13,12 @@ use bytes::Bytes;
 
 use super::error::AdminError;
 use super::rules::Change;
-use super::transport::{children, get, refused_path, transact, Transport};
-use super::view::{read, GroupView, ATTEMPTS_MAX};
+use super::transport::{Transport, children, get, refused_path, transact};
+use super::view::{ATTEMPTS_MAX, GroupView, read};
 use crate::format::configuration::Configuration;
 use crate::format::entry::Position;
 use crate::format::record::{self, Uuid};
-use crate::genesis::{create_first_wal, create_pointer, first_ballot, first_term, NewGroup};
+use crate::genesis::{NewGroup, create_first_wal, create_pointer, first_ballot, first_term};
 use crate::planted;
 use crate::zk::keeper::{Op, Reason, Refusal};
 
@@ -37,13 +37,13 @@ pub async fn reuse_name(zk: &impl Transport, view: &GroupView, group: &NewGroup)
         return Ok(false);
     }
     let Some(old) = &view.ballot.config else { return Ok(false) };
-    if !old.is_store_released {
-        if let Some(url) = view.snapshot_store() {
-            let name = view.name.clone();
-            let url = url.to_owned();
-            let cause = "its deletion is unfinished".to_owned();
-            return Err(AdminError::ObjectsRemain { name, url, uuid: view.uuid, cause });
-        }
+    if !old.is_store_released
+        && let Some(url) = view.snapshot_store()
+    {
+        let name = view.name.clone();
+        let url = url.to_owned();
+        let cause = "its deletion is unfinished".to_owned();
+        return Err(AdminError::ObjectsRemain { name, url, uuid: view.uuid, cause });
     }
     let paths = view.paths();
     let uuid = group.uuid;

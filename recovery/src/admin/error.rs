@@ -172,7 +172,9 @@ pub enum AdminError {
         path: String,
     },
     /// ZooKeeper refused a request.
-    #[error("refused by zookeeper: path={path} reason={reason:?}; check the ACL and the quota, and look for a wrong secret or wrong credentials")]
+    #[error(
+        "refused by zookeeper: path={path} reason={reason:?}; check the ACL and the quota, and look for a wrong secret or wrong credentials"
+    )]
     Refused {
         /// The znode, relative to the cluster.
         path: String,

@@ -1,8 +1,8 @@
 //! Reads and writes the record of a group's [kind](crate::format::kind).
 
 use super::error::AdminError;
-use super::transport::{get, transact, Transport};
-use super::view::{read, GroupView};
+use super::transport::{Transport, get, transact};
+use super::view::{GroupView, read};
 use crate::format::kind::KindRecord;
 use crate::format::record::RecordError;
 use crate::zk::keeper::{Op, Reason, Refusal};

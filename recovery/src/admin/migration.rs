@@ -1,8 +1,8 @@
 //! Observes a group's move to a snapshot store. The leader does the work; these are plain reads, which may lag.
 
 use super::error::AdminError;
-use super::transport::{get, Transport};
-use super::view::{GroupView, ATTEMPTS_MAX};
+use super::transport::{Transport, get};
+use super::view::{ATTEMPTS_MAX, GroupView};
 use crate::format::record::{self, Manifest, Pointer, SnapshotName};
 
 /// Where the snapshots of a group with a store are.

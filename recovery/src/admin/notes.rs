@@ -1,8 +1,8 @@
 //! Reads a group's [`Notes`], and changes the operator's part of them.
 
 use super::error::AdminError;
-use super::transport::{get, transact, Transport};
-use super::view::{read, GroupView, ATTEMPTS_MAX};
+use super::transport::{Transport, get, transact};
+use super::view::{ATTEMPTS_MAX, GroupView, read};
 use crate::format::notes::Notes;
 use crate::zk::keeper::Op;
 

@@ -2,7 +2,7 @@
 
 use super::error::AdminError;
 use super::view::GroupView;
-use crate::format::configuration::{is_node_id, Configuration, MEMBERS_MAX, STATE_BYTES_MAX};
+use crate::format::configuration::{Configuration, MEMBERS_MAX, STATE_BYTES_MAX, is_node_id};
 use crate::format::record::{Limits, Uuid};
 use crate::store::Location;
 

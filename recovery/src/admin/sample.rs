@@ -8,13 +8,13 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 
 use super::error::AdminError;
-use super::transport::{children, get, Transport};
+use super::transport::{Transport, children, get};
 use super::usage::manifest;
 use super::view::GroupView;
 use crate::format::catalog::Extent;
 use crate::format::compression::open_chunk;
 use crate::format::entry::Entry;
-use crate::format::path::{number, WalName};
+use crate::format::path::{WalName, number};
 use crate::format::record::SnapshotName;
 use crate::format::segment::{self, Body};
 

@@ -7,10 +7,10 @@ use std::ops::Range;
 use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::error::AdminError;
-use super::transport::{children, get, Transport};
+use super::transport::{Transport, children, get};
 use super::view::GroupView;
-use crate::format::catalog::{total_bytes, Catalog};
-use crate::format::path::{number, WalName};
+use crate::format::catalog::{Catalog, total_bytes};
+use crate::format::path::{WalName, number};
 use crate::format::record::{self, Manifest, Pointer, SnapshotName};
 use crate::format::segment;
 use crate::zk::keeper::{Outcome, Refusal, Reply, Request};

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::error::AdminError;
-use super::transport::{children, exists, get, transact, Transport};
+use super::transport::{Transport, children, exists, get, transact};
 use crate::format::configuration::Configuration;
-use crate::format::path::{self, valid_group_name, GroupPaths, GROUPS};
+use crate::format::path::{self, GROUPS, GroupPaths, valid_group_name};
 use crate::format::record::{self, Addresses, Ballot, Genesis, Limits, RecordError, Registration, Uuid};
 use crate::format::replicas::{self, ReplicaReport};
 use crate::genesis::DEFAULT_LIMITS;

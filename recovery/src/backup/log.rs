@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use super::reader::{FileError, FileReader, FileSummary, Item};
 use super::tail::Tail;
 use crate::format::entry::Entry;
-use crate::format::replay::{last_index, ReplayChunk, ReplayPart};
+use crate::format::replay::{ReplayChunk, ReplayPart, last_index};
 
 /// An index is outside a backup's log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

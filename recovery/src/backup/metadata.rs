@@ -5,9 +5,9 @@ use bytes::Bytes;
 use crate::admin::GroupView;
 use crate::format::configuration::{are_limits, are_members};
 use crate::format::kind::GroupKind;
-use crate::format::notes::{trust, Difference, Notes};
+use crate::format::notes::{Difference, Notes, trust};
 use crate::format::path::valid_group_name;
-use crate::format::record::{is_valid_api, Limits, SnapshotName, Uuid};
+use crate::format::record::{Limits, SnapshotName, Uuid, is_valid_api};
 use crate::genesis::DEFAULT_LIMITS;
 
 /// The identity and configuration of a backup's group.

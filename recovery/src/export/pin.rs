@@ -4,10 +4,10 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Session;
-use crate::admin::transport::{conflict, transact};
 use crate::admin::GroupView;
+use crate::admin::transport::{conflict, transact};
 use crate::format::entry::Position;
-use crate::format::record::{self, SnapshotName, Uuid, FORMAT};
+use crate::format::record::{self, FORMAT, SnapshotName, Uuid};
 use crate::zk::keeper::{Op, Outcome, Request};
 
 /// A pin lasts two minutes, so this suffices for any sink that takes a chunk every seven seconds. With a store, the pin

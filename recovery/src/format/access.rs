@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::format::record::{Cluster, Uuid, FORMAT};
+use crate::format::record::{Cluster, FORMAT, Uuid};
 
 /// Whom a cluster is meant to admit. Its creation records that, and its operator can change it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::entry::Position;
 use super::pack::{ObjectName, StoredPosition, UploadId};
-use super::record::{Manifest, Uuid, COUNT_MAX};
+use super::record::{COUNT_MAX, Manifest, Uuid};
 
 /// The format of a manifest with a catalog.
 pub const CATALOG_FORMAT: u32 = 2;
@@ -31,7 +31,7 @@ pub struct Extent {
 
 impl Extent {
     /// The names of its objects, in order.
-    pub fn objects(&self, group: Uuid) -> impl Iterator<Item = ObjectName> {
+    pub fn objects(&self, group: Uuid) -> impl Iterator<Item = ObjectName> + use<> {
         let upload = self.upload;
         (0..self.packs).map(move |pack| ObjectName { group, upload, pack })
     }

@@ -134,7 +134,7 @@ pub fn open_chunk(stored: &Bytes, name: &ChunkName) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, RngCore, SeedableRng};
+    use rand::{Rng, RngExt, SeedableRng};
 
     use super::*;
 

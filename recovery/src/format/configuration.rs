@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::path::WalName;
-use super::record::{Ballot, Limits, Uuid, COUNT_MAX, FORMAT};
+use super::record::{Ballot, COUNT_MAX, FORMAT, Limits, Uuid};
 
 /// The level of a group whose ballot has a configuration.
 pub const LEVEL: u32 = 2;
@@ -145,11 +145,7 @@ impl Ballot {
 
     /// The group's level.
     pub fn level(&self) -> u32 {
-        if self.config.is_some() {
-            LEVEL
-        } else {
-            1
-        }
+        if self.config.is_some() { LEVEL } else { 1 }
     }
 
     /// The URL of the group's snapshot store, if it has one.

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::record::{self, Record, RecordError, Uuid, FORMAT};
+use super::record::{self, FORMAT, Record, RecordError, Uuid};
 
 /// The kind of state machine that a group without an API label runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
-use super::record::{self, Record, RecordError, SnapshotName, Uuid, FORMAT};
+use super::record::{self, FORMAT, Record, RecordError, SnapshotName, Uuid};
 pub use trust::Doubt;
 use trust::{Author, Corruption};
 
@@ -294,7 +294,9 @@ impl Notes {
         if others.is_empty() {
             "all members have the chosen state, and the leader is replacing the snapshots".to_owned()
         } else if !trusted.is_empty() {
-            format!("nodes {trusted:?} have the chosen state; run `bequest rebuild ID` for nodes {others:?}, the leader first")
+            format!(
+                "nodes {trusted:?} have the chosen state; run `bequest rebuild ID` for nodes {others:?}, the leader first"
+            )
         } else if members.iter().all(is_original) && self.divergences.iter().any(is_intact) {
             "find the wrong replica, and run `bequest rebuild ID` for it".to_owned()
         } else {

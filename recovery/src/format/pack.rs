@@ -11,7 +11,7 @@ use twox_hash::XxHash3_128;
 
 use super::entry::{Entry, EntryHash, Position};
 use super::path;
-use super::record::{Uuid, COUNT_MAX};
+use super::record::{COUNT_MAX, Uuid};
 
 /// A pack is closed once its contents reach this size.
 pub const PACK_BYTES: u64 = 8 << 20;

@@ -7,8 +7,8 @@
 use bytes::{BufMut, Bytes};
 use prost::Message;
 
-use crate::format::catalog::{StoredExtent, CATALOG_FORMAT};
-use crate::format::configuration::{Configuration, COMPRESSED_BALLOT_FORMAT};
+use crate::format::catalog::{CATALOG_FORMAT, StoredExtent};
+use crate::format::configuration::{COMPRESSED_BALLOT_FORMAT, Configuration};
 use crate::format::entry::{Entry, Position};
 use crate::format::path::valid_group_name;
 

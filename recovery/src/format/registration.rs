@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::configuration::LEVEL;
-use super::record::{Registration, Uuid, FORMAT};
+use super::record::{FORMAT, Registration, Uuid};
 
 const RELEASE_BYTES_MAX: usize = 64;
 

@@ -17,7 +17,7 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 
 use super::entry::Entry;
-use super::record::{RecordError, COUNT_MAX};
+use super::record::{COUNT_MAX, RecordError};
 
 /// Differs from the magic of a snapshot header, which is every other snapshot's first chunk.
 const MAGIC: &[u8] = b"bqreplay";

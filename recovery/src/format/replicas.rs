@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
-use super::record::{self, Record, RecordError, Uuid, FORMAT};
+use super::record::{self, FORMAT, Record, RecordError, Uuid};
 
 /// The name under which a report applies to every group that is not listed.
 pub const OTHER_GROUPS: &str = "";

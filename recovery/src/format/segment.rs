@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::format::compression::plain_record;
 use crate::format::entry::{Entry, EntryHash, Position};
-use crate::format::record::{self, RecordError, Segment, Uuid, FORMAT, REQUEST_BYTES_MAX};
+use crate::format::record::{self, FORMAT, REQUEST_BYTES_MAX, RecordError, Segment, Uuid};
 
 /// The default limit on the size of a segment's entries. A segment with a single entry may exceed it.
 pub const SEGMENT_BYTES: usize = 256 * 1024;

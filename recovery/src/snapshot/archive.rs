@@ -22,8 +22,8 @@ use bytes::Bytes;
 
 pub use self::rewrite::Reduction;
 use self::rewrite::Rewrite;
-use self::upload::Upload;
 pub use self::upload::CHUNKS_MAX;
+use self::upload::Upload;
 use crate::format::catalog::Catalog;
 use crate::format::pack::UploadId;
 use crate::format::path::{self, GroupPaths, WalName};
@@ -209,11 +209,7 @@ impl Archive {
     /// because an unreadable snapshot cannot be a fallback.
     fn newest_readable(&self) -> Option<SnapshotName> {
         let Pointer { newest, previous, .. } = self.pointer;
-        if newest == self.unreadable {
-            previous
-        } else {
-            newest
-        }
+        if newest == self.unreadable { previous } else { newest }
     }
 
     /// The catalog of the newest readable manifest, if it has one and has been listed.
@@ -268,7 +264,7 @@ impl Archive {
     }
 
     /// The manifests that the pointer names, by index and term.
-    fn named(&self) -> impl Iterator<Item = (u64, u64)> {
+    fn named(&self) -> impl Iterator<Item = (u64, u64)> + use<> {
         [self.pointer.newest, self.pointer.previous].into_iter().flatten().map(|name| (name.index, name.term))
     }
 

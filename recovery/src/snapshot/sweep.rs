@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::format::path::{GroupPaths, WalName, BUCKET_SEGMENTS};
+use crate::format::path::{BUCKET_SEGMENTS, GroupPaths, WalName};
 use crate::format::record::SnapshotName;
 use crate::planted;
 use crate::wal::reader::{Tail, Unlisted, WalInventory};

@@ -41,7 +41,7 @@ pub use self::settings::Settings;
 #[cfg(fuzzing)]
 pub use self::transport::document::fuzz_documents;
 use super::{Location, Reply, Request};
-use crate::format::pack::{self, ObjectName, Pack, UploadId, OBJECT_BYTES_MAX};
+use crate::format::pack::{self, OBJECT_BYTES_MAX, ObjectName, Pack, UploadId};
 use crate::format::record::Uuid;
 
 /// Requests that one client has in flight. Each can hold an object in memory.

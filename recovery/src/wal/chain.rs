@@ -72,20 +72,12 @@ impl Chain {
 
     /// The entries verified so far. They are a valid continuation of the base, even if a later item breaks the chain.
     pub(crate) fn entries(&self) -> &[(Entry, EntryHash)] {
-        if self.anchored {
-            &self.entries
-        } else {
-            &[]
-        }
+        if self.anchored { &self.entries } else { &[] }
     }
 
     /// Removes what [`entries`](Self::entries) returns.
     pub(crate) fn take_entries(&mut self) -> Vec<(Entry, EntryHash)> {
-        if self.anchored {
-            std::mem::take(&mut self.entries)
-        } else {
-            Vec::new()
-        }
+        if self.anchored { std::mem::take(&mut self.entries) } else { Vec::new() }
     }
 
     /// Verifies and adds the plan's next item. After an error, no more items may be added.

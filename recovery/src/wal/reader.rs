@@ -186,11 +186,7 @@ impl Reader {
     /// The entries after the given commit position that have been verified so far. They are part of the log, however
     /// the pass ends. The slice is empty if a snapshot must be restored first, or if the pass has ended.
     pub fn so_far(&self) -> &[(Entry, EntryHash)] {
-        if self.snapshot.is_some() {
-            &[]
-        } else {
-            self.chain.entries()
-        }
+        if self.snapshot.is_some() { &[] } else { self.chain.entries() }
     }
 
     /// Removes the entries that have been verified so far, so that a long WAL need not fit in memory. The [`Tail`] then
@@ -288,11 +284,7 @@ impl Reader {
     /// The snapshot that this pass would restore. `None` if the pointer names none, or has not been read yet.
     fn snapshot_name(&self) -> Option<SnapshotName> {
         let (pointer, _) = self.pointer.as_ref()?;
-        if self.pass.previous {
-            pointer.previous
-        } else {
-            pointer.newest
-        }
+        if self.pass.previous { pointer.previous } else { pointer.newest }
     }
 
     /// Handles the outcome of a query. Returns the end of the pass, or `None` if the pass continues.
@@ -305,7 +297,7 @@ impl Reader {
         match self.session {
             None => self.session = Some(session),
             Some(own) if own != session && !planted!(PassOverTwoSessions) => {
-                return Some(End::Again("session changed during the pass".into()))
+                return Some(End::Again("session changed during the pass".into()));
             }
             Some(_) => {}
         }

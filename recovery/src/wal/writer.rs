@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use crate::format::compression::compress;
 use crate::format::entry::{Entry, Position};
-use crate::format::path::{GroupPaths, WalName, BUCKET_SEGMENTS};
+use crate::format::path::{BUCKET_SEGMENTS, GroupPaths, WalName};
 use crate::format::record::{self, Ballot, Segment, Uuid};
 use crate::format::segment;
 use crate::planted;

@@ -61,7 +61,9 @@ pub enum AddressError {
     #[error("a ZooKeeper address begins with {SCHEME}, like zk://h1:2181,h2:2181,h3:2181/path")]
     NoScheme,
     /// The part before `@` is not `user:password`.
-    #[error("the text before the @ of a ZooKeeper address must be user:password, with %25 for %, %40 for @, %3A for : and %2F for /")]
+    #[error(
+        "the text before the @ of a ZooKeeper address must be user:password, with %25 for %, %40 for @, %3A for : and %2F for /"
+    )]
     Credentials,
     /// A server has no name.
     #[error("empty server name: servers={servers}; write them as h1:2181,h2:2181")]
@@ -70,7 +72,9 @@ pub enum AddressError {
         servers: String,
     },
     /// A server's host is neither a host name nor an IP address.
-    #[error("not a host name or IP address: host={host}; separate servers with commas; an IPv6 address goes in brackets, like [::1]:2181")]
+    #[error(
+        "not a host name or IP address: host={host}; separate servers with commas; an IPv6 address goes in brackets, like [::1]:2181"
+    )]
     Host {
         /// The name.
         host: String,

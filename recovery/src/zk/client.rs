@@ -53,9 +53,9 @@ pub use config::Config;
 pub use credentials::Identities;
 pub use kerberos::KerberosError;
 pub use relay::accepts_request;
-pub use request::{frame_bytes, FRAME_BYTES_MAX};
-pub use secure::{secure, SecureError, Secured};
-pub use security::{uses_sasl_password, Security};
+pub use request::{FRAME_BYTES_MAX, frame_bytes};
+pub use secure::{SecureError, Secured, secure};
+pub use security::{Security, uses_sasl_password};
 pub use transport::four_letter_word;
 
 /// A client of a ZooKeeper ensemble. Send requests with [`Keeper::submit`].

@@ -19,7 +19,7 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 
 pub use self::fault::Backup;
-pub use self::frame::{frame_bytes, JUTE_MAX_BUFFER};
+pub use self::frame::{JUTE_MAX_BUFFER, frame_bytes};
 use self::reuse::PathHistory;
 use self::tree::Touched;
 pub use self::tree::{Tree, Znode};
@@ -346,10 +346,10 @@ impl ZooModel {
         unanswered.extend(session.pipe.iter().map(|(request_id, _)| *request_id));
         let pipe: VecDeque<Request> = session.pipe.drain(..).take(adrift).map(|(_, request)| request).collect();
         let watches = session.watches.drain().into_iter().collect();
-        if let Some(server) = session.server.take() {
-            if !pipe.is_empty() {
-                self.sockets.push(Socket { session: id, server, pipe });
-            }
+        if let Some(server) = session.server.take()
+            && !pipe.is_empty()
+        {
+            self.sockets.push(Socket { session: id, server, pipe });
         }
         Lost { unanswered, watches }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::zk::bundle::{fitting, Bundle};
+use crate::zk::bundle::{Bundle, fitting};
 use crate::zk::keeper::{Op, Request, Urgency};
 
 /// A request or a bundle that is ready to be sent.

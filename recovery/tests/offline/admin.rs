@@ -14,7 +14,7 @@ use bequest_recovery::ballot::vacate;
 use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::configuration::Configuration;
 use bequest_recovery::entry::{EntryHash, Position};
-use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup, DEFAULT_LIMITS};
+use bequest_recovery::genesis::{DEFAULT_LIMITS, NewGroup, cluster_parents, cluster_record};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
 use bequest_recovery::model::{SessionId, ZooModel};
 use bequest_recovery::pack::UploadId;
@@ -25,7 +25,7 @@ use bequest_recovery::record::{
 use bequest_recovery::store::Location;
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const UUID: Uuid = Uuid(*b"0123456789abcdef");
 const OTHER: Uuid = Uuid([9; 16]);

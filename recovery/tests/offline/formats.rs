@@ -7,13 +7,13 @@ use std::fmt::Write as _;
 
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bequest_recovery::record::{
-    open, seal, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Genesis, Limits, Manifest, Pin, Pointer,
-    ProbeAnswer, ProbeQuestion, RecordError, Registration, SnapshotName, Uuid, WalHeader, FORMAT,
+    Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, FORMAT, Genesis, Limits, Manifest, Pin, Pointer,
+    ProbeAnswer, ProbeQuestion, RecordError, Registration, SnapshotName, Uuid, WalHeader, open, seal,
 };
-use bequest_recovery::replicas::{self, ReplicaReport, RECORD_BYTES_MAX};
+use bequest_recovery::replicas::{self, RECORD_BYTES_MAX, ReplicaReport};
 use bequest_recovery::segment;
 use bytes::Bytes;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use twox_hash::XxHash3_128;
 
 const UUID: Uuid = Uuid(*b"0123456789abcdef");

@@ -5,7 +5,7 @@ use std::path::Path;
 use bequest_recovery::store::{Location, LocationError, URL_BYTES_MAX};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 fn parse(text: &str) -> Location {
     Location::parse(text).unwrap_or_else(|error| panic!("{text:?}: {error}"))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bequest_harness::{Ensemble, Installation, ZooKeeperServer};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 use zookeeper_client::{Client, Error, MultiWriteError};
 

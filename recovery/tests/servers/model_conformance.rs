@@ -8,7 +8,7 @@ use bequest_recovery::model::{self, Delivery, SessionId, ZooModel};
 use bequest_recovery::zookeeper::frame_bytes;
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use zookeeper_client::{Acls, Client, CreateMode};
 
@@ -50,11 +50,7 @@ impl Script {
 
     fn version(&mut self, path: &str) -> i32 {
         let right = self.versions.get(path).copied().unwrap_or_default();
-        if self.random.random_bool(0.75) {
-            right
-        } else {
-            right + self.random.random_range(1..3)
-        }
+        if self.random.random_bool(0.75) { right } else { right + self.random.random_range(1..3) }
     }
 
     fn op(&mut self) -> Op {

@@ -1,6 +1,6 @@
 //! An ensemble whose servers are replaced with `reconfig`.
 
-use bequest_harness::{free_address, Close, ZooKeeperServer};
+use bequest_harness::{Close, ZooKeeperServer, free_address};
 use bequest_recovery::keeper::KeeperEvent;
 use bequest_recovery::zookeeper::{Config, Security};
 use zookeeper_client::{Client, EnsembleUpdate};

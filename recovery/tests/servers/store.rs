@@ -8,7 +8,7 @@ mod settings;
 
 use bequest_harness::TestStore;
 use bequest_recovery::entry::{Entry, Position};
-use bequest_recovery::pack::{LogPack, ObjectName, Pack, UploadId, PACK_BYTES};
+use bequest_recovery::pack::{LogPack, ObjectName, PACK_BYTES, Pack, UploadId};
 use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{Client, Location, Reply, Request, Settings};
 use bytes::Bytes;

@@ -3,7 +3,7 @@
 use bequest_harness::{Close, ZooKeeperServer};
 use bequest_recovery::address::Address;
 use bequest_recovery::keeper::{Fault, KeeperEvent, Outcome, Reason, Reply, Request, Urgency};
-use bequest_recovery::zookeeper::{frame_bytes, Config, FRAME_BYTES_MAX};
+use bequest_recovery::zookeeper::{Config, FRAME_BYTES_MAX, frame_bytes};
 use bytes::Bytes;
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
 //! `--all-groups`: runs a command for one group after another, and reports each of them.
 
-use anyhow::{anyhow, ensure, Error, Result};
+use anyhow::{Error, Result, anyhow, ensure};
 use bequest::admin::{Admin, AdminError, BootstrapError};
 use bequest::backup::{BackupError, ExportError, RestoreError};
 use tracing::Instrument;
 
 use crate::logging::print;
-use crate::output::{print_list, Row};
+use crate::output::{Row, print_list};
 
 /// Returns the names of the cluster's groups. Fails if there are none, because a script would take a command that did
 /// nothing for a success.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest::config::Address;
 use bequest::unstable::zookeeper_security;
 use bequest_recovery::zookeeper::four_letter_word;

@@ -9,10 +9,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result, bail};
 use bequest::backup::{
-    self, format_indexes, BackupError, BackupInfo, BackupJob, Dropped, ImportJob, Imported, Progress, RescueJob,
-    Rescued, RestoreError, RestoreJob, Restored, Stage,
+    self, BackupError, BackupInfo, BackupJob, Dropped, ImportJob, Imported, Progress, RescueJob, Rescued, RestoreError,
+    RestoreJob, Restored, Stage, format_indexes,
 };
 use bequest::unstable::{check_restore, with_likely_limits};
 use serde_json::Value;
@@ -21,7 +21,7 @@ use crate::group::api_name;
 use crate::keys::Keys;
 use crate::limits::Snapshots;
 use crate::logging::{print, print_to_stderr};
-use crate::options::{format_size, Backup, LimitOptions, Restore};
+use crate::options::{Backup, LimitOptions, Restore, format_size};
 use crate::output::Row;
 use crate::{all_groups, limits, signals};
 pub(crate) use entries::entries;

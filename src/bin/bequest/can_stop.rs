@@ -6,19 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use bequest::admin::MemberInfo;
-use bequest::monitor::{inspect_all, Inspection};
+use bequest::monitor::{Inspection, inspect_all};
 use bequest::security::ClientCredentials;
 use bequest::unstable::{ClientEndpoint, Ensemble};
 use futures::future::join_all;
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 
 use crate::keys::Keys;
 use crate::logging::print;
 use crate::nodes::Nodes;
 use crate::options::{CanStop, Part};
-use crate::placement::{hosts_of, Placement, Side};
+use crate::placement::{Placement, Side, hosts_of};
 use crate::survivor::servers;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

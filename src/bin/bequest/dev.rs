@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest_harness::{data_folder, Cluster, Installation, Node, ZooKeeperServer};
+use bequest_harness::{Cluster, Installation, Node, ZooKeeperServer, data_folder};
 use tokio::time::sleep;
 
 use crate::logging::print;

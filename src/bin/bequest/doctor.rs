@@ -9,16 +9,16 @@ use bequest::admin::Admin;
 use bequest::monitor::{self, Diagnosis, Finding, Severity};
 use bequest::security::{ClientCredentials, ClusterAddress};
 use bequest::unstable::{
-    add_foreign_node, add_gateway, add_missing_links, add_node_latencies, add_nodes_without_routes, add_store_report,
-    Destination,
+    Destination, add_foreign_node, add_gateway, add_missing_links, add_node_latencies, add_nodes_without_routes,
+    add_store_report,
 };
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::keys::Keys;
 use crate::logging::print;
-use crate::nodes::{parse, NoRoutes, Nodes, Refused, STATUS_TIMEOUT};
+use crate::nodes::{NoRoutes, Nodes, Refused, STATUS_TIMEOUT, parse};
 use crate::options::{Doctor, Inspect};
 
 const HAS_WARNINGS: u8 = 3;
@@ -88,11 +88,11 @@ async fn ask_nodes(zk: ClusterAddress, credentials: &ClientCredentials, diagnosi
                 continue;
             }
             let found = status.as_ref().ok().and_then(group_uuid);
-            if let (Some(found), Some(expected)) = (&found, &uuid) {
-                if found != expected {
-                    add_foreign_node(diagnosis, &group, member, found);
-                    continue;
-                }
+            if let (Some(found), Some(expected)) = (&found, &uuid)
+                && found != expected
+            {
+                add_foreign_node(diagnosis, &group, member, found);
+                continue;
             }
             let status = status.map_err(|error| format!("{error:#}"));
             if let Ok(status) = &status {
@@ -146,7 +146,7 @@ async fn destination(nodes: &Nodes<'_>, address: &str) -> Destination {
             return match status["node"].as_u64() {
                 Some(node) if status["group"] == nodes.group => Destination::Node { node, uuid: group_uuid(&status) },
                 _ => Destination::Nowhere("its /status is not that of this group".to_owned()),
-            }
+            };
         }
         Err(error) => error,
     };

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result, bail};
 use bequest::admin::MemberInfo;
-use bequest::monitor::{inspect, Inspection};
+use bequest::monitor::{Inspection, inspect};
 use hyper::Method;
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::keys::Keys;
 use crate::logging::print;
-use crate::nodes::{can_take_over, parse, Nodes};
+use crate::nodes::{Nodes, can_take_over, parse};
 use crate::options::Drill;
 use crate::survivor::{check_group, check_node, check_release};
 

@@ -22,13 +22,13 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure, Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
 use bequest::etcd::client::parse_endpoint;
 use bequest::unstable::Label;
-use rustix::process::{getrlimit, Resource};
+use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, Semaphore};
-use tokio::time::{sleep, timeout, Instant};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::address::Address;
 use self::drain::Drain;

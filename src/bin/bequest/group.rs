@@ -1,6 +1,6 @@
 //! `bequest group` and `bequest upgrade`: list, resize, move, compress, delete and upgrade groups.
 
-use anyhow::{bail, ensure, Result};
+use anyhow::{Result, bail, ensure};
 use bequest::admin::{GroupInfo, GroupKind};
 use bequest::monitor::inspect;
 
@@ -8,7 +8,7 @@ use crate::keys::Keys;
 use crate::limits::{self, Snapshots};
 use crate::logging::print;
 use crate::options::{Api, Cluster, Delete, Format, Group, LimitOptions, MemberChange, Place};
-use crate::output::{print_list, Row};
+use crate::output::{Row, print_list};
 use crate::{all_groups, member, store};
 
 pub(crate) async fn group(command: Group, keys: &Keys) -> Result<()> {

@@ -3,8 +3,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use anyhow::{ensure, Context, Result};
-use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The minimum number of file descriptors. A third of them are in use before the first client connects.
 const FILES_MIN: u64 = 128;

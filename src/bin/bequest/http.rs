@@ -27,16 +27,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::Router;
+use bequest::Group;
 use bequest::etcd::Etcd;
 use bequest::limits::{BusyCause, PROPOSAL_BYTES_MAX};
 use bequest::security::Access;
-use bequest::unstable::{count_overload, operator_routes, Operator, SoleGroup};
-use bequest::Group;
+use bequest::unstable::{Operator, SoleGroup, count_overload, operator_routes};
 use tokio::sync::SetOnce;
 
 use permits::Permits;

@@ -1,12 +1,12 @@
 //! `bequest init`: creates a group.
 
-use anyhow::{bail, Result};
+use anyhow::{Result, bail};
+use bequest::Limits;
 use bequest::admin::{Admin, BootstrapError, Bootstrapped, GroupBuilder, GroupInfo};
 use bequest::unstable::with_limits_between;
-use bequest::Limits;
 
 use crate::keys::Keys;
-use crate::limits::{self, as_flags, Snapshots};
+use crate::limits::{self, Snapshots, as_flags};
 use crate::logging::print;
 use crate::options::{Api, Init};
 use crate::store;
@@ -27,7 +27,9 @@ pub(crate) async fn init(options: Init, keys: &Keys) -> Result<()> {
             print(&format!("group {group} is created, with nodes {:?}", options.voters.concat()));
             if built_in(&options).is_none() {
                 let api = &options.api;
-                print(&format!("Only a service with the API label {api} can join it. `bequest serve` runs kv or etcd."));
+                print(&format!(
+                    "Only a service with the API label {api} can join it. `bequest serve` runs kv or etcd."
+                ));
             }
             let GroupInfo { limits, .. } = admin.group(group).await?;
             store::report_settings(store, &limits);

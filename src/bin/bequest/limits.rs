@@ -1,14 +1,14 @@
 //! A group's limits, and the ZooKeeper heap that they need.
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
+use bequest::Limits;
 use bequest::admin::Admin;
 use bequest::etcd::WAL_BYTES_MIN;
 use bequest::limits::HeapTooSmall;
 use bequest::unstable::quota_report;
-use bequest::Limits;
 
 use crate::logging::print;
-use crate::options::{format_size, LimitOptions};
+use crate::options::{LimitOptions, format_size};
 
 /// Two snapshots of a larger state noticeably lengthen ZooKeeper's elections.
 const STORE_ADVISED_BYTES: u64 = 64 << 20;

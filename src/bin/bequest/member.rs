@@ -8,7 +8,7 @@ use crate::all_groups;
 use crate::keys::Keys;
 use crate::logging::print;
 use crate::options::{Format, Member, MemberChange, Place};
-use crate::output::{print_list, Row};
+use crate::output::{Row, print_list};
 
 pub(crate) async fn member(command: Member, keys: &Keys) -> Result<()> {
     match command {

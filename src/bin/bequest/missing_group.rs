@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, Error};
+use anyhow::{Error, anyhow};
+use bequest::GroupError;
 use bequest::admin::{Admin, AdminError};
 use bequest::election::DetectError;
 use bequest::security::ClusterAddress;
-use bequest::GroupError;
 
 use crate::all_groups::admin_error;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure, Result};
+use anyhow::{Result, anyhow, bail, ensure};
 use bequest::admin::MemberInfo;
 use bequest::security::ClientCredentials;
-use bequest::unstable::{transfer_obstacle, NO_ROUTES_REMEDY};
+use bequest::unstable::{NO_ROUTES_REMEDY, transfer_obstacle};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};

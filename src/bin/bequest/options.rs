@@ -28,8 +28,8 @@ pub(crate) use maintenance::{CanStop, Part, Transfer};
 pub(crate) use monitor::{Doctor, Drill, Inspect, Rebuild};
 pub(crate) use place::{Cluster, Place};
 pub(crate) use security::{Access, AskZookeeper, ClientSecurity, SecretCommand, Secure};
-use time::{duration, fast_failover, TimeOrOff};
-pub(crate) use values::{format_size, LogFormat};
+use time::{TimeOrOff, duration, fast_failover};
+pub(crate) use values::{LogFormat, format_size};
 
 const VALUES_HELP: &str = "\
 A flag overrides its environment variable.

@@ -1,6 +1,6 @@
 //! Results on stdout, as `key=value` lines or as JSON with the same keys.
 
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::logging::print;
 

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use bequest::admin::MemberInfo;
 use bytes::Bytes;
 use hyper::Method;
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::keys::Keys;
 use crate::logging::{print, print_to_stderr};
-use crate::nodes::{parse, Nodes};
+use crate::nodes::{Nodes, parse};
 use crate::options::{MemberChange, Rebuild};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

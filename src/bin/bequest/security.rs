@@ -39,10 +39,6 @@ impl Security {
 
     /// Returns the address that the node registers for clients. It has a scheme only if they must use TLS.
     pub(crate) fn client_address(&self, host_and_port: String) -> String {
-        if self.clients.requires_tls() {
-            format!("https://{host_and_port}")
-        } else {
-            host_and_port
-        }
+        if self.clients.requires_tls() { format!("https://{host_and_port}") } else { host_and_port }
     }
 }

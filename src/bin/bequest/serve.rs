@@ -2,26 +2,26 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure, Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
 use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
 use bequest::unstable::{
-    announce_shutdown, check_access, follow_leadership, listen, transfer_before_stop, wait_for_standbys,
-    with_exposed_port, Operator, PortServer,
+    Operator, PortServer, announce_shutdown, check_access, follow_leadership, listen, transfer_before_stop,
+    wait_for_standbys, with_exposed_port,
 };
 use bequest::{Group, GroupError, JoinError, Node, ReplicaRole};
 use tokio::net::TcpListener;
-use tokio::time::{timeout_at, Instant};
+use tokio::time::{Instant, timeout_at};
 
 use super::http::collectors::{DroppedLines, EtcdServer};
 use super::http::{self, Service};
 use super::keys::Keys;
-use super::options::{self, format_size, Serve};
+use super::options::{self, Serve, format_size};
 use super::security::Security;
 use super::signals;
 

@@ -1,12 +1,12 @@
 //! What the program does with signals. Each function installs its handlers at once, and for the life of the process.
 
 use std::fs::File;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::task::Poll;
 
 use anyhow::{Context, Result};
 use rustix::process::Signal;
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Requests to shut down.
 pub(crate) const STOPPING: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];

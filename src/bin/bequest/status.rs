@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use bequest::admin::MemberInfo;
-use bequest::monitor::{inspect, inspect_all, Inspection, SnapshotInfo};
+use bequest::monitor::{Inspection, SnapshotInfo, inspect, inspect_all};
 use bequest::unstable::{DIVERGED_REMEDY, HELD_BACK_REMEDY};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::group::api_name;
 use crate::keys::Keys;
@@ -71,10 +71,10 @@ fn problems(found: &Inspection) -> Vec<String> {
         problems.push(format!("replicas have diverged: first index={index}; {DIVERGED_REMEDY}"));
     }
     let behind = found.version_held_back_by();
-    if let Some(version) = found.version() {
-        if !behind.is_empty() {
-            problems.push(format!("nodes {behind:?} hold the group at version {version}; {HELD_BACK_REMEDY}"));
-        }
+    if let Some(version) = found.version()
+        && !behind.is_empty()
+    {
+        problems.push(format!("nodes {behind:?} hold the group at version {version}; {HELD_BACK_REMEDY}"));
     }
     problems
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Result};
-use bequest::admin::{Admin, GroupInfo, MoveProgress};
+use anyhow::{Result, bail, ensure};
 use bequest::Limits;
+use bequest::admin::{Admin, GroupInfo, MoveProgress};
 
 use crate::keys::Keys;
 use crate::limits::{self, Snapshots};
@@ -87,7 +87,9 @@ async fn wait_for_snapshot(admin: &Admin, group: &str) -> Result<Option<MoveProg
 
 fn describe(progress: MoveProgress) -> &'static str {
     match progress {
-        MoveProgress::NoSnapshot => "The group has no snapshot yet. Its leader uploads one to the store; `bequest group store --wait` waits for it.",
+        MoveProgress::NoSnapshot => {
+            "The group has no snapshot yet. Its leader uploads one to the store; `bequest group store --wait` waits for it."
+        }
         MoveProgress::Pending { .. } => {
             "The newest snapshot is still in ZooKeeper, so keep the current heap. The leader uploads a new one to \
              the store; `bequest group store --wait` waits for it."

@@ -7,13 +7,13 @@
 
 pub(crate) mod servers;
 
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{Context, Result, bail, ensure};
+use bequest::ReasonCode;
 use bequest::admin::AdminError;
 use bequest::admin::MemberInfo;
 use bequest::limits::LARGE_PROPOSAL_BYTES_MAX;
 use bequest::monitor::Inspection;
 use bequest::unstable::DIVERGED_REMEDY;
-use bequest::ReasonCode;
 use serde_json::Value;
 
 use crate::nodes::Nodes;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result, bail};
 use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::inspect;
 use bequest::security::ClientCredentials;
@@ -16,7 +16,7 @@ use crate::logging::print;
 use crate::nodes::Nodes;
 use crate::options::Transfer;
 use crate::output::Row;
-use crate::placement::{hosts_of, Placement, Side};
+use crate::placement::{Placement, Side, hosts_of};
 use crate::survivor::servers;
 
 /// A node that has just died holds the ballot until another takes over, so the command waits this long for a failover.
@@ -93,10 +93,10 @@ impl Goal {
         }
         let mut targets = members.clone();
         targets.retain(|member| !leaving.contains(&member.node));
-        if let Some(host) = &self.from {
-            if targets.is_empty() {
-                bail!("{REFUSED}: every node of the group is on {host}; add a member on another host");
-            }
+        if let Some(host) = &self.from
+            && targets.is_empty()
+        {
+            bail!("{REFUSED}: every node of the group is on {host}; add a member on another host");
         }
         let found = inspect(admin, group).await.context(REFUSED)?;
         let keeps_a_server = async |member: &MemberInfo, status: &Value| match &self.from {

@@ -4,7 +4,7 @@ use std::env;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 
 const PACKAGE: &str = env!("CARGO_MANIFEST_DIR");
 const FAILURE: &str = "cannot build the bequest executable: build it yourself, and pass --program";

@@ -13,7 +13,7 @@ use bequest_harness::longest_gap;
 use super::clock::{Clock, Moment};
 use super::register::{Number, Register};
 use super::value::{
-    register_key, register_number, register_of, register_value, write_once_value, FILLERS, REGISTERS, UNIQUES,
+    FILLERS, REGISTERS, UNIQUES, register_key, register_number, register_of, register_value, write_once_value,
 };
 
 /// The number of violations whose descriptions are kept. All are counted.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use bequest_harness::client::{Client, RequestError, Router};
 
 use super::ledger::Ledger;
-use super::value::{filler_key, unique_key, write_once_value, FILLER_BYTES};
+use super::value::{FILLER_BYTES, filler_key, unique_key, write_once_value};
 
 /// The number of registers that each client overwrites.
 pub(crate) const SLOTS: u32 = 4;

@@ -143,10 +143,10 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64, store: Option<&St
         std::fs::write(path, json)
             .with_context(|| format!("cannot write the results to {}: check --json", path.display()))?;
     }
-    if let Some((store, group)) = cleanup {
-        if summary.succeeded() {
-            store.clean(group).await.with_context(|| format!("the run passed, but cleaning {} failed", store.url()))?;
-        }
+    if let Some((store, group)) = cleanup
+        && summary.succeeded()
+    {
+        store.clean(group).await.with_context(|| format!("the run passed, but cleaning {} failed", store.url()))?;
     }
     println!("\n{}", summary.table());
     println!("{}", summary.rebirth_line());

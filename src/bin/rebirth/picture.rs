@@ -4,7 +4,7 @@ use bequest_harness::report::{Anchor, Timeline};
 
 use super::clock::Moment;
 use super::journal::Journal;
-use super::summary::{ms, Summary};
+use super::summary::{Summary, ms};
 
 const RATE_HEIGHT: f64 = 110.0;
 const ROW: f64 = 24.0;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{anyhow, Result};
+use anyhow::{Result, anyhow};
 use bequest_harness::{HttpClient, Method};
 use serde::{Deserialize, Serialize};
 

@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn verdicts_equal_those_of_brute_force_on_random_histories() {
         use rand::rngs::StdRng;
-        use rand::{Rng, SeedableRng};
+        use rand::{RngExt, SeedableRng};
         let mut contradicted = 0;
         let mut clean = 0;
         for seed in 0..4000 {

@@ -4,7 +4,7 @@ use bequest_harness::report::{Anchor, Html, Svg, Timeline};
 
 use super::clock::Moment;
 use super::journal::Journal;
-use super::summary::{ms, Row, Summary};
+use super::summary::{Row, Summary, ms};
 
 /// Renders the report. `acks` are the times of acknowledged writes, ascending.
 pub(crate) fn html(summary: &Summary, journal: &Journal, acks: &[Moment]) -> String {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use bytesize::ByteSize;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use bequest_harness::client::{Client, Status, Succession};
 use bequest_harness::{HttpClient, Mode};
@@ -14,7 +14,7 @@ use bequest_harness::{HttpClient, Mode};
 use super::clock::Moment;
 use super::journal::{Journal, Outage, Rebirth};
 use super::ledger::Ledger;
-use super::load::{fill, Load, LoadSettings, Loader};
+use super::load::{Load, LoadSettings, Loader, fill};
 use super::options::{Options, Step};
 use super::recovery::Recovered;
 use super::stored::Stored;

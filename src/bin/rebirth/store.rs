@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result, bail};
 use bequest_harness::{StoreKind, TestStore};
 use bequest_recovery::record::Uuid;
-use bequest_recovery::store::{Client, Location, Reply, Request, Settings, DELETE_NAMES_MAX};
+use bequest_recovery::store::{Client, DELETE_NAMES_MAX, Location, Reply, Request, Settings};
 
 /// The value of `--snapshot-store`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Reads from ZooKeeper what a group can recover from. The evidence for a rebirth thus does not come from the nodes.
 
-use anyhow::{anyhow, Context, Result};
+use anyhow::{Context, Result, anyhow};
 use bequest_harness::DEFAULT_GROUP;
 use bequest_recovery::address::Address;
 use bequest_recovery::catalog::Catalog;

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, Result};
+use anyhow::{Result, bail};
 
 use bequest_harness::client::{Client, Listing};
 
-use super::ledger::{Ledger, Page, Source, PREFIXES};
+use super::ledger::{Ledger, PREFIXES, Page, Source};
 use super::value::FILLERS;
 use super::world::Address;
 

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use anyhow::{bail, Context, Result};
-use bequest_harness::{node_program, Cluster, Ensemble, Mode, ZooKeeperServer};
+use anyhow::{Context, Result, bail};
+use bequest_harness::{Cluster, Ensemble, Mode, ZooKeeperServer, node_program};
 use bequest_recovery::address::Address as ZooKeeperAddress;
 use bequest_recovery::record::Uuid;
-use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::options::Options;
 use super::store::Store;

@@ -35,11 +35,7 @@ pub(crate) enum Lane {
 
 impl Lane {
     pub(crate) fn of_size(bytes: usize) -> Self {
-        if is_small(bytes) {
-            Self::Small
-        } else {
-            Self::Large
-        }
+        if is_small(bytes) { Self::Small } else { Self::Large }
     }
 }
 

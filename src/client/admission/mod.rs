@@ -26,7 +26,7 @@ pub(crate) use flow::Flow;
 pub(crate) use flow::Lane;
 pub(crate) use load::Load;
 use policy::{Arrival, Policy, Turn};
-pub(super) use policy::{Request, DEFAULT_TIMEOUT};
+pub(super) use policy::{DEFAULT_TIMEOUT, Request};
 use queue::Place;
 
 /// Why a call has not started, as far as admission can tell.
@@ -111,7 +111,7 @@ impl Admission {
                 Some(place)
             }
             Arrival::Full(_) if state.policy.is_stalled(request.arrived, None) => {
-                return Err(Refusal::FullWhileStalled)
+                return Err(Refusal::FullWhileStalled);
             }
             Arrival::Full(_) => return Err(Refusal::Load),
         };

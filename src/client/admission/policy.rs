@@ -6,9 +6,9 @@
 use std::time::{Duration, Instant};
 
 use super::flow::Flow;
-use super::load::{is_small, Load};
+use super::load::{Load, is_small};
 use super::queue::{FairQueue, Place};
-use super::window::{Window, QUEUEING};
+use super::window::{QUEUEING, Window};
 use crate::driver::ticket::{Admitted, Served};
 
 /// The timeout of a caller that has set none. The window also assumes it for a call that cannot time out.
@@ -114,10 +114,8 @@ impl<T> Policy<T> {
             // A small call that has overtaken large ones, as a full WAL allows, is no evidence that the group carries
             // them. If it enlarged the window, large calls would pile up in flight, and delay every caller once the WAL
             // has room again.
-            if has_overtaken {
-                if let Some(size_before) = size_before {
-                    self.window.limit(size_before);
-                }
+            if has_overtaken && let Some(size_before) = size_before {
+                self.window.limit(size_before);
             }
             self.latency = self.window.latency().min(admitted.previous_latency);
         }

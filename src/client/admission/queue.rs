@@ -23,7 +23,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::flow::Flow;
-use super::load::{cost, is_small, Load};
+use super::load::{Load, cost, is_small};
 
 /// A waiting call's flow and arrival number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -429,10 +429,6 @@ impl Sample {
 
     /// Returns the sample with the higher load, or `self` if the loads are equal.
     fn or_higher_load(self, other: Self) -> Self {
-        if other.load > self.load {
-            other
-        } else {
-            self
-        }
+        if other.load > self.load { other } else { self }
     }
 }

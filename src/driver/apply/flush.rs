@@ -5,7 +5,7 @@ use std::thread::{self, JoinHandle};
 use crate::driver::inbox::Inbox;
 use crate::error::GroupError;
 use crate::replica::{GroupNumber, MachineEvent};
-use crate::state_machine::applier::{guard, Applier};
+use crate::state_machine::applier::{Applier, guard};
 use crate::state_machine::files::describe;
 
 #[derive(Default)]

@@ -2,19 +2,19 @@
 //!
 //! Recovery and restores can take long, so each gets its own thread.
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
-use std::sync::atomic::{fence, AtomicBool, AtomicU32, Ordering};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering, fence};
 use std::sync::{Arc, Mutex, Weak};
 
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
-use tokio::sync::{oneshot, watch, Semaphore};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 use super::change_log::ChangeLog;
 use super::job::{MachineJob, ReadAnswer};
 use super::pool::{Pool, Work};
-use super::worker::{Declared, Next, Shared, Worker, BARRIER};
+use super::worker::{BARRIER, Declared, Next, Shared, Worker};
 use crate::busy::Busy;
 use crate::driver::inbox::Inbox;
 use crate::driver::sync::lock;

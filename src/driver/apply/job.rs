@@ -1,7 +1,7 @@
 //! The jobs that a state machine executes, and the channels that return their results.
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, OwnedSemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::safekeeping::StateCopy;
 use crate::driver::ticket::{Served, Ticket};

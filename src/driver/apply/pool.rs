@@ -7,8 +7,8 @@
 //! thread, the pool starts another, so that no group waits long for another group's code. Threads exit only with the
 //! pool.
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
-use std::sync::atomic::{fence, AtomicBool, AtomicU64, Ordering};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use crossbeam_channel::RecvTimeoutError;
 
 use crate::driver::monitor::log_relay;
-use crate::driver::queue::{queue, Receiver, Sender};
+use crate::driver::queue::{Receiver, Sender, queue};
 use crate::driver::sync::lock;
 
 /// The interval at which the supervisor thread polls all tasks and checks for blocked threads.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use bequest_recovery::compression::{compress, Chunk};
+use bequest_recovery::compression::{Chunk, compress};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use crate::driver::inbox::Inbox;

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
@@ -21,7 +21,7 @@ use super::change_log::{ChangeLog, Recorder};
 use super::flush::Flusher;
 use super::job::{MachineJob, ProposeAnswer};
 use super::safekeeping::{Occasion, StateCopy};
-use super::upload::{report_failure, ChunkSender};
+use super::upload::{ChunkSender, report_failure};
 use crate::busy::Busy;
 use crate::driver::inbox::{Delivery, Inbox};
 use crate::driver::sync::lock;

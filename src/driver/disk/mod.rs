@@ -6,7 +6,7 @@
 mod limits;
 
 use std::collections::{BTreeMap, HashMap};
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use crate::driver::inbox::{Delivery, Inbox};
 use crate::driver::monitor::log_relay;
-use crate::driver::queue::{queue, Receiver, Sender};
+use crate::driver::queue::{Receiver, Sender, queue};
 use crate::error::NodeError;
 use crate::replica::{self, DiskEffect, DiskEvent, Entries, GroupNumber, Input, LocalGroup, Persist, Slot};
 pub(crate) use limits::GroupLimits;

@@ -3,7 +3,7 @@ use bequest_storage::Options;
 use bytes::Bytes;
 
 use super::*;
-use crate::driver::inbox::tests::{inbox, Waiting};
+use crate::driver::inbox::tests::{Waiting, inbox};
 use crate::replica::{Birth, GroupNumber, Input};
 
 #[cfg(feature = "node")]

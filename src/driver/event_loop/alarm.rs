@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use tokio::time::{sleep_until, Sleep};
+use tokio::time::{Sleep, sleep_until};
 
 /// A timer on the node's own runtime. The ZooKeeper client's reactor is process-wide, so other users of it could delay
 /// heartbeats.

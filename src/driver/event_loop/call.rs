@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, OwnedSemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::driver::apply::{Machine, ProposeAnswer, ReadAnswer, Safekeeping};
 use crate::driver::monitor::publisher::Publisher;

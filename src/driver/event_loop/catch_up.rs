@@ -1,8 +1,8 @@
 //! Finds the point in a state machine's queue at which a new leader has caught up.
 
 use crate::driver::apply::MachineJob;
-use crate::replica::status::{ReplicaRole, Status};
 use crate::replica::Apply;
+use crate::replica::status::{ReplicaRole, Status};
 
 /// A leader has caught up once it has applied the first entry of its term. The core may report the role before or after
 /// it queues that entry.

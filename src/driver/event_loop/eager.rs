@@ -78,10 +78,10 @@ impl Wake for InnerWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.state.swap(WOKEN, SeqCst) == IDLE {
-            if let Some(outer) = &*self.outer.lock().unwrap_or_else(PoisonError::into_inner) {
-                outer.wake_by_ref();
-            }
+        if self.state.swap(WOKEN, SeqCst) == IDLE
+            && let Some(outer) = &*self.outer.lock().unwrap_or_else(PoisonError::into_inner)
+        {
+            outer.wake_by_ref();
         }
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::call::NewReplica;
 use super::callers::Callers;
 use super::catch_up::CatchUp;
-use crate::driver::apply::{Machine, MachineJob, Occasion, ReadAnswer, Safekeeping, QUERIES_MAX};
+use crate::driver::apply::{Machine, MachineJob, Occasion, QUERIES_MAX, ReadAnswer, Safekeeping};
 use crate::driver::disk::DiskJob;
 use crate::driver::monitor::notice_log::NoticeLog;
 use crate::driver::monitor::publisher::Publisher;

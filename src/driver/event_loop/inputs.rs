@@ -3,10 +3,10 @@
 //! The inbox has priority over API calls. Calls can arrive faster than they are processed, and a leader that saw
 //! heartbeats and ZooKeeper's responses only after them would appear dead, or suspect ZooKeeper.
 
-use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::call::Call;
-use crate::driver::inbox::{inbox, Delivery, Inbox};
+use crate::driver::inbox::{Delivery, Inbox, inbox};
 use crate::error::ProposeError;
 
 /// Maximum inputs per turn, so that the effects of the first do not wait long for the last.
@@ -95,7 +95,7 @@ mod tests {
     use std::sync::Arc;
 
     use bytes::Bytes;
-    use tokio::sync::{oneshot, Semaphore};
+    use tokio::sync::{Semaphore, oneshot};
 
     use super::*;
     use crate::driver::apply::ProposeAnswer;

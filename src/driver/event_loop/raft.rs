@@ -5,14 +5,14 @@
 //! each group's state machine and status.
 
 use std::future::Future;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bequest_lifeline::Lifeline;
 use bequest_recovery::keeper::Keeper;
-use tokio::sync::{watch, OwnedSemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::alarm::Alarm;
 use super::call::{Call, Permits};
@@ -24,7 +24,7 @@ use crate::busy::Busy;
 use crate::driver::disk::{Disk, DiskJob};
 use crate::driver::inbox::Delivery;
 use crate::driver::monitor::log_relay;
-use crate::driver::monitor::watchdog::{Watchdog, RESET_INTERVAL};
+use crate::driver::monitor::watchdog::{RESET_INTERVAL, Watchdog};
 use crate::driver::monitor::zookeeper::ZooKeeperMeter;
 use crate::driver::net::peers::Peers;
 use crate::driver::net::runtime::IoRuntime;

@@ -12,10 +12,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
-use tracing::field::{display, Field, Value, Visit};
+use tracing::field::{Field, Value, Visit, display};
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::{Interest, NoSubscriber};
-use tracing::{dispatcher, span, Dispatch, Event, Metadata, Subscriber};
+use tracing::{Dispatch, Event, Metadata, Subscriber, dispatcher, span};
 
 use crate::ops::monitor::printable::Printable;
 

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::replica::notice::Notice;
 use crate::replica::Now;
+use crate::replica::notice::Notice;
 
 const WINDOW: Duration = Duration::from_secs(60);
 const LINES_PER_WINDOW: u64 = 10;

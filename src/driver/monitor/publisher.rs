@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bequest_recovery::record::{Limits, Uuid};
 use prometheus_client::metrics::histogram::Histogram;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 
 use super::health::Observations;
 use super::notice_log::NoticeLog;
@@ -17,7 +17,7 @@ use super::restore_log::RestoreLog;
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
 use crate::replica::notice::Notice;
-use crate::replica::status::{is_nearly_full, Mode, ReasonCode, ReplicaRole, Status, StatusUpdate, StoreStatus};
+use crate::replica::status::{Mode, ReasonCode, ReplicaRole, Status, StatusUpdate, StoreStatus, is_nearly_full};
 use crate::replica::{MemberLink, Now};
 
 /// The sending side of a group's status. Dropping it ends all watches.

@@ -9,8 +9,8 @@ use super::failovers::FailoverLog;
 use super::latency::latency_histogram;
 use crate::busy::BusyCause;
 use crate::error::{ProposeError, ReadError};
-use crate::replica::notice::{Notice, SnapshotCause, StepDownCause};
 use crate::replica::MemberLink;
+use crate::replica::notice::{Notice, SnapshotCause, StepDownCause};
 
 /// One group's statistics. Changing them does not wake the watches of its status.
 #[derive(Debug)]

@@ -1,8 +1,8 @@
 //! Measures the node's ZooKeeper requests and follows its connection.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bequest_recovery::compression::plain_len;

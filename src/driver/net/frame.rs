@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 
-use crate::wire::frame::{FrameError, Header, HEADER_BYTES};
+use crate::wire::frame::{FrameError, HEADER_BYTES, Header};
 
 /// Reads a frame with a payload of at most `limit` bytes. Fails if no byte arrives for `silence`, but has no total
 /// timeout.
@@ -41,7 +41,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::wire::frame::{put_frame, FRAME_BYTES_MAX};
+    use crate::wire::frame::{FRAME_BYTES_MAX, put_frame};
 
     const LIMIT: Duration = Duration::from_secs(60);
 

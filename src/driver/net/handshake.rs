@@ -7,8 +7,8 @@ use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::frame::read_frame;
-use crate::wire::frame::{put_frame, FrameError, HEADER_BYTES};
-use crate::wire::handshake::{HandshakeError, Hello, Welcome, HANDSHAKE_BYTES_MAX};
+use crate::wire::frame::{FrameError, HEADER_BYTES, put_frame};
+use crate::wire::handshake::{HANDSHAKE_BYTES_MAX, HandshakeError, Hello, Welcome};
 
 /// Only a backstop: callers put a shorter timeout on the whole handshake.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -3,7 +3,7 @@
 //! A closed connection alone proves nothing. The process counts as dead only if a port on which it has answered then
 //! refuses a connection. Any other result is inconclusive, and leaves the detection to the link.
 
-use std::future::{pending, Future};
+use std::future::{Future, pending};
 use std::io::{Error, ErrorKind, Result};
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -12,12 +12,12 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::reconnect::{was_reset, CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN};
+use super::reconnect::{CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN, was_reset};
 use super::stream::Stream;
 use crate::wire::handshake::Lifeline;
 
 /// Completes when the peer's lifeline shows that its process is dead. Otherwise it never completes.
-pub(super) fn crash(link: &Stream, lifeline: Option<Lifeline>) -> impl Future<Output = ()> + Send + 'static {
+pub(super) fn crash(link: &Stream, lifeline: Option<Lifeline>) -> impl Future<Output = ()> + Send + 'static + use<> {
     let peer = link.peer_addr();
     async move {
         if let (Some(Lifeline { port, nonce }), Ok(mut address)) = (lifeline, peer) {

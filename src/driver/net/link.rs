@@ -1,16 +1,16 @@
 //! An established connection to a peer. It sends queued messages and delivers received ones, until it closes.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::sync::{mpsc, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::frame::read_frame;
 use super::stream::Stream;
-use crate::wire::frame::{put_frame, FrameError, FRAME_BYTES_MAX};
+use crate::wire::frame::{FRAME_BYTES_MAX, FrameError, put_frame};
 
 // The send queue's limits, for a peer that does not read. Raft resends what is dropped, so more would only add delay.
 const QUEUE_MESSAGES_MAX: usize = 4096;

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bequest_security::{is_tls, Cause, Handshakes};
+use bequest_security::{Cause, Handshakes, is_tls};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::peers::{Peers, HANDSHAKE_LIMIT};
+use super::peers::{HANDSHAKE_LIMIT, Peers};
 use super::stream::Stream;
 use super::trust::{Denial, Trust};
 use crate::wire::handshake::{HandshakeError, Hello, Welcome};

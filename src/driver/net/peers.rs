@@ -31,12 +31,12 @@ use super::counters::Counters;
 use super::handshake::greet;
 use super::lifeline;
 use super::link::{self, SendQueue};
-use super::reconnect::{connect, was_reset, CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN};
+use super::reconnect::{CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN, connect, was_reset};
 use super::stream::Stream;
-use super::trust::{Registered, Trust, ENDED};
+use super::trust::{ENDED, Registered, Trust};
 use crate::driver::inbox::{Delivery, Inbox};
 use crate::replica::{Incarnation, Input, LinkEvent, LinkProgress, NodeId};
-use crate::wire::frame::{FrameError, FRAME_BYTES_MAX};
+use crate::wire::frame::{FRAME_BYTES_MAX, FrameError};
 use crate::wire::handshake::{HandshakeError, Hello, Identity, Lifeline};
 
 const BACK_OFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_secs(1));
@@ -170,10 +170,10 @@ impl Peers {
     /// Stops dialling a peer, unless a link has come up. The core then forgets it again after that link's end.
     pub(crate) fn forget(&self, peer: NodeId) {
         let mut table = self.table();
-        if table.get(&peer).is_some_and(|entry| entry.link.is_none()) {
-            if let Some(suspicion) = table.remove(&peer).and_then(|entry| entry.suspicion) {
-                suspicion.abort();
-            }
+        if table.get(&peer).is_some_and(|entry| entry.link.is_none())
+            && let Some(suspicion) = table.remove(&peer).and_then(|entry| entry.suspicion)
+        {
+            suspicion.abort();
         }
     }
 
@@ -263,10 +263,11 @@ impl Peers {
                 }
                 Err(error) => {
                     self.report_progress(peer, LinkProgress::Failed);
-                    if is_refused(&error) && !is_lower {
-                        if let Some(entry) = self.table().get_mut(&peer) {
-                            self.report_refused(peer, entry);
-                        }
+                    if is_refused(&error)
+                        && !is_lower
+                        && let Some(entry) = self.table().get_mut(&peer)
+                    {
+                        self.report_refused(peer, entry);
                     }
                     if fast_retries > 0 && is_reset(&error) {
                         fast_retries -= 1;
@@ -409,10 +410,10 @@ impl Peers {
         if !self.table().get(&peer).is_some_and(is_new) {
             return;
         }
-        if self.ask_peer(peer, &target).await.is_err_and(|error| is_refused(&error)) {
-            if let Some(entry) = self.table().get_mut(&peer).filter(|entry| is_new(entry)) {
-                self.report_refused(peer, entry);
-            }
+        if self.ask_peer(peer, &target).await.is_err_and(|error| is_refused(&error))
+            && let Some(entry) = self.table().get_mut(&peer).filter(|entry| is_new(entry))
+        {
+            self.report_refused(peer, entry);
         }
     }
 

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use bequest_security::dial::{race, Failures};
+use bequest_security::dial::{Failures, race};
 use tokio::net::TcpStream;
 
 // Immediate retries after a reset. A killed process closes its listener last, so a connection may be queued and then
@@ -27,7 +27,7 @@ pub(super) async fn connect(addresses: Vec<SocketAddr>, linked_ip: Option<IpAddr
     connect_with(addresses, linked_ip, TcpStream::connect).await
 }
 
-async fn connect_with<T, C: std::future::Future<Output = io::Result<T>>>(
+async fn connect_with<T, C: Future<Output = io::Result<T>>>(
     mut addresses: Vec<SocketAddr>,
     linked_ip: Option<IpAddr>,
     connect: impl Fn(SocketAddr) -> C,

@@ -114,7 +114,7 @@ mod tests {
     use std::net::SocketAddr;
 
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -18,7 +18,7 @@ use super::restore::RestoreJob;
 use crate::ops::admin::Admin;
 use crate::ops::bootstrap::{Bootstrapped, NewGroup};
 use crate::ops::group_builder::GroupBuilder;
-use crate::state_machine::preamble::{write_preamble, Header};
+use crate::state_machine::preamble::{Header, write_preamble};
 use crate::state_machine::traits::{MachineError, StateMachine};
 
 /// Versions the hash that a group stores of its first state. No hash of another version matches it.

@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, ErrorKind};
 
 use bequest_etcd::store::SavedState;
 use bequest_recovery::backup::{FileWriter, Marks, Metadata};
-use bequest_recovery::epoch::{epoch_of, first_index, EPOCH_MAX};
+use bequest_recovery::epoch::{EPOCH_MAX, epoch_of, first_index};
 use bequest_storage::SyncingWriter;
 use bytes::Bytes;
 use prost::Message;
@@ -15,7 +15,7 @@ use super::info::Imported;
 use super::output::Writer;
 use super::pipe;
 use crate::limits::{default_limits, default_limits_with_store};
-use crate::state_machine::preamble::{write_preamble, Header};
+use crate::state_machine::preamble::{Header, write_preamble};
 
 /// A restored group's revisions continue at its epoch shifted by this.
 const REVISION_EPOCH_SHIFT: u32 = 40;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bequest_etcd::client::{Client, Streaming};
-use bequest_etcd::proto::{path, RangeRequest, SnapshotRequest, SnapshotResponse};
+use bequest_etcd::proto::{RangeRequest, SnapshotRequest, SnapshotResponse, path};
 use bequest_recovery::admin::AdminError;
 use bequest_recovery::path::valid_group_name;
 use bequest_storage::SyncingWriter;

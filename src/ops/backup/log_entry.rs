@@ -6,9 +6,9 @@ use bequest_recovery::entry::Entry;
 use bytes::Bytes;
 
 use super::text;
+use crate::Stamp;
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::state_machine::run::Run;
-use crate::Stamp;
 
 /// An entry of a backup's log.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::path::Path;
 use bequest_storage::SyncingWriter;
 use tokio::sync::oneshot;
 
-use super::background::{cancelled, Caller};
+use super::background::{Caller, cancelled};
 
 /// Returns whether `path` names an open descriptor of this process, as in a shell's process substitution.
 pub(super) fn is_descriptor(path: &Path) -> bool {

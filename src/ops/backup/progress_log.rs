@@ -23,7 +23,7 @@ impl ProgressLog {
     }
 
     /// Returns an observer for a job, which logs the beginning of each stage.
-    pub(super) fn observer(&self) -> impl FnMut(Progress) + Send + 'static {
+    pub(super) fn observer(&self) -> impl FnMut(Progress) + Send + 'static + use<> {
         let this = self.clone();
         move |progress| {
             let previous = lock(&this.latest).replace(progress);

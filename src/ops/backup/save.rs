@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bequest_recovery::admin::{self, AdminError, Transport};
 use bequest_recovery::backup::{Marks, Metadata};
-use bequest_recovery::export::{export, salvage, ExportError, Part};
+use bequest_recovery::export::{ExportError, Part, export, salvage};
 use bequest_recovery::notes::{Doubt, Notes};
 use bequest_recovery::record::SnapshotName;
 

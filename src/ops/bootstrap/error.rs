@@ -1,7 +1,7 @@
 //! The error from creating a group.
 
 use bequest_recovery::address::AddressError;
-use bequest_recovery::admin::{limit_remedy, AdminError};
+use bequest_recovery::admin::{AdminError, limit_remedy};
 use bequest_recovery::keeper::Reason;
 use bequest_recovery::record::{Limits, RecordError};
 use bequest_recovery::store::LocationError;
@@ -22,7 +22,9 @@ pub enum BootstrapError {
         name: String,
     },
     /// The list of voters is invalid.
-    #[error("bad voters: voters={voters:?}; 1 to {VOTERS_MAX} different node ids, each 1 or above with the highest bit clear")]
+    #[error(
+        "bad voters: voters={voters:?}; 1 to {VOTERS_MAX} different node ids, each 1 or above with the highest bit clear"
+    )]
     Voters {
         /// The nodes.
         voters: Vec<u64>,
@@ -52,7 +54,9 @@ pub enum BootstrapError {
         found: Vec<u64>,
     },
     /// The group exists, with other limits.
-    #[error("group has other limits: name={name} given={given:?} found={found:?}; pass those, or change them with `bequest group limits`")]
+    #[error(
+        "group has other limits: name={name} given={given:?} found={found:?}; pass those, or change them with `bequest group limits`"
+    )]
     OtherLimits {
         /// The name.
         name: String,
@@ -130,7 +134,9 @@ pub enum BootstrapError {
         path: String,
     },
     /// ZooKeeper refused the request.
-    #[error("refused by zookeeper: path={path} reason={reason:?}; check the ACL, and look for a wrong secret or wrong credentials")]
+    #[error(
+        "refused by zookeeper: path={path} reason={reason:?}; check the ACL, and look for a wrong secret or wrong credentials"
+    )]
     Refused {
         /// The znode.
         path: String,

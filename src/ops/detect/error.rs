@@ -36,9 +36,7 @@ pub enum DetectError {
         name: String,
     },
     /// ZooKeeper denies read access.
-    #[error(
-        "access denied by zookeeper: path={path}; check the ACL, and look for a wrong secret or wrong credentials"
-    )]
+    #[error("access denied by zookeeper: path={path}; check the ACL, and look for a wrong secret or wrong credentials")]
     Denied {
         /// The znode.
         path: String,

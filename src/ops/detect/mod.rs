@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bequest_recovery::path::valid_group_name;
 use tokio::sync::watch;
-use tokio::time::{sleep, sleep_until, timeout, Instant};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 pub use error::DetectError;
 pub use lookup::DetectedLeader;

@@ -3,10 +3,10 @@
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 
-use super::operator::{parameter, Operator};
+use super::operator::{Operator, parameter};
 use super::refusal::Refusal;
-use crate::replica::status::service::BalancerCheck;
 use crate::replica::status::ReasonCode;
+use crate::replica::status::service::BalancerCheck;
 
 pub(super) fn check(operator: &Operator, uri: &Uri) -> Result<Response, Refusal> {
     let group = parameter(uri, "group").pop();

@@ -21,8 +21,8 @@ use crate::ops::monitor::handle::Monitor;
 use crate::ops::monitor::metrics::encode_text;
 use crate::ops::monitor::overview::GroupOverview;
 use crate::port::PortServer;
-use crate::replica::status::service::BalancerCheck;
 use crate::replica::status::Status;
+use crate::replica::status::service::BalancerCheck;
 use crate::replica::status::{Mode, ReasonCode};
 use crate::security::{Credentials, PeerTls};
 

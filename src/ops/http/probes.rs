@@ -4,16 +4,16 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use axum::Json;
 use serde_json::json;
 
-use super::operator::{parameter, Operator, Replica};
+use super::operator::{Operator, Replica, parameter};
 use crate::ops::monitor::overview::GroupOverview;
-use crate::replica::status::service::Service;
 use crate::replica::status::Status;
+use crate::replica::status::service::Service;
 use crate::replica::status::{ReasonCode, Unready};
 
 const LIVENESS: [(&str, Check); 1] = [("serializable_read", Check::Alive)];

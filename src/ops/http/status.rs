@@ -1,17 +1,17 @@
 //! The node's status and its health checks. They respond even if the core is stuck.
 
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::balancer;
-use super::operator::{parameter, NotJoined, Operator, Replica};
+use super::operator::{NotJoined, Operator, Replica, parameter};
 use super::probes::Check;
 use super::refusal::Refusal;
 use crate::client::group::Group;

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
-use axum::Json;
 use serde::Deserialize;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use super::action::{accept, Action};
+use super::action::{Action, accept};
 use super::operator::Operator;
 use super::refusal::Refusal;
 use crate::client::election::ElectionError;
-use crate::ops::monitor::drill::{drill, DrillError};
+use crate::ops::monitor::drill::{DrillError, drill};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,8 +1,7 @@
 //! The conclusions and remedies that the status page, the doctor and the programs share.
 
 /// What to do about a stopped replica.
-pub(crate) const STOPPED_REMEDY: &str =
-    "fix the cause, then restart the node or join the group again; if its state is corrupt, move its data away first; if \
+pub(crate) const STOPPED_REMEDY: &str = "fix the cause, then restart the node or join the group again; if its state is corrupt, move its data away first; if \
      the node is retired, remove the member";
 
 /// What to do about diverged replicas.

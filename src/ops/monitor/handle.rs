@@ -11,7 +11,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
 use super::data_disk::DataDisk;
-use super::metrics::{encode_text, Encoder, GroupCounts};
+use super::metrics::{Encoder, GroupCounts, encode_text};
 use super::overview::{GroupOverview, Overview, ZooKeeperOverview};
 use super::replica_report;
 use crate::client::group::Group;
@@ -21,7 +21,7 @@ use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::driver::net::counters::Counters;
 use crate::driver::sync::lock;
 #[cfg(feature = "http")]
-use crate::replica::status::{service::Service, ReasonCode};
+use crate::replica::status::{ReasonCode, service::Service};
 
 /// Bounds the memory of a node that joins and leaves groups without end.
 const ABSENT_MAX: usize = 256;

@@ -71,11 +71,7 @@ pub(super) fn divergences(notes: &Notes, members: &[MemberInfo]) -> BTreeSet<(u6
     let stored = BTreeSet::from_iter(notes.divergences.iter().map(|known| (known.index, [known.low, known.high])));
     // A report can outlast the end of the divergence by a moment.
     let is_open = |(index, pair): &(u64, [u64; 2])| pair.iter().all(|node| notes.state_floor(*node) < *index);
-    if stored.is_empty() {
-        reported.filter(is_open).collect()
-    } else {
-        stored
-    }
+    if stored.is_empty() { reported.filter(is_open).collect() } else { stored }
 }
 
 pub(super) fn failures(notes: &Notes, members: &[MemberInfo]) -> Vec<(u64, String)> {

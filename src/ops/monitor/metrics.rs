@@ -4,10 +4,10 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::TypedMetric;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::Histogram;
-use prometheus_client::metrics::TypedMetric;
 use prometheus_client::registry::Registry;
 
 use super::overview::{GroupOverview, Overview};

@@ -11,9 +11,9 @@ use crate::driver::monitor::failovers::Failover;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::driver::net::counters::PeerCounters;
+use crate::replica::MemberLink;
 use crate::replica::status::Need;
 use crate::replica::status::{ReplicaRole, Status};
-use crate::replica::MemberLink;
 
 /// A node, its ZooKeeper connection and its groups.
 #[derive(Clone, Debug)]

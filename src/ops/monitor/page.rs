@@ -8,7 +8,7 @@ mod text;
 use std::fmt::{self, Write};
 
 use super::overview::{Overview, ZooKeeperOverview};
-use text::{count, latency, Escaped};
+use text::{Escaped, count, latency};
 
 /// Keeps the page small on a node with many groups.
 const GROUPS_MAX: usize = 50;

@@ -3,8 +3,8 @@
 use bequest_recovery::replicas::ReplicaReport;
 
 use crate::driver::monitor::health::Observations;
-use crate::replica::status::{Need, ReasonCode, Unready};
 use crate::replica::MemberLink;
+use crate::replica::status::{Need, ReasonCode, Unready};
 
 pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
     let status = seen.status();

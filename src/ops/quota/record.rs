@@ -17,7 +17,7 @@ pub(crate) fn values(record: &[u8], names: [&str; 2]) -> Option<[Option<u64>; 2]
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -28,11 +28,7 @@ pub(super) enum Repair {
 
 impl Repair {
     pub(super) fn new(is_huffman: bool) -> Self {
-        if is_huffman {
-            Self::Huffman { start: 1 }
-        } else {
-            Self::Plain
-        }
+        if is_huffman { Self::Huffman { start: 1 } } else { Self::Plain }
     }
 
     /// Consumes the value's next byte, and may overwrite it.
@@ -69,7 +65,7 @@ mod tests {
     use axum::http::uri::Authority;
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 
@@ -103,11 +99,7 @@ mod tests {
     fn repaired(text: &str, is_huffman: bool) -> String {
         let mut bytes = if is_huffman { encode(text) } else { text.into() };
         bytes.iter_mut().fold(Repair::new(is_huffman), Repair::next);
-        if is_huffman {
-            decode(&bytes)
-        } else {
-            String::from_utf8(bytes).expect("ASCII")
-        }
+        if is_huffman { decode(&bytes) } else { String::from_utf8(bytes).expect("ASCII") }
     }
 
     #[test]

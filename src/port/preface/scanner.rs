@@ -54,11 +54,7 @@ impl Scanner {
 
     /// Returns the size that an unfinished header block has announced so far, or 0 if there is none.
     pub(crate) fn block_bytes(&self) -> usize {
-        if self.ends_block && self.payload_left == 0 {
-            0
-        } else {
-            self.block_bytes
-        }
+        if self.ends_block && self.payload_left == 0 { 0 } else { self.block_bytes }
     }
 
     /// Scans the next bytes of the connection, which may be split anywhere.
@@ -212,7 +208,7 @@ impl Field {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

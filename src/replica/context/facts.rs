@@ -178,11 +178,7 @@ impl Facts {
     }
 
     fn latency_floor(&self) -> Duration {
-        if self.is_latency_outdated {
-            Duration::ZERO
-        } else {
-            self.recent_latency * 4
-        }
+        if self.is_latency_outdated { Duration::ZERO } else { self.recent_latency * 4 }
     }
 
     /// The silence after which to challenge `peer`, if both nodes use fast timers.
@@ -254,11 +250,7 @@ impl Facts {
     /// The longer interval differs between groups. Otherwise, groups that started together would always poll together.
     pub(crate) fn poll(&self, usual: Duration, group: GroupNumber) -> Duration {
         let many = (POLL_EACH * self.groups).min(POLL_MAX);
-        if many <= usual {
-            usual
-        } else {
-            many + many * (group.0 % 16) / 16
-        }
+        if many <= usual { usual } else { many + many * (group.0 % 16) / 16 }
     }
 
     /// Forgets the reports of unjoined groups that have not been repeated for three polls.

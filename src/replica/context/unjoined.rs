@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::replica::message::ReplicaReport;
 use crate::replica::Now;
+use crate::replica::message::ReplicaReport;
 
 /// When the peer last reported each such group, on the current link.
 #[derive(Clone, Debug, Default)]

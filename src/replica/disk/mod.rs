@@ -5,8 +5,8 @@ mod persist;
 
 use bequest_recovery::record::Uuid;
 
-pub use entries::{Entries, Slot};
 pub(crate) use entries::{ENTRY_MEMORY, ENTRY_OVERHEAD};
+pub use entries::{Entries, Slot};
 pub use persist::{Birth, Known, Persist};
 
 /// A group's data on this node's disk, as read at the join. All of it is a cache of what ZooKeeper has.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bequest_recovery::keeper::{Op, Request, Urgency};
 use bequest_recovery::{path, planted};
 
-use crate::replica::context::{Context, Facts, Owner};
 use crate::replica::Now;
+use crate::replica::context::{Context, Facts, Owner};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// With fewer probes than this, nothing is known.

@@ -15,7 +15,7 @@ use super::replicas::Replicas;
 use crate::replica::context::{Environment, FirstContact};
 use crate::replica::group::{HolderNews, Replica};
 use crate::replica::link_setup::LinkSetup;
-use crate::replica::message::{Body, Envelope, Forward, GroupVersion, Heartbeat, FEATURES};
+use crate::replica::message::{Body, Envelope, FEATURES, Forward, GroupVersion, Heartbeat};
 use crate::replica::{Effect, Incarnation, LinkEvent, NodeId, PeerEffect};
 
 /// Dials a peer if its registration shows a new incarnation, or refuses it if that runs an outdated release.

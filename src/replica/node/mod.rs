@@ -19,11 +19,11 @@ use bequest_recovery::{path, planted};
 
 use super::context::{ChallengeCall, Environment, Lane, Owner, Registered};
 use super::group::Replica;
-use super::liveness::{probe_answer, SuspicionChange, Verdict};
+use super::liveness::{SuspicionChange, Verdict, probe_answer};
 use crate::replica::{
     Config, DiskEvent, Effect, Input, KeeperEffect, MachineEvent, NodeEffect, Now, Output, PeerEffect,
 };
-use challenge::{epoch_of_mark, Challenges, Question};
+use challenge::{Challenges, Question, epoch_of_mark};
 use placement::Placement;
 use registry::{News, Registry};
 use replicas::Replicas;

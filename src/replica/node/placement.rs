@@ -100,10 +100,10 @@ impl Placement {
                 }
             });
         }
-        if let Self::Spread(spread) = self {
-            if transfers > 0 {
-                spread.round_started(env.now);
-            }
+        if let Self::Spread(spread) = self
+            && transfers > 0
+        {
+            spread.round_started(env.now);
         }
     }
 }

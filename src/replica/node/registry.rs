@@ -15,7 +15,7 @@ use bequest_recovery::{path, planted};
 use bytes::Bytes;
 
 use crate::error::NodeError;
-use crate::replica::context::{Context, Owner, RegistryCall as Call, RETRY};
+use crate::replica::context::{Context, Owner, RETRY, RegistryCall as Call};
 use crate::replica::{DiskEffect, Effect, Incarnation, NodeId, Now, PeerEffect};
 
 /// The number of a registration's children: `challenge`, `answer` and `live`.

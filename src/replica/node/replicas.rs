@@ -92,10 +92,10 @@ impl Replicas {
     pub(super) fn peer_report(&mut self, env: &mut Environment, peer: NodeId, report: ReplicaReport) {
         if let Some(group) = self.group_index.group(&report.group) {
             self.with(env, group, |replica, _| replica.peer_report(peer, report));
-        } else if report.stopped.is_none() {
-            if let Some((_, last)) = self.last_reports.iter().find(|(_, last)| last.group == report.group) {
-                env.context().send(peer, Body::Report(last.clone()));
-            }
+        } else if report.stopped.is_none()
+            && let Some((_, last)) = self.last_reports.iter().find(|(_, last)| last.group == report.group)
+        {
+            env.context().send(peer, Body::Report(last.clone()));
         }
     }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry as RaftEntry, Message, MessageType};
 use raft::{Config as RaftConfig, ProgressState, RawNode, StateRole};
 
-use super::log::{from_raft, Log};
+use super::log::{Log, from_raft};
 use crate::replica::{Entries, NodeId};
 
 /// The number of witnesses in every group, whatever its size.
@@ -285,11 +285,12 @@ impl Engine {
         for witness in witnesses() {
             // All witnesses acknowledge the same index, so raft-rs need count only once, on the last one's message. For
             // the others, updating their progress is enough, once a first message has put them into `Replicate`.
-            if let Some(progress) = self.raw.raft.mut_prs().get_mut(witness) {
-                if progress.state == ProgressState::Replicate && witness != LAST_WITNESS {
-                    progress.maybe_update(index);
-                    continue;
-                }
+            if let Some(progress) = self.raw.raft.mut_prs().get_mut(witness)
+                && progress.state == ProgressState::Replicate
+                && witness != LAST_WITNESS
+            {
+                progress.maybe_update(index);
+                continue;
             }
             let mut response = self.witness_message(witness, MessageType::MsgAppendResponse);
             response.index = index;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{EntryType, Message, MessageType};
 
-use super::engine::{is_witness, Engine};
+use super::engine::{Engine, is_witness};
 use super::log::from_raft;
 use crate::replica::NodeId;
 
@@ -80,11 +80,7 @@ pub(crate) fn judge(message: &Message, peer: NodeId, own: NodeId, engine: &Engin
         // Votes come from ZooKeeper and snapshots from storage. Reads and transfers have their own messages.
         _ => false,
     };
-    if fits {
-        Judgement::Step
-    } else {
-        Judgement::Drop
-    }
+    if fits { Judgement::Step } else { Judgement::Drop }
 }
 
 /// Whether a valid append contradicts the hashes of entries that this log already has. `before` is the hash of the
@@ -146,9 +142,9 @@ mod tests {
     use bequest_recovery::entry::Position;
 
     use super::*;
+    use crate::replica::Entries;
     use crate::replica::raft::engine::conf_state;
     use crate::replica::raft::log::Log;
-    use crate::replica::Entries;
 
     /// RUSTSEC-2024-0437 is a stack overflow on nested groups. `deny.toml` relies on this version refusing them.
     #[test]

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bequest_recovery::planted;
 
 use super::ReasonCode;
-use crate::replica::{NodeId, NODES_MAX};
+use crate::replica::{NODES_MAX, NodeId};
 
 /// Another member of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

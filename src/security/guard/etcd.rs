@@ -8,11 +8,11 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use bequest_etcd::proto::path::HEALTH_CHECK;
 use bequest_etcd::ServerConfig;
+use bequest_etcd::proto::path::HEALTH_CHECK;
 use bequest_security::{Access, Caller, Cause, ClientPort, Refusal};
 
-use super::{revocation, GRPC_PERMISSION_DENIED};
+use super::{GRPC_PERMISSION_DENIED, revocation};
 
 /// Anybody can send a login or a health check, so such a call must not hold the server's request memory.
 const ANONYMOUS_CALL_BYTES_MAX: usize = 4096;

@@ -8,8 +8,8 @@ use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
 use bequest_security::{Access, Cause, ClientPort, Refusal};
-use futures::future::{BoxFuture, Fuse, FusedFuture};
 use futures::FutureExt;
+use futures::future::{BoxFuture, Fuse, FusedFuture};
 use hyper::body::Frame;
 
 use crate::port::waits_for_others;

@@ -10,11 +10,11 @@ use bequest_recovery::planted;
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 
-use super::{failure, guard, Applier};
+use super::{Applier, failure, guard};
 use crate::error::GroupError;
 use crate::state_machine::binding::Binding;
 use crate::state_machine::digest::Digests;
-use crate::state_machine::limit::{StateLimit, LIMIT_ROW};
+use crate::state_machine::limit::{LIMIT_ROW, StateLimit};
 use crate::state_machine::preamble::{Header, Preamble};
 use crate::state_machine::row::Row;
 use crate::state_machine::run::Run;

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::guard;
 use super::restoring::{check_restorable, read_preamble};
-use crate::state_machine::preamble::{encode_rows, write_preamble, Header, Preamble};
-use crate::state_machine::traits::{CopyIndex, MachineError, ProgressProbe, Snapshot, CHUNK_BYTES_MAX};
+use crate::state_machine::preamble::{Header, Preamble, encode_rows, write_preamble};
+use crate::state_machine::traits::{CHUNK_BYTES_MAX, CopyIndex, MachineError, ProgressProbe, Snapshot};
 use crate::state_machine::version::GroupVersion;
 
 type Sink<'a> = dyn FnMut(Bytes) -> Result<(), MachineError> + 'a;

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use bequest_recovery::entry::Entry;
 
 use super::*;
-use crate::state_machine::preamble::{encode_rows, PIECE_BYTES_MAX};
-use crate::state_machine::traits::{Recovered, Restore, RowChange, Snapshot, CHUNK_BYTES_MAX};
+use crate::state_machine::preamble::{PIECE_BYTES_MAX, encode_rows};
+use crate::state_machine::traits::{CHUNK_BYTES_MAX, Recovered, Restore, RowChange, Snapshot};
 
 /// What survives a crash of [`Journal`].
 #[derive(Clone, Debug, Default)]

@@ -4,20 +4,20 @@
 //! step that changes the state, so a crash leaves either the old state with its rows or the new state with its rows.
 
 use std::ops::RangeInclusive;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::rows::{self, index_row, Rows};
+use super::rows::{self, Rows, index_row};
 use super::{CopyOpener, DurableStateMachine};
 use crate::driver::sync::lock;
 use crate::ops::monitor::printable::Printable;
-use crate::state_machine::files::{describe, machine_error, CopyChecks, Result, Staging};
+use crate::state_machine::files::{CopyChecks, Result, Staging, describe, machine_error};
 use crate::state_machine::traits::{CopyIndex, FlushJob};
-use crate::state_machine::typed::{codec, TYPE_QUERY};
+use crate::state_machine::typed::{TYPE_QUERY, codec};
 use crate::{CodecError, MachineError, Recovered, Restore, RowChange, Snapshot, Stamp, StateMachine};
 
 /// Keeps a node in a crash loop from filling its disk with copies of a state that has no rows.

@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use bequest_storage::SyncingWriter;
-use rustix::fs::{renameat_with, RenameFlags, CWD};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::{failed, sync, walk, Result, COPY_NAME, FILE, STAGING_NAME};
+use super::{COPY_NAME, FILE, Result, STAGING_NAME, failed, sync, walk};
 
 /// Replaces `target` with `copy`, which must be synced. Whatever is left at `copy` afterwards is garbage.
 pub(super) fn install(copy: &Path, target: &Path) -> Result<()> {

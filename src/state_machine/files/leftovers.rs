@@ -106,7 +106,7 @@ impl Drop for Leftovers {
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use super::super::{Staging, STAGING_NAME};
+    use super::super::{STAGING_NAME, Staging};
     use super::*;
 
     const OURS: [&str; 3] = [

@@ -11,8 +11,8 @@ use std::path::Path;
 use bytes::{BufMut, Bytes};
 use twox_hash::XxHash3_128;
 
-use super::{failed, walk, Result, END, ENTRY_HEADER_BYTES, FILE, FORMAT, MAGIC};
-use crate::state_machine::traits::{MachineError, CHUNK_BYTES_MAX};
+use super::{END, ENTRY_HEADER_BYTES, FILE, FORMAT, MAGIC, Result, failed, walk};
+use crate::state_machine::traits::{CHUNK_BYTES_MAX, MachineError};
 
 const BLOCK_BYTES: usize = 256 * 1024;
 const SHARED_BYTES_MIN: usize = BLOCK_BYTES / 2;

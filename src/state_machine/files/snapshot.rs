@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::leftovers::Leftovers;
-use super::{describe, failed, machine_error, pack, verdict, walk, CopyJob, Result, COPY_NAME};
+use super::{COPY_NAME, CopyJob, Result, describe, failed, machine_error, pack, verdict, walk};
 use crate::driver::sync::lock;
 use crate::state_machine::traits::{CopyIndex, CopyReader, MachineError, ProgressProbe, Snapshot};
 
@@ -59,11 +59,7 @@ impl Snapshot for FileSnapshot {
         let copy = dir.path().join(COPY_NAME);
         (checks.verify)(&copy).map_err(|error| {
             let message = describe(&*error);
-            if verdict::is_corruption(&*error) {
-                MachineError::unreadable(message)
-            } else {
-                MachineError::new(message)
-            }
+            if verdict::is_corruption(&*error) { MachineError::unreadable(message) } else { MachineError::new(message) }
         })?;
         pack::pack(&copy, chunk).map_err(machine_error)?;
         if let (Some(read), Some(committed)) = (reader, checks.committed) {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use bequest_storage::SyncingWriter;
 use bytes::Buf;
 
-use super::{failed, Result, DIRECTORY, END, ENTRY_HEADER_BYTES, FILE, FORMAT, MAGIC};
+use super::{DIRECTORY, END, ENTRY_HEADER_BYTES, FILE, FORMAT, MAGIC, Result, failed};
 
 pub(super) struct Unpacker {
     root: PathBuf,

@@ -3,12 +3,12 @@ use std::time::Duration;
 use bequest_recovery::replay::{ReplayChunk, ReplayHeader};
 use bequest_storage::{KvCommand, KvMachine, KvOptions, Options, StorageError, Store, VALUE_BYTES_MAX};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Evidence::{Empty, Proves, Suggests, Unreadable};
 use super::GroupKind::{Application, KeyValue};
 use super::*;
-use crate::state_machine::preamble::{write_preamble, Header};
+use crate::state_machine::preamble::{Header, write_preamble};
 use crate::state_machine::typed::codec;
 
 fn entry(data: Bytes) -> Entry {

@@ -5,7 +5,7 @@
 
 use std::any::type_name;
 
-use rmp_serde::encode::{write, Error};
+use rmp_serde::encode::{Error, write};
 use serde::ser::{self, Serialize, Serializer};
 
 /// No MessagePack value starts with 0xc1, so these cannot be taken for one.

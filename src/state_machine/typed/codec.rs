@@ -7,12 +7,12 @@ use std::any::type_name;
 use std::fmt::Display;
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::shape;
-use crate::ops::monitor::printable::Printable;
 use crate::MachineError;
+use crate::ops::monitor::printable::Printable;
 
 /// No UTF-8 text and no MessagePack value starts with 0xc1.
 const MARKER: &[u8] = b"\xc1bq";

@@ -103,7 +103,7 @@ mod tests {
     use std::collections::HashMap;
 
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use serde::Serialize;
 
     use super::*;

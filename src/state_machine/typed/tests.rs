@@ -3,7 +3,7 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Deserialize;
 
 use super::*;
@@ -117,7 +117,7 @@ fn foreign_bytes_are_rejected_but_an_unknown_command_stops_the_replica() {
     assert_fails(machine.query(b"nonsense"), "found \"nonsense\"");
     assert_fails(machine.try_apply(2, &codec::encode(&"Newer").expect("encodes")), "unknown variant `Newer`");
     assert_fails(machine.try_apply(2, &Bytes::from_static(b"\xc1bq\x02")), "format=2");
-    assert_eq!(machine.0 .0, Tree::Empty);
+    assert_eq!(machine.0.0, Tree::Empty);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn an_answer_that_cannot_be_encoded_does_not_stop_the_replica() {
     let mut machine = Typed::new(Register(Some(())));
     let answer = machine.try_apply(1, &codec::encode(&None::<()>).expect("encodes")).expect("applies");
     assert_fails(codec::decode::<Option<()>>(&answer), "answer cannot be encoded");
-    assert_eq!(machine.0 .0, None);
+    assert_eq!(machine.0.0, None);
 }
 
 #[test]
@@ -136,9 +136,9 @@ fn a_large_state_is_restored_whole_or_not_at_all() {
     let mut machine = Typed::new(Register("old".to_owned()));
     assert_fails(restore(&mut machine, &chunks[..2]), "cannot decode");
     assert_fails(restore(&mut machine, &[&chunks[..], &chunks[2..]].concat()), "trailing");
-    assert_eq!(machine.0 .0, "old");
+    assert_eq!(machine.0.0, "old");
     restore(&mut machine, &chunks).expect("complete");
-    assert!(machine.0 .0 == state);
+    assert!(machine.0.0 == state);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::error::StorageError;
-use crate::kv::command::{check_key, VALUE_BYTES_MAX};
+use crate::kv::command::{VALUE_BYTES_MAX, check_key};
 
 /// The maximum size of a chunk.
 pub const CHUNK_BYTES_MAX: usize = 512 << 10;

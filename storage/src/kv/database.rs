@@ -6,19 +6,19 @@ pub(crate) mod tuning;
 pub(crate) mod version;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use rocksdb::properties::{self, PropName};
 use rocksdb::{BoundColumnFamily, DBWithThreadMode, ErrorKind, MultiThreaded};
 use rocksdb::{FlushOptions, IngestExternalFileOptions, SstFileWriter, WriteBatch, WriteOptions};
 
-use self::pace::{Pace, LEVEL_0_FILES_PACED};
-use self::tuning::{Family, Tuning, LEVEL_0_FILES_MAX, WRITE_BUFFERS_MAX};
+use self::pace::{LEVEL_0_FILES_PACED, Pace};
+use self::tuning::{Family, LEVEL_0_FILES_MAX, Tuning, WRITE_BUFFERS_MAX};
 use crate::directory::exists;
 use crate::error::StorageError;
-use crate::kv::recent::{is_long, Change, Recent};
+use crate::kv::recent::{Change, Recent, is_long};
 use crate::kv::space::Space;
 use crate::latch::Latch;
 use crate::options::Options;

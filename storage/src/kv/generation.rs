@@ -5,7 +5,7 @@ use rocksdb::{Range, ReadOptions, WriteBatch};
 use crate::error::StorageError;
 use crate::ids::GroupUuid;
 use crate::kv::database::{Database, META, STATE};
-use crate::kv::space::{bounds, Space, MARK};
+use crate::kv::space::{MARK, Space, bounds};
 use crate::record;
 
 const GROUP_PREFIX: u8 = b'g';

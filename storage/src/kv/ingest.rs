@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use crate::error::StorageError;
 use crate::kv::chunk::CHUNK_BYTES_MAX;
 use crate::kv::database::Database;
-use crate::kv::space::{Space, PAIR};
+use crate::kv::space::{PAIR, Space};
 
 /// Files that are written at once. One waits for its sync while the other is built.
 const WRITERS_MAX: usize = 2;

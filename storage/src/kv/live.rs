@@ -8,7 +8,7 @@ use rocksdb::WriteBatch;
 use crate::error::StorageError;
 use crate::ids::GroupUuid;
 use crate::kv::database::Database;
-use crate::kv::generation::{put_generation, put_mark, read_generation, read_mark, remove_space, Mark};
+use crate::kv::generation::{Mark, put_generation, put_mark, read_generation, read_mark, remove_space};
 use crate::kv::space::Space;
 
 pub(super) struct Live {

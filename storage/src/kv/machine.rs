@@ -8,10 +8,10 @@ use prost::Message;
 
 use crate::error::StorageError;
 use crate::ids::GroupUuid;
-use crate::kv::command::{check, check_key, kv_command, kv_query, Answers, KEY_BYTES_MAX};
+use crate::kv::command::{Answers, KEY_BYTES_MAX, check, check_key, kv_command, kv_query};
 use crate::kv::command::{KvAnswer, KvCommand, KvPair, KvQuery, KvResponse};
 use crate::kv::database::{Database, STATE};
-use crate::kv::space::{kind, successor, Space, MARK, PAIR, ROW};
+use crate::kv::space::{MARK, PAIR, ROW, Space, kind, successor};
 use crate::kv::{gaps::Gaps, generation::Mark, live::Live, restore::KvRestore, snapshot::KvSnapshot};
 use crate::unstable::EPOCH_SHIFT;
 

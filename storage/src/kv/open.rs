@@ -9,7 +9,7 @@ use crate::directory::{Directory, Format, Moved};
 use crate::error::StorageError;
 use crate::identity;
 use crate::ids::Identity;
-use crate::kv::database::{files, Database, META};
+use crate::kv::database::{Database, META, files};
 use crate::kv::generation::{groups_with_state, read_generation, read_mark, remove_space, spaces};
 use crate::kv::space::Space;
 use crate::latch::Latch;

@@ -175,7 +175,7 @@ enum Value {
 
 /// The hasher has a random seed, because clients choose the keys.
 type Table = HashMap<Key, Value, ahash::RandomState>;
-type Key = SmallVec<[u8; SHORT_KEY_BYTES_MAX]>;
+type Key = SmallVec<u8, SHORT_KEY_BYTES_MAX>;
 
 struct Pairs {
     bytes_max: usize,
@@ -225,7 +225,7 @@ impl Pairs {
             self.unwritten_bytes += bytes(key, value);
             return;
         }
-        let (key, mut value) = self.take(key).unwrap_or_else(|| (Key::from_slice(key), Value::Absent));
+        let (key, mut value) = self.take(key).unwrap_or_else(|| (Key::from(key), Value::Absent));
         value.set(new);
         self.unwritten_bytes += bytes(&key, &value);
         self.unwritten.insert(key, value);
@@ -236,7 +236,7 @@ impl Pairs {
         if let Some(value) = self.unwritten.remove(key) {
             self.unwritten_bytes -= bytes(key, &value);
         }
-        let key = self.take(key).map_or_else(|| Key::from_slice(key), |(key, _)| key);
+        let key = self.take(key).map_or_else(|| Key::from(key), |(key, _)| key);
         let value = Value::Long(length);
         self.young_bytes += bytes(&key, &value);
         self.young.insert(key, value);

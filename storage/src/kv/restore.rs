@@ -12,10 +12,10 @@ use rocksdb::WriteBatch;
 use crate::error::StorageError;
 use crate::kv::chunk::Reader;
 use crate::kv::database::STATE;
-use crate::kv::generation::{put_mark, remove_space, Mark};
+use crate::kv::generation::{Mark, put_mark, remove_space};
 use crate::kv::ingest::Ingester;
 use crate::kv::live::Live;
-use crate::kv::space::{Space, PAIR, ROW};
+use crate::kv::space::{PAIR, ROW, Space};
 
 /// A restore in progress. Dropping it keeps the old state. After a crash, the next open of the store removes the
 /// partial state.

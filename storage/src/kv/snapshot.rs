@@ -3,8 +3,8 @@
 //! A RocksDB iterator borrows the database, so it cannot be stored in an owned value. It lives on the stack of a thread
 //! instead, which creates it before [`KvSnapshot::take`] returns, and then produces chunks on demand.
 
-use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use crate::error::StorageError;
 use crate::kv::chunk::{Cutter, Reader};
 use crate::kv::database::{Database, STATE};
 use crate::kv::generation::read_mark;
-use crate::kv::space::{kind, Space, PAIR};
+use crate::kv::space::{PAIR, Space, kind};
 
 /// How much a snapshot reads from the disk at once.
 const READAHEAD_BYTES: usize = 1 << 20;

@@ -4,15 +4,15 @@ use std::path::Path;
 use bytes::Bytes;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use rocksdb::properties;
 use tempfile::TempDir;
 
-use super::database::pace::LEVEL_0_FILES_PACED;
 use super::database::STATE;
+use super::database::pace::LEVEL_0_FILES_PACED;
 use super::generation::{read_generation, read_mark, remove_space};
 use super::kv_response::{Conflict, Response, StateFull};
-use super::space::{successor, MARK, PAIR};
+use super::space::{MARK, PAIR, successor};
 use super::*;
 use crate::{GroupMeta, GroupUuid, LogBatch, LogEntry, Options, StorageError, Store};
 

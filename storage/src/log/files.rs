@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use crate::directory::sync_directory;
 use crate::error::StorageError;
-use crate::log::block::{Block, Place, PAGE_BYTES};
+use crate::log::block::{Block, PAGE_BYTES, Place};
 use crate::record;
 
 const SPARE: &str = "spare-";

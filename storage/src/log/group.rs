@@ -1,7 +1,7 @@
 //! The in-memory index of each group's log.
 
-use std::collections::hash_map::{Entry, HashMap};
 use std::collections::VecDeque;
+use std::collections::hash_map::{Entry, HashMap};
 
 use bytes::Bytes;
 

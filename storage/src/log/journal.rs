@@ -19,7 +19,7 @@ use crate::ids::{GroupMeta, GroupUuid};
 use crate::log::block::{self, Block, Payloads, Place};
 use crate::log::change::{Change, Record};
 use crate::log::files::{Files, Reader, Unsynced};
-use crate::log::group::{apply, GroupLog, Groups};
+use crate::log::group::{GroupLog, Groups, apply};
 use crate::log::rewrite::Rewriter;
 use crate::log::{LogBatch, LogEntry};
 use crate::record;
@@ -263,7 +263,7 @@ fn replay(files: &Files, number: u64) -> Result<Option<(Groups, Place)>, Storage
             Some(torn) if record.synced > torn => return Err(damaged(files, "a record is not what was written")),
             Some(_) => {}
             None if record.is_checkpoint != (next == 0) => {
-                return Err(damaged(files, "a record is not where it belongs"))
+                return Err(damaged(files, "a record is not where it belongs"));
             }
             None => {
                 let applied = record.changes.into_iter().try_for_each(|change| apply(&mut groups, change));

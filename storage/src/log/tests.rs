@@ -3,7 +3,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
 use super::*;

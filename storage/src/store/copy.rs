@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::Path;
 
-use rustix::fs::{flock, FlockOperation};
+use rustix::fs::{FlockOperation, flock};
 
-use crate::directory::{exists, io_error, CONDEMNED_FILE, DATABASE, FORMAT_FILE, LOCK_FILE};
+use crate::directory::{CONDEMNED_FILE, DATABASE, FORMAT_FILE, LOCK_FILE, exists, io_error};
 use crate::error::StorageError;
 use crate::syncing::SyncingWriter;
 

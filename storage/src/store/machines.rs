@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use super::Store;
-use crate::directory::{exists, io_error, read_if_there, remove_if_there, sync_directory, write_durably, MACHINES};
+use crate::directory::{MACHINES, exists, io_error, read_if_there, remove_if_there, sync_directory, write_durably};
 use crate::error::StorageError;
 use crate::ids::GroupUuid;
 

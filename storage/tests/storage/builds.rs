@@ -97,7 +97,7 @@ fn files(dir: &TempDir, below: &str) -> BTreeMap<PathBuf, Vec<u8>> {
 #[cfg(feature = "rocksdb")]
 #[test]
 fn only_the_directory_of_a_newer_rocksdb_is_refused_and_it_stays_unchanged() {
-    use rand::{rngs::StdRng, Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     let dir = written();
     let is_options = |path: &Path| path.to_string_lossy().contains("/OPTIONS-");

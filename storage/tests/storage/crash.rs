@@ -13,7 +13,7 @@ use bequest_storage::{
 use bytes::Bytes;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const GROUP: [u8; 16] = [7; 16];
 const TASK: &str = "BEQUEST_STORAGE_TASK";

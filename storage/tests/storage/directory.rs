@@ -10,7 +10,7 @@ use bequest_storage::{
 };
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
 const GROUP: [u8; 16] = [7; 16];

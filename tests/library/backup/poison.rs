@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::SystemTime;
 
-use bequest::backup::{entry, BackupError, BackupJob, Entries, EntryKind, LogEntry, RestoreJob};
+use bequest::backup::{BackupError, BackupJob, Entries, EntryKind, LogEntry, RestoreJob, entry};
 use bequest::testkit::Cluster;
 use bequest::{Stamp, Typed, TypedStateMachine};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-use super::{destroy, Outcome};
+use super::{Outcome, destroy};
 use crate::wait::eventually;
 
 #[derive(Serialize, Deserialize)]

@@ -4,13 +4,13 @@ use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::path::Path;
 
-use bequest::admin::{create_from, Bootstrapped, GroupBuilder};
+use bequest::admin::{Bootstrapped, GroupBuilder, create_from};
 use bequest::backup::{BackupJob, RestoreJob};
 use bequest::testkit::Cluster;
 use bequest::{Admin, Typed, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 
-use super::{destroy, Outcome};
+use super::{Outcome, destroy};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Names(HashMap<u8, String>, HashSet<u8>);

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
-use bequest::admin::{create_from, Bootstrapped, GroupBuilder};
-use bequest::durable::Result;
 use bequest::StateMachine;
+use bequest::admin::{Bootstrapped, GroupBuilder, create_from};
+use bequest::durable::Result;
 
 use super::{Contents, Host, List, Pair};
 

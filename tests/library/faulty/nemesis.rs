@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bequest::ReasonCode;
 use bequest::backup::BackupJob;
 use bequest::durable::Result;
-use bequest::ReasonCode;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Pair, SECOND};
 

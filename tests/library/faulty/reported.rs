@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use bequest::admin::RebuildError;
-use bequest::backup::{verify, BackupJob, RescueJob};
+use bequest::backup::{BackupJob, RescueJob, verify};
 use bequest::durable::Result;
 use bequest::{ReasonCode, ReplicaRole};
 

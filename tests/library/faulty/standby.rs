@@ -1,9 +1,9 @@
 //! Nodes that run, but could not serve.
 
+use bequest::ReasonCode;
 use bequest::durable::Result;
 use bequest::election::ElectionError;
-use bequest::monitor::{drill, DrillError};
-use bequest::ReasonCode;
+use bequest::monitor::{DrillError, drill};
 use futures::future::try_join_all;
 
 use super::{Pair, SECOND};

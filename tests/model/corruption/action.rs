@@ -6,7 +6,7 @@
 use bequest::unstable::{CorruptionReports, RestorePurpose};
 use bequest_recovery::notes::Doubt;
 
-use super::state::{Phase, Process, Request, World, MEMBERS};
+use super::state::{MEMBERS, Phase, Process, Request, World};
 
 /// How a node comes back from a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -142,10 +142,11 @@ impl World {
 
     fn completions(&self, job: Job, actions: &mut Vec<Action>) {
         actions.push(Action::Complete(job));
-        if let Job::Notes(node) = job {
-            if self.is_changing_notes(node) && self.may_lag(1 - node) {
-                actions.push(Action::WriteUnseen(node));
-            }
+        if let Job::Notes(node) = job
+            && self.is_changing_notes(node)
+            && self.may_lag(1 - node)
+        {
+            actions.push(Action::WriteUnseen(node));
         }
     }
 

@@ -3,8 +3,8 @@
 use bequest::unstable::CorruptionReports;
 use stateright::Property;
 
-use super::state::{Node, World, MEMBERS};
 use super::CorruptionModel;
+use super::state::{MEMBERS, Node, World};
 
 macro_rules! on_some_node {
     ($text:literal, $holds:expr) => {

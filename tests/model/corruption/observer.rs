@@ -6,7 +6,7 @@
 use bequest::unstable::CorruptionReports;
 
 use super::action::Crash;
-use super::state::{Node, Process, Restore, Snapshot, World, MEMBERS};
+use super::state::{MEMBERS, Node, Process, Restore, Snapshot, World};
 use super::step::CAUSE;
 
 /// The ways in which an invariant can break.

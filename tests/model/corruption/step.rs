@@ -8,7 +8,7 @@ use bequest_recovery::record::SnapshotName;
 
 use super::action::{Action, Crash, Job};
 use super::observer::StateFacts;
-use super::state::{Phase, Process, Request, Restore, SavedCopy, Snapshot, State, Tenure, World, Znode, MEMBERS};
+use super::state::{MEMBERS, Phase, Process, Request, Restore, SavedCopy, Snapshot, State, Tenure, World, Znode};
 
 /// What the application reports. It is the same text each time, so that the rules cannot tell reports apart by it.
 pub const CAUSE: &str = "bad page";
@@ -86,10 +86,10 @@ impl World {
                 _ => *restore = None,
             }
         }
-        if let Some(tenure) = tenure {
-            if reports.withholds_snapshots(notes) {
-                tenure.taken = None;
-            }
+        if let Some(tenure) = tenure
+            && reports.withholds_snapshots(notes)
+        {
+            tenure.taken = None;
         }
         match notes.next_request() {
             None => {}
@@ -290,11 +290,11 @@ impl World {
     fn save_state(&mut self, node: usize) {
         let replica = &mut self.nodes[node];
         // The driver never overwrites such a file.
-        if let Some(Safeguard::Required(name)) = replica.process.reports.safeguard() {
-            if replica.copies.iter().all(|copy| copy.name != name) {
-                let State { applied, facts, .. } = replica.state;
-                replica.copies.push(SavedCopy { name, applied, is_sound: facts.is_sound });
-            }
+        if let Some(Safeguard::Required(name)) = replica.process.reports.safeguard()
+            && replica.copies.iter().all(|copy| copy.name != name)
+        {
+            let State { applied, facts, .. } = replica.state;
+            replica.copies.push(SavedCopy { name, applied, is_sound: facts.is_sound });
         }
     }
 

@@ -6,8 +6,8 @@ use std::time::Instant;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 use super::state::Bounds;
-use super::{coverage, CorruptionModel};
-use crate::{describe_path, THREADS};
+use super::{CorruptionModel, coverage};
+use crate::{THREADS, describe_path};
 
 const NOTHING: Bounds = Bounds {
     reports: 0,
@@ -82,7 +82,7 @@ fn every_long_run_keeps_the_invariants() {
 /// Injected bugs. Without them, the tests above search the same bounds.
 #[cfg(planted)]
 mod bugs {
-    use bequest_recovery::planted::{choose, Bug};
+    use bequest_recovery::planted::{Bug, choose};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The model's actions, and the states in which each is enabled.
 
 use super::rules::{Broken, Rules};
-use super::state::{Answer, Phase, Process, State, LATE, PROCESSES, TWIN};
+use super::state::{Answer, LATE, PROCESSES, Phase, Process, State, TWIN};
 use super::step::merged;
 use super::zookeeper::Reply;
 
@@ -174,8 +174,7 @@ impl State {
                 actions.push(Action::Trim(process));
             }
         }
-        for to in 0..2 {
-            let other = &self.processes[to];
+        for (to, other) in self.processes.iter().enumerate().take(2) {
             let listens = match other.phase {
                 Phase::Follower => other.term <= one.term,
                 Phase::Leader => other.term < one.term,
@@ -192,10 +191,6 @@ impl State {
     }
 
     pub fn covered(&self, one: &Process, rules: &Rules) -> u8 {
-        if rules.broken(Broken::TrimByApplied) {
-            one.commit
-        } else {
-            self.zookeeper.tree.previous
-        }
+        if rules.broken(Broken::TrimByApplied) { one.commit } else { self.zookeeper.tree.previous }
     }
 }

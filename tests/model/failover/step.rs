@@ -16,11 +16,7 @@ pub struct Step<'a> {
 
 pub fn merged(local: Log, read: Log) -> (Log, u8) {
     let end = read.last();
-    if local.last() > end && local.prefix(end) == read {
-        (local, local.last() - end)
-    } else {
-        (read, 0)
-    }
+    if local.last() > end && local.prefix(end) == read { (local, local.last() - end) } else { (read, 0) }
 }
 
 impl Step<'_> {

@@ -1,6 +1,6 @@
 //! The model of ZooKeeper: its data, and how it serves each request.
 
-use super::log::{Entry, Log, INDEX_MAX};
+use super::log::{Entry, INDEX_MAX, Log};
 use super::rules::{Broken, Rules};
 
 /// The ballot. Its term doubles as its version, because the model never vacates a ballot.
@@ -174,11 +174,7 @@ impl ZooKeeper {
             Operation::Check if holds => Reply::Done,
             Operation::Append { first, entries, before } => {
                 let unfenced = rules.broken(Broken::NoFence) || rules.broken(Broken::CreateIfAbsent);
-                if holds || unfenced {
-                    self.append(request.term, first, entries, before, rules)
-                } else {
-                    Reply::Fenced
-                }
+                if holds || unfenced { self.append(request.term, first, entries, before, rules) } else { Reply::Fenced }
             }
             _ if !holds => Reply::Fenced,
             Operation::Check => Reply::Fenced,
@@ -193,11 +189,7 @@ impl ZooKeeper {
             Operation::Forget { wal } => {
                 let gone = self.tree.wals[usize::from(wal)].header == Header::Absent;
                 self.tree.wals[usize::from(wal)] = Wal::default();
-                if gone {
-                    Reply::Moved
-                } else {
-                    Reply::Done
-                }
+                if gone { Reply::Moved } else { Reply::Done }
             }
         };
         self.fence_broken |= !holds && self.tree != before;

@@ -1,6 +1,6 @@
 //! Where `bequest-setup` gets the secret, and when it goes without one.
 
-use super::{run, NEW};
+use super::{NEW, run};
 
 /// The mock of `bequest secret show` takes a file's content for its description.
 const HOST: &str = r#"

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use bequest::unstable::replica::status::ReplicaRole;
-use bequest::unstable::BalancerCheck;
 use bequest::ReasonCode;
+use bequest::unstable::BalancerCheck;
+use bequest::unstable::replica::status::ReplicaRole;
 
 use crate::environment::process::{Process, Replica};
 use crate::environment::world::{Group, Pid, World};
-use crate::faults::mix::{Micros, MILLI};
+use crate::faults::mix::{MILLI, Micros};
 
 /// The driver refreshes the status of every group this often.
 const SAMPLE_INTERVAL: Micros = 500 * MILLI;

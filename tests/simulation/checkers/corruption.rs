@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bequest::unstable::replica::status::ReplicaRole;
-use bequest::unstable::replica::Safeguard;
 use bequest::ReasonCode;
+use bequest::unstable::replica::Safeguard;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::GroupPaths;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bequest::unstable::replica::status::Status;
 
-use crate::checkers::accounts::{between, Accounts};
+use crate::checkers::accounts::{Accounts, between};
 use crate::environment::apply_thread::ApplyThread;
 use crate::environment::machine::{AppliedWrite, KEYS};
 use crate::environment::world::Pid;

@@ -1,15 +1,15 @@
 //! Liveness (I8, I12). At the end of a run all faults end, and every group must then serve without an operator.
 
+use bequest::ReasonCode;
 use bequest::unstable::replica::status::Unready;
 use bequest::unstable::replica::{GroupInput, Input};
-use bequest::ReasonCode;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::environment::forwarding::LONG_TIMEOUT;
 use crate::environment::rng::StreamId;
 use crate::environment::world::{Group, Pid, World};
 use crate::faults::crash::Termination;
-use crate::faults::mix::{Micros, MILLI, SECOND};
+use crate::faults::mix::{MILLI, Micros, SECOND};
 
 // Some node serves again within this simulated time. The back-off between seals doubles up to 30 seconds.
 const SERVES_WITHIN: Micros = 120 * SECOND;

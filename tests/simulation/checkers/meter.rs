@@ -1,7 +1,7 @@
 //! What one core has used, for tests of budgets and pacing.
 
-use bequest::unstable::replica::{Answer, DiskEffect, Effect, KeeperEffect, MachineEffect, Output, StoreCall};
 use bequest::ProposeError;
+use bequest::unstable::replica::{Answer, DiskEffect, Effect, KeeperEffect, MachineEffect, Output, StoreCall};
 use bequest_recovery::keeper::{Op, Request};
 use bequest_recovery::model::frame_bytes;
 use bequest_recovery::store;

@@ -11,7 +11,7 @@ use bequest_recovery::store;
 
 use crate::environment::process::Process;
 use crate::environment::world::{Pid, World};
-use crate::faults::mix::{Micros, MILLI};
+use crate::faults::mix::{MILLI, Micros};
 
 // A follower repeats its liveness probe while it suspects the leader. This long after the last probe, it has decided.
 const PROBE_WINDOW: Micros = 200 * MILLI;

@@ -7,7 +7,7 @@ use bequest_recovery::entry::Position;
 use bequest_recovery::pack::{ObjectName, Pack};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Pin, Uuid};
-use bequest_recovery::store::{Request, DELETE_NAMES_MAX};
+use bequest_recovery::store::{DELETE_NAMES_MAX, Request};
 
 use crate::checkers::wal::Publication;
 use crate::environment::apply_thread::ApplyThread;

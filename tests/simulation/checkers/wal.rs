@@ -12,9 +12,9 @@ use bequest_recovery::compression::plain_record;
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bequest_recovery::keeper::Op;
 use bequest_recovery::model::{Change, Transaction, ZooModel};
-use bequest_recovery::path::{chunk_hash, number, GroupPaths, WalName, GROUPS, NODES};
+use bequest_recovery::path::{GROUPS, GroupPaths, NODES, WalName, chunk_hash, number};
 use bequest_recovery::record::{self, Ballot, Genesis, Manifest, Pointer, Registration, Segment, SnapshotName, Uuid};
-use bequest_recovery::segment::{decode, Body};
+use bequest_recovery::segment::{Body, decode};
 use bytes::Bytes;
 
 use crate::checkers::configurations::Configurations;

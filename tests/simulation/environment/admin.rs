@@ -5,21 +5,21 @@ pub mod call;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{Break, Continue};
 
-use bequest::limits::default_limits;
 use bequest::GroupError;
+use bequest::limits::default_limits;
 use bequest_recovery::admin::{self, AdminError, Change};
 use bequest_recovery::genesis::NewGroup;
 use bequest_recovery::keeper::{Outcome, Request};
 use bequest_recovery::model::SessionId;
 use bequest_recovery::record::{Limits, Uuid};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::environment::bootstrap;
 use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::store;
 use crate::environment::world::{Group, Pid, SimEvent, World};
 use crate::faults::crash::Termination;
-use crate::faults::mix::{Administration, Micros, MILLI, SECOND};
+use crate::faults::mix::{Administration, MILLI, Micros, SECOND};
 use call::{Call, Mailbox};
 
 pub const ADMINS: usize = 2;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bequest::unstable::apply::{Answer, Applier};
-use bequest::unstable::replica::{Apply, MachineEvent, Safeguard, Token, TICK_INTERVAL};
+use bequest::unstable::replica::{Apply, MachineEvent, Safeguard, TICK_INTERVAL, Token};
 use bequest_recovery::compression::Chunk;
 use bytes::Bytes;
 

@@ -1,10 +1,10 @@
 //! Creates the cluster and the groups that every run starts with, by the same transactions as an operator.
 
-use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup};
+use bequest_recovery::genesis::{NewGroup, cluster_parents, cluster_record};
 use bequest_recovery::keeper::{Op, Outcome, Request};
 use bequest_recovery::model::ZooModel;
 use bequest_recovery::path::GroupPaths;
-use bequest_recovery::record::{self, Ballot, Limits, Uuid, FORMAT};
+use bequest_recovery::record::{self, Ballot, FORMAT, Limits, Uuid};
 
 use crate::environment::store;
 use crate::faults::mix::{Administration, Mix};

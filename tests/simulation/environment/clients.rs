@@ -8,17 +8,17 @@ use bequest::unstable::apply::Answer;
 use bequest::unstable::command::{Command, SessionRequest};
 use bequest::unstable::replica::{GroupInput, Input, MachineEvent, Token};
 use bequest::{ProposeError, ReadError};
-use bequest_recovery::compression::{compress, Chunk};
+use bequest_recovery::compression::{Chunk, compress};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 
-use crate::checkers::accounts::{between, transfer, ACCOUNTS};
+use crate::checkers::accounts::{ACCOUNTS, between, transfer};
 use crate::checkers::fault_coverage::FaultHit;
 use crate::checkers::history::Known;
 use crate::checkers::protocol_steps::Step;
 use crate::environment::apply_thread::Output;
-use crate::environment::machine::{answered_index, command, COMPRESSION_BYTES_MIN, KEYS};
-use crate::environment::process::{number, Process};
+use crate::environment::machine::{COMPRESSION_BYTES_MIN, KEYS, answered_index, command};
+use crate::environment::process::{Process, number};
 use crate::environment::rng::{Component, SimRng, StreamId};
 use crate::environment::world::{Group, Pid, SimEvent, World};
 use crate::faults::effects::Outcome;
@@ -365,11 +365,11 @@ impl World {
             self.record_hit_in_step(FaultHit::NoView, Step::Snapshotting);
         }
         self.check_applied(pid, group, before, after, &output);
-        if output.iter().any(|output| matches!(output, Output::Write(_))) {
-            if let Some(is_written) = self.write_fails(pid) {
-                self.machine_fails(pid, group, output, is_written);
-                return;
-            }
+        if output.iter().any(|output| matches!(output, Output::Write(_)))
+            && let Some(is_written) = self.write_fails(pid)
+        {
+            self.machine_fails(pid, group, output, is_written);
+            return;
         }
         if let Some(outcome @ (Outcome::CrashAfter | Outcome::WipeAfter)) = effect_fault {
             self.machine_dies(pid, group, output, outcome == Outcome::WipeAfter);

@@ -2,7 +2,7 @@
 
 use bequest_recovery::pack::Pack;
 use bequest_recovery::store::Request;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::environment::apply_thread::{ApplyThread, Job};
 use crate::environment::rng::SimRng;

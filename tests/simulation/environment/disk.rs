@@ -232,10 +232,10 @@ fn apply_persist(log: &mut Option<LocalGroup>, persist: &Persist) {
         assert!(*term >= group.term, "term went back on disk: {} -> {term}", group.term);
         (group.term, group.commit) = (*term, *commit);
     }
-    if let Some(base) = compact {
-        if base.index > log.base().index {
-            assert_eq!(log.compact(base.index), *base, "compacted at a position that is not in the log");
-        }
+    if let Some(base) = compact
+        && base.index > log.base().index
+    {
+        assert_eq!(log.compact(base.index), *base, "compacted at a position that is not in the log");
     }
     if let Some(known) = known {
         group.known = *known;

@@ -6,18 +6,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bequest::ProposeError;
 use bequest::unstable::replica::status::ReplicaRole;
 use bequest::unstable::replica::{
     Answer, Effect, GroupEffect, GroupInput, GroupNumber, Input, MachineEffect, NodeEffect, NodeId, Now, Token,
 };
-use bequest::ProposeError;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::checkers::coverage::Counts;
 use crate::checkers::history::Known;
 use crate::environment::clients::Purpose;
 use crate::environment::machine::KEYS;
-use crate::environment::process::{number, Process};
+use crate::environment::process::{Process, number};
 use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::mix::Forwarding;

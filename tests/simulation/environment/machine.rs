@@ -10,8 +10,8 @@ use bequest::unstable::CopyIndex;
 use bequest::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 use bytes::Bytes;
 
-use crate::checkers::accounts::{between, Accounts, ACCOUNTS};
-use crate::checkers::group_time::{ttl, Advance};
+use crate::checkers::accounts::{ACCOUNTS, Accounts, between};
+use crate::checkers::group_time::{Advance, ttl};
 
 /// The number of lists.
 pub const KEYS: u64 = 7;
@@ -163,7 +163,7 @@ pub fn decode_scan(answer: &[u8]) -> (Accounts, Vec<Vec<u64>>) {
 
 /// Decodes the reply to a query for one list.
 pub fn decode_list(answer: &[u8]) -> Vec<u64> {
-    answer.chunks_exact(8).filter_map(|chunk| number(chunk, 0)).collect()
+    answer.as_chunks::<8>().0.iter().filter_map(|chunk| number(chunk, 0)).collect()
 }
 
 impl Lists {
@@ -356,7 +356,7 @@ impl Snapshot for View {
         if self.1.untouched() {
             return Ok(());
         }
-        chunk(bytes_of(&[&[EVERYTHING, 0], &self.1 .0.map(|change| change as u64)[..]].concat()))
+        chunk(bytes_of(&[&[EVERYTHING, 0], &self.1.0.map(|change| change as u64)[..]].concat()))
     }
 }
 

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bequest::unstable::replica::{Incarnation, Input, LinkEvent, LinkProgress, NodeId};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::checkers::fault_coverage::FaultHit;
 use crate::environment::rng::{Component, StreamId};
 use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::faults::crash::Termination;
-use crate::faults::mix::{Micros, MILLI, SECOND};
+use crate::faults::mix::{MILLI, Micros, SECOND};
 use crate::suites::golden::peers::{has_digests, without_features};
 
 /// How one node fails to reach another.

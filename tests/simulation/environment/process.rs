@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bequest::limits::default_limits;
+use bequest::unstable::Service;
 use bequest::unstable::replica::status::{Divergence, ReasonCode, ReplicaRole, Status, StatusUpdate, StoreStatus};
 use bequest::unstable::replica::{
     Answer, Config, Core, DiskEffect, DiskEvent, Effect, GroupEffect, GroupInput, GroupNumber, Incarnation, Input,
     Join, KeeperEffect, MachineEffect, NodeEffect, NodeId, Output, PeerEffect, Phase, ReportCustody, Token,
 };
-use bequest::unstable::Service;
 use bequest_recovery::keeper::KeeperEvent;
 use bequest_recovery::record::{Addresses, Uuid};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::checkers::balancer::Backend;
 use crate::checkers::fault_coverage::FaultHit;
@@ -31,8 +31,8 @@ use crate::environment::world::{Group, Pid, Place, SimEvent, World};
 use crate::environment::zookeeper::Client;
 use crate::faults::crash::Termination;
 use crate::faults::effects::Verdict;
-use crate::faults::lifecycle::{renumber, Lifecycle};
-use crate::faults::mix::{Micros, MILLI, SECOND};
+use crate::faults::lifecycle::{Lifecycle, renumber};
+use crate::faults::mix::{MILLI, Micros, SECOND};
 
 /// The step by which a group's number rises when its replica is replaced.
 pub const GROUPS_MAX: u32 = 1 << 16;
@@ -272,10 +272,10 @@ impl World {
         replica.joined = true;
         replica.joined_at = applied;
         // The payloads of applied entries need not be loaded from the disk.
-        if let Some(local) = &mut local {
-            if rng.random_bool(0.5) {
-                local.entries.shrink(applied.min(local.commit), 0);
-            }
+        if let Some(local) = &mut local
+            && rng.random_bool(0.5)
+        {
+            local.entries.shrink(applied.min(local.commit), 0);
         }
         self.note(("join", pid.0, applied), || {
             let log = local

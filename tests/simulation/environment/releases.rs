@@ -11,7 +11,7 @@ use bequest_recovery::record::{self, Registration};
 use crate::environment::process::number;
 use crate::environment::world::{Pid, World};
 use crate::faults::crash::Termination;
-use crate::faults::mix::{Micros, MILLI};
+use crate::faults::mix::{MILLI, Micros};
 
 /// The highest version of any release.
 pub const VERSION_MAX: u32 = 9;
@@ -33,11 +33,7 @@ impl World {
     pub fn installed_release(&self, node: u64) -> u32 {
         let by_time = (1 + self.now / RELEASE_INTERVAL).saturating_sub(node - 1).clamp(1, VERSION_MAX.into()) as u32;
         let version = if self.is_manual { self.service.installed.get(&node).copied().unwrap_or(1) } else { by_time };
-        if self.mix.has_releases {
-            version
-        } else {
-            1
-        }
+        if self.mix.has_releases { version } else { 1 }
     }
 
     pub fn report_version(&mut self, pid: Pid, group: usize) {

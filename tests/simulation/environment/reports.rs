@@ -3,7 +3,7 @@
 use bequest::unstable::replica::{FiledReport, GroupInput};
 
 use crate::checkers::corruption::CAUSE;
-use crate::environment::process::{number, DiskJob};
+use crate::environment::process::{DiskJob, number};
 use crate::environment::world::{Pid, Place, World};
 
 impl World {

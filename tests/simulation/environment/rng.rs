@@ -9,10 +9,11 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::fmt;
 use std::rc::Rc;
 
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt, TryRng};
 
 use crate::environment::world::Place;
 
@@ -225,16 +226,18 @@ impl SimRng {
     }
 }
 
-impl RngCore for SimRng {
-    fn next_u32(&mut self) -> u32 {
-        match self.draws {
+impl TryRng for SimRng {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        Ok(match self.draws {
             Draws::Seeded(_) => (self.next_u64() >> 32) as u32,
             Draws::Even(_) => 1 << 31,
-        }
+        })
     }
 
-    fn next_u64(&mut self) -> u64 {
-        match &mut self.draws {
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        Ok(match &mut self.draws {
             Draws::Seeded(state) => {
                 *state = state.wrapping_add(GOLDEN);
                 mixed(*state)
@@ -243,14 +246,15 @@ impl RngCore for SimRng {
                 drawn.set(drawn.get() + 1);
                 1 << 63 | drawn.get()
             }
-        }
+        })
     }
 
-    fn fill_bytes(&mut self, bytes: &mut [u8]) {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
         for chunk in bytes.chunks_mut(8) {
             let drawn = self.next_u64().to_le_bytes();
             chunk.copy_from_slice(&drawn[..chunk.len()]);
         }
+        Ok(())
     }
 }
 

@@ -10,12 +10,12 @@ use bequest::unstable::replica::{Input, StoreCall};
 use bequest_recovery::catalog::Catalog;
 use bequest_recovery::pack::{ObjectName, Pack};
 use bequest_recovery::store::{Location, Reply, Request};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::environment::rng::{Component, SimRng};
 use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::misconfiguration::Misconfiguration;
-use crate::faults::mix::{Micros, MILLI, SECOND};
+use crate::faults::mix::{MILLI, Micros, SECOND};
 use crate::faults::store::Outage;
 use bucket::Bucket;
 pub use bucket::Damage;

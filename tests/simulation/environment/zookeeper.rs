@@ -12,13 +12,13 @@ use bequest::unstable::replica::Input;
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reason, Reply, Request, RequestId, SessionNumber, Urgency};
 use bequest_recovery::model::{Delivery, Late, Served, SessionId};
 use bequest_recovery::queue::{Parcel, Queue};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::checkers::fault_coverage::FaultHit;
 use crate::checkers::wal::checks_a_ballot;
 use crate::environment::rng::{Component, StreamId};
 use crate::environment::world::{Pid, SimEvent, World};
-use crate::faults::mix::{Micros, MILLI, SECOND};
+use crate::faults::mix::{MILLI, Micros, SECOND};
 use bundles::Bundles;
 
 /// The session timeout that the ensemble grants.

@@ -1,7 +1,7 @@
 //! Crashes, exits and pauses of processes.
 
 use bequest::unstable::replica::status::ReplicaRole;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::environment::process::{DiskJob, Replica};
 use crate::environment::rng::{Component, StreamId};

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::environment::rng::{Component, ProcessInstance, SimRng, StreamId};
 use crate::environment::world::{Pid, World};
@@ -109,20 +109,12 @@ impl World {
     pub fn draw_latency(&mut self, rng: &mut SimRng, delay: Delay) -> Micros {
         let drawn = rng.random_range(delay.min..=delay.max);
         let slow = !self.healing && rng.random_ratio(SLOW.0, SLOW.1);
-        if slow && self.try_inject(rng, "slow", String::new) {
-            drawn * 10
-        } else {
-            drawn
-        }
+        if slow && self.try_inject(rng, "slow", String::new) { drawn * 10 } else { drawn }
     }
 
     /// Draws a duration that is never a fault itself, such as the pause between two operations or two faults.
     pub fn draw_duration(&self, rng: &mut SimRng, delay: Delay) -> Micros {
         let drawn = rng.random_range(delay.min..=delay.max);
-        if !self.healing && rng.random_ratio(SLOW.0, SLOW.1) {
-            drawn * 10
-        } else {
-            drawn
-        }
+        if !self.healing && rng.random_ratio(SLOW.0, SLOW.1) { drawn * 10 } else { drawn }
     }
 }

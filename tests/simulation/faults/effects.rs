@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::crash::Termination;
 use crate::faults::hold::HoldPoint;
-use crate::faults::mix::{Micros, MILLI};
+use crate::faults::mix::{MILLI, Micros};
 
 // The delay of a late message, disk write or job. Two heartbeats overtake it, but it is too short to raise suspicion.
 const LATE: Micros = 60 * MILLI;

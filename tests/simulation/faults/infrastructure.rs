@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bequest_recovery::path::{self, GroupPaths};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::checkers::fault_coverage::FaultHit;
 use crate::environment::bootstrap;
@@ -15,7 +15,7 @@ use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::faults::crash::Termination;
 use crate::faults::inject::{FaultTarget, LastingFault};
-use crate::faults::mix::{Fault, Micros, MILLI, SECOND};
+use crate::faults::mix::{Fault, MILLI, Micros, SECOND};
 
 /// A fault that waits for the next use of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

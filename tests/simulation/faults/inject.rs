@@ -2,7 +2,7 @@
 
 use bequest::unstable::replica::{GroupInput, Input, MachineEvent};
 use bequest_recovery::path::GroupPaths;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::checkers::fault_coverage::FaultHit;
 use crate::environment::bootstrap;
@@ -12,7 +12,7 @@ use crate::environment::rng::{SimRng, StreamId};
 use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::environment::zookeeper::Silence;
 use crate::faults::crash::Termination;
-use crate::faults::mix::{self, Micros, MILLI, SECOND};
+use crate::faults::mix::{self, MILLI, Micros, SECOND};
 
 /// A fault that lasts until its [`SimEvent::End`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -237,10 +237,10 @@ impl World {
 
     /// Asks a replica to transfer its leadership.
     fn hand_over(&mut self, pid: Pid, group: usize) {
-        if self.leaders(group).contains_key(&pid) {
-            if let Some(step) = self.processes[&pid].step_of(group, self.now) {
-                self.record_hit_in_step(FaultHit::Drawn(mix::Fault::HandOver), step);
-            }
+        if self.leaders(group).contains_key(&pid)
+            && let Some(step) = self.processes[&pid].step_of(group, self.now)
+        {
+            self.record_hit_in_step(FaultHit::Drawn(mix::Fault::HandOver), step);
         }
         self.enqueue(pid, Input::Group(number(group), GroupInput::HandOver));
     }

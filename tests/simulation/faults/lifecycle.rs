@@ -1,13 +1,13 @@
 //! Replicas that leave and join again within one process, and replicas that rebuild their state.
 
 use bequest::unstable::replica::{GroupInput, GroupNumber, Input, RebuildError, Token};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::environment::apply_thread::ApplyThread;
-use crate::environment::process::{group_of, Replica, GROUPS_MAX};
+use crate::environment::process::{GROUPS_MAX, Replica, group_of};
 use crate::environment::rng::{Component, StreamId};
 use crate::environment::world::{Pid, SimEvent, World};
-use crate::faults::mix::{Micros, MILLI, SECOND};
+use crate::faults::mix::{MILLI, Micros, SECOND};
 
 /// After the last fault, every leave and rebuild ends within this time.
 const ENDS_WITHIN: Micros = 120 * SECOND;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bequest_recovery::pack::ObjectName;
 use bequest_recovery::store::{Reply, Request};
 
-use crate::environment::store::{is_probe, Damage, Store};
+use crate::environment::store::{Damage, Store, is_probe};
 
 /// What is wrong with one node's access to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

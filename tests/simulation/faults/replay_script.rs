@@ -13,7 +13,7 @@ use std::str::FromStr;
 
 use crate::faults::decisions::Allowed;
 use crate::faults::mix;
-use crate::faults::shrink::{class, shrink, Shrunk, Trial};
+use crate::faults::shrink::{Shrunk, Trial, class, shrink};
 use crate::setting;
 use crate::suites::golden;
 

@@ -5,11 +5,11 @@
 //! every acknowledged write. A node whose disk has no such evidence may serve, because it cannot detect the rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bequest::{GroupError, NodeError};
 use bequest_recovery::entry::Position;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::checkers::coverage::Counts;
 use crate::checkers::fault_coverage::FaultHit;

@@ -4,7 +4,7 @@
 //! long as it fails in the same way. Any fault that a failing run did not reach is dropped at once.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::checkers::coverage::Counts;
 use crate::environment::world::World;

@@ -1,17 +1,17 @@
 //! Three sites, each with one ZooKeeper server: distances, silent servers, abandoned sessions and the loss of a site.
 
 use bequest_recovery::path;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::checkers::fault_coverage::FaultHit;
 use crate::environment::network::Block;
 use crate::environment::process::Process;
 use crate::environment::rng::SimRng;
 use crate::environment::world::{Pid, SimEvent, World};
-use crate::environment::zookeeper::{Silence, SESSION_TIMEOUT};
+use crate::environment::zookeeper::{SESSION_TIMEOUT, Silence};
 use crate::faults::crash::Termination;
 use crate::faults::inject::{FaultTarget, LastingFault};
-use crate::faults::mix::{Fault, Micros, MILLI, SECOND};
+use crate::faults::mix::{Fault, MILLI, Micros, SECOND};
 
 /// Longer than the back-off that the transfers of one run can build up.
 const SETTLES_WITHIN: Micros = 120 * SECOND;

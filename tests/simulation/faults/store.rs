@@ -3,11 +3,11 @@
 use bequest::GroupError;
 use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::store::{Reply, Request};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::checkers::store::has_route;
 use crate::environment::rng::{SimRng, StreamId};
-use crate::environment::store::{is_probe, Damage, URL};
+use crate::environment::store::{Damage, URL, is_probe};
 use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::crash::Termination;
 use crate::faults::inject::LastingFault;

@@ -5,13 +5,13 @@
 //!
 //! `BEQUEST_FIRST_SEED` and `BEQUEST_SEEDS` select the runs, and `BEQUEST_TRACE=1` traces them.
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use bequest::unstable::replica::{GroupInput, NodeId};
 use bequest::ReasonCode;
+use bequest::unstable::replica::{GroupInput, NodeId};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::checkers::coverage::Counts;
 use crate::checkers::store::has_route;
@@ -20,7 +20,7 @@ use crate::environment::rng::RngStreams;
 use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::faults::crash::Termination;
 use crate::faults::misconfiguration::Mistake;
-use crate::faults::mix::{Micros, MILLI, MISCONFIGURED, SECOND};
+use crate::faults::mix::{MILLI, MISCONFIGURED, Micros, SECOND};
 use crate::faults::store::Outage;
 use crate::{panic_message, quietly, setting};
 

@@ -7,10 +7,10 @@
 
 use bequest::unstable::command::Command;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use stateright::Model;
 
-use crate::environment::machine::{key_and_value, KEYS};
+use crate::environment::machine::{KEYS, key_and_value};
 use crate::environment::world::{Place, World};
 use crate::failover::state::Phase;
 use crate::failover::{Action, Answer, Bounds, FailoverModel, Occurrence, State};

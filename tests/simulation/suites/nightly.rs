@@ -18,20 +18,22 @@ pub fn run_seeds(first: u64, seeds: u64, threads: usize) -> (Counts, Vec<(u64, S
     let found = Mutex::new((Counts::default(), Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..threads {
-            scope.spawn(|| loop {
-                let seed = next.fetch_add(1, Ordering::Relaxed);
-                if seed >= first + seeds {
-                    return;
-                }
-                let RunResult { counts, failure, .. } = of_seed(seed).run(false);
-                let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
-                found.0.merge(&counts);
-                if let Some(what) = failure {
-                    eprintln!("{}", failure_message(seed, &what));
-                    found.1.push((seed, what));
-                }
-                if (seed + 1 - first).is_multiple_of(REPORT_INTERVAL) {
-                    eprintln!("{} runs: {}", seed + 1 - first, totals(&found.0));
+            scope.spawn(|| {
+                loop {
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    if seed >= first + seeds {
+                        return;
+                    }
+                    let RunResult { counts, failure, .. } = of_seed(seed).run(false);
+                    let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
+                    found.0.merge(&counts);
+                    if let Some(what) = failure {
+                        eprintln!("{}", failure_message(seed, &what));
+                        found.1.push((seed, what));
+                    }
+                    if (seed + 1 - first).is_multiple_of(REPORT_INTERVAL) {
+                        eprintln!("{} runs: {}", seed + 1 - first, totals(&found.0));
+                    }
                 }
             });
         }

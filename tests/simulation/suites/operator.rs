@@ -10,17 +10,17 @@
 mod latent;
 mod replays;
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use bequest::ReasonCode;
 use bequest::unstable::replica::status::ReplicaRole;
 use bequest::unstable::replica::{GroupInput, NodeId};
-use bequest::ReasonCode;
-use bequest_recovery::admin::{accept_state, Change};
+use bequest_recovery::admin::{Change, accept_state};
 use bequest_recovery::record::Pointer;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::checkers::corruption::CorruptionChecker;
 use crate::checkers::coverage::Counts;
@@ -32,7 +32,7 @@ use crate::environment::rng::RngStreams;
 use crate::environment::store;
 use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::faults::crash::Termination;
-use crate::faults::mix::{Micros, MILLI, OPERATED, SECOND};
+use crate::faults::mix::{MILLI, Micros, OPERATED, SECOND};
 use crate::{panic_message, quietly, setting};
 #[cfg(planted)]
 pub use latent::{interrupted_first_restore, report_after_an_unread_acceptance};
@@ -246,7 +246,7 @@ impl Operator {
         (0..writes).for_each(|_| self.write(members[0]));
         self.diverged_at = None;
         let count = self.random.random_range(1..=members.len());
-        let victims = Vec::from_iter(members.choose_multiple(&mut self.random, count).copied());
+        let victims = Vec::from_iter(members.sample(&mut self.random, count).copied());
         for node in &victims {
             self.log("Corrupt", *node);
             self.world.replica_mut(self.pid(*node).expect("it runs"), 0).machine.corrupt_silently();

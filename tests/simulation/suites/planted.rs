@@ -4,15 +4,15 @@
 //! `BEQUEST_BUG` selects one bug, and `BEQUEST_SEEDS` overrides the number of runs. `BEQUEST_SCHEDULE` tries another
 //! schedule, which `BEQUEST_TRACE=1` traces. `--nocapture` prints what each detector found.
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bequest_recovery::planted::{choose, Bug};
+use bequest_recovery::planted::{Bug, choose};
 
 use crate::faults::mix::{self, Mix};
 use crate::faults::shrink::Trial;
 use crate::suites::{golden, misconfigured, operator, random, schedules};
-use crate::{of_seed, panic_message, quietly, setting, THREADS};
+use crate::{THREADS, of_seed, panic_message, quietly, setting};
 
 mod saved_scripts;
 
@@ -111,10 +111,14 @@ fn by(bug: Bug) -> By {
         DiscardedStateReturns => By::Schedule("a_discarded_state_does_not_return_from_an_old_disk"),
         DivergenceIgnoresSnapshots => By::Schedule("a_rebuild_ends_a_divergence"),
         RebuildNeedsNoEvidence => By::Schedule("a_failure_is_stored_and_a_repeated_one_replaces_only_a_corrupt_state"),
-        EmptyStartDropsTheReport | SnapshotsOutliveTheirDoubt | AuthorIsGuessed | RecoveryClearsTheDoubt | DivergedLeaderNeverYields => {
-            By::LatentFaults
+        EmptyStartDropsTheReport
+        | SnapshotsOutliveTheirDoubt
+        | AuthorIsGuessed
+        | RecoveryClearsTheDoubt
+        | DivergedLeaderNeverYields => By::LatentFaults,
+        InterruptedRestoreNeedsNoCopy | RecoveredSnapshotEndsTheWarning => {
+            By::Scenario(operator::interrupted_first_restore)
         }
-        InterruptedRestoreNeedsNoCopy | RecoveredSnapshotEndsTheWarning => By::Scenario(operator::interrupted_first_restore),
         EmptyStateReplaysADivergence => By::Scenario(operator::restart_after_a_resolved_divergence),
         DivergenceEndsDuringAReplay => By::Scenario(operator::restart_as_a_divergence_ends),
         AcceptanceOverrulesALaterReport => By::Scenario(operator::report_after_an_unread_acceptance),
@@ -185,7 +189,9 @@ fn by(bug: Bug) -> By {
         StalledRestoreKeepsItsPin => By::Schedule("a_restore_that_does_not_advance_holds_no_log"),
         HeldLogOutranksWrites | HeldLogIsDeletedButNamed => By::Schedule("writes_outrank_the_held_log"),
         OutageIsAFullStore => By::Schedule("neither_a_brief_refusal_nor_an_outage_costs_stored_data"),
-        AnyRefusalDropsTheFallback => By::Schedule("a_store_that_refuses_uploads_for_another_reason_keeps_the_fallback"),
+        AnyRefusalDropsTheFallback => {
+            By::Schedule("a_store_that_refuses_uploads_for_another_reason_keeps_the_fallback")
+        }
         FallbackOutranksWrites => By::Schedule("the_fallback_goes_only_when_writes_would_stop"),
         LogTakesTheLastRoom => By::Schedule("the_log_leaves_the_last_room_to_a_slower_snapshot"),
         OldManifestIsBelieved => By::Schedule("a_follower_does_not_report_an_object_that_has_become_obsolete"),

@@ -6,9 +6,9 @@ use crate::checkers::coverage::Counts;
 use crate::faults::decisions::Allowed;
 use crate::faults::mix::{self, SEEDS};
 use crate::faults::replay_script;
-use crate::faults::shrink::{class, RunResult, Trial};
+use crate::faults::shrink::{RunResult, Trial, class};
 use crate::suites::nightly;
-use crate::{failure_message, of_seed, setting, THREADS};
+use crate::{THREADS, failure_message, of_seed, setting};
 
 // A prime, so that it does not fall in step with a list of mixes.
 const SAMPLE_INTERVAL: usize = 13;

@@ -11,7 +11,7 @@ use crate::environment::network::Block;
 use crate::environment::rng::StreamId;
 use crate::environment::world::{Pid, Place, World};
 use crate::faults::crash::Termination;
-use crate::faults::mix::{delay, Micros, Mix, MILLI, QUIET, SECOND};
+use crate::faults::mix::{MILLI, Micros, Mix, QUIET, SECOND, delay};
 
 mod rare;
 mod rollback;

@@ -1,20 +1,20 @@
 //! At the limits: refused by name, and never stuck.
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use bequest::limits::default_limits;
 use bequest::{Limits, ProposeError, ReplicaRole, Status};
-use bequest_storage::{kv_response, KvCommand};
+use bequest_storage::{KvCommand, kv_response};
 
 use crate::archive::workload::{apply, put};
 use crate::archive::{start, start_with_heap};
+use crate::support::TestResult;
 use crate::support::counter::Counter;
-use crate::support::embedded::{await_status, caught_up, leads, Cluster, Replica};
+use crate::support::embedded::{Cluster, Replica, await_status, caught_up, leads};
 use crate::support::leader::get;
 use crate::support::noise::noise;
 use crate::support::stalls::block_commits;
-use crate::support::TestResult;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_state_refuses_growth_and_lets_deletes_pass_also_after_a_restore() -> TestResult {

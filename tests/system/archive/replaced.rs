@@ -1,8 +1,8 @@
 //! A node that restores so slowly that newer snapshots replace the one it reads, again and again.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use bequest::limits::default_limits;
@@ -11,11 +11,11 @@ use bytes::Bytes;
 
 use crate::archive::start;
 use crate::archive::znodes::Znodes;
-use crate::support::embedded::{caught_up, leads, Replica};
+use crate::support::TestResult;
+use crate::support::embedded::{Replica, caught_up, leads};
 use crate::support::leader::propose_when_ready;
 use crate::support::noise::noise;
-use crate::support::wait::{eventually, require, TIMEOUT};
-use crate::support::TestResult;
+use crate::support::wait::{TIMEOUT, eventually, require};
 
 /// More than a node asks for at once, so that chunks are still unread when their snapshot is replaced.
 const ROWS: u8 = 32;

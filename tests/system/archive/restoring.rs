@@ -5,13 +5,13 @@ use bequest::{Limits, ProposeError};
 use bequest_storage::KvCommand;
 use prost::Message;
 
-use crate::archive::workload::{apply, contents, put, Load};
+use crate::archive::workload::{Load, apply, contents, put};
 use crate::archive::znodes::Znodes;
 use crate::archive::{start, start_with_heap};
+use crate::support::TestResult;
 use crate::support::embedded::{await_status, caught_up, leads};
 use crate::support::leader::get;
 use crate::support::noise::noise;
-use crate::support::TestResult;
 
 fn small() -> Limits {
     Limits { wal_bytes: 256 << 10, wal_segments: 300, ..default_limits() }

@@ -2,12 +2,12 @@
 
 use bequest::{Limits, ReplicaRole};
 
-use crate::archive::workload::{contents, Load};
+use crate::archive::workload::{Load, contents};
 use crate::archive::znodes::Znodes;
 use crate::archive::{start, start_with_heap};
-use crate::support::embedded::{await_status, caught_up, leads, Cluster, Replica};
-use crate::support::wait::{eventually, require};
 use crate::support::TestResult;
+use crate::support::embedded::{Cluster, Replica, await_status, caught_up, leads};
+use crate::support::wait::{eventually, require};
 
 const LIMITS: Limits = Limits { wal_bytes: 512 << 10, wal_segments: 200, state_bytes: 64 << 20 };
 const KEYS: u64 = 2000;

@@ -1,17 +1,17 @@
 //! Writes that fill the WAL, and a digest of the resulting state.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bequest::{Client, ProposeError};
-use bequest_storage::{kv_answer, kv_response, KvAnswer, KvCommand, KvPair, KvQuery, KvResponse};
+use bequest_storage::{KvAnswer, KvCommand, KvPair, KvQuery, KvResponse, kv_answer, kv_response};
 use prost::Message;
 use tokio::task::JoinHandle;
 
+use crate::support::TestResult;
 use crate::support::leader::propose_when_ready;
 use crate::support::noise::noise;
-use crate::support::TestResult;
 
 /// How long a client of a [`Load`] pauses when the leader is busy.
 const BACKOFF: Duration = Duration::from_millis(10);

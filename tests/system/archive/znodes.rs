@@ -7,9 +7,9 @@ use bequest_recovery::path::{GroupPaths, WalName};
 use bequest_recovery::record::{self, Manifest, Pin, Pointer};
 use zookeeper_client::Error;
 
+use crate::support::TestResult;
 use crate::support::embedded::{Cluster, GROUP};
 use crate::support::wait::{eventually, require};
-use crate::support::TestResult;
 
 /// Every znode below the group at about one moment.
 #[derive(Debug, Default)]

@@ -5,8 +5,8 @@ use serde_json::json;
 use crate::support::http::{get_until, send};
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{check, command, json_of};
-use crate::support::zookeeper::store_at_level_1;
 use crate::support::zookeeper::ZooKeeper;
+use crate::support::zookeeper::store_at_level_1;
 
 async fn assert_exits(node: &Member, message: &str) {
     let log = node.failed().await;

@@ -7,11 +7,11 @@ use bequest::limits::default_limits;
 use bequest::{Limits, Node, NodeBuilder, Typed, TypedClient};
 use bequest_recovery::path::GroupPaths;
 
-use crate::support::embedded::{await_status, Cluster};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, await_status};
 use crate::support::program::{bequest, check, command, json_of};
 use crate::support::sum::Sum;
 use crate::support::wait::TIMEOUT;
-use crate::support::TestResult;
 
 const SHARDS: [&str; 3] = ["a", "b", "c"];
 const LIST: &str = include_str!("all_groups/groups-1.json");

@@ -13,16 +13,16 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::SystemTime;
 
-use bequest_harness::gateway::{bytes, number, text, Gateway};
+use bequest_harness::gateway::{Gateway, bytes, number, text};
 use bequest_harness::{ProcessBuilder, ZooKeeperServer};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use crate::cli::etcd::etcdctl;
 use crate::support::http::{get_until, put, send};
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{bequest, check, command, json_of};
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 use crate::support::zookeeper::ZooKeeper;
 
 async fn start_node(zk: &str, dir: PathBuf) -> Member {

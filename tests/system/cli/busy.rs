@@ -2,7 +2,7 @@
 
 use axum::body::{Body, Bytes};
 use axum::http::Request;
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::{join_all, select_all};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};

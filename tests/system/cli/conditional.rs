@@ -2,7 +2,7 @@
 
 use tokio::task::JoinSet;
 
-use crate::support::http::{send, Answer};
+use crate::support::http::{Answer, send};
 use crate::support::processes::ProcessCluster;
 
 fn tag(response: &Answer) -> String {

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 
 use bequest_harness::Process;
-use rustix::process::{kill_process, Pid, Signal};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cli::etcd::etcdctl;
 use crate::support::http::{get_until, send};
-use crate::support::program::{bequest, check, run, BEQUEST};
+use crate::support::program::{BEQUEST, bequest, check, run};
 use crate::support::wait::TIMEOUT;
 
 fn signal(pid: u32, signal: Signal) {

@@ -9,9 +9,9 @@ use std::fmt::Debug;
 use bequest_etcd::client::{Call, Client, Error, Streaming};
 use bequest_etcd::proto::watch_create_request::FilterType;
 use bequest_etcd::proto::watch_request::RequestUnion;
-use bequest_etcd::proto::{self, path, Event, ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
+use bequest_etcd::proto::{self, Event, ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, path};
 use bequest_harness::Etcd;
-use rand::Rng;
+use rand::RngExt;
 use tokio::sync::mpsc;
 
 use self::requests::{Request, Requests};

@@ -2,7 +2,7 @@
 
 mod load;
 
-use bequest_harness::gateway::{bytes, number, text, Gateway};
+use bequest_harness::gateway::{Gateway, bytes, number, text};
 use bequest_harness::{Process, ProcessBuilder};
 use serde_json::json;
 
@@ -83,10 +83,10 @@ async fn keys_history_and_leases_survive_the_loss_of_both_disks() {
 
     pair.lose_both_disks().await;
     pair.start_at_once().await;
-    for node in 0..2 {
-        etcdctl_on(&pair.nodes[node], "get last", "write").await;
-        etcdctl_on(&pair.nodes[node], "get key --rev 2", "old").await;
-        etcdctl_on(&pair.nodes[node], &format!("lease timetolive {lease} --keys"), "attached keys([key])").await;
+    for node in &pair.nodes {
+        etcdctl_on(node, "get last", "write").await;
+        etcdctl_on(node, "get key --rev 2", "old").await;
+        etcdctl_on(node, &format!("lease timetolive {lease} --keys"), "attached keys([key])").await;
     }
     let found = gateway.call(http, "kv/range", &json!({ "key": bytes("large") })).await.expect("a range");
     assert!(text(&found["kvs"][0]["value"]) == large && number(&found["header"]["revision"]) == 5);

@@ -3,7 +3,7 @@
 use bequest_harness::{Close, Framing, Proxy};
 use serde_json::json;
 
-use crate::support::http::{get_until, send, Answer};
+use crate::support::http::{Answer, get_until, send};
 use crate::support::processes::ProcessCluster;
 
 #[tokio::test(flavor = "multi_thread")]

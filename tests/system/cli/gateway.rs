@@ -14,12 +14,12 @@ use bequest_harness::{Framing, Process, ProcessBuilder, Proxy};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::http::{get_until, put, send, Answer};
+use crate::support::TestResult;
+use crate::support::http::{Answer, get_until, put, send};
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{address, bequest, check, command, no_defect};
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 /// Keeps a busy host from moving the leadership. A dead leader is detected without this timeout.
 const PATIENT: [&str; 1] = ["--election-timeout=5s"];

@@ -2,14 +2,14 @@
 
 use bequest::limits::PROPOSAL_BYTES_MAX;
 use futures::future::join_all;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::support::embedded::within;
 use crate::support::http::{ask, get_until};
 use crate::support::processes::{Member, ProcessCluster, REDIRECTING};
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_written_read_compared_listed_and_deleted() {

@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
-use bequest::election::{DetectError, LeaderDetector};
 use bequest::Addresses;
+use bequest::election::{DetectError, LeaderDetector};
 use bequest_harness::{Framing, Proxy, ZooKeeperServer};
 use bequest_recovery::path::{self, GroupPaths};
 use bequest_recovery::record::{self, Ballot, Registration};
@@ -15,7 +15,7 @@ use zookeeper_client::{Acls, Client, CreateMode};
 
 use crate::support::http::get_until;
 use crate::support::processes::{Member, ProcessCluster};
-use crate::support::program::{check, command, json_of, BEQUEST};
+use crate::support::program::{BEQUEST, check, command, json_of};
 use crate::support::wait::TIMEOUT;
 use crate::support::zookeeper::ZooKeeper;
 

@@ -4,8 +4,8 @@ use std::io::{PipeReader, Write};
 use std::process::Stdio;
 
 use bequest_harness::Node;
-use rustix::fs::{fcntl_setfl, OFlags};
-use rustix::process::{kill_process, Pid, Signal};
+use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use crate::support::http::{get_until, send};

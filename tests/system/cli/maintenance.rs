@@ -6,7 +6,7 @@ mod survivor;
 
 use std::net::{IpAddr, SocketAddr};
 
-use bequest_harness::{free_port, ProcessBuilder};
+use bequest_harness::{ProcessBuilder, free_port};
 use serde_json::json;
 
 use crate::support::processes::{Member, ProcessCluster};

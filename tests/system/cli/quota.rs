@@ -11,7 +11,7 @@ use crate::support::http::{get_until, put_on_any};
 use crate::support::noise::noise;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{check, command};
-use crate::support::zookeeper::{store_at_level_1, ZooKeeper};
+use crate::support::zookeeper::{ZooKeeper, store_at_level_1};
 
 const NONE: i64 = -1;
 

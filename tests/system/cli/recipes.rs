@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use bequest::etcd::client::{Client, Error};
 use bequest::etcd::proto::{DeleteRangeRequest, PutRequest, WatchCreateRequest};
 use bequest_harness::{Framing, Process, ProcessBuilder, Proxy};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{bequest, check, command, run_until};
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 
 /// Records its start. It and its child hold a lock, so a second run while either lives records an overlap. `$1` runs
 /// before the child starts.

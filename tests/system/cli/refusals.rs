@@ -5,8 +5,8 @@ use bequest_harness::Process;
 
 use crate::support::http::put;
 use crate::support::processes::Member;
-use crate::support::program::{address, bequest, check, init, run, BEQUEST};
-use crate::support::zookeeper::{unresponsive, ZooKeeper};
+use crate::support::program::{BEQUEST, address, bequest, check, init, run};
+use crate::support::zookeeper::{ZooKeeper, unresponsive};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_port_is_named_with_what_to_do() {

@@ -3,13 +3,13 @@
 mod poison;
 
 use std::fs;
-use std::os::unix::fs::{symlink, MetadataExt};
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use bequest_harness::{Node, Process};
 
 use crate::support::http::{get_until, put};
-use crate::support::program::{bequest, check, BEQUEST};
+use crate::support::program::{BEQUEST, bequest, check};
 use crate::support::zookeeper::ZooKeeper;
 
 const RUNBOOK: &str = include_str!("../../../docs/guides/runbook.md");

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bequest_harness::Process;
 
-use crate::support::program::{address, example_path, BEQUEST};
+use crate::support::program::{BEQUEST, address, example_path};
 
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 

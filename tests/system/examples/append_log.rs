@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use bequest::durable::{Durable, DurableClient, DurableStateMachine};
 use bequest::limits::default_limits;
-use bequest::testkit::{check_state_machine, Cluster};
+use bequest::testkit::{Cluster, check_state_machine};
 use bequest::{Limits, Stamp};
 use serde_bytes::ByteBuf;
 
-use crate::support::http::send;
-use crate::support::wait::{eventually, require, TIMEOUT};
 use crate::support::TestResult;
+use crate::support::http::send;
+use crate::support::wait::{TIMEOUT, eventually, require};
 use service::RECORD_BYTES;
 use store::{Append, Log, Outcome};
 

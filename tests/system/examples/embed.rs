@@ -4,9 +4,9 @@ use std::process::Command;
 
 use bequest_harness::free_port;
 
+use crate::support::TestResult;
 use crate::support::program::example_path;
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_example_counts_across_lives_of_its_only_node() -> TestResult {

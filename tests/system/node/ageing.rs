@@ -12,20 +12,20 @@ use bequest::limits::default_limits;
 use bequest::storage::Options;
 use bequest::{Admin, KvClient, Limits, Node, NodeBuilder, ReasonCode};
 use bequest_harness::four_letter_word;
-use bequest_harness::gateway::{bytes, Gateway};
+use bequest_harness::gateway::{Gateway, bytes};
 use futures::future::try_join_all;
-use rand::RngCore;
+use rand::Rng;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc::{unbounded_channel, UnboundedSender};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use crate::support::counter::Counter;
-use crate::support::embedded::{await_status, group_of, within, Cluster, GROUP};
-use crate::support::program::{command, run};
-use crate::support::wait::{eventually, require, TIMEOUT};
-use crate::support::zookeeper::ZooKeeper;
 use crate::support::TestResult;
+use crate::support::counter::Counter;
+use crate::support::embedded::{Cluster, GROUP, await_status, group_of, within};
+use crate::support::program::{command, run};
+use crate::support::wait::{TIMEOUT, eventually, require};
+use crate::support::zookeeper::ZooKeeper;
 
 /// The groups that one unit of age creates and deletes.
 const TENANTS: u64 = 20;

@@ -1,12 +1,12 @@
 //! The stream of applied changes.
 
+use bequest::Limits;
 use bequest::changes::ChangesError;
 use bequest::limits::default_limits;
-use bequest::Limits;
 
-use crate::support::embedded::{group_of, within, Cluster, Replica};
-use crate::support::stalls::stays_pending;
 use crate::support::TestResult;
+use crate::support::embedded::{Cluster, Replica, group_of, within};
+use crate::support::stalls::stays_pending;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_change_appears_once_despite_session_retries_and_a_failover() -> TestResult {

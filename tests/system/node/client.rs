@@ -1,20 +1,20 @@
 //! Calls that work on every node.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bequest::config::ConfigError;
-use bequest::limits::{default_limits, BusyCause, LARGE_PROPOSAL_BYTES_MAX};
+use bequest::limits::{BusyCause, LARGE_PROPOSAL_BYTES_MAX, default_limits};
 use bequest::session::SessionRequest;
 use bequest::{Client, Limits, Node, OpenError, ProposeError, ReadError};
 use tokio::task::JoinSet;
 
-use crate::support::embedded::{group_of, within, Cluster, Replica, ELECTION_TIMEOUT};
-use crate::support::stalls::{block_commits, block_raft_thread, stays_pending, SHORT};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, ELECTION_TIMEOUT, Replica, group_of, within};
+use crate::support::stalls::{SHORT, block_commits, block_raft_thread, stays_pending};
 use crate::support::wait::{eventually, require};
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 fn number(answer: &[u8]) -> u64 {
     String::from_utf8_lossy(answer).parse().expect("a number")

@@ -4,11 +4,11 @@ use bequest::admin::GroupBuilder;
 use bequest::limits::default_limits;
 use bequest::{Client, GroupError, JoinError, Limits, Node, ProposeError};
 
+use crate::support::TestResult;
 use crate::support::counter::{Bug, Counter};
-use crate::support::embedded::{leads, Cluster};
+use crate::support::embedded::{Cluster, leads};
 use crate::support::leader::propose_when_ready;
 use crate::support::wait::TIMEOUT;
-use crate::support::TestResult;
 
 fn small_group(name: &str) -> GroupBuilder {
     GroupBuilder::new(name, &[1, 2]).limits(Limits { wal_bytes: 64 << 10, ..default_limits() })

@@ -3,9 +3,9 @@
 use bequest::election::ElectionError;
 use bequest::{NodeId, ProposeError};
 
-use crate::support::embedded::{await_status, group_of, leads, within, Cluster, Replica};
-use crate::support::stalls::{block_commits, block_raft_thread, stays_pending, SHORT};
 use crate::support::TestResult;
+use crate::support::embedded::{Cluster, Replica, await_status, group_of, leads, within};
+use crate::support::stalls::{SHORT, block_commits, block_raft_thread, stays_pending};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_candidates_lead_and_fencing_tokens_rise() -> TestResult {

@@ -9,14 +9,14 @@ use bequest::etcd::{self, Etcd};
 use bequest::limits::default_limits;
 use bequest::{JoinError, Limits, Node};
 use bequest_harness::gateway::{bytes, text};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-use crate::support::embedded::{await_status, leads, Cluster};
+use crate::support::embedded::{Cluster, await_status, leads};
 use crate::support::wait::TIMEOUT;
-use crate::support::{http, TestResult};
+use crate::support::{TestResult, http};
 
 /// Node 1, serving the group `orders`.
 struct Served {

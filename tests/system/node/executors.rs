@@ -5,8 +5,8 @@ use bequest::election::LeaderDetector;
 use bequest::monitor::{doctor, drill, inspect};
 use bequest::{Admin, KvClient};
 
-use crate::support::embedded::Cluster;
 use crate::support::TestResult;
+use crate::support::embedded::Cluster;
 
 async fn call_everything(cluster: &Cluster, name: &str) -> TestResult {
     cluster.admin().await?.create(GroupBuilder::new(name, &[1])).await?;

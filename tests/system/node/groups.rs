@@ -1,15 +1,15 @@
 //! Several groups on one node, and a state machine of the user's own that misbehaves.
 
-use std::sync::mpsc::{channel, Receiver};
+use std::sync::mpsc::{Receiver, channel};
 
 use bequest::admin::GroupBuilder;
 use bequest::{GroupError, MachineError, ProposeError, ReadError, ReplicaRole, Restore, Snapshot, StateMachine};
 use bytes::Bytes;
 
-use crate::support::embedded::{await_status, leads, Cluster};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, await_status, leads};
 use crate::support::leader::{get, put};
 use crate::support::wait::TIMEOUT;
-use crate::support::TestResult;
 
 /// Remembers the last command, in memory; one command is more than it can take, and at another it may wait to be told.
 #[derive(Default)]

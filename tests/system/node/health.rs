@@ -7,11 +7,11 @@ use bequest::limits::default_limits;
 use bequest::{Client, Limits, Node, NodeBuilder, ReasonCode, ReplicaRole, Status};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::embedded::{await_status, group_of, within, Cluster};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, await_status, group_of, within};
 use crate::support::leader::put;
 use crate::support::stalls::block_raft_thread;
 use crate::support::wait::TIMEOUT;
-use crate::support::TestResult;
 
 async fn wait_for(client: &Client, code: ReasonCode) -> Status {
     await_status(client, &code.to_string(), |status| status.reason_code == code).await

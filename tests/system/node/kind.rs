@@ -7,11 +7,11 @@ use bequest::{Client, JoinError, KvClient, Limits, Node, Typed, TypedStateMachin
 use serde::{Deserialize, Serialize};
 use zookeeper_client::Error::NoNode;
 
+use crate::support::TestResult;
 use crate::support::counter::Counter;
-use crate::support::embedded::{await_status, group_of, within, Cluster, GROUP};
+use crate::support::embedded::{Cluster, GROUP, await_status, group_of, within};
 use crate::support::program::{check, command, run_until};
 use crate::support::wait::TIMEOUT;
-use crate::support::TestResult;
 
 const RECORD: &str = "/groups/orders/pins/kind";
 const COMMAND_BYTES: usize = 16 << 10;

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use bequest::admin::GroupKind;
-use bequest::limits::{default_limits, LARGE_PROPOSAL_BYTES_MAX, PROPOSAL_BYTES_MAX};
+use bequest::limits::{LARGE_PROPOSAL_BYTES_MAX, PROPOSAL_BYTES_MAX, default_limits};
 use bequest::storage::KvCommand;
 use bequest::{JoinError, KvClient, KvClientError, Limits, ProposeError, Typed, TypedStateMachine};
 use bequest_recovery::path::GroupPaths;
 use serde::{Deserialize, Serialize};
 
-use crate::support::embedded::{group_of, Cluster, Replica, GROUP};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, GROUP, Replica, group_of};
 use crate::support::wait::TIMEOUT;
 use crate::support::zookeeper::store_at_level_1;
-use crate::support::TestResult;
 
 /// Returns the cluster and the version of its group's ballot.
 async fn at_level_1(limits: Limits) -> TestResult<(Cluster, i32)> {

@@ -6,10 +6,10 @@ use bequest_storage::{KvCommand, KvQuery, Options, Store};
 use futures::future::join_all;
 use prost::Message;
 
-use crate::support::counter::Counter;
-use crate::support::embedded::{caught_up, group_of, leads, Cluster, Replica};
-use crate::support::leader::{decode_value, get, put};
 use crate::support::TestResult;
+use crate::support::counter::Counter;
+use crate::support::embedded::{Cluster, Replica, caught_up, group_of, leads};
+use crate::support::leader::{decode_value, get, put};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_node_of_two_serves_and_its_successor_has_everything() -> TestResult {

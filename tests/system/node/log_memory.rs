@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use bequest::OpenError;
 use bequest::admin::GroupBuilder;
 use bequest::config::ConfigError;
-use bequest::OpenError;
 use bequest_harness::{Process, ZooKeeperServer};
 use tokio::task::JoinSet;
 
-use crate::support::counter::Counter;
-use crate::support::embedded::{within, Cluster, ELECTION_TIMEOUT};
-use crate::support::zookeeper::ZooKeeper;
 use crate::support::TestResult;
+use crate::support::counter::Counter;
+use crate::support::embedded::{Cluster, ELECTION_TIMEOUT, within};
+use crate::support::zookeeper::ZooKeeper;
 
 const GROUPS: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -8,9 +8,9 @@ use bequest::storage::{KvCommand, Options, Store};
 use bequest::{Admin, Client, GroupError, JoinError, KvClient, KvClientError, Limits, ReplicaRole, Status};
 use tokio::sync::watch;
 
-use crate::support::embedded::{await_status, group_of, leads, Cluster, GROUP};
-use crate::support::wait::{eventually, require};
 use crate::support::TestResult;
+use crate::support::embedded::{Cluster, GROUP, await_status, group_of, leads};
+use crate::support::wait::{eventually, require};
 
 /// A WAL this small is trimmed within a test.
 fn small_limits() -> Limits {

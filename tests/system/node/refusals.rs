@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use bequest::limits::{default_limits, PROPOSAL_BYTES_MAX};
+use bequest::limits::{PROPOSAL_BYTES_MAX, default_limits};
 use bequest::{JoinError, Limits, Node, NodeError, OpenError, ProposeError};
 use bequest_harness::ZooKeeperServer;
 use bequest_storage::{KvCommand, StorageError};
 use prost::Message;
 
-use crate::support::embedded::{await_status, group_of, leads, Cluster};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, await_status, group_of, leads};
 use crate::support::leader::{get, put};
 use crate::support::noise::noise;
 use crate::support::wait::TIMEOUT;
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_with_a_smaller_request_limit_is_found_at_the_start() -> TestResult {

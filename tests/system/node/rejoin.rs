@@ -1,25 +1,25 @@
 //! Leaving a group, joining it again on the same node, and rebuilding a replica from its peer.
 
-use std::future::{poll_fn, Future};
-use std::sync::atomic::Ordering;
+use std::future::{Future, poll_fn};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
 use bequest::admin::{GroupBuilder, RebuildError};
 use bequest::etcd::{self, Etcd};
 use bequest::{Admin, Client, GroupError, JoinError, KvClient, Node, ProposeError, ReadError, ReasonCode, ReplicaRole};
-use bequest_harness::gateway::{bytes, text, Gateway};
+use bequest_harness::gateway::{Gateway, bytes, text};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+use crate::support::TestResult;
 use crate::support::counter::Counter;
-use crate::support::embedded::{await_status, Cluster};
+use crate::support::embedded::{Cluster, await_status};
 use crate::support::sum::Sum;
 use crate::support::wait::TIMEOUT;
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 async fn start(zookeeper: ZooKeeper, groups: &[&str]) -> TestResult<(Cluster, Admin, [Node; 2])> {
     let cluster = Cluster::on(zookeeper);
@@ -39,11 +39,7 @@ async fn after_cancellations<F: Future>(call: impl Fn() -> F) -> F::Output {
             Poll::Ready(output) => Poll::Ready(Some(output)),
             Poll::Pending => {
                 left -= 1;
-                if left == 0 {
-                    Poll::Ready(None)
-                } else {
-                    Poll::Pending
-                }
+                if left == 0 { Poll::Ready(None) } else { Poll::Pending }
             }
         });
         if let Some(output) = cancelled.await {

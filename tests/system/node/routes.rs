@@ -1,19 +1,19 @@
 //! The parts that the module `http` has for a service's own routes.
 
+use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::post;
-use axum::Router;
 use bequest::admin::GroupBuilder;
 use bequest::config::HttpPort;
 use bequest::http::{ClientSlot, HttpError};
 use bequest::testkit::Cluster;
 use bequest::{Admin, KvClientError, Node, ProposeError, ReadError, Typed, TypedClient, TypedError, TypedStateMachine};
 
+use crate::support::TestResult;
 use crate::support::http::send;
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 struct Calls(u64);

@@ -9,10 +9,10 @@ use bequest::admin::GroupBuilder;
 use bequest::{Client, Node, NodeBuilder, ReplicaRole};
 use tokio::task::JoinSet;
 
+use crate::support::TestResult;
 use crate::support::counter::Counter;
 use crate::support::embedded::{Cluster, ELECTION_TIMEOUT};
-use crate::support::wait::{eventually, require, TIMEOUT};
-use crate::support::TestResult;
+use crate::support::wait::{TIMEOUT, eventually, require};
 
 const GROUPS: usize = 64;
 /// Longer than the first back-off between two transfers of a group.

@@ -9,9 +9,9 @@ use bequest::{Client, KvClient, Limits};
 use bequest_recovery::path::GroupPaths;
 use futures::future::try_join_all;
 
-use crate::support::embedded::{group_of, Cluster, GROUP};
-use crate::support::wait::{eventually, require};
 use crate::support::TestResult;
+use crate::support::embedded::{Cluster, GROUP, group_of};
+use crate::support::wait::{eventually, require};
 
 fn store_url(cluster: &Cluster) -> std::io::Result<String> {
     let dir = cluster.scratch.path().join("store");

@@ -6,10 +6,10 @@ use bequest::security::{ClusterAddress, Credentials};
 use bequest::{Admin, Node, Status};
 use bequest_harness::TestStore;
 
-use crate::support::embedded::{await_status, leads, Cluster};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, await_status, leads};
 use crate::support::leader::{get, put};
 use crate::support::wait::eventually;
-use crate::support::TestResult;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_join_without_credentials_reports_the_remedy_and_completes_once_the_store_can_be_read() -> TestResult {

@@ -6,12 +6,12 @@ use bequest::changes::ChangesError;
 use bequest::limits::default_limits;
 use bequest::storage::Options;
 use bequest::{KvClient, KvClientError, Limits, ProposeError, ReplicaRole, TypedClient, TypedError, TypedStateMachine};
-use serde::{de::DeserializeOwned, Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 
-use crate::support::embedded::{await_status, group_of, leads, within, Cluster, GROUP};
-use crate::support::wait::TIMEOUT;
 use crate::support::TestResult;
+use crate::support::embedded::{Cluster, GROUP, await_status, group_of, leads, within};
+use crate::support::wait::TIMEOUT;
 
 /// Counts its commands, which are of type `C`.
 #[derive(Clone, Default, Serialize, Deserialize)]

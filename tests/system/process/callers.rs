@@ -4,8 +4,8 @@
 //! application of a swap would leave no trace in the value. No two commands are equal, so the [`Audit`] finds it.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bequest_harness::client::Client;
 use tokio::sync::RwLock;
@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::process::audit::Audit;
 use crate::support::processes::Member;
-use crate::support::wait::{eventually, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually};
 
 const CALLERS: usize = 8;
 const WRITES_PER_READ: u64 = 4;

@@ -2,7 +2,7 @@
 
 use bequest_harness::{Ensemble, ZooKeeperServer};
 
-use crate::support::processes::{settled, Member, Written};
+use crate::support::processes::{Member, Written, settled};
 use crate::support::program::{check, init, no_defect};
 
 #[tokio::test(flavor = "multi_thread")]

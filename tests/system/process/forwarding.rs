@@ -4,7 +4,7 @@ use bequest_harness::client::Client;
 use bequest_harness::{Ensemble, ZooKeeperServer};
 
 use crate::process::callers::Callers;
-use crate::support::processes::{settled, Member, ProcessCluster};
+use crate::support::processes::{Member, ProcessCluster, settled};
 use crate::support::program::{check, init, no_defect};
 use crate::support::wait::TIMEOUT;
 

@@ -5,11 +5,11 @@
 use std::process::Command;
 use std::time::Duration;
 
-use bequest_harness::{four_letter_word, Ensemble, Installation, Mode, ZooKeeperServer};
+use bequest_harness::{Ensemble, Installation, Mode, ZooKeeperServer, four_letter_word};
 
 use super::namespaces::{Cable, Hosts};
-use crate::support::wait::{eventually, require};
 use crate::support::TestResult;
+use crate::support::wait::{eventually, require};
 
 /// The hosts by server. Those of the last two can be cut off.
 const ORDER: [usize; 3] = [Hosts::KEEPER, 0, 1];

@@ -7,10 +7,10 @@ use bequest::Admin;
 use bequest_harness::{Ensemble, ZooKeeperServer};
 use zookeeper_client::Client;
 
-use crate::support::processes::{settled, Member, Written};
+use crate::support::processes::{Member, Written, settled};
 use crate::support::program::{check, command, init, run};
 use crate::support::wait::{eventually, require};
-use crate::support::{skipped, TestResult};
+use crate::support::{TestResult, skipped};
 
 /// A group that has reused a name and taken writes, and whose nodes have lost their disks and use only server 0.
 struct Reborn {

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use bequest_harness::ZooKeeperServer;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::process::namespaces::{Cable, Hosts};
 use crate::support::http::ask;

@@ -11,14 +11,14 @@ use bequest_harness::{StoreKind, TestStore};
 use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::path::number;
-use bequest_recovery::record::{open, Manifest, Pointer, Uuid};
-use serde_json::{json, Value};
+use bequest_recovery::record::{Manifest, Pointer, Uuid, open};
+use serde_json::{Value, json};
 
 use crate::support::http::send;
 use crate::support::processes::{Member, Operator, ProcessCluster, SMALL};
 use crate::support::program::{init, no_defect, refused};
 use crate::support::skipped;
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 
 /// The size of a value. Seventeen of them cause an offload.
 const VALUE: usize = 8_000;

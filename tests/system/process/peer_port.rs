@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bequest::security::{PeerTls, Stream};
 use bequest_harness::Authority;
-use bequest_recovery::record::{open, Registration};
+use bequest_recovery::record::{Registration, open};
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};

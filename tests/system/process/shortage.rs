@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,8 +13,8 @@ use rustix::process::geteuid;
 use crate::support::processes::{Member, ProcessCluster, SMALL};
 use crate::support::program::{init, no_defect, refused};
 use crate::support::skipped;
-use crate::support::wait::{eventually, TIMEOUT};
-use crate::support::zookeeper::{unresponsive, ZooKeeper};
+use crate::support::wait::{TIMEOUT, eventually};
+use crate::support::zookeeper::{ZooKeeper, unresponsive};
 
 /// A name that no resolver knows, ever.
 const NOWHERE: &str = "nowhere.invalid";

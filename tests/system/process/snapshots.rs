@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bequest_recovery::path::GroupPaths;
-use bequest_recovery::record::{open, Manifest, Pointer, SnapshotName};
+use bequest_recovery::record::{Manifest, Pointer, SnapshotName, open};
 
-use crate::support::processes::{damaged, Member, Operator, ProcessCluster, SMALL};
+use crate::support::processes::{Member, Operator, ProcessCluster, SMALL, damaged};
 use crate::support::wait::{eventually, require};
 
 /// Bytes of a value, and how many at a time: a snapshot is due after about a quarter of the WAL's limit.

@@ -1,6 +1,6 @@
 //! The log in ZooKeeper damaged, with holes, or without its ballot: named, never served, never skipped.
 
-use crate::support::processes::{damaged, Member, ProcessCluster};
+use crate::support::processes::{Member, ProcessCluster, damaged};
 use crate::support::program::{check, command, json_of};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,8 +7,8 @@ use std::process::Command;
 
 use bequest_harness::{Installation, ZooKeeperServer};
 
-use crate::support::wait::{eventually_within, TIMEOUT};
 use crate::support::TestResult;
+use crate::support::wait::{TIMEOUT, eventually_within};
 
 /// The directories that hold [`ZooKeeperServer::data_dirs`].
 const ZOOKEEPER_DIRS: [&str; 2] = ["zookeeper-data", "zookeeper-log"];

@@ -9,16 +9,16 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bequest::session::SessionRequest;
-use bequest::storage::{kv_answer, KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, Opened, Options, Store};
+use bequest::storage::{KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, Opened, Options, Store, kv_answer};
 use bequest::{Client, ReplicaRole};
 use bequest_harness::{Installation, ZooKeeperServer};
 use bytes::{Buf, Bytes};
 use prost::Message;
 
 use super::archive::{self, Addresses};
-use crate::support::embedded::{Cluster, Replica, GROUP};
-use crate::support::wait::eventually;
 use crate::support::TestResult;
+use crate::support::embedded::{Cluster, GROUP, Replica};
+use crate::support::wait::eventually;
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/release/e0cc4cf.tar.gz");
 const HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 41, 1);

@@ -10,18 +10,18 @@ use std::fs;
 use std::path::PathBuf;
 
 use bequest_harness::client::Client;
-use bequest_harness::{wait_until_settled, Node, ZooKeeperServer};
+use bequest_harness::{Node, ZooKeeperServer, wait_until_settled};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use self::contents::{Api, Contents, Group, BACKUPS, DELETED, ETCD, ETCD_SNAPSHOT, LIMITS};
-use self::site::{addresses_of, Site};
+use self::contents::{Api, BACKUPS, Contents, DELETED, ETCD, ETCD_SNAPSHOT, Group, LIMITS};
+use self::site::{Site, addresses_of};
 use super::archive;
-use crate::support::http::get_until;
-use crate::support::program::{no_defect, BEQUEST};
-use crate::support::wait::{eventually, require, TIMEOUT};
-use crate::support::zookeeper::ZooKeeper;
 use crate::support::TestResult;
+use crate::support::http::get_until;
+use crate::support::program::{BEQUEST, no_defect};
+use crate::support::wait::{TIMEOUT, eventually, require};
+use crate::support::zookeeper::ZooKeeper;
 
 /// The fields of `bequest status` that depend on which sessions ZooKeeper still has.
 const TRANSIENT: [&str; 4] = ["leader", "live", "version", "problems"];

@@ -12,10 +12,10 @@ use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 
 use crate::process::peer_port::answer_to_plaintext;
-use crate::support::program::{check, command};
-use crate::support::wait::{eventually, TIMEOUT};
-use crate::support::zookeeper::ZooKeeper;
 use crate::support::TestResult;
+use crate::support::program::{check, command};
+use crate::support::wait::{TIMEOUT, eventually};
+use crate::support::zookeeper::ZooKeeper;
 
 const WRITERS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(5);
@@ -34,7 +34,7 @@ impl Load {
         let writers = (0..WRITERS).map(|writer| {
             let (client, acknowledged) = (client.clone(), acknowledged.clone());
             async move {
-                for number in 0_usize.. {
+                for number in 0..usize::MAX {
                     let key = format!("{number:07}-{writer}");
                     let value = key.repeat(30);
                     if client.put(nodes[number % 2], &key, value.clone()).await.is_ok() {
@@ -163,7 +163,7 @@ async fn rolling_upgrade_under_load_fails_no_call_and_closes_the_peer_port() -> 
         let targets = RwLock::new(Vec::from(cluster.addresses()));
         let write = async {
             let client = Client::new(TIMEOUT);
-            for number in 0_usize.. {
+            for number in 0..usize::MAX {
                 let targets = targets.read().await;
                 let written = client.put(targets[number % targets.len()], &number.to_string(), String::new()).await;
                 written.unwrap_or_else(|error| panic!("call {number} has failed: {error}"));

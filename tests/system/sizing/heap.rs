@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use bequest::limits::{limits_for_zookeeper_heap, CHUNK_BYTES_MAX, PROPOSAL_BYTES_MAX};
 use bequest::Limits;
+use bequest::limits::{CHUNK_BYTES_MAX, PROPOSAL_BYTES_MAX, limits_for_zookeeper_heap};
 use bequest_harness::{Ensemble, Installation, ZooKeeperServer, ZooKeeperServerBuilder};
 use futures::future::try_join_all;
-use futures::{stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::sizing::{put_key, recover, recover_key};
-use crate::support::embedded::{group_of, Cluster, Replica};
-use crate::support::noise::noise;
 use crate::support::TestResult;
+use crate::support::embedded::{Cluster, Replica, group_of};
+use crate::support::noise::noise;
 
 /// With their keys and framing, two such values fill a snapshot chunk exactly, which makes it a humongous object.
 const HUMONGOUS: &[usize] = &[100_000, CHUNK_BYTES_MAX - 100_000 - 22];

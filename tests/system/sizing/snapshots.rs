@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use bequest_harness::{four_letter_word, Installation, Process, ZooKeeperServer};
+use bequest_harness::{Installation, Process, ZooKeeperServer, four_letter_word};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
+use crate::sizing::SLOW_TIMEOUT;
 use crate::sizing::timeouts::slow;
 use crate::sizing::zoo_cfg::{ensemble, start};
-use crate::sizing::SLOW_TIMEOUT;
-use crate::support::wait::{eventually_within, require};
 use crate::support::TestResult;
+use crate::support::wait::{eventually_within, require};
 
 const ZNODES: u32 = 80;
 const ZNODE_BYTES: usize = 512 << 10;

@@ -5,13 +5,13 @@
 use std::fs;
 use std::time::Duration;
 
-use bequest_harness::{four_letter_word, Installation, Mode, Process, ZooKeeperServer, ZooKeeperServerBuilder};
+use bequest_harness::{Installation, Mode, Process, ZooKeeperServer, ZooKeeperServerBuilder, four_letter_word};
 use zookeeper_client::Client;
 
-use crate::sizing::zoo_cfg::{ensemble, start};
 use crate::sizing::SLOW_TIMEOUT;
-use crate::support::wait::{eventually, require};
+use crate::sizing::zoo_cfg::{ensemble, start};
 use crate::support::TestResult;
+use crate::support::wait::{eventually, require};
 
 const LAUNCHER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/FastFailover.java");
 

@@ -4,13 +4,13 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use bequest_harness::{free_port, ZooKeeperServer, ZooKeeperServerBuilder};
+use bequest_harness::{ZooKeeperServer, ZooKeeperServerBuilder, free_port};
 use tokio::time::sleep;
 
-use crate::sizing::{put_key, recover, recover_key, SLOW_TIMEOUT};
-use crate::support::embedded::{group_of, Cluster};
-use crate::support::wait::{eventually, require};
+use crate::sizing::{SLOW_TIMEOUT, put_key, recover, recover_key};
 use crate::support::TestResult;
+use crate::support::embedded::{Cluster, group_of};
+use crate::support::wait::{eventually, require};
 
 const ZOO_CFG: &str = include_str!("../../../deploy/zoo.cfg");
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bequest::admin::{AdminError, Bootstrapped, GroupBuilder};
 use bequest::{Admin, Client, Group, Node, NodeBuilder, OpenError, ReplicaRole, StateMachine, Status};
-use bequest_harness::{free_port, ZooKeeperServer};
+use bequest_harness::{ZooKeeperServer, free_port};
 use tempfile::TempDir;
 
+use super::TestResult;
 use super::counter::Counter;
 use super::wait::TIMEOUT;
 use super::zookeeper::ZooKeeper;
-use super::TestResult;
 
 /// The group that the fixture's nodes join.
 pub(crate) const GROUP: &str = "orders";

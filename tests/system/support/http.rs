@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::wait::{eventually, TIMEOUT};
+use super::wait::{TIMEOUT, eventually};
 
 /// An HTTP response.
 #[derive(Debug)]

@@ -1,10 +1,10 @@
 //! Calls to an embedded leader. Unlike those of [`Client`], they fail on a follower, so they hide no failover.
 
-use bequest::storage::{kv_answer, KvAnswer, KvCommand, KvQuery};
+use bequest::storage::{KvAnswer, KvCommand, KvQuery, kv_answer};
 use bequest::{Bytes, Client, ProposeError};
 
-use super::wait::eventually;
 use super::TestResult;
+use super::wait::eventually;
 
 /// Proposes a command, and waits while the leader rejects it as busy.
 pub(crate) async fn propose_when_ready(leader: &Client, command: impl Into<Bytes>) -> TestResult<Bytes> {

@@ -7,15 +7,15 @@ mod written;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use bequest_harness::{wait_until_settled, Cluster, TestStore};
+use bequest_harness::{Cluster, TestStore, wait_until_settled};
 use tempfile::TempDir;
 
 pub(crate) use self::member::Member;
-pub(crate) use self::operator::{damaged, Operator};
+pub(crate) use self::operator::{Operator, damaged};
 pub(crate) use self::written::Written;
-use super::http::{get_until, Answer};
-use super::program::{check, init, no_defect, BEQUEST};
-use super::wait::{eventually, TIMEOUT};
+use super::http::{Answer, get_until};
+use super::program::{BEQUEST, check, init, no_defect};
+use super::wait::{TIMEOUT, eventually};
 use super::zookeeper::ZooKeeper;
 
 /// Arguments of `bequest init` under which a few writes cause a snapshot.

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bequest_harness::{free_address, Process, ProcessBuilder, DEFAULT_GROUP};
+use bequest_harness::{DEFAULT_GROUP, Process, ProcessBuilder, free_address};
 use serde_json::Value;
 
-use super::wait::{eventually, TIMEOUT};
+use super::wait::{TIMEOUT, eventually};
 
 pub(crate) const BEQUEST: &str = env!("CARGO_BIN_EXE_bequest");
 

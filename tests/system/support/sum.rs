@@ -1,7 +1,7 @@
 //! A typed state machine with optional faults.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bequest::TypedStateMachine;
 use serde::{Deserialize, Serialize};

@@ -31,9 +31,5 @@ pub(crate) async fn eventually_within<T, E: Display>(
 
 /// Turns a value and a condition on it into an observation for [`eventually`].
 pub(crate) fn require<T: Debug>(value: T, condition: impl FnOnce(&T) -> bool) -> Result<T, String> {
-    if condition(&value) {
-        Ok(value)
-    } else {
-        Err(format!("{value:?}"))
-    }
+    if condition(&value) { Ok(value) } else { Err(format!("{value:?}")) }
 }

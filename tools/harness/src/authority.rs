@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bequest_security::{ClientCredentials, ClientTls};
 use rcgen::{
-    date_time_ymd, BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 
 use crate::{Node, ZooKeeperServerBuilder};

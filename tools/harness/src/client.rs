@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bequest_security::ClientCredentials;
 use hyper::{Method, StatusCode};
-use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
 use crate::{HttpAnswer, HttpClient, HttpFailure};

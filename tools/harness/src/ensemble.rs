@@ -1,7 +1,7 @@
 //! A ZooKeeper ensemble of several servers on this machine.
 
 use crate::server::{Mode, ZooKeeperServer, ZooKeeperServerBuilder};
-use crate::{free_port, Error, Installation};
+use crate::{Error, Installation, free_port};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

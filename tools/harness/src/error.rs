@@ -149,7 +149,7 @@ pub enum Error {
 }
 
 /// Turns an I/O error into an [`Error::File`].
-pub(crate) fn file_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
+pub(crate) fn file_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
     let path = path.to_owned();
     move |source| Error::File { action, path, source }
 }

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use hyper::{Method, StatusCode};
 
-use crate::process::{find_program, Process, ProcessBuilder};
-use crate::{free_port, Error, HttpClient};
+use crate::process::{Process, ProcessBuilder, find_program};
+use crate::{Error, HttpClient, free_port};
 
 const PROGRAM: &str = "etcd";
 /// The client and peer ports of a member that has its own host.

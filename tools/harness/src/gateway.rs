@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bequest_security::ClientCredentials;
 use hyper::{Method, StatusCode};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
+use crate::HttpClient;
 use crate::client::RequestError;
 use crate::http::Lines;
-use crate::HttpClient;
 
 /// The errors which promise that a request had no effect.
 const REFUSALS: [&str; 3] =
@@ -50,11 +50,7 @@ impl Gateway {
     pub async fn call(&self, node: SocketAddr, path: &str, request: &Value) -> Result<Value, RequestError> {
         let response = self.http.exchange(Method::POST, node, &format!("/v3/{path}"), request.to_string()).await?;
         let body = parse(&response.body)?;
-        if response.status == StatusCode::OK {
-            Ok(body)
-        } else {
-            Err(from_status(&body))
-        }
+        if response.status == StatusCode::OK { Ok(body) } else { Err(from_status(&body)) }
     }
 
     /// Starts a streaming call with one request.

@@ -7,7 +7,7 @@ use bequest_security::ClientCredentials;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::header::{HeaderMap, HeaderValue, ACCEPT, AUTHORIZATION, LOCATION};
+use hyper::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue, LOCATION};
 use hyper::{Method, StatusCode, Uri};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -143,11 +143,7 @@ impl HttpClient {
             .map_err(|error| HttpFailure::Invalid(format!("invalid request path {path}: {error}")))?;
         request.headers_mut().extend(self.headers.clone());
         self.client.request(request).await.map_err(|error| {
-            if error.is_connect() {
-                HttpFailure::NotConnected
-            } else {
-                HttpFailure::Unknown(error.to_string())
-            }
+            if error.is_connect() { HttpFailure::NotConnected } else { HttpFailure::Unknown(error.to_string()) }
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Locates Java and ZooKeeper's jars.
 
-use crate::process::{find_program, Process};
 use crate::Error;
+use crate::process::{Process, find_program};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bequest_security::ClientCredentials;
 
-use crate::{free_port, serve, Error, Process, ProcessBuilder};
+use crate::{Error, Process, ProcessBuilder, free_port, serve};
 
 /// The group that nodes serve unless [`Node::group`] is changed.
 pub const DEFAULT_GROUP: &str = "kv";

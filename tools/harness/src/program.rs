@@ -4,9 +4,9 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{SignalKind, signal};
 
-use crate::error::{file_error, Error};
+use crate::error::{Error, file_error};
 
 const PRIVATE: u32 = 0o700;
 

@@ -1,10 +1,10 @@
 //! A TCP proxy that injects network faults.
 
 use crate::port::stop_listening;
-use crate::{free_port, Error};
+use crate::{Error, free_port};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};

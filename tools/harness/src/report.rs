@@ -7,7 +7,7 @@ mod plot;
 mod svg;
 
 pub use html::Html;
-pub use plot::{nines, plot, Line};
+pub use plot::{Line, nines, plot};
 pub use svg::{Anchor, Svg, Timeline};
 
 #[cfg(test)]

@@ -49,9 +49,5 @@ pub fn subcommand(program: &Path, arguments: &[&str], zk: &str, group: &str) -> 
         key.starts_with("AWS_") || key.strip_prefix("BEQUEST_").is_some_and(|setting| !INHERITED.contains(&setting))
     });
     // Every user of the host can read a process's arguments, so credentials go through the environment.
-    if zk.contains('@') {
-        command.env("BEQUEST_ZK", zk)
-    } else {
-        command.args(["--zk", zk])
-    }
+    if zk.contains('@') { command.env("BEQUEST_ZK", zk) } else { command.args(["--zk", zk]) }
 }

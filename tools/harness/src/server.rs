@@ -4,7 +4,7 @@ mod tls;
 
 use crate::launcher::{self, Launcher};
 use crate::process::Process;
-use crate::{free_port, Error, Installation};
+use crate::{Error, Installation, free_port};
 use bequest_security::{ClientCredentials, Secret, Stream};
 use std::ffi::{OsStr, OsString};
 use std::fmt;

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::server::connect;
-use crate::{free_address, Error, ZooKeeperServer};
+use crate::{Error, ZooKeeperServer, free_address};
 
 const BUFFER_BYTES: usize = 64 * 1024;
 

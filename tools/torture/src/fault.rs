@@ -288,7 +288,7 @@ impl Kind {
     /// The parts that the fault affects if it is aimed at `target`. Concurrent faults never share a part.
     pub(crate) fn parts(self, target: usize) -> Parts {
         // A per-node part has two adjacent bits. This isolates the lower one, and shifts it to the target node's.
-        let of_target = |parts: Parts| (parts & parts.wrapping_neg()) << (target % 2);
+        let of_target = |parts: Parts| parts.isolate_lowest_one() << (target % 2);
         match self {
             Kind::Kill
             | Kind::Wipe

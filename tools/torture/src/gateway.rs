@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use bequest_harness::{free_address, Process, Security};
+use bequest_harness::{Process, Security, free_address};
 
 #[derive(Debug)]
 pub(crate) struct Gateway {

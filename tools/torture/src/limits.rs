@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest_harness::confine::{is_installed, run};
 use bequest_harness::Process;
-use rustix::process::{prlimit, Pid, Resource, Rlimit};
+use bequest_harness::confine::{is_installed, run};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 const FILLER: &str = "filler";
 /// How long a tracer may take to detach.

@@ -32,13 +32,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest_harness::{confine, data_folder, interruption, repeat_command, StoreKind};
+use bequest_harness::{StoreKind, confine, data_folder, interruption, repeat_command};
 use clap::Parser;
 
 use fault::Kind;
 use history::{Clock, Outcome, Record, Request, Value};
 use http::Transport;
-use load::{Client, Load, LoadConfig, Shared, SETS, SURGES};
+use load::{Client, Load, LoadConfig, SETS, SURGES, Shared};
 use nemesis::Nemesis;
 use options::{Api, Options, StoreChoice};
 use plan::Plan;

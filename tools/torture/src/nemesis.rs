@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bequest_harness::client::Client;
-use bequest_harness::{confine, Close, ControlGroup, Process, Proxy};
+use bequest_harness::{Close, ControlGroup, Process, Proxy, confine};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fault::{Fault, Kind};
 use super::history::{Clock, Moment};

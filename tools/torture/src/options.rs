@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bequest_harness::{parse_duration_in, Error, StoreKind};
+use bequest_harness::{Error, StoreKind, parse_duration_in};
 use clap::{Parser, ValueEnum};
 
 use super::fault::Kind;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fault::{Fault, Kind};
 
@@ -110,11 +110,7 @@ impl Plan {
 
 /// How often a kind occurs in one deck.
 fn copies(kind: Kind) -> usize {
-    if kind == Kind::MemberUpgrade {
-        MEMBERS
-    } else {
-        1
-    }
+    if kind == Kind::MemberUpgrade { MEMBERS } else { 1 }
 }
 
 fn collide(one: &Fault, other: &Fault) -> bool {
@@ -183,7 +179,7 @@ mod tests {
             assert!(upgrades.clone().count() <= 1, "{round:?}");
             members.extend(upgrades.map(|fault| fault.target));
         }
-        let mut orders: Vec<&[usize]> = members.chunks_exact(MEMBERS).collect();
+        let mut orders = members.as_chunks::<MEMBERS>().0.to_vec();
         orders.sort_unstable();
         orders.dedup();
         assert_eq!(orders, [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]]);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::Result;
-use bequest_harness::{free_address, Close, Framing, Proxy, StoreKind, TestStore};
+use bequest_harness::{Close, Framing, Proxy, StoreKind, TestStore, free_address};
 
 use super::fault::{Fault, Kind};
 use super::network::Cable;

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest_harness::{Ensemble, Installation, Mode, ZooKeeperServer};
 
 /// An installed ZooKeeper release.

@@ -54,11 +54,11 @@ pub(crate) fn judge(records: &[Record], last: &BTreeMap<String, Value>) -> Verdi
     for record in records {
         verdict.acknowledged += u64::from(record.is_acknowledged_write());
         verdict.unknown += u64::from(record.outcome == Outcome::Unknown);
-        if let (Request::Swap { from, .. }, Outcome::Conflict(current)) = (&record.request, &record.outcome) {
-            if from == current {
-                verdict.refuted += 1;
-                verdict.report(format!("compare-and-swap failed although the key had the expected value: {record:?}"));
-            }
+        if let (Request::Swap { from, .. }, Outcome::Conflict(current)) = (&record.request, &record.outcome)
+            && from == current
+        {
+            verdict.refuted += 1;
+            verdict.report(format!("compare-and-swap failed although the key had the expected value: {record:?}"));
         }
         check_sum(record, &mut verdict);
     }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use bequest_harness::client::Client;
 use bequest_harness::{
-    confine, free_address, node_program, subcommand, Cluster, Ensemble, Error, Framing, Process, ProcessBuilder, Proxy,
-    Security, StoreKind, ZooKeeperServer,
+    Cluster, Ensemble, Error, Framing, Process, ProcessBuilder, Proxy, Security, StoreKind, ZooKeeperServer, confine,
+    free_address, node_program, subcommand,
 };
 
 use super::fault::Kind;

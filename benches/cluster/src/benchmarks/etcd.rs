@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bequest::limits::default_limits;
-use bequest_harness::{node_program, Ensemble};
+use bequest_harness::{Ensemble, node_program};
 use clap::Args;
 
 use crate::deployment::warm_up::Compilers;
-use crate::deployment::{etcd_settings, zookeeper, Deployment, Topology};
-use crate::load::values::{Values, SMALL_BYTES};
+use crate::deployment::{Deployment, Topology, etcd_settings, zookeeper};
+use crate::load::values::{SMALL_BYTES, Values};
 use crate::load::zookeeper::Via;
 use crate::load::{self, Case, Kind, Timing};
-use crate::options::{chosen, seconds, within, Common, IN_FLIGHT_MAX};
+use crate::options::{Common, IN_FLIGHT_MAX, chosen, seconds, within};
 use crate::report::Report;
 use crate::run::Run;
 use occupancy::Occupancy;

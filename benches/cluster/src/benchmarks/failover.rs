@@ -7,15 +7,15 @@ mod systems;
 
 use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::deployment::warm_up::{self, Compilers};
 use crate::deployment::OPEN_TWIN;
+use crate::deployment::warm_up::{self, Compilers};
 use crate::load::balanced::{self, Balancer, Impact};
 use crate::load::writers::WRITERS;
-use crate::options::{chosen, name, seconds, selects, within, Common, Program};
+use crate::options::{Common, Program, chosen, name, seconds, selects, within};
 use crate::report::Report;
 use crate::run::Run;
 use results::Series;
@@ -172,11 +172,7 @@ impl Options {
 
     /// The limit on ZooKeeper's warm-up, and that on the unmeasured failovers.
     fn warm_up(&self) -> Duration {
-        if self.brief {
-            BRIEF_WARM_UP
-        } else {
-            warm_up::LIMIT
-        }
+        if self.brief { BRIEF_WARM_UP } else { warm_up::LIMIT }
     }
 
     fn rest(&self, run: &Run) -> Duration {

@@ -11,13 +11,13 @@ use bequest_harness::Ensemble;
 use clap::Args;
 
 use crate::deployment::worker::Worker;
-use crate::deployment::{warm_up, zookeeper, Deployment};
+use crate::deployment::{Deployment, warm_up, zookeeper};
 use crate::load::values::SMALL_BYTES;
 use crate::load::{Case, Timing};
 use crate::machine::{busy_seconds, resident_mib};
 use crate::node::{self, Order, SHARDED_IN_FLIGHT_MAX};
-use crate::options::{chosen, seconds, within, Common};
-use crate::report::{millis, Report};
+use crate::options::{Common, chosen, seconds, within};
+use crate::report::{Report, millis};
 use crate::run::Run;
 use idle::Idle;
 use results::{Load, Repetition, Series, Spreading};
@@ -168,7 +168,7 @@ async fn wait_until_quiet(ensemble: &Ensemble) -> Result<()> {
 }
 
 /// Runs `work`, and measures the share of a core that each process uses meanwhile.
-async fn cpu_percent<T>(pids: [u32; 3], work: impl std::future::Future<Output = Result<T>>) -> Result<(T, [f64; 3])> {
+async fn cpu_percent<T>(pids: [u32; 3], work: impl Future<Output = Result<T>>) -> Result<(T, [f64; 3])> {
     let (began, before) = (Instant::now(), pids.map(busy_seconds));
     let result = work.await?;
     let percent = |at: usize| (busy_seconds(pids[at]) - before[at]) / began.elapsed().as_secs_f64() * 100.0;

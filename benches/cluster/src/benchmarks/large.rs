@@ -18,8 +18,8 @@ use bequest_harness::Etcd;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::deployment::{warm_up, Deployment};
-use crate::options::{name, selects, size_in_words, sized, Common, Program};
+use crate::deployment::{Deployment, warm_up};
+use crate::options::{Common, Program, name, selects, size_in_words, sized};
 use crate::report::{Bound, Report};
 use crate::run::Run;
 use etcd::EtcdApi;
@@ -28,7 +28,7 @@ use servers::Servers;
 use service::{Records, Service};
 use sqlite::Sqlite;
 use steps::{Step, Steps};
-use trial::{Trial, COPY, IMPORT, REBIRTH, REBUILD, STANDBY};
+use trial::{COPY, IMPORT, REBIRTH, REBUILD, STANDBY, Trial};
 
 const QUICK_STATE_BYTES: u64 = 32 << 20;
 const SERVICES: [Kind; 2] = [Kind::Sqlite, Kind::Etcd];

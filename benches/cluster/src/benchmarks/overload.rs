@@ -6,18 +6,18 @@ mod system;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest::limits::default_limits;
-use bequest_harness::{longest_gap, Process};
+use bequest_harness::{Process, longest_gap};
 use clap::Args;
 
-use crate::deployment::{etcd_addresses, etcd_settings, Deployment};
-use crate::load::scheduled::{Caller, Transport, TIMEOUT};
-use crate::load::values::{Values, SMALL_BYTES};
-use crate::load::{self, grpc, Case, Timing};
+use crate::deployment::{Deployment, etcd_addresses, etcd_settings};
+use crate::load::scheduled::{Caller, TIMEOUT, Transport};
+use crate::load::values::{SMALL_BYTES, Values};
+use crate::load::{self, Case, Timing, grpc};
 use crate::node;
-use crate::options::{seconds, selects, within, Common, Program, VALUE_BYTES_MAX};
-use crate::report::{millis, Report};
+use crate::options::{Common, Program, VALUE_BYTES_MAX, seconds, selects, within};
+use crate::report::{Report, millis};
 use crate::run::Run;
 use results::Row;
 use system::System;

@@ -11,10 +11,10 @@ use bequest_harness::parse_duration_in;
 use clap::{Args, ValueEnum};
 
 use crate::cost::Cost;
-use crate::deployment::nodes::Nodes;
 use crate::deployment::Deployment;
-use crate::options::{chosen, seconds, selects, size, size_in_words, within, Common, Program};
-use crate::report::{millis, Report};
+use crate::deployment::nodes::Nodes;
+use crate::options::{Common, Program, chosen, seconds, selects, size, size_in_words, within};
+use crate::report::{Report, millis};
 use crate::run::Run;
 use recovery::{Source, Tail};
 

@@ -11,9 +11,9 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::deployment::nodes::Nodes;
-use crate::deployment::{haproxy, warm_up, zookeeper, Deployment, Topology};
+use crate::deployment::{Deployment, Topology, haproxy, warm_up, zookeeper};
 use crate::load::{self, Case, Timing};
-use crate::options::{seconds, size, size_in_words, within, Common, Program, IN_FLIGHT_MAX, VALUE_BYTES_MAX};
+use crate::options::{Common, IN_FLIGHT_MAX, Program, VALUE_BYTES_MAX, seconds, size, size_in_words, within};
 use crate::report::Bound::{AtLeast, AtMost};
 use crate::report::{Axis, Measure, Report};
 use crate::run::Run;

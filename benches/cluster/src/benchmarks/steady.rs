@@ -10,16 +10,16 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::counters::Counters;
-use crate::deployment::{etcd_addresses, etcd_settings, Deployment};
+use crate::deployment::{Deployment, etcd_addresses, etcd_settings};
 use crate::load::grpc::{self, Connection};
-use crate::load::scheduled::{Caller, Transport, TIMEOUT};
+use crate::load::scheduled::{Caller, TIMEOUT, Transport};
 use crate::load::values::{Corpus, Values};
 use crate::load::{self, micros};
 use crate::machine::resident_mib;
 use crate::node;
-use crate::options::{seconds, selects, size, size_in_words, within, Common, Program, VALUE_BYTES_MAX};
+use crate::options::{Common, Program, VALUE_BYTES_MAX, seconds, selects, size, size_in_words, within};
 use crate::report::Bound::{AtLeast, AtMost};
-use crate::report::{Axis, Measure, Report, MIB};
+use crate::report::{Axis, MIB, Measure, Report};
 use crate::run::Run;
 
 const CONTENDERS: [&str; 4] = ["etcd", "bequest", "store", "embedded"];

@@ -10,13 +10,13 @@ mod usage;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest::limits::default_limits;
 use bequest::Limits;
+use bequest::limits::default_limits;
 use bequest_harness::{StoreKind, TestStore};
 use clap::{Args, ValueEnum};
 
-use crate::deployment::{warm_up, zookeeper, Deployment};
-use crate::options::{chosen, size_in_words, sized, within, Common, Program};
+use crate::deployment::{Deployment, warm_up, zookeeper};
+use crate::options::{Common, Program, chosen, size_in_words, sized, within};
 use crate::report::Report;
 use crate::run::Run;
 use dataset::Dataset;

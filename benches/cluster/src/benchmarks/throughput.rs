@@ -6,13 +6,13 @@ mod systems;
 
 use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use crate::deployment::{etcd_settings, Deployment, OPEN_TWIN};
+use crate::deployment::{Deployment, OPEN_TWIN, etcd_settings};
 use crate::load::{Kind, Timing};
 use crate::node::PROPOSAL_BYTES_IN_FLIGHT;
-use crate::options::{name, seconds, within, Common, IN_FLIGHT_MAX, VALUE_BYTES_MAX};
+use crate::options::{Common, IN_FLIGHT_MAX, VALUE_BYTES_MAX, name, seconds, within};
 use crate::report::Report;
 use crate::run::Run;
 use plan::{Contender, Part, Plan};

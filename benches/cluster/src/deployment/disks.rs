@@ -1,7 +1,7 @@
 //! One file system per site, so that its writes can be stalled.
 
 use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::{symlink, DirBuilderExt};
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use bequest_harness::{free_address, Cluster, Process, Security};
+use bequest_harness::{Cluster, Process, Security, free_address};
 
 use crate::wait::SETTLE_TIMEOUT;
 

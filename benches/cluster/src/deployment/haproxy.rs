@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bequest::security::ClientCredentials;
-use bequest_harness::{confine, free_address, HttpClient, Method, Process, StatusCode};
+use bequest_harness::{HttpClient, Method, Process, StatusCode, confine, free_address};
 use tokio::net::TcpStream;
 
-use crate::wait::{poll, SETTLE_TIMEOUT};
+use crate::wait::{SETTLE_TIMEOUT, poll};
 
 const SETTINGS: &str = include_str!("../../haproxy.cfg");
 const LOG: &str = "haproxy.log";

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context, Result};
-use bequest::security::ClientCredentials;
+use anyhow::{Context, Result, ensure};
 use bequest::Limits;
+use bequest::security::ClientCredentials;
 use bequest_harness::client::{Client, Status};
 use bequest_harness::{Cluster, Node};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,7 +16,7 @@ use crate::load::balanced::{Balanced, Balancer};
 use crate::load::http::Http;
 use crate::load::values::Values;
 use crate::load::writers::Writers;
-use crate::wait::{poll, SETTLE_TIMEOUT};
+use crate::wait::{SETTLE_TIMEOUT, poll};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit on the writers' attempts that stay open.

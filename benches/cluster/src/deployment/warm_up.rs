@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -11,7 +11,7 @@ use bequest_harness::ZooKeeperServer;
 use tokio::task::JoinSet;
 use zookeeper_client::{Client, Error};
 
-use crate::load::bare::{connect, Entrances, PERSISTENT};
+use crate::load::bare::{Entrances, PERSISTENT, connect};
 use crate::machine::busy_threads;
 
 /// The usual limit on a warm-up.

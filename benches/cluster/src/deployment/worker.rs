@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result, bail};
 use bequest::Limits;
 use bequest_harness::Process;
 use serde::de::DeserializeOwned;

@@ -10,10 +10,10 @@ use bequest::security::ClientCredentials;
 use bequest_harness::Process;
 use clap::Args;
 
+use super::Target;
 use super::grpc::{Grpc, Server};
 use super::values::Values;
 use super::writers::{Window, Writers};
-use super::Target;
 use crate::deployment::{gateway, haproxy};
 use crate::options::seconds;
 use crate::report::Report;
@@ -125,12 +125,12 @@ impl Balancer {
             let (process, address) = haproxy::start(program, servers, credentials, &self.dir).await?;
             proxies.push((Proxy::Haproxy, process, address, servers.len()));
         }
-        if let Some(launcher) = gateway {
-            if launcher.is_available().await? {
-                let gateway = launcher.start().await?;
-                // It sends every connection to the leader.
-                proxies.push((Proxy::Gateway, gateway.process, gateway.address, 1));
-            }
+        if let Some(launcher) = gateway
+            && launcher.is_available().await?
+        {
+            let gateway = launcher.start().await?;
+            // It sends every connection to the leader.
+            proxies.push((Proxy::Gateway, gateway.process, gateway.address, 1));
         }
         let mut fronts = Vec::new();
         for (proxy, process, address, servers_in_use) in proxies {

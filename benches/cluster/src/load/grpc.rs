@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure, Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
 use bequest::etcd::client::Call;
 use bequest::etcd::proto::{
     CompactionRequest, MoveLeaderRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
@@ -22,9 +22,9 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
-use super::values::{Values, SMALL_BYTES};
-use super::{lock, Target};
-use crate::wait::{poll, SETTLE_TIMEOUT};
+use super::values::{SMALL_BYTES, Values};
+use super::{Target, lock};
+use crate::wait::{SETTLE_TIMEOUT, poll};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// HTTP/2 flow control windows, in bytes.

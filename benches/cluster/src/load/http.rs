@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use anyhow::Result;
 use bequest_harness::client::Client;
 
-use super::values::Values;
 use super::Target;
+use super::values::Values;
 
 /// Overwrites `keys` keys in order. Each server is a route.
 #[derive(Debug)]

@@ -1,12 +1,12 @@
 //! Calls through the library, in a node's own process.
 
-use anyhow::{bail, Result};
+use anyhow::{Result, bail};
 use bequest::{Client, Group};
-use bequest_storage::{kv_answer::Answer, kv_response::Response, KvAnswer, KvCommand, KvQuery, KvResponse};
+use bequest_storage::{KvAnswer, KvCommand, KvQuery, KvResponse, kv_answer::Answer, kv_response::Response};
 use prost::Message;
 
-use super::values::{Values, SMALL_BYTES};
 use super::Target;
+use super::values::{SMALL_BYTES, Values};
 
 /// The keys of all groups together, so that the state does not depend on the number of groups.
 const SHARDED_KEYS: u64 = 64_000;

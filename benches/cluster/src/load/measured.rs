@@ -7,7 +7,7 @@ use bequest_harness::stats::Latencies;
 use serde::{Deserialize, Serialize};
 
 use crate::cost::Cost;
-use crate::report::{median, Measure, Row};
+use crate::report::{Measure, Row, median};
 
 const QUANTILES: [f64; 25] = [
     0.0, 0.01, 0.05, 0.1, 0.15, 0.2, 0.25, 0.3, 0.35, 0.4, 0.45, 0.5, 0.55, 0.6, 0.65, 0.7, 0.75, 0.8, 0.85, 0.9, 0.95,

@@ -7,12 +7,12 @@ use anyhow::{Context, Result};
 use bequest_harness::DEFAULT_GROUP;
 use bequest_recovery::catalog::Catalog;
 use bequest_recovery::pack::ObjectName;
-use bequest_recovery::path::{number, GroupPaths, WalName};
+use bequest_recovery::path::{GroupPaths, WalName, number};
 use bequest_recovery::record::{self, Manifest, Pointer, Uuid};
 use zookeeper_client::{Client, Error, MultiReadResult};
 
 use super::parallel;
-use crate::wait::{poll, SETTLE_TIMEOUT};
+use crate::wait::{SETTLE_TIMEOUT, poll};
 
 /// As in a recovering node.
 const IN_FLIGHT: usize = 32;

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::grpc::{self, Connection};
 use super::values::Values;
-use super::{micros, Target};
+use super::{Target, micros};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 /// The memory for open calls, each of which counts as its value plus `CALL_BYTES`.

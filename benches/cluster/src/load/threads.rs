@@ -5,7 +5,7 @@ use std::sync::mpsc;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use tokio::sync::mpsc::{unbounded_channel, UnboundedSender};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::bare::{connect, transact};

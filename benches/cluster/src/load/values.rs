@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::Read;
 use std::path::PathBuf;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::Args;
-use rand::{rngs::StdRng, RngCore, SeedableRng};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 
 /// The size of values that are read, and of those whose size does not matter.
 pub(crate) const SMALL_BYTES: usize = 100;

@@ -4,14 +4,14 @@ use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest_harness::longest_gap;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::values::SMALL_BYTES;
-use super::{lock, next_number, Target};
+use super::{Target, lock, next_number};
 use crate::report::millis;
 
 /// The default number of writers.

@@ -3,14 +3,14 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use zookeeper_client::{Client, Error};
 
-use super::bare::{connect, connect_with, transact, Entrances, BALLOT, PERSISTENT};
+use super::bare::{BALLOT, Entrances, PERSISTENT, connect, connect_with, transact};
 use super::threads::Threads;
 use super::values::Values;
-use super::{lock, parallel, Case, Measured, Target, Timing};
+use super::{Case, Measured, Target, Timing, lock, parallel};
 
 const PARENT: &str = "/bare";
 /// The nodes' default.

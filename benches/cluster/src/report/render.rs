@@ -1,6 +1,6 @@
 //! Renders reports as text and as a self-contained HTML page.
 
-use bequest_harness::report::{nines, plot, Html, Line};
+use bequest_harness::report::{Html, Line, nines, plot};
 use bequest_harness::stats::Spread;
 
 use super::{Axis, Chart, Record, Report};
@@ -54,7 +54,7 @@ fn section(report: &Report, origin: &[String]) -> Html {
 }
 
 /// The reasons not to trust the figures.
-fn warnings(report: &Report) -> impl Iterator<Item = String> {
+fn warnings(report: &Report) -> impl Iterator<Item = String> + use<> {
     let noise = report.interference.is_unreliable().then(|| report.interference.describe());
     report.failure.clone().into_iter().chain(noise)
 }
@@ -123,11 +123,7 @@ pub(super) fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<
 
 /// The median, and the range unless all samples are equal.
 pub(super) fn summary(Spread { median, min, max, .. }: Spread) -> String {
-    if min == max {
-        number(median)
-    } else {
-        format!("{} ({}..{})", number(median), number(min), number(max))
-    }
+    if min == max { number(median) } else { format!("{} ({}..{})", number(median), number(min), number(max)) }
 }
 
 /// Integers are exact. Other numbers keep three significant digits, and at most four decimals.

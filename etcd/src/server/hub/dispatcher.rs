@@ -1,18 +1,18 @@
 //! The hub's thread.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, Notify, OwnedSemaphorePermit};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
 use super::inbox::{Batch, Phase, Sender};
 use super::index::{Index, StreamId, WatchKey};
 use super::responses::notice;
-use super::stream::{check, Stream, Watch, NO_WATCH};
-use super::table::{move_to, Table};
+use super::stream::{NO_WATCH, Stream, Watch, check};
+use super::table::{Table, move_to};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::server::budget::Budget;

@@ -1,8 +1,8 @@
 //! Turns the items of an inbox into responses, one at a time and on the stream's own task.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use prost::Message;
 use tonic::Status;

@@ -63,7 +63,7 @@ impl Stream {
         let id = match request.watch_id {
             0 => self.unused_id(),
             id if self.watches.contains_key(&id) => {
-                return Err("mvcc: duplicate watch ID provided on the WatchStream".into())
+                return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
             }
             id => id,
         };

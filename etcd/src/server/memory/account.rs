@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, watch, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tokio::time::{sleep, Instant};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot, watch};
+use tokio::time::{Instant, sleep};
 
 use super::pool::{Holder, Pool};
-use super::{lock, Pools, Purpose, STALL_TIMEOUT};
+use super::{Pools, Purpose, STALL_TIMEOUT, lock};
 use crate::server::budget::Budget;
-use crate::server::lane::{Lane, LANE_WIDTHS};
+use crate::server::lane::{LANE_WIDTHS, Lane};
 
 /// The reads of a connection that has read nothing for this long stop waiting. Socket buffers can hide a slow
 /// client's progress for many seconds.

@@ -7,13 +7,13 @@ use std::pin::Pin;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::{Buf, Bytes, BytesMut};
-use futures::{stream, FutureExt, Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use prost::encoding::{decode_key, decode_varint, skip_field, DecodeContext, WireType};
 use prost::DecodeError;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
 
 use super::{Framing, Message, Replies};
@@ -21,7 +21,7 @@ use crate::proto::TxnRequest;
 use crate::server::config::REQUEST_BYTES_MAX;
 use crate::server::errors;
 use crate::server::memory::{Pieces, Reply};
-use crate::store::{StoreError, NESTED_OPERATIONS_MAX, NESTING_MAX};
+use crate::store::{NESTED_OPERATIONS_MAX, NESTING_MAX, StoreError};
 
 const PREFIX_BYTES: usize = 5;
 

@@ -22,9 +22,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Seek};
 
 use bytes::Bytes;
-use ring::digest::{digest, SHA256};
+use ring::digest::{SHA256, digest};
 
-use super::{corrupt, decode, invalid, read_at, Located, SavedState};
+use super::{Located, SavedState, corrupt, decode, invalid, read_at};
 use crate::proto::KeyValue;
 
 const MAGIC: [u8; 4] = 0xed0c_daed_u32.to_le_bytes();

@@ -11,11 +11,11 @@ use std::io::{self, Read, Seek};
 use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
-use prost::{length_delimiter_len, Message};
+use prost::{Message, length_delimiter_len};
 use ring::digest::{Context, SHA256};
 
-use super::{corrupt, decode, invalid, read_at, truncated, Located, SavedState};
 use super::{BLOCK_BYTES, CHECKSUM_BYTES, RECORD_BYTES_MAX};
+use super::{Located, SavedState, corrupt, decode, invalid, read_at, truncated};
 use crate::proto::{AlarmType, KeyValue, RangeResponse, ResponseHeader, SnapshotResponse};
 use crate::store::rows::Version;
 use crate::store::state::LOCKED_STEP;

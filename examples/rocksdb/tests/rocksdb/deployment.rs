@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bequest_harness::{free_address, HttpClient, Method, Process, StoreKind, TestStore, ZooKeeperServer};
+use bequest_harness::{HttpClient, Method, Process, StoreKind, TestStore, ZooKeeperServer, free_address};
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -1,12 +1,12 @@
 //! Concurrent writers that notice a command that is lost or applied twice.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use rand::distr::{Alphanumeric, SampleString};
 use tokio::task::JoinSet;
 
-use crate::deployment::{until, Api};
+use crate::deployment::{Api, until};
 
 const WRITERS: usize = 6;
 const PADDING_BYTES: usize = 16 << 10;

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::UNIX_EPOCH;
 
+use bequest::Stamp;
 use bequest::durable::{CouldNotCheck, Durable, DurableStateMachine};
 use bequest::testkit::check_state_machine;
-use bequest::Stamp;
 use bequest_rocksdb::{Answer, Command, Database, Rejection, Store};
 use serde_bytes::ByteBuf;
 use tempfile::TempDir;

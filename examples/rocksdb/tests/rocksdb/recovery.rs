@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::deployment::{until, Api, Deployment};
-use crate::load::{assert_total, Load, Progress};
+use crate::deployment::{Api, Deployment, until};
+use crate::load::{Load, Progress, assert_total};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn counters_stay_exact_through_snapshots_failovers_and_the_loss_of_both_disks() {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::deployment::{until, Api, Deployment};
+use crate::deployment::{Api, Deployment, until};
 use crate::load::random_text;
 use crate::machine::corrupt_a_block;
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bequest_harness::{
-    free_address, HttpClient, Method, Process, ProcessBuilder, StoreKind, TestStore, ZooKeeperServer,
+    HttpClient, Method, Process, ProcessBuilder, StoreKind, TestStore, ZooKeeperServer, free_address,
 };
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// The limit for each thing that a test waits for.
@@ -147,11 +147,7 @@ impl Deployment {
         assert!(program.exists(), "{} is missing: run `scripts/cargo build --workspace` first", program.display());
         let command = Process::builder(program).args(line.split(' ')).args(["--zk", &self.zk()]);
         let (status, output) = command.env("BEQUEST_GROUP", "sql").run(TIMEOUT).await.unwrap();
-        if status.success() {
-            Ok(output)
-        } else {
-            Err(output)
-        }
+        if status.success() { Ok(output) } else { Err(output) }
     }
 
     /// Waits until one node leads and the other follows, and returns the leader.

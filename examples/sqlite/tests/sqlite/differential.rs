@@ -4,12 +4,12 @@ use bequest::durable::DurableStateMachine;
 use bequest_sqlite::{Settings, Statement};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
-use rusqlite::types::Value;
+use rand::{RngExt, SeedableRng};
 use rusqlite::Connection;
-use serde_json::{json, Value as Json};
+use rusqlite::types::Value;
+use serde_json::{Value as Json, json};
 
-use crate::replica::{stamp, statement, Replica, NUMBERS};
+use crate::replica::{NUMBERS, Replica, stamp, statement};
 
 const TABLES: [&str; 3] = ["t0", "t1", "t2"];
 const SCHEMA: &str = "SELECT type, name, sql FROM sqlite_schema WHERE name NOT GLOB '?bequest*'";

@@ -5,12 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bequest::durable::{CouldNotCheck, DurableStateMachine};
-use bequest_sqlite::{import, Database};
+use bequest_sqlite::{Database, import};
 use rusqlite::Connection;
 use serde_json::json;
 use tempfile::tempdir;
 
-use crate::replica::{settings, Replica, FILE, NUMBERS};
+use crate::replica::{FILE, NUMBERS, Replica, settings};
 
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = dir.read_dir().unwrap().map(|entry| entry.unwrap().path());

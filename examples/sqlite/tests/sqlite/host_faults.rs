@@ -9,7 +9,7 @@ use bequest::durable::{CouldNotCheck, DurableStateMachine};
 use bequest_sqlite::Database;
 use tempfile::tempdir;
 
-use crate::replica::{Replica, FILE, NUMBERS};
+use crate::replica::{FILE, NUMBERS, Replica};
 
 const TEST: &str = "host_faults::a_failed_open_or_read_makes_no_sound_copy_corrupt";
 /// Set in the process that runs with `host_faults.c`.
@@ -27,14 +27,9 @@ fn a_failed_open_or_read_makes_no_sound_copy_corrupt() {
     let library = dir.path().join("faults.so");
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sqlite/host_faults.c");
     let mut compiler = Command::new("cc");
-    assert!(compiler
-        .args(["-shared", "-fPIC", "-o"])
-        .arg(&library)
-        .arg(source)
-        .arg("-ldl")
-        .status()
-        .unwrap()
-        .success());
+    assert!(
+        compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).arg("-ldl").status().unwrap().success()
+    );
     let mut child = Command::new(env::current_exe().unwrap());
     let output = child.args(["--exact", TEST]).env(IS_CHILD, "1").env("LD_PRELOAD", library).output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bequest::durable::{Durable, DurableStateMachine};
 use bequest::testkit::check_state_machine;
 use bequest_sqlite::{Database, Error, Readers, Statement};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::replica::{settings, stamp, statement, Replica, FILE, NUMBERS};
+use crate::replica::{FILE, NUMBERS, Replica, settings, stamp, statement};
 
 #[test]
 fn the_state_machine_conforms() {

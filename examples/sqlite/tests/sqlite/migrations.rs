@@ -3,7 +3,7 @@
 use bequest_sqlite::Settings;
 use serde_json::json;
 
-use crate::replica::{Replica, NUMBERS};
+use crate::replica::{NUMBERS, Replica};
 
 const OFF: &str = "PRAGMA foreign_keys = OFF";
 const REBUILD: [&str; 4] = [

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bequest_harness::StoreKind;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use twox_hash::XxHash3_128;
 
-use crate::deployment::{until, Api, Deployment};
+use crate::deployment::{Api, Deployment, until};
 
 const MIB: u64 = 1 << 20;
 const ROW_BYTES: u64 = 16 << 10;

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bequest::durable::{self, DurableStateMachine};
 use bequest::Stamp;
+use bequest::durable::{self, DurableStateMachine};
 use bequest_sqlite::{Database, Outcome, Settings, Statement};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 pub(crate) const FILE: &str = "database.sqlite";

@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use bequest::durable::DurableStateMachine;
@@ -12,7 +12,7 @@ use bequest_sqlite::{Database, Readers, Settings};
 use serde_json::json;
 use tempfile::tempdir;
 
-use crate::replica::{settings, statement, Replica, FILE, NUMBERS};
+use crate::replica::{FILE, NUMBERS, Replica, settings, statement};
 
 const SELECT: &str = "SELECT min(v), max(v), count(*) FROM t";
 

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bequest_harness::StoreKind;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::deployment::{until, Api, Deployment};
+use crate::deployment::{Api, Deployment, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_serve_sql_repair_a_divergence_and_exit_with_the_cause() {
@@ -37,8 +37,7 @@ async fn two_nodes_serve_sql_repair_a_divergence_and_exit_with_the_cause() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_query_finds_a_corrupt_page_is_rebuilt() {
     let mut deployment = Deployment::start(StoreKind::File, 16, 3).await;
-    let fill =
-        "CREATE TABLE IF NOT EXISTS t AS WITH RECURSIVE n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 60) \
+    let fill = "CREATE TABLE IF NOT EXISTS t AS WITH RECURSIVE n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 60) \
                 SELECT zeroblob(3000) AS v FROM n";
     let sum = json!({ "sql": "SELECT sum(length(v)) FROM t" });
     deployment.api.execute(0, fill).await.unwrap();

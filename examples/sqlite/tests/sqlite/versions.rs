@@ -2,9 +2,9 @@
 
 use bequest::durable::DurableStateMachine;
 use bequest_sqlite::Settings;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::replica::{settings, Replica, NUMBERS};
+use crate::replica::{NUMBERS, Replica, settings};
 
 /// Each line has a transaction, and the answer that the release gave at this version. A `~` stands for 100 letters.
 const LOGS: [(u32, &str); 2] =

@@ -183,10 +183,12 @@ impl Notes {
         if !doubt.is_reported && doubt < self.state_doubt(node) {
             let old = open_report(self, node).cloned();
             self.remove_report(node, snapshot.index.saturating_sub(1));
-            if let Some(report) = old {
-                if report.taken_over.is_some() && doubt != Doubt::NONE && !planted!(RecoveredSnapshotEndsTheWarning) {
-                    self.corruptions.insert(node, Corruption { taken_over: Some(doubt), ..report });
-                }
+            if let Some(report) = old
+                && report.taken_over.is_some()
+                && doubt != Doubt::NONE
+                && !planted!(RecoveredSnapshotEndsTheWarning)
+            {
+                self.corruptions.insert(node, Corruption { taken_over: Some(doubt), ..report });
             }
             set_recovered_from(self, node, doubt.recovered_from);
             let floor = self.rebuilt.entry(node).or_default();

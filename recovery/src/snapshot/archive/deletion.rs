@@ -20,13 +20,13 @@ impl Archive {
         let kept = self.kept();
         self.contents.retain(|name, _| kept.contains(name));
         self.catalogs.retain(|name, _| kept.contains(name));
-        if !self.deletion_disabled {
-            if let (Some(manifests), Some(chunks)) = (&mut self.manifests, &mut self.chunks) {
-                let superfluous = sweep::collect(&self.paths, manifests, chunks, &self.contents);
-                self.frees_names = !superfluous.is_empty();
-                batches.extend(superfluous);
-                self.verified_chunks.retain(|hash| chunks.contains(hash));
-            }
+        if !self.deletion_disabled
+            && let (Some(manifests), Some(chunks)) = (&mut self.manifests, &mut self.chunks)
+        {
+            let superfluous = sweep::collect(&self.paths, manifests, chunks, &self.contents);
+            self.frees_names = !superfluous.is_empty();
+            batches.extend(superfluous);
+            self.verified_chunks.retain(|hash| chunks.contains(hash));
         }
         self.sweep = Some(batches.into());
         self.delete_next();

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{hashes, Archive, Kind, SeenPin};
+use super::{Archive, Kind, SeenPin, hashes};
 use crate::format::path::{self, WalName};
 use crate::format::record::{self, Manifest, Pin, Pointer, SnapshotName};
 use crate::planted;

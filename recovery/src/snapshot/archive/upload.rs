@@ -1,15 +1,15 @@
 //! Uploads a snapshot: first the chunks, then the manifest, then the pointer. Each leader reads every chunk back once.
 
-use std::collections::btree_map::Entry;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 
-use super::{hashes, Archive, ArchiveEvent, Kind};
+use super::{Archive, ArchiveEvent, Kind, hashes};
 use crate::format::catalog::Catalog;
 use crate::format::compression::Chunk;
 use crate::format::entry::Position;
-use crate::format::record::{self, ChunkName, Manifest, Pointer, SnapshotName, FORMAT};
+use crate::format::record::{self, ChunkName, FORMAT, Manifest, Pointer, SnapshotName};
 use crate::planted;
 use crate::zk::ask::Ask;
 use crate::zk::keeper::{Op, Stat};

@@ -5,18 +5,18 @@ mod options;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use object_store::aws::AmazonS3;
 use object_store::path::Path;
 use object_store::{Attribute, GetOptions, GetResult, ObjectStore, ObjectStoreExt, RetryConfig};
 
+use super::Listed;
 use super::activity::Activity;
 use super::backoff::Backoff;
-use super::error::{causes, Fault, LISTED_NAMES_MAX};
+use super::error::{Fault, LISTED_NAMES_MAX, causes};
 use super::secrets::Secrets;
 use super::settings::Settings;
 use super::transport::{Connector, SkipsLongBody};
-use super::Listed;
 use crate::format::pack::ObjectName;
 use crate::format::record::Uuid;
 use crate::store::DELETE_NAMES_MAX;

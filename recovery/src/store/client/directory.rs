@@ -15,10 +15,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::access::{failed, inherit};
+use super::Listed;
 use super::activity::Activity;
 use super::error::{Fault, LISTED_NAMES_MAX};
-use super::Listed;
-use crate::format::pack::{ObjectName, OBJECT_BYTES_MAX};
+use crate::format::pack::{OBJECT_BYTES_MAX, ObjectName};
 use crate::format::record::Uuid;
 
 /// The name of the marker file. Only its existence matters.
@@ -201,7 +201,7 @@ impl Root {
                     let path = self.path.join(entry);
                     match fs::remove_file(&path) {
                         Err(error) if error.kind() != ErrorKind::NotFound => {
-                            return Err(failed("delete", &path)(error))
+                            return Err(failed("delete", &path)(error));
                         }
                         _ => self.activity.progress().note(),
                     }

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use crate::format::pack::{ObjectName, OBJECT_BYTES_MAX};
+use crate::format::pack::{OBJECT_BYTES_MAX, ObjectName};
 
 /// The names in one listing: over 7 TiB of packs.
 pub(super) const LISTED_NAMES_MAX: usize = 1_000_000;
@@ -131,11 +131,16 @@ pub(super) fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item
 /// a limit on the whole text cuts it rather than the remedy.
 fn explain(status: u16, code: Option<&str>, message: Option<&str>) -> String {
     let remedy = match (status, code.unwrap_or_default()) {
-        (_, "NoSuchBucket" | "InvalidBucketName") => "; create the bucket, or check the store's URL and AWS_ENDPOINT_URL",
+        (_, "NoSuchBucket" | "InvalidBucketName") => {
+            "; create the bucket, or check the store's URL and AWS_ENDPOINT_URL"
+        }
         (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch") => "; check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         (_, "ExpiredToken" | "InvalidToken") => "; renew AWS_SESSION_TOKEN and restart the process",
         (_, "RequestTimeTooSkewed") => "; correct this host's clock",
-        (300..400, _) | (_, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" | "InvalidRegion") => "; set AWS_REGION to the bucket's region",
+        (300..400, _)
+        | (_, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" | "InvalidRegion") => {
+            "; set AWS_REGION to the bucket's region"
+        }
         (_, "InvalidIdentityToken" | "ExpiredTokenException") => "; check AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN",
         (_, "InvalidRequest" | "MissingContentMD5") => {
             "; if the bucket has Object Lock, set AWS_CHECKSUM_ALGORITHM=sha256, and otherwise check the encryption settings"

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use reqwest::header::{HeaderMap, AUTHORIZATION};
 use reqwest::Url;
+use reqwest::header::{AUTHORIZATION, HeaderMap};
 
 use super::settings::Settings;
 
@@ -61,7 +61,7 @@ fn between<'a>(text: &'a str, start: &str, end: char) -> Option<&'a str> {
 mod tests {
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

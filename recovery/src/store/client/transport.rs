@@ -9,11 +9,11 @@ use std::io;
 use std::iter::successors;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bequest_security::{parse_authorities, read_file, Refusal};
+use bequest_security::{Refusal, parse_authorities, read_file};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream;
@@ -28,7 +28,7 @@ use tokio::sync::OnceCell;
 
 use super::activity::{Activity, Progress};
 use super::backoff::Backoff;
-use super::error::{causes, Fault};
+use super::error::{Fault, causes};
 use super::secrets::Secrets;
 use crate::format::pack::OBJECT_BYTES_MAX;
 

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use super::query::Query;
-use crate::format::path::{WalName, BUCKET_SEGMENTS};
+use crate::format::path::{BUCKET_SEGMENTS, WalName};
 use crate::wal::place::Place;
 use crate::zk::keeper::Stat;
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::query::Query;
-use crate::format::path::{WalName, BUCKET_SEGMENTS};
+use crate::format::path::{BUCKET_SEGMENTS, WalName};
 use crate::wal::place::Place;
 
 /// The listed segments and end marker of one WAL.
@@ -121,11 +121,7 @@ impl Listing {
     /// Returns the next queries for the WAL `name`. If that WAL needs none, returns those for older WALs.
     fn next_of(&mut self, name: WalName) -> Vec<Query> {
         let queries = self.wals.get_mut(&name).map_or_else(Vec::new, |wal| wal.next(self.covered));
-        if queries.is_empty() {
-            self.next()
-        } else {
-            queries
-        }
+        if queries.is_empty() { self.next() } else { queries }
     }
 
     /// Starts to list older WALs if the listed ones do not reach back far enough.

@@ -52,11 +52,7 @@ impl Window {
             return NARROW;
         }
         let size = self.spare.max(NARROW);
-        if outstanding + size / PARTS <= size {
-            size
-        } else {
-            outstanding
-        }
+        if outstanding + size / PARTS <= size { size } else { outstanding }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The path of an address: what ZooKeeper accepts, and what is probably a typing mistake.
 
-use super::text::{is_blank, unescape, QUOTES};
 use super::AddressError;
+use super::text::{QUOTES, is_blank, unescape};
 
 /// Parses the path of a `zk://` address.
 pub(super) fn typed(text: &str) -> Result<String, AddressError> {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::parse::parse_server;
 use super::Server;
+use super::parse::parse_server;
 
 /// The servers of an ensemble. A standalone server lists none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

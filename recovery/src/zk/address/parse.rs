@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::net::Ipv6Addr;
 
 use super::text::{comment_start, strip_prefix_ignoring_case, trim, unescape, unquoted, without_comment};
-use super::{chroot, Address, AddressError, Credentials, Server, DEFAULT_PORT, EXACT_SCHEME, SCHEME};
+use super::{Address, AddressError, Credentials, DEFAULT_PORT, EXACT_SCHEME, SCHEME, Server, chroot};
 
 const AMBIGUOUS_AT: AddressError = AddressError::Ambiguous {
     why: "the last @ may or may not end a password; give credentials once, with %2F for /, %40 for @ and %23 for #, \

@@ -1,7 +1,7 @@
 //! Opens a session. Every client is created here, so every request passes through a [`Relay`].
 
 use std::fmt;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::Ordering;

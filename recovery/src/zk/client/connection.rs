@@ -2,7 +2,7 @@
 
 use super::config::Config;
 use super::connect::{Expiry, Opened};
-use super::diagnostics::{Diagnostics, AUTH_FAILED};
+use super::diagnostics::{AUTH_FAILED, Diagnostics};
 use super::log_limit::LogLimit;
 use super::new_acl::NewAcl;
 use super::reconfig::follow;
@@ -20,12 +20,12 @@ use super::watchdog::Watchdog;
 use crate::backoff::Backoff;
 use crate::zk::keeper::{Cause, Fault, KeeperEvent, Request};
 use crate::zk::queue::Queue;
-use std::future::{pending, Future};
+use std::future::{Future, pending};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, sleep_until, timeout, Instant};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 use zookeeper_client::{Client, SessionState, StateWatcher};
 
@@ -138,10 +138,10 @@ impl Connection {
             info!(session = self.dispatcher.session().0, cause = end.cause().text, "ZooKeeper session ended");
             self.dispatcher.next_session();
             let search = self.watchdog.reset();
-            if !matches!(end, End::Moved(_)) {
-                if let Some(survey) = &mut self.survey {
-                    survey.restart();
-                }
+            if !matches!(end, End::Moved(_))
+                && let Some(survey) = &mut self.survey
+            {
+                survey.restart();
             }
             if let End::Replaced(opened) | End::Moved(opened) = end {
                 // The new session was opened before the old one ended. A transaction makes it see the old session's
@@ -284,10 +284,10 @@ impl Connection {
                     return end;
                 }
             }
-            if outstanding.len() == 0 {
-                if let Some(faster) = faster.take() {
-                    return End::Moved(faster);
-                }
+            if outstanding.len() == 0
+                && let Some(faster) = faster.take()
+            {
+                return End::Moved(faster);
             }
             // Without a connection, requests stay in our queue. The library would send them on its next connection,
             // even long after their deadlines.

@@ -31,10 +31,10 @@ pub(super) fn follow(ensemble: Ensemble, client: Arc<Client>) -> impl Future<Out
             let changed = async {
                 let Ok((text, _, watcher)) = read.await else { return sleep(RETRY_DELAY).await };
                 let members = Members::parse(&String::from_utf8_lossy(&text), known, ensemble.uses_tls());
-                if members.is_reconfigured {
-                    if let Some(cluster) = ensemble.read_cluster(&client).await {
-                        ensemble.learned().cluster = Some(cluster);
-                    }
+                if members.is_reconfigured
+                    && let Some(cluster) = ensemble.read_cluster(&client).await
+                {
+                    ensemble.learned().cluster = Some(cluster);
                 }
                 ensemble.learned().update(members, server_id(&client), configured);
                 tokio::select! {

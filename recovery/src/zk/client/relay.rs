@@ -27,14 +27,14 @@ mod sasl;
 #[cfg(test)]
 mod tests;
 
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::{pin, Pin};
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 
 use super::diagnostics::Diagnostics;
 use super::transport::Target;

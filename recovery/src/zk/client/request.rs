@@ -4,7 +4,7 @@ use super::diagnostics::AUTH_FAILED;
 use super::watches::Watched;
 use crate::format::record::REQUEST_BYTES_MAX;
 use crate::zk::keeper::{
-    Fault, Op, Outcome, Reason, Refusal, Reply, Request, Stat, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX,
+    Fault, Op, Outcome, PADDING_TRANSACTIONS, Reason, Refusal, Reply, Request, Stat, UNPADDED_BYTES_MAX,
 };
 use std::sync::Arc;
 use zookeeper_client::{
@@ -175,7 +175,7 @@ pub(super) async fn read_together(client: Arc<Client>, reads: Vec<Request>) -> A
 /// Polls [`send_request`] and catches a panic in the library. The panic then ends the request and its session, but not
 /// the connection task.
 pub(super) fn poll_guarded(
-    future: &mut std::pin::Pin<Box<dyn std::future::Future<Output = Answer> + Send>>,
+    future: &mut std::pin::Pin<Box<dyn Future<Output = Answer> + Send>>,
     context: &mut std::task::Context<'_>,
 ) -> std::task::Poll<Answer> {
     let poll = std::panic::AssertUnwindSafe(|| future.as_mut().poll(context));
@@ -229,7 +229,7 @@ fn pad(client: &Client, ops: &[Op]) {
 /// Sends a transaction that changes nothing. It is sent even if the future is dropped.
 pub(super) fn empty_transaction(
     client: &Client,
-) -> impl std::future::Future<Output = Result<Vec<MultiWriteResult>, MultiWriteError>> + Send + '_ {
+) -> impl Future<Output = Result<Vec<MultiWriteResult>, MultiWriteError>> + Send + '_ {
     let mut writer = client.new_multi_writer();
     writer.add_check_version("/", -1).expect("the root is a valid path");
     writer.commit()
@@ -284,11 +284,7 @@ fn check_limits(chroot: &str, ops: &[Op]) -> Result<(), (usize, Reason)> {
 
 /// Bytes that a chroot adds to every path.
 pub(super) fn chroot_bytes(chroot: &str) -> usize {
-    if chroot == "/" {
-        0
-    } else {
-        chroot.len()
-    }
+    if chroot == "/" { 0 } else { chroot.len() }
 }
 
 /// The size of the request that carries `ops`, if the chroot's path has `chroot` bytes (0 without a chroot).

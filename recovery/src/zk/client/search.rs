@@ -5,7 +5,7 @@
 
 use crate::zk::keeper::Fault;
 use std::collections::BTreeMap;
-use std::future::{pending, Future};
+use std::future::{Future, pending};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,15 +15,15 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 use zookeeper_client::{Client, Error};
 
 use super::config::Config;
-use super::connect::{connect, ConnectError, Failure, Opened};
-use super::diagnostics::{Diagnostics, AUTH_FAILED, AUTH_REMEDY};
+use super::connect::{ConnectError, Failure, Opened, connect};
+use super::diagnostics::{AUTH_FAILED, AUTH_REMEDY, Diagnostics};
 use super::learned::{ClusterId, Learned};
 use super::names::Names;
-use super::transport::{rejected, Target};
+use super::transport::{Target, rejected};
 use crate::backoff::Backoff;
 use crate::format::record::{self, Cluster};
 use crate::zk::address::Address;
@@ -107,7 +107,10 @@ impl Ensemble {
     }
 
     /// Opens a session on one server. A server that was not configured must have the same cluster.
-    pub(super) fn open(&self, server: Target) -> impl Future<Output = Result<Opened, Failure>> + Send + 'static {
+    pub(super) fn open(
+        &self,
+        server: Target,
+    ) -> impl Future<Output = Result<Opened, Failure>> + Send + 'static + use<> {
         let this = self.clone();
         async move {
             let opened = Box::pin(connect(&this.config, &this.config.security, server)).await?;

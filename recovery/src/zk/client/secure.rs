@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bequest_security::SecurityError;
-use futures::{stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, Permission};
 
@@ -216,11 +216,7 @@ impl Sessions<'_> {
                 Err(error) => return Err(self.error(&path::live(node), error)),
             }
         }
-        if lacking.is_empty() {
-            Ok(with_others)
-        } else {
-            Err(SecureError::NodesLackCredentials { nodes: lacking })
-        }
+        if lacking.is_empty() { Ok(with_others) } else { Err(SecureError::NodesLackCredentials { nodes: lacking }) }
     }
 
     /// Gives one znode the `wanted` ACL. Returns whether that changed it, and its children.

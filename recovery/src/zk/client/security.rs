@@ -7,7 +7,7 @@ use bequest_security::{ClientTls, EnsembleKind, FileStatus, Reloading, Secret, S
 use tokio::sync::watch;
 
 use super::credentials::Identities;
-use super::kerberos::{check_service, KerberosError};
+use super::kerberos::{KerberosError, check_service};
 use crate::zk::address::{Address, Credentials};
 
 /// TLS and credentials for connections to ZooKeeper.
@@ -145,10 +145,10 @@ pub(super) struct Changes(Option<watch::Receiver<Arc<Identities>>>);
 
 impl Changes {
     pub(super) async fn next(&mut self) {
-        if let Some(receiver) = &mut self.0 {
-            if receiver.changed().await.is_ok() {
-                return;
-            }
+        if let Some(receiver) = &mut self.0
+            && receiver.changed().await.is_ok()
+        {
+            return;
         }
         std::future::pending::<()>().await;
     }

@@ -3,7 +3,7 @@
 use super::diagnostics::Diagnostics;
 use super::new_acl::NewAcl;
 use super::refusals::Refusals;
-use super::request::{chroot_bytes, frame_bytes, poll_guarded, read_together, send_request, Answer};
+use super::request::{Answer, chroot_bytes, frame_bytes, poll_guarded, read_together, send_request};
 use super::siblings::Siblings;
 use super::ticket::Ticket;
 use super::watches::Watches;
@@ -11,7 +11,7 @@ use crate::zk::bundle::Bundle;
 use crate::zk::keeper::{Cause, Op, Outcome, Reply, Request};
 use crate::zk::queue::Parcel;
 use std::collections::VecDeque;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -47,11 +47,7 @@ impl Flight {
 
     /// Its share of the window. A bundle counts as one request, while reads count individually.
     fn weight(&self) -> usize {
-        if self.bundle.is_some() {
-            1
-        } else {
-            self.tickets.len()
-        }
+        if self.bundle.is_some() { 1 } else { self.tickets.len() }
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {

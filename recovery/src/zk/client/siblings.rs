@@ -1,7 +1,7 @@
 //! Decides how many znodes to read in one request.
 
 use crate::format::compression::plain_len;
-use crate::format::path::{number, GROUPS};
+use crate::format::path::{GROUPS, number};
 
 // Half of a session's default window, so that the server works on one request while the client decodes another.
 const TOGETHER_MAX: usize = 64;
@@ -63,7 +63,7 @@ impl Siblings {
 mod tests {
     use super::*;
     use crate::format::compression::compress;
-    use crate::format::path::{GroupPaths, WalName, BUCKET_SEGMENTS};
+    use crate::format::path::{BUCKET_SEGMENTS, GroupPaths, WalName};
 
     #[test]
     fn children_are_read_together_once_several_were_small_and_no_more_when_one_is_large() {

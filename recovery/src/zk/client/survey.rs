@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use futures::future::{join_all, BoxFuture};
 use futures::FutureExt;
-use tokio::time::{sleep, sleep_until, timeout, Instant};
+use futures::future::{BoxFuture, join_all};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use zookeeper_client::{Client, MultiWriteError};
 
 use super::connect::Opened;

@@ -6,8 +6,8 @@ use async_net::TcpStream;
 use bequest_security::dial::race;
 use bequest_security::{ClientTls, Refusal};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use futures_rustls::pki_types::ServerName;
 use futures_rustls::TlsConnector;
+use futures_rustls::pki_types::ServerName;
 
 use super::security::Security;
 use crate::zk::address::Server;

@@ -13,7 +13,7 @@ use std::future::pending;
 use std::pin::Pin;
 use std::time::Duration;
 
-use tokio::time::{sleep, sleep_until, Instant, Sleep};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::connect::Opened;
 use super::search::{Ensemble, Search};

@@ -235,21 +235,13 @@ impl Tree {
                 }
                 let znode = self.nodes.get(path).ok_or(Reason::NoNode)?;
                 same_version(znode, *version)?;
-                if znode.children.is_empty() {
-                    Ok(())
-                } else {
-                    Err(Reason::NotEmpty)
-                }
+                if znode.children.is_empty() { Ok(()) } else { Err(Reason::NotEmpty) }
             }
         }
     }
 
     fn allowed(&self, path: &str) -> Result<(), Reason> {
-        if self.denied(path) {
-            Err(Reason::NoAuth)
-        } else {
-            Ok(())
-        }
+        if self.denied(path) { Err(Reason::NoAuth) } else { Ok(()) }
     }
 
     fn apply_op(&mut self, session: SessionId, op: &Op, zxid: i64) -> Option<Touched> {
@@ -308,10 +300,10 @@ impl Tree {
 
     fn remove(&mut self, path: &str, zxid: i64) -> Touched {
         self.nodes.remove(path);
-        if let Some(parent) = self.parent_mut(path) {
-            if parent.children.remove(name(path)) {
-                parent.count_change_of_children(zxid);
-            }
+        if let Some(parent) = self.parent_mut(path)
+            && parent.children.remove(name(path))
+        {
+            parent.count_change_of_children(zxid);
         }
         Touched { path: path.to_owned(), kind: Kind::Deleted }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::tree::{parent, Kind, Touched};
+use super::tree::{Kind, Touched, parent};
 
 /// The watched paths, by kind of watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,12 +30,12 @@ impl Watches {
         if had_data_watch || had_children_watch {
             fired.push(touched.path.clone());
         }
-        if touched.kind != Kind::Changed {
-            if let Some(parent) = parent(&touched.path) {
-                let was_watched = self.children.remove(parent);
-                if was_watched {
-                    fired.push(parent.to_owned());
-                }
+        if touched.kind != Kind::Changed
+            && let Some(parent) = parent(&touched.path)
+        {
+            let was_watched = self.children.remove(parent);
+            if was_watched {
+                fired.push(parent.to_owned());
             }
         }
         fired

@@ -10,11 +10,11 @@ use bequest_recovery::entry::Position;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber};
 use bequest_recovery::path::WalName;
 use bequest_recovery::reader::Ask;
-use bequest_recovery::record::{self, Pin, SnapshotName, FORMAT};
+use bequest_recovery::record::{self, FORMAT, Pin, SnapshotName};
 use bequest_recovery::writer::Writer;
 use bytes::Bytes;
 
-use super::world::{ballot_of, create, cut, done, World, SESSION, UUID};
+use super::world::{SESSION, UUID, World, ballot_of, create, cut, done};
 
 /// A leader with its WAL writer and its archive.
 pub(crate) struct Keeping {

@@ -7,12 +7,12 @@ use std::io::{self, Cursor, Read, Seek, SeekFrom};
 
 use bequest_recovery::admin::{self, AdminError, Change, GroupView};
 use bequest_recovery::backup::{
-    verify, FileError, FileReader, FileWriter, Item, Metadata, Plan, Random, RestoreError, Restored, Survivor,
+    FileError, FileReader, FileWriter, Item, Metadata, Plan, Random, RestoreError, Restored, Survivor, verify,
 };
 use bequest_recovery::ballot::seal;
 use bequest_recovery::configuration::STATE_BYTES_MAX;
 use bequest_recovery::entry::Entry;
-use bequest_recovery::epoch::{first_index, EPOCH_MAX};
+use bequest_recovery::epoch::{EPOCH_MAX, first_index};
 use bequest_recovery::export::{ObjectStore, StoreError};
 use bequest_recovery::genesis::DEFAULT_LIMITS;
 use bequest_recovery::keeper::{Outcome, Reply, Request};
@@ -21,11 +21,11 @@ use bequest_recovery::replay::{ReplayChunk, ReplayHeader};
 use bequest_recovery::store::{self, Location};
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::export::{collect_from, ready, via};
 use super::stored::{Objects, StoreVia, URL};
-use super::world::{entries, unknown, World, UUID};
+use super::world::{UUID, World, entries, unknown};
 
 const FIXTURE: &[u8] = include_bytes!("../../golden/backup-1.bin");
 const STORE_FIXTURE: &[u8] = include_bytes!("../../golden/backup-1-store.bin");

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use bequest_recovery::archive::ArchiveEvent;
 use bequest_recovery::entry::{EntryHash, Position};
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber};
-use bequest_recovery::path::{number, WalName, BUCKET_SEGMENTS};
+use bequest_recovery::path::{BUCKET_SEGMENTS, WalName, number};
 use bequest_recovery::reader::{Tail, Unlisted};
 use bytes::Bytes;
 
 use super::archive::Keeping;
-use super::world::{create, done, unknown, World, SESSION};
+use super::world::{SESSION, World, create, done, unknown};
 
 /// The number of segments of the first two leaders. The second WAL fills its last bucket, so its end marker needs a new
 /// one.

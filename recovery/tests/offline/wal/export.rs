@@ -6,13 +6,13 @@ use std::task::{Context, Poll, Waker};
 
 use bequest_recovery::admin::{AdminError, Transport};
 use bequest_recovery::entry::{Entry, Position};
-use bequest_recovery::export::{export, ExportError, ObjectStore, Part, Session, Summary};
+use bequest_recovery::export::{ExportError, ObjectStore, Part, Session, Summary, export};
 use bequest_recovery::keeper::{Op, Outcome, Request, SessionNumber};
 use bytes::Bytes;
 
 use super::archive::Keeping;
 use super::stored::Objects;
-use super::world::{create, unknown, World};
+use super::world::{World, create, unknown};
 
 /// A transport that answers immediately.
 pub(crate) struct Via<F>(pub(crate) F, pub(crate) Cell<u64>);

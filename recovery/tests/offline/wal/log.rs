@@ -8,7 +8,7 @@ use bequest_recovery::segment;
 use bequest_recovery::writer::{Writer, WriterEvent};
 use bytes::Bytes;
 
-use super::world::{acknowledged, ballot_of, create, cut, done, entries, unknown, World, UUID};
+use super::world::{UUID, World, acknowledged, ballot_of, create, cut, done, entries, unknown};
 
 #[test]
 fn what_was_appended_is_what_the_successor_reads() {

@@ -4,16 +4,16 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use bequest_recovery::entry::Position;
-use bequest_recovery::export::{salvage, ExportError, Summary};
+use bequest_recovery::export::{ExportError, Summary, salvage};
 use bequest_recovery::keeper::{Outcome, Reply, Request, Stat};
-use bequest_recovery::path::{WalName, BUCKET_SEGMENTS};
+use bequest_recovery::path::{BUCKET_SEGMENTS, WalName};
 use bequest_recovery::reader::{End, Pass, Reader};
 use bequest_recovery::writer::{Writer, WriterEvent};
 use bytes::Bytes;
 
-use super::export::{export_quietly, ready, via, Busy};
+use super::export::{Busy, export_quietly, ready, via};
 use super::stored::Objects;
-use super::world::{acknowledged, cut, done, unknown, World, SESSION};
+use super::world::{SESSION, World, acknowledged, cut, done, unknown};
 
 const FIRST: WalName = WalName { term: 1, node: 1 };
 

@@ -6,7 +6,7 @@ use bequest_recovery::pack::{self, LogPack, ObjectName, Pack, PackError, UploadI
 use bequest_recovery::record::{self, Manifest, RecordError, Uuid};
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const UUID: Uuid = Uuid(*b"0123456789abcdef");
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");

@@ -12,13 +12,13 @@ use bequest_recovery::genesis::DEFAULT_LIMITS;
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request, SessionNumber};
 use bequest_recovery::pack::{self, LogPack, ObjectName, Pack, UploadId};
 use bequest_recovery::path::WalName;
-use bequest_recovery::record::{self, Manifest, Pin, Pointer, SnapshotName, FORMAT};
+use bequest_recovery::record::{self, FORMAT, Manifest, Pin, Pointer, SnapshotName};
 use bequest_recovery::store;
 use bequest_recovery::writer::Writer;
 use bytes::Bytes;
 
-use super::export::{collect_from, ready, via, Exported};
-use super::world::{ballot_of, create, entries, unknown, World, UUID};
+use super::export::{Exported, collect_from, ready, via};
+use super::world::{UUID, World, ballot_of, create, entries, unknown};
 
 pub(crate) const URL: &str = "file:///store";
 
@@ -309,9 +309,9 @@ fn any_one_unreadable_object_is_avoided_or_named() {
                 };
                 assert_eq!(found, expected, "{name}");
                 let what = if is_missing { "missing" } else { "checksum" };
-                assert!(defect
-                    .iter()
-                    .all(|defect| defect.path == format!("{URL}/{name}") && defect.what.contains(what)));
+                assert!(
+                    defect.iter().all(|defect| defect.path == format!("{URL}/{name}") && defect.what.contains(what))
+                );
             }
         }
     }

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 
 use bequest_recovery::ballot::seal;
 use bequest_recovery::entry::{Entry, Position};
-use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup};
+use bequest_recovery::genesis::{NewGroup, cluster_parents, cluster_record};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request, SessionNumber};
 use bequest_recovery::model::{SessionId, ZooModel};
 use bequest_recovery::path::{self, GroupPaths, WalName};
 use bequest_recovery::reader::{Ask, End, Pass, Reader, Tail};
-use bequest_recovery::record::{Ballot, Limits, Uuid, FORMAT};
+use bequest_recovery::record::{Ballot, FORMAT, Limits, Uuid};
 use bequest_recovery::writer::{Writer, WriterEvent};
 use bytes::Bytes;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bequest_recovery::pack;
 
-use super::mock::{self, error, Answer, Mock};
+use super::mock::{self, Answer, Mock, error};
 use super::*;
 
 const FOREVER: Duration = Duration::from_secs(3600);

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use super::mock::{self, error, Answer, Mock, KEY, TOKEN};
+use super::mock::{self, Answer, KEY, Mock, TOKEN, error};
 use super::*;
 
 #[tokio::test]

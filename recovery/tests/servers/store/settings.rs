@@ -2,7 +2,7 @@
 
 use bequest_harness::Authority;
 
-use super::mock::{self, error, Answer, Mock};
+use super::mock::{self, Answer, Mock, error};
 use super::*;
 
 fn with(variables: &[(&str, &str)]) -> Settings {

@@ -10,7 +10,7 @@ use bequest_recovery::zookeeper::{Config, ZooKeeper};
 use tokio::sync::watch;
 
 use super::requests::is_unknown;
-use super::wait::{eventually, TIMEOUT};
+use super::wait::{TIMEOUT, eventually};
 use super::zookeeper::Endpoint;
 
 /// Long enough for a busy machine.

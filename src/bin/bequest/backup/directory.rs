@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest::backup::BackupInfo;
 use bequest_recovery::path::valid_group_name;
 use serde::{Deserialize, Serialize};

@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{ensure, Result};
-use bequest::backup::{self, format_indexes, Entries, EntryKind, LogEntry};
-use serde_json::{json, Value};
+use anyhow::{Result, ensure};
+use bequest::backup::{self, Entries, EntryKind, LogEntry, format_indexes};
+use serde_json::{Value, json};
 
 use crate::options;
 use crate::output::Row;

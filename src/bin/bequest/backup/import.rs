@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest::backup::Imported;
 use bequest::etcd::client::{Client, Error};
 use bequest::etcd::proto::AuthenticateRequest;

@@ -1,14 +1,14 @@
 //! Checks that a group keeps serving without some of its nodes.
 
-use anyhow::{bail, ensure, Context, Result};
-use bequest::monitor::Inspection;
+use anyhow::{Context, Result, bail, ensure};
 use bequest::ReasonCode;
+use bequest::monitor::Inspection;
 use futures::future::join_all;
 use serde_json::Value;
 
 use crate::drill::leader_of;
-use crate::nodes::{can_take_over, Nodes};
-use crate::survivor::{check_group, check_node, AtRisk};
+use crate::nodes::{Nodes, can_take_over};
+use crate::survivor::{AtRisk, check_group, check_node};
 
 /// Returns why the nodes in `stopping` must not be stopped now.
 pub(super) async fn obstacles(nodes: &Nodes<'_>, found: &Inspection, stopping: &[u64]) -> Vec<String> {
@@ -31,10 +31,10 @@ pub(super) async fn obstacles(nodes: &Nodes<'_>, found: &Inspection, stopping: &
             }
         }
     }
-    if obstacles.is_empty() {
-        if let Err(error) = keeps_a_leader(nodes, found, &statuses).await {
-            obstacles.push(format!("{error:#}"));
-        }
+    if obstacles.is_empty()
+        && let Err(error) = keeps_a_leader(nodes, found, &statuses).await
+    {
+        obstacles.push(format!("{error:#}"));
     }
     obstacles
 }

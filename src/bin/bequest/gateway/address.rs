@@ -6,10 +6,10 @@ use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest_security::dial::race;
 use tokio::net::TcpStream;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 /// How long a dial waits for a lookup before it uses the name's previous addresses. The lookup continues, for the next

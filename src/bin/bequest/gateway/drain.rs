@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::sync::{watch, RwLock, RwLockReadGuard};
-use tokio::time::{sleep, timeout, Instant};
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::poll::Poller;
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 
-use anyhow::{anyhow, Context, Result};
+use anyhow::{Context, Result, anyhow};
 use bequest::unstable::listen;
 use listenfd::ListenFd;
 use sd_notify::NotifyState;

@@ -2,32 +2,32 @@
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{anyhow, Context, Result};
+use anyhow::{Context, Result, anyhow};
 use bequest::security::{ClientCredentials, ClientTls};
 use bequest::unstable::Label;
 use bequest_security::Stream;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
-use hyper::client::conn::http1::{handshake, SendRequest};
-use hyper::header::{AUTHORIZATION, HOST};
 use hyper::Request;
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::header::{AUTHORIZATION, HOST};
 use hyper_util::rt::TokioIo;
-use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{timeout, timeout_at, Instant};
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::address::{self, Address};
 use super::identity::Answer;
-use super::report::{is_shutting_down, Check, Claim, Report, Status};
+use super::report::{Check, Claim, Report, Status, is_shutting_down};
 
 /// The time between two polls of a node. On average, half of it is added to the clients' downtime in a failover.
 pub(super) const INTERVAL: Duration = Duration::from_millis(30);

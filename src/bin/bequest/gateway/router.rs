@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::coverage::Coverage;
-use super::decision::{decide, Observations, Standing};
+use super::decision::{Observations, Standing, decide};
 use super::identity::{Answer, Identities, Verdict};
 use super::poll::Poll;
 use super::relay::Upstream;

@@ -142,10 +142,10 @@ impl Target {
             return Err(io::Error::other("no poll has found the group at this address"));
         }
         // A service's own port knows no labels.
-        if checked.source == Some(dialled) {
-            if let Some(label) = checked.label {
-                stream.write_all(&label.preamble()).await?;
-            }
+        if checked.source == Some(dialled)
+            && let Some(label) = checked.label
+        {
+            stream.write_all(&label.preamble()).await?;
         }
         Ok(stream)
     }

@@ -1,8 +1,8 @@
 //! Exports counters that other parts of the program keep.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bequest::etcd::Server;
 use prometheus_client::collector::Collector;

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::http::{header, StatusCode};
-use axum::response::{IntoResponse, Response};
 use axum::Json;
+use axum::extract::{Request, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use tower::ServiceExt;
 
-use super::refusal::Refusal;
 use super::Service;
+use super::refusal::Refusal;
 
 const UNIMPLEMENTED: u16 = 12;
 const UNAVAILABLE: u16 = 14;

@@ -4,23 +4,23 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::{Bytes, HttpBody};
 use axum::extract::rejection::{BytesRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{header, HeaderMap, HeaderName, StatusCode, Uri};
+use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::Json;
-use bequest_storage::{KvCommand, KvPair, KEY_BYTES_MAX, SCAN_PAIRS_MAX};
+use bequest_storage::{KEY_BYTES_MAX, KvCommand, KvPair, SCAN_PAIRS_MAX};
 use percent_encoding::percent_decode_str;
-use serde::de::DeserializeOwned;
 use serde::Deserialize;
-use serde_json::{json, Value};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
-use super::preconditions::{etag, Failed, Preconditions};
-use super::refusal::{put_bytes, Refusal};
+use super::preconditions::{Failed, Preconditions, etag};
+use super::refusal::{Refusal, put_bytes};
 use super::store::Store;
-use super::{unsupported, Service, BODY_BYTES_MAX};
+use super::{BODY_BYTES_MAX, Service, unsupported};
 
 /// The default `limit` of a listing.
 const LIST_DEFAULT: u32 = 1000;

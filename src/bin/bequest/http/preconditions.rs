@@ -115,7 +115,7 @@ fn tags(mut rest: &[u8]) -> Option<Tags> {
 mod tests {
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 
@@ -139,7 +139,7 @@ mod tests {
             let mut expected = Vec::new();
             for _ in 0..rng.random_range(1..5) {
                 let length = rng.random_range(0..6);
-                let opaque: Vec<u8> = b"a0,W/\\\xff".choose_multiple(&mut rng, length).copied().collect();
+                let opaque: Vec<u8> = b"a0,W/\\\xff".sample(&mut rng, length).copied().collect();
                 let tag = Tag { weak: rng.random(), quoted: [b"\"", &opaque[..], b"\""].concat() };
                 text.extend(if tag.weak { "W/" } else { "" }.bytes());
                 text.extend(&tag.quoted);

@@ -19,14 +19,14 @@
 
 use std::time::Duration;
 
-use axum::body::Bytes;
-use axum::http::{header, HeaderName, HeaderValue, StatusCode};
-use axum::response::{IntoResponse, Response};
 use axum::Json;
+use axum::body::Bytes;
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use bequest::limits::BusyCause;
 use bequest::unstable::apply::without_panic_text;
 use bequest::{Leader, ProposeError, ReadError};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::preconditions::etag;
 
@@ -220,8 +220,8 @@ pub(crate) fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bequest::unstable::replica::NodeId;
     use bequest::Addresses;
+    use bequest::unstable::replica::NodeId;
 
     fn leader(node: u64, client: &str) -> Option<Leader> {
         let addresses = Addresses { peer: "h:1".to_owned(), client: client.to_owned() };

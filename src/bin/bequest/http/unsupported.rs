@@ -3,7 +3,7 @@
 //! Ignoring one would acknowledge something other than what the client asked for: a fragment stored as the whole value,
 //! or a write without its condition. Unknown headers pass, because proxies add many.
 
-use axum::http::{header, HeaderMap, StatusCode};
+use axum::http::{HeaderMap, StatusCode, header};
 
 use super::refusal::Refusal;
 

@@ -10,7 +10,7 @@ use super::admin::{Format, LimitOptions};
 use super::cap::RateCap;
 use super::place::Cluster;
 use super::security::Insecure;
-use super::{values, ClientSecurity};
+use super::{ClientSecurity, values};
 
 #[derive(Args)]
 #[command(mut_args(by_source))]

@@ -10,7 +10,7 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Error};
 
-use super::environment::{all_arguments, unknown_variables, variable, Unknown};
+use super::environment::{Unknown, all_arguments, unknown_variables, variable};
 use super::values::may_hold_password;
 
 /// Removes possible passwords from `error`, makes control characters visible, and names the variables involved.

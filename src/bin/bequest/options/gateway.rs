@@ -2,8 +2,8 @@
 
 use clap::Args;
 
-use super::recipes::{endpoints, EndpointList};
-use super::{values, ClientSecurity};
+use super::recipes::{EndpointList, endpoints};
+use super::{ClientSecurity, values};
 
 #[derive(Args)]
 pub(crate) struct Gateway {

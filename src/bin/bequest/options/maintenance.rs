@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use super::admin::Format;
 use super::place::{Cluster, Place};
 use super::time::duration;
-use super::{values, ClientSecurity};
+use super::{ClientSecurity, values};
 
 #[derive(Args)]
 pub(crate) struct Transfer {

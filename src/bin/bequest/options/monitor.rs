@@ -4,8 +4,8 @@ use clap::Args;
 
 use super::admin::{Format, MemberChange};
 use super::place::{Cluster, Place};
-use super::recipes::{endpoints, EndpointList};
-use super::{values, ClientSecurity};
+use super::recipes::{EndpointList, endpoints};
+use super::{ClientSecurity, values};
 
 #[derive(Args)]
 pub(crate) struct Inspect {

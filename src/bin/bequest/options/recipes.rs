@@ -9,10 +9,10 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
+use super::ClientSecurity;
 use super::admin::Format;
 use super::time::duration;
 use super::values;
-use super::ClientSecurity;
 
 #[derive(Subcommand)]
 pub(crate) enum Recipe {

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use bequest::security::{
     ClientCredentials, ClientPort, ClientTls, ClusterAccess, Credentials, HostName, PeerTls, Secret, ServerTls, Tokens,
     ZooKeeperSecurity,

@@ -13,8 +13,8 @@ use bequest::config::{StoreLocation, StoreLocationError};
 use bequest::unstable::endpoint::clean;
 
 pub(crate) use address::{host, http_advertised, http_listen, peer_address};
-pub(crate) use log::{log_filter, log_format, LogFilter, LogFormat};
-pub(crate) use number::{count, first_port, format_size, node_id, node_ids, size, NodeIds};
+pub(crate) use log::{LogFilter, LogFormat, log_filter, log_format};
+pub(crate) use number::{NodeIds, count, first_port, format_size, node_id, node_ids, size};
 
 /// Returns whether `text` looks like a URL with credentials, or a part of one.
 pub(crate) fn may_hold_password(text: &str) -> bool {

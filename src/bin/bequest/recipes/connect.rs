@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest::admin::Admin;
 use bequest::etcd::client::{Builder, Client};
 use bequest::security::ClientCredentials;

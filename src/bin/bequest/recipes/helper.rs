@@ -15,7 +15,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use bequest::etcd::recipes::BootTime;
-use rustix::process::{getppid, kill_process_group, Pid, Signal};
+use rustix::process::{Pid, Signal, getppid, kill_process_group};
 
 use crate::signals;
 

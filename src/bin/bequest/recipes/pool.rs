@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest::etcd::recipes::{Assignment, Pool, TaskInfo};
 use tokio::task::JoinSet;
 use tracing::Instrument;
@@ -15,7 +15,7 @@ use super::supervisor::{End, RestartDelay, Supervisor};
 use crate::keys::Keys;
 use crate::logging::print;
 use crate::options::recipes::{InPool, Supervised, Task, Worker};
-use crate::output::{print_list, Row};
+use crate::output::{Row, print_list};
 
 /// Linux allows 128 KiB in one environment variable.
 const VALUE_BYTES_MAX: usize = 64 << 10;

@@ -4,10 +4,10 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Result;
-use rustix::process::{getpid, kill_process, kill_process_group, Pid, Signal};
+use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 use tokio::sync::watch;
 
-use crate::signals::{Signals, NOTIFYING, STOPPING};
+use crate::signals::{NOTIFYING, STOPPING, Signals};
 
 /// The running commands. Each leads its own process group.
 #[derive(Clone, Default)]

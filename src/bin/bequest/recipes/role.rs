@@ -13,7 +13,7 @@ use super::helper::CANNOT_START;
 use super::supervisor::{End, RestartDelay, Supervisor};
 use crate::keys::Keys;
 use crate::options::recipes::{ListRole, Run};
-use crate::output::{print_list, Row};
+use crate::output::{Row, print_list};
 
 /// How long a withdrawn candidate gives the revocation of its lease, which runs in the background.
 const WITHDRAWAL_TIME: Duration = Duration::from_millis(500);

@@ -9,7 +9,7 @@ use super::connect::{connect, own_name};
 use crate::keys::Keys;
 use crate::logging::write_line;
 use crate::options::recipes::{InService, Presence, Service};
-use crate::output::{print_list, Row};
+use crate::output::{Row, print_list};
 use crate::signals;
 
 pub(super) async fn service(command: Service, keys: &Keys) -> Result<()> {

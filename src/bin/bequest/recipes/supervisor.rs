@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest::etcd::recipes::Claim;
 use bequest_recovery::backoff::Backoff;
-use rustix::fs::{access, Access};
+use rustix::fs::{Access, access};
 
 use super::child::Child;
 use super::relay::Relay;

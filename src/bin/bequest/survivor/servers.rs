@@ -3,12 +3,12 @@
 //! A node uses only the addresses in its own `--zk`. One counts only if it is known to lead to a member of the ensemble
 //! that serves on another host, because any other may be retired, mistyped or foreign.
 
-use anyhow::{bail, Result};
+use anyhow::{Result, bail};
 use bequest::admin::MemberInfo;
 use bequest::unstable::ClientEndpoint;
 use serde_json::Value;
 
-use crate::placement::{hosts_of, is_loopback, Placement};
+use crate::placement::{Placement, hosts_of, is_loopback};
 
 /// A server in a node's `--zk`.
 struct Listed {

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
-use super::simulation::{run, run_plain_queue, Call, Caller, Group, Outcome, Pace, MAX};
+use super::simulation::{Call, Caller, Group, MAX, Outcome, Pace, run, run_plain_queue};
 
 const SEEDS: u64 = 100;
 /// Bounds the duration of a test.

@@ -10,10 +10,10 @@ use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use bequest_storage::{kv_answer, KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, StorageError};
+use bequest_storage::{KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, StorageError, kv_answer};
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 use super::*;
 use crate::replica::{Entries, GroupNumber, LocalGroup};
@@ -307,11 +307,11 @@ fn change(random: &mut StdRng, group: usize, log: Option<&LocalGroup>) -> Persis
         let last = entries.last().index;
         (base < last).then(|| random.random_range(base + 1..=last))
     };
-    if let Some(from) = any(random, &entries) {
-        if random.random_bool(0.15) {
-            persist.truncate_from = Some(from);
-            entries.truncate(from);
-        }
+    if let Some(from) = any(random, &entries)
+        && random.random_bool(0.15)
+    {
+        persist.truncate_from = Some(from);
+        entries.truncate(from);
     }
     let mut end = entries.last();
     for _ in 0..random.random_range(0..6) {
@@ -326,10 +326,10 @@ fn change(random: &mut StdRng, group: usize, log: Option<&LocalGroup>) -> Persis
     if random.random_bool(0.5) {
         persist.hard_state = Some((end.term.max(term), end.index.min(commit + random.random_range(0..9))));
     }
-    if let Some(to) = any(random, &entries) {
-        if random.random_bool(0.1) {
-            persist.compact = entries.position(to);
-        }
+    if let Some(to) = any(random, &entries)
+        && random.random_bool(0.1)
+    {
+        persist.compact = entries.position(to);
     }
     if random.random_bool(0.3) {
         persist.known = Some(replica::Known { term, position: end });

@@ -3,14 +3,14 @@ use std::net::SocketAddr;
 
 use bequest_recovery::keeper::{Keeper, KeeperEvent, Outcome, Reply, Request, RequestId, SessionNumber, Stat, Urgency};
 use bequest_recovery::path;
-use bequest_recovery::record::{seal, Registration, Uuid};
+use bequest_recovery::record::{Registration, Uuid, seal};
 use bequest_security::PeerKey;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::*;
-use crate::driver::inbox::tests::{inbox, Waiting};
+use crate::driver::inbox::tests::{Waiting, inbox};
 use crate::driver::net::listener::listen;
 use crate::driver::net::runtime::IoRuntime;
 use crate::driver::requester::{self, Requester};

@@ -2,7 +2,7 @@
 
 use bequest_recovery::admin::MemberInfo;
 
-use super::report::{Check, Diagnosis, Finding, ASK_AGAIN};
+use super::report::{ASK_AGAIN, Check, Diagnosis, Finding};
 use crate::ops::admin::GroupInfo;
 
 /// What has answered a request for a group's status.

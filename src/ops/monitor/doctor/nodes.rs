@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::report::{Check, Diagnosis, ASK_AGAIN};
+use super::report::{ASK_AGAIN, Check, Diagnosis};
 use crate::ops::monitor::advice::NO_ROUTES_REMEDY;
 
 /// A smaller difference between two nodes is noise.

@@ -8,7 +8,7 @@ use bequest_recovery::address::{Address, Server};
 
 use super::facts::Listing;
 use super::peers;
-use super::server::{connect_all, Answers};
+use super::server::{Answers, connect_all};
 use crate::ops::admin::AdminError;
 use crate::security::ClusterAddress;
 

@@ -1,7 +1,7 @@
 //! Verifies that a group can be recovered through every server, by reading it as a node without a disk would.
 
 use bequest_recovery::admin::{self, GroupView};
-use bequest_recovery::export::{export, export_fallback, ExportError, Summary};
+use bequest_recovery::export::{ExportError, Summary, export, export_fallback};
 
 use super::report::{Check, Finding};
 use super::server::Reached;

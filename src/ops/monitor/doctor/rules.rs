@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::facts::Version;
 use super::release::version;
-use super::report::{no_setting, not_allowed, Check, Finding};
+use super::report::{Check, Finding, no_setting, not_allowed};
 use super::server::Answers;
 use super::timers::{elections, timers};
 

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use bequest_recovery::address::{Address, Server};
 use bequest_recovery::keeper::{Fault, Op, Outcome, Reply, Request};
 use bequest_recovery::segment::ENTRY_BYTES_MAX;
-use bequest_recovery::zookeeper::{accepts_request, four_letter_word, Security, FRAME_BYTES_MAX};
+use bequest_recovery::zookeeper::{FRAME_BYTES_MAX, Security, accepts_request, four_letter_word};
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::facts::Facts;
 use super::names;
-use super::report::{not_allowed, Check, Finding};
+use super::report::{Check, Finding, not_allowed};
 use crate::ops::admin::AdminError;
 use crate::ops::connection::Connection;
 use crate::security::Credentials;

@@ -12,8 +12,7 @@ const OVERSIZE_REMEDY: &str = "raise the limit with `bequest group limits`, with
 const REPORTED_REMEDY: &str = "run it beside a member with a sound state, from which it is rebuilt. If there is none, \
     move its state away and restart it, or keep that state with `bequest group accept ID`. If the replicas have \
     diverged, run `bequest rebuild ID` for it instead";
-const RECOVERED_REMEDY: &str =
-    "start any member that is down, whose state may be sound. Otherwise check the data, and \
+const RECOVERED_REMEDY: &str = "start any member that is down, whose state may be sound. Otherwise check the data, and \
     keep it with `bequest group accept ID` or restore a backup";
 
 pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberInfo]) -> Vec<Finding> {

@@ -6,8 +6,8 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use bequest_recovery::admin::{self, AdminError, GroupView};
-use bequest_recovery::catalog::{total_bytes, Catalog, Extent};
-use bequest_recovery::export::{export, fetch, Defect, ExportError, Part, Route, StoreError};
+use bequest_recovery::catalog::{Catalog, Extent, total_bytes};
+use bequest_recovery::export::{Defect, ExportError, Part, Route, StoreError, export, fetch};
 use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::store::{Location, Reply, Request};
 use futures::TryStreamExt;

@@ -2,7 +2,7 @@
 //!
 //! Shorter timeouts and other session limits affect every client, so they are advised only for a dedicated ensemble.
 
-use super::report::{no_setting, not_allowed, Check, Finding};
+use super::report::{Check, Finding, no_setting, not_allowed};
 use super::server::Answers;
 
 /// The longest wait for a silent leader without a warning. `deploy/zoo.cfg` has 4 s without its launcher.
@@ -118,11 +118,7 @@ fn slow_failover(check: &Check, answers: &Answers, settings: &str, silence_ms: u
 }
 
 fn silence_setting(answers: &Answers) -> &'static str {
-    if answers.mntr.number(LAUNCHER_SILENCE).is_some() {
-        "silenceLimit"
-    } else {
-        "syncLimit"
-    }
+    if answers.mntr.number(LAUNCHER_SILENCE).is_some() { "silenceLimit" } else { "syncLimit" }
 }
 
 /// Judges how often the server has seen an election. Returns `None` for a standalone server.

@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use bequest_recovery::admin::{self, GroupView, MemberInfo};
 use bequest_recovery::entry::Entry;
-use bequest_recovery::export::{export, export_fallback, fetch, ExportError, Part};
+use bequest_recovery::export::{ExportError, Part, export, export_fallback, fetch};
 use bequest_recovery::pack::Pack;
 use bequest_recovery::replay::ReplayPart;
 use bytes::Bytes;
@@ -19,8 +19,7 @@ use crate::ops::store_admin::RETRY_TIME;
 use crate::state_machine::preamble::Preamble;
 use crate::state_machine::version::FIRST_VERSION;
 
-const REMEDY: &str =
-    "keep the nodes' disks until the leader has replaced its snapshots; `bequest status` shows why it \
+const REMEDY: &str = "keep the nodes' disks until the leader has replaced its snapshots; `bequest status` shows why it \
     has not. Until then, only a build that supports that version can recover the group";
 
 /// Returns `None`, and reads nothing, while every running build supports the first version.

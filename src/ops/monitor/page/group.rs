@@ -2,7 +2,7 @@
 
 use std::fmt::{Result, Write};
 
-use super::text::{age, count, latency, size, Escaped};
+use super::text::{Escaped, age, count, latency, size};
 use crate::driver::monitor::failovers::{Failover, Takeover};
 use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, STOPPED_REMEDY, UNREADY_REMEDY};
 use crate::ops::monitor::overview::{GroupOverview, MemberOverview};

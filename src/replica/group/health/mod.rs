@@ -52,8 +52,8 @@ use crate::replica::status::{Divergence, Status};
 use crate::replica::{Digests, NodeId, Now};
 use append_failures::AppendFailures;
 use lag::Lag;
-use peer_reports::PeerReports;
 pub(super) use peer_reports::CAUSE_CHARS_MAX;
+use peer_reports::PeerReports;
 use placement::PlacementHistory;
 // A part of a follower.
 pub(super) use published_probe::PublishedProbe;

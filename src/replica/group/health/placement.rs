@@ -82,10 +82,6 @@ impl PlacementHistory {
     /// `version` is that of the ballot to be sealed.
     pub(crate) fn refine(&self, cx: &Context<'_>, cause: Cause, version: i32) -> Cause {
         let is_placement = self.received.is_some_and(|last| last.version == version && last.is_placement);
-        if cause == Cause::HandOver && is_placement && !cx.config.spread_leaders {
-            Cause::Nearer
-        } else {
-            cause
-        }
+        if cause == Cause::HandOver && is_placement && !cx.config.spread_leaders { Cause::Nearer } else { cause }
     }
 }

@@ -16,10 +16,10 @@ use bequest_recovery::record::{self, Manifest, SnapshotName, Uuid};
 use bequest_recovery::store::{Reply, Request};
 
 use super::store_probe::retry_delay;
+use crate::replica::Now;
 use crate::replica::context::{Context, RoleCall, StorePurpose};
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
-use crate::replica::Now;
 
 /// The delay before a test that has failed, or has proved nothing, is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

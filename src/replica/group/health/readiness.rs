@@ -1,15 +1,15 @@
 //! Decides whether this replica and its peers could lead, and reports this replica's readiness to them.
 
-use super::peer_reports::OwnCondition;
 use super::Health;
+use super::peer_reports::OwnCondition;
 use crate::busy::Busy;
+use crate::replica::NodeId;
 use crate::replica::context::Context;
 use crate::replica::group::integrity::Integrity;
 use crate::replica::group::protocol::role::RoleStatus;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::message::Standing;
 use crate::replica::status::{Need, Readiness, ReplicaRole, Unready};
-use crate::replica::NodeId;
 
 impl Health {
     /// Whether neither a hang nor refused appends keep this node from sealing now.

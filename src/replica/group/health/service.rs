@@ -26,9 +26,10 @@ use std::time::Duration;
 
 use bequest_recovery::planted;
 
-use super::lag;
-use super::service_watch::{grace, is_reachable, Obstacle};
 use super::Health;
+use super::lag;
+use super::service_watch::{Obstacle, grace, is_reachable};
+use crate::replica::NodeId;
 use crate::replica::context::Context;
 use crate::replica::context::Refresh;
 use crate::replica::group::integrity::Integrity;
@@ -36,7 +37,6 @@ use crate::replica::group::protocol::condition::Stall;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::status::service::{Callers, Peer, Peers, Presence};
 use crate::replica::status::{Need, Readiness, ReplicaRole, Unready};
-use crate::replica::NodeId;
 
 /// Returns why this replica's callers are not served, or `None` if they are. Also updates the comparison with its
 /// peers, which load balancers follow.
@@ -114,11 +114,7 @@ impl Evidence<'_> {
         let is_cut_off = matches!(obstacle, Some(Obstacle::LeaderUnreachable(_)))
             || self.protocol.detector().holder_is_unreachable(cx)
             || (is_stuck && self.health.lag.awaits_entries());
-        if is_cut_off {
-            self.holder()
-        } else {
-            None
-        }
+        if is_cut_off { self.holder() } else { None }
     }
 
     /// The node that holds the ballot, as this replica has last read it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bequest_recovery::admin::AdminError;
 
-use super::peer_reports::{PeerReports, NOT_JOINED};
+use super::peer_reports::{NOT_JOINED, PeerReports};
 use super::service_watch::Obstacle;
 use crate::error::Leader;
 use crate::replica::context::Context;
@@ -143,10 +143,10 @@ impl StatusPublisher {
         }
         let mode = if connected { Mode::Recovering } else { Mode::NoKeeper };
         // A failing append may itself break the connection, so only a known cause of a disconnection takes precedence.
-        if let Some(cause) = observed.append_failure {
-            if connected || connection_problem.is_none() {
-                return Health { mode, code: ReasonCode::AppendsFailing, reason: cause.into() };
-            }
+        if let Some(cause) = observed.append_failure
+            && (connected || connection_problem.is_none())
+        {
+            return Health { mode, code: ReasonCode::AppendsFailing, reason: cause.into() };
         }
         if !connected {
             let reason = "no connection to zookeeper; writes wait until it is back";
@@ -226,10 +226,11 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
         health = Health { mode: Mode::Solo, code, reason: reason.into() };
     }
     // A withdrawal is reported only if no standby is left.
-    if health.code == ReasonCode::Ok && !has_standby(cx, observed) {
-        if let Some(reason) = unready_peers(cx, observed, |cause| cause == Unready::Withdrawn) {
-            health.add(ReasonCode::PeerNotReady, &reason);
-        }
+    if health.code == ReasonCode::Ok
+        && !has_standby(cx, observed)
+        && let Some(reason) = unready_peers(cx, observed, |cause| cause == Unready::Withdrawn)
+    {
+        health.add(ReasonCode::PeerNotReady, &reason);
     }
     if let Some(divergence) = observed.integrity.divergence() {
         let members = Vec::from_iter(observed.protocol.info().voters().iter().map(|node| node.0));

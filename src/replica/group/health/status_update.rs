@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::status_publisher::{News, Observed};
-use super::{service, Health};
+use super::{Health, service};
 use crate::replica::context::{Context, Refresh};
 use crate::replica::group::integrity::Integrity;
 use crate::replica::group::protocol::role::{RoleState, RoleStatus};

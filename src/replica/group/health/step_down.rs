@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bequest_recovery::planted;
 
-use super::store_failover::StoreFailover;
 use super::Health;
+use super::store_failover::StoreFailover;
 use crate::replica::context::Context;
 use crate::replica::group::integrity::Integrity;
 use crate::replica::group::protocol::condition::Stall;
 use crate::replica::group::protocol::leader::late_disk;
 use crate::replica::group::protocol::state::Protocol;
-use crate::replica::notice::{first_cause, StepDownCause};
+use crate::replica::notice::{StepDownCause, first_cause};
 use crate::replica::status::Need;
 use crate::replica::{NodeId, Now};
 

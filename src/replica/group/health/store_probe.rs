@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bequest_recovery::backoff::Backoff;
-use bequest_recovery::pack::{ObjectName, Pack, UploadId, PACK_BYTES};
+use bequest_recovery::pack::{ObjectName, PACK_BYTES, Pack, UploadId};
 use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 use bytes::Bytes;

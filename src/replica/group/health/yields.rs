@@ -35,10 +35,6 @@ impl Yields {
     }
 
     fn recent(&self, now: Now) -> u32 {
-        if now.since(self.last_at) < MEMORY {
-            self.count
-        } else {
-            0
-        }
+        if now.since(self.last_at) < MEMORY { self.count } else { 0 }
     }
 }

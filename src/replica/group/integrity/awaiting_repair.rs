@@ -14,7 +14,7 @@ use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall};
 use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::invariants::{self, CHECKS_ALL};
-use crate::replica::group::protocol::role::{by_default, RoleEvent, RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::protocol::role::{RoleEvent, RoleState, STAY, Step, Timers, Transition, by_default};
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::ReplicaRole;
@@ -138,7 +138,7 @@ impl AwaitingRepair {
                 }
             }
             (RoleCall::PeerLive(peer), Outcome::Ok(Reply::Stat(None))) => {
-                return self.peer_is_unable(&shared.protocol, cx, peer)
+                return self.peer_is_unable(&shared.protocol, cx, peer);
             }
             (RoleCall::Pointer, Outcome::Ok(Reply::Stat(Some(stat)))) => {
                 let Some(wait) = &mut shared.integrity.repair_wait else { return STAY };

@@ -10,14 +10,14 @@ use bequest_recovery::planted;
 use bequest_recovery::record::{self, Ballot, Uuid};
 
 use crate::error::GroupError;
-use crate::replica::context::{Context, RoleCall, RETRY};
+use crate::replica::Now;
+use crate::replica::context::{Context, RETRY, RoleCall};
 use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::invariants;
-use crate::replica::group::protocol::role::{by_default, RoleEvent, RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::protocol::role::{RoleEvent, RoleState, STAY, Step, Timers, Transition, by_default};
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::status::ReplicaRole;
-use crate::replica::Now;
 
 #[derive(Debug)]
 pub(crate) struct CheckingDeletion {

@@ -506,11 +506,7 @@ fn is_the_warning(notes: &NotesView, cause: &str) -> bool {
 }
 
 fn once_stored(notes: &NotesView) -> Verdict {
-    if notes.has_unstored_origins() {
-        Verdict::Wait
-    } else {
-        Verdict::Proceed
-    }
+    if notes.has_unstored_origins() { Verdict::Wait } else { Verdict::Proceed }
 }
 
 fn printable(cause: &str) -> String {

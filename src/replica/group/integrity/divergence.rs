@@ -2,9 +2,9 @@
 
 use bequest_recovery::planted;
 
+use super::Integrity;
 use super::notes::Change;
 use super::trust::local_state;
-use super::Integrity;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::state::Protocol;
 

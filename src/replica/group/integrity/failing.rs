@@ -4,13 +4,13 @@ use std::ops::ControlFlow::Break;
 use std::time::Duration;
 
 use crate::error::GroupError;
+use crate::replica::Now;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::invariants::{self, CHECKS_ALL};
-use crate::replica::group::protocol::role::{RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::protocol::role::{RoleState, STAY, Step, Timers, Transition};
 use crate::replica::group::shared::Shared;
 use crate::replica::status::ReplicaRole;
-use crate::replica::Now;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

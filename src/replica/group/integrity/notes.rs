@@ -9,8 +9,8 @@ use bequest_recovery::notes::{Doubt, Failure, Notes};
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 
-use crate::replica::status::{Divergence, Unready};
 use crate::replica::NodeId;
+use crate::replica::status::{Divergence, Unready};
 use crate::state_machine::version::FIRST_VERSION;
 
 /// The report against a state that a more doubtful snapshot has replaced.

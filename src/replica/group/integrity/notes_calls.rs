@@ -3,8 +3,8 @@
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::notes::Notes;
 
-use super::notes::NotesRequest;
 use super::Integrity;
+use super::notes::NotesRequest;
 use crate::replica::context::Refresh;
 use crate::replica::context::{Context, NotesCall};
 use crate::replica::group::health::Health;

@@ -15,7 +15,7 @@ use crate::replica::context::Context;
 use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::invariants::{self, CHECKS_ALL};
 use crate::replica::group::protocol::leader_watch;
-use crate::replica::group::protocol::role::{by_default, RoleEvent, RoleState, Step, Timers, Transition, STAY};
+use crate::replica::group::protocol::role::{RoleEvent, RoleState, STAY, Step, Timers, Transition, by_default};
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{ForwardBody, FreshSnapshot};

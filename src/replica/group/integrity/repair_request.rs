@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
 use bequest_recovery::pack::ObjectName;
-use bequest_recovery::record::{self, Record, SnapshotName, FORMAT};
+use bequest_recovery::record::{self, FORMAT, Record, SnapshotName};
 use bytes::Bytes;
 
-use crate::replica::context::{hint, Context};
-use crate::replica::group::protocol::stored::info::GroupInfo;
 use crate::replica::NodeId;
+use crate::replica::context::{Context, hint};
+use crate::replica::group::protocol::stored::info::GroupInfo;
 
 /// The most objects in a report. One confirmed object suffices for a new snapshot, which replaces all of them.
 const OBJECTS_MAX: usize = 16;

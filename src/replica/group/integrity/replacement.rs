@@ -4,7 +4,7 @@ use std::ops::ControlFlow::Break;
 
 use crate::error::RebuildError;
 use crate::replica::context::Context;
-use crate::replica::group::protocol::role::{RoleEvent, RoleState, Step, Transition, STAY};
+use crate::replica::group::protocol::role::{RoleEvent, RoleState, STAY, Step, Transition};
 use crate::replica::group::shared::Shared;
 use crate::replica::status::{Need, ReplicaRole};
 use crate::replica::{Answer, NodeId, Token};

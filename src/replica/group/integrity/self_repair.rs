@@ -13,11 +13,11 @@
 use bequest_recovery::notes::Failure;
 use bequest_recovery::planted;
 
-use super::notes::Change;
 use super::Integrity;
+use super::notes::Change;
 use crate::error::GroupError;
 use crate::replica::context::Context;
-use crate::replica::group::health::{Health, CAUSE_CHARS_MAX};
+use crate::replica::group::health::{CAUSE_CHARS_MAX, Health};
 use crate::replica::group::protocol::state::Protocol;
 
 impl Integrity {

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::replica::NodeId;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::leader::proposals::propose_no_op;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::message::{ForwardBody, FreshSnapshot};
-use crate::replica::NodeId;
 
 #[derive(Debug)]
 struct Request {

@@ -7,16 +7,16 @@
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 
+use super::Integrity;
 use super::corruption::{CorruptionReports, LocalState};
 use super::notes::Change;
-use super::Integrity;
+use crate::replica::NodeId;
 use crate::replica::context::Context;
 use crate::replica::context::Refresh;
 use crate::replica::group::health::Health;
 use crate::replica::group::protocol::catch_up::Verdict;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::status::Need;
-use crate::replica::NodeId;
 
 pub(super) fn local_state(protocol: &Protocol) -> LocalState {
     let apply = protocol.apply();

@@ -4,9 +4,9 @@ use bequest_recovery::keeper::Request;
 use bequest_recovery::pack::ObjectName;
 use bequest_recovery::record::SnapshotName;
 
+use super::Integrity;
 use super::repair::ReportReader;
 use super::repair_request::ReaderState;
-use super::Integrity;
 use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::state::Protocol;

@@ -1,7 +1,7 @@
 //! Writes into the notes what a step has shown about this replica.
 
-use super::notes::Change;
 use super::Integrity;
+use super::notes::Change;
 use crate::replica::context::Context;
 use crate::replica::group::health::Health;
 use crate::replica::group::protocol::role::RoleStatus;

@@ -9,13 +9,13 @@ use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::pack::ObjectName;
 use bequest_recovery::store::{Reply, Request};
 
+use crate::replica::Now;
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::group::pacing::background_rate::BackgroundRate;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::object_failures::ObjectFailures;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
-use crate::replica::Now;
 
 /// The pause before each round.
 const ROUND_PAUSE: Duration = Duration::from_secs(20);

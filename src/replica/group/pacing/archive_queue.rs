@@ -10,9 +10,9 @@ use bequest_recovery::keeper::{Op, Outcome, Reply, Request, Urgency};
 use bequest_recovery::reader::Ask;
 
 use super::background_rate::{BackgroundRate, Demand, WalSize};
+use crate::replica::Now;
 use crate::replica::context::{Context, Lane, RoleCall};
 use crate::replica::group::protocol::state::Protocol;
-use crate::replica::Now;
 
 /// The requests in flight at full speed.
 pub(crate) const REQUESTS_MAX: usize = 8;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::takeover_bound::TakeoverBound;
 use crate::busy::Busy;
+use crate::replica::Now;
 use crate::replica::context::{Context, RETRY};
 use crate::replica::group::shared::Shared;
-use crate::replica::Now;
 
 /// A limit is reported as the bottleneck for this long after it has delayed or refused a write.
 const BOTTLENECK_TIME: Duration = Duration::from_secs(1);

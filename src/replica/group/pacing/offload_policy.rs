@@ -3,7 +3,7 @@
 //! Long extents keep the catalog short, but a restore must read an extent from its start. The leader therefore adds
 //! packs to its own last log extent, up to a length that grows with the number of extents in the catalog.
 
-use bequest_recovery::catalog::{total_bytes, Catalog, Extent, LOGS_MAX};
+use bequest_recovery::catalog::{Catalog, Extent, LOGS_MAX, total_bytes};
 
 use crate::replica::ENTRY_OVERHEAD;
 
@@ -113,7 +113,7 @@ fn log_bytes(catalog: &Catalog, logs: &[Extent], unpacked_bytes: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use bequest_recovery::entry::Position;
-    use bequest_recovery::pack::{UploadId, PACK_BYTES};
+    use bequest_recovery::pack::{PACK_BYTES, UploadId};
 
     use super::*;
 

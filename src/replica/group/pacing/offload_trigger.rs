@@ -5,7 +5,7 @@
 
 use crate::replica::context::Context;
 use crate::replica::group::protocol::state::Protocol;
-use crate::replica::{Now, ENTRY_OVERHEAD};
+use crate::replica::{ENTRY_OVERHEAD, Now};
 
 /// A WAL of this many packs is left over from an outage or a burst, and does not wait for its age.
 const BACKLOG_PACKS: u64 = 3;

@@ -7,11 +7,11 @@ use bequest_recovery::backoff::Backoff;
 
 use super::background_rate::WalSize;
 use super::early_snapshot::{EarlySnapshot, Growth};
+use crate::replica::Now;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::SnapshotCause;
-use crate::replica::Now;
 
 /// A snapshot is due when the WAL has grown by this many fifteenths of its limit. The WAL then holds two such
 /// intervals.

@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use bequest_recovery::keeper::Urgency;
 use bequest_recovery::reader::Ask;
 
+use crate::replica::Now;
 use crate::replica::context::{Context, RoleCall};
 use crate::replica::group::protocol::state::Protocol;
-use crate::replica::Now;
 
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::role::{RoleEvent, RoleState, Step, STAY};
+use super::role::{RoleEvent, RoleState, STAY, Step};
 use super::state::Protocol;
 use super::writes::forward::Tag;
 use crate::error::{GroupError, ProposeError, ReadError};

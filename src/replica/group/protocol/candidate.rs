@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow::Break;
 
-use bequest_recovery::ballot::{seal_refused, SealRefused};
+use bequest_recovery::ballot::{SealRefused, seal_refused};
 use bequest_recovery::keeper::{Outcome, Refusal, SessionNumber};
 use bequest_recovery::planted;
 use bequest_recovery::reader::{Reader, Tail};
@@ -13,13 +13,13 @@ use super::condition::Condition;
 use super::detector::Cause;
 use super::failover::Failover;
 use super::invariants::{self, CHECKS_ALL};
-use super::role::{by_default, or_await_repair, or_fail, RoleEvent, RoleState, Step, Timers, Transition, STAY};
+use super::role::{RoleEvent, RoleState, STAY, Step, Timers, Transition, by_default, or_await_repair, or_fail};
 use super::state::Protocol;
 use super::stored::ballot::VersionedBallot;
 use crate::error::{GroupError, NodeError};
-use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
+use crate::replica::context::{Context, RETRY, RoleCall, StorePurpose, Usage};
 use crate::replica::group::shared::Shared;
-use crate::replica::liveness::{Claim, AWAITS_STATE_MACHINE};
+use crate::replica::liveness::{AWAITS_STATE_MACHINE, Claim};
 use crate::replica::status::{ReplicaRole, StoreStatus};
 use crate::replica::{Effect, MachineEvent, NodeEffect, Now};
 

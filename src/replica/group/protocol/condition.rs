@@ -34,7 +34,9 @@ pub(crate) enum Condition {
     Restoring { percent: u64, total_mib: u64, phase: &'static str },
     #[error("waiting for the snapshot store: {0}")]
     StoreUnavailable(String),
-    #[error("waiting for a leader to replace unreadable data: {0}; if no node has the state, put the data back or restore a backup")]
+    #[error(
+        "waiting for a leader to replace unreadable data: {0}; if no node has the state, put the data back or restore a backup"
+    )]
     AwaitingRepair(String),
     #[error("rebuilding the state from a snapshot of the leader")]
     Rebuilding,

@@ -15,9 +15,9 @@ use thiserror::Error;
 
 use super::stored::ballot::VersionedBallot;
 use super::stored::info::GroupInfo;
-use crate::replica::context::plan::Again;
 use crate::replica::context::Context;
-use crate::replica::liveness::{Claim, Suspect, SuspicionChange, Verdict, AWAITS_STATE_MACHINE, RESTORE_PROGRESS_MIN};
+use crate::replica::context::plan::Again;
+use crate::replica::liveness::{AWAITS_STATE_MACHINE, Claim, RESTORE_PROGRESS_MIN, Suspect, SuspicionChange, Verdict};
 use crate::replica::status::FailoverCause;
 use crate::replica::{Incarnation, NodeId, Now};
 
@@ -189,11 +189,7 @@ impl FailureDetector {
             self.holder.last_heard + self.silence_timeout(cx, NodeId(ballot.node))
         };
         // Once that time has passed, the decision waits for a verdict or for ZooKeeper.
-        if due > cx.now {
-            Again::At(due)
-        } else {
-            Again::Idle(self.timeout(cx))
-        }
+        if due > cx.now { Again::At(due) } else { Again::Idle(self.timeout(cx)) }
     }
 
     // Timeouts.

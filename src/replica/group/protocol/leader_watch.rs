@@ -5,12 +5,12 @@ use std::ops::ControlFlow::Break;
 use super::condition::Condition;
 use super::detector::{Cause, Decision};
 use super::failover::Failover;
-use super::role::{Step, Timers, Transition, STAY};
+use super::role::{STAY, Step, Timers, Transition};
 use super::state::Protocol;
-use crate::replica::context::plan::Again;
-use crate::replica::context::Context;
-use crate::replica::group::shared::Shared;
 use crate::replica::Now;
+use crate::replica::context::Context;
+use crate::replica::context::plan::Again;
+use crate::replica::group::shared::Shared;
 
 /// Acts on the decision of [`Failover::detect`].
 pub(crate) fn check(shared: &mut Shared, cx: &Context<'_>) -> Step {

@@ -6,7 +6,7 @@
 
 use std::ops::ControlFlow::Break;
 
-use super::role::{Step, Transition, STAY};
+use super::role::{STAY, Step, Transition};
 use super::transitions::CurrentRole;
 use crate::error::GroupError;
 use crate::replica::context::Context;

@@ -3,10 +3,10 @@
 use raft::eraftpb::Message;
 
 use super::state::Protocol;
+use crate::replica::NodeId;
 use crate::replica::context::Context;
 use crate::replica::message::{Body, GroupLast, Hello, RaftBytes};
-use crate::replica::raft::validate::{decode_raft, judge, Holder, Judgement};
-use crate::replica::NodeId;
+use crate::replica::raft::validate::{Holder, Judgement, decode_raft, judge};
 
 /// Tells a peer where the local log ends, and whether this replica has yet to read the WAL.
 pub(crate) fn greet(protocol: &Protocol, cx: &mut Context<'_>, peer: NodeId) {

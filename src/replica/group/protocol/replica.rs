@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use super::condition::Condition;
 use super::leader::late_disk;
-use super::role::{or_fail, HolderNews, RoleEvent, RoleState, Step, Transition, STAY};
-use super::state::{Protocol, CAUGHT_UP_ENTRIES};
+use super::role::{HolderNews, RoleEvent, RoleState, STAY, Step, Transition, or_fail};
+use super::state::{CAUGHT_UP_ENTRIES, Protocol};
 use super::stored::ballot::BallotNews;
 use super::transitions::CurrentRole;
 use super::writes::backlog::Proposal;
@@ -27,14 +27,14 @@ use crate::replica::context::{
 use crate::replica::group::health::Fitness;
 use crate::replica::group::integrity::{rebuild_on_request, replace_corrupt_state};
 use crate::replica::group::shared::Shared;
-use crate::replica::liveness::{Claim, SuspicionChange, Verdict, RESTORE_PROGRESS_MIN};
+use crate::replica::liveness::{Claim, RESTORE_PROGRESS_MIN, SuspicionChange, Verdict};
 use crate::replica::message::{
     EntryDigests, ForwardBody, Heartbeat, RaftBytes, ReplicaReport, StoreCheck, StoreChecked, TransferRequest,
 };
 use crate::replica::status::{Need, ReplicaRole};
 use crate::replica::{
-    Answer, Effect, GroupEffect, GroupInput, GroupNumber, Incarnation, Join, MachineEvent, NodeId, Now, Token,
-    ENTRY_MEMORY,
+    Answer, ENTRY_MEMORY, Effect, GroupEffect, GroupInput, GroupNumber, Incarnation, Join, MachineEvent, NodeId, Now,
+    Token,
 };
 
 /// One group's replica: its current role, and the state that outlives roles.

@@ -7,14 +7,14 @@ use bequest_recovery::keeper::{Outcome, Reason, Refusal, Request, Urgency};
 
 use super::condition::Condition;
 use super::invariants::{self, CHECKS_ALL};
-use super::role::{by_default, RoleEvent, RoleState, Step, Timers, Transition, STAY};
+use super::role::{RoleEvent, RoleState, STAY, Step, Timers, Transition, by_default};
 use super::state::Protocol;
 use super::stored::ballot::VersionedBallot;
 use crate::error::GroupError;
-use crate::replica::context::{Context, RoleCall, RETRY};
+use crate::replica::Now;
+use crate::replica::context::{Context, RETRY, RoleCall};
 use crate::replica::group::shared::Shared;
 use crate::replica::status::ReplicaRole;
-use crate::replica::Now;
 
 #[derive(Debug)]
 pub(crate) struct Resigning {

@@ -21,12 +21,12 @@ use super::failover::Failover;
 use super::invariants::{self, CHECKS_ALL};
 use super::peers;
 use super::role::{
-    by_default, or_await_repair, or_fail, HolderNews, RoleEvent, RoleState, Step, Timers, Transition, STAY,
+    HolderNews, RoleEvent, RoleState, STAY, Step, Timers, Transition, by_default, or_await_repair, or_fail,
 };
 use super::state::Protocol;
 use crate::error::GroupError;
 use crate::replica::context::anchor::{self, Install, Next};
-use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
+use crate::replica::context::{Context, RETRY, RoleCall, StorePurpose, Usage};
 use crate::replica::group::shared::Shared;
 use crate::replica::status::{ReplicaRole, StoreStatus};
 use crate::replica::{MachineEvent, Now};

@@ -13,7 +13,7 @@ use super::stored::hints::RecoveryHints;
 use super::stored::info::GroupInfo;
 use super::stored::snapshots::SnapshotState;
 use super::writes::backlog::{Backlog, Proposal};
-use super::writes::batch::{wal_capacity, ProposalBatch};
+use super::writes::batch::{ProposalBatch, wal_capacity};
 use super::writes::forward::Forwarder;
 use super::writes::waiters::Waiters;
 use crate::busy::Busy;

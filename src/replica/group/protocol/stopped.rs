@@ -1,7 +1,7 @@
 //! A stopped replica rejects every call (I6), until the next join replaces it.
 
 use super::invariants::{self, CHECKS_ALL};
-use super::role::{RoleState, RoleStatus, Step, STAY};
+use super::role::{RoleState, RoleStatus, STAY, Step};
 use super::state::Protocol;
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::context::Context;

@@ -36,7 +36,7 @@ use super::condition::Condition;
 use super::follower::Follower;
 use super::leader::Leader;
 use super::resigning::Resigning;
-use super::role::{or_fail, RoleEvent, RoleState, Step, Transition, STAY};
+use super::role::{RoleEvent, RoleState, STAY, Step, Transition, or_fail};
 use super::starting::Starting;
 use super::stopped::Stopped;
 use crate::replica::context::Context;

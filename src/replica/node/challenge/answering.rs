@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Reply, Request, Urgency};
 use bequest_recovery::path;
-use bequest_recovery::record::{self, Answer, Challenge, ProbeAnswer, ProbeQuestion, Uuid, FORMAT};
+use bequest_recovery::record::{self, Answer, Challenge, FORMAT, ProbeAnswer, ProbeQuestion, Uuid};
 use bytes::Bytes;
 
-use super::{send, Call};
-use crate::replica::context::{hint, Context, Owner};
+use super::{Call, send};
+use crate::replica::context::{Context, Owner, hint};
 use crate::replica::{NodeId, Now};
 
 /// A challenge to this node, which its replicas must answer.
@@ -62,10 +62,10 @@ impl Answering {
         let challenges = path::challenges(cx.config.node.0);
         if changed == challenges {
             self.list(cx);
-        } else if let Some((parent, name)) = changed.rsplit_once('/') {
-            if parent == challenges {
-                read_challenge(cx, name);
-            }
+        } else if let Some((parent, name)) = changed.rsplit_once('/')
+            && parent == challenges
+        {
+            read_challenge(cx, name);
         }
     }
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Reply, Request, Stat};
 use bequest_recovery::path;
-use bequest_recovery::record::{self, Answer, Challenge, ProbeQuestion, Uuid, FORMAT};
+use bequest_recovery::record::{self, Answer, Challenge, FORMAT, ProbeQuestion, Uuid};
 use bytes::Bytes;
 
 use super::wait::Wait;
-use super::{send, Call, Judged};
-use crate::replica::context::{hint, Context};
+use super::{Call, Judged, send};
+use crate::replica::context::{Context, hint};
 use crate::replica::liveness::{Suspect, Verdict};
 use crate::replica::{GroupNumber, NodeId, Now};
 

@@ -7,9 +7,9 @@ use bequest_recovery::keeper::{Outcome, Reason, Reply, Request};
 use bequest_recovery::path;
 use bytes::Bytes;
 
-use super::{send, Call};
-use crate::replica::context::{hint, Context};
+use super::{Call, send};
 use crate::replica::NodeId;
+use crate::replica::context::{Context, hint};
 
 const COUNTER_BITS: u32 = 32;
 

@@ -4,7 +4,7 @@ use std::fs::{self, DirEntry};
 use std::io;
 use std::path::PathBuf;
 
-use crate::directory::{io_error, read_if_there, sync_directory, Directory, Moved, IDENTITY_FILE, LOG, MACHINES};
+use crate::directory::{Directory, IDENTITY_FILE, LOG, MACHINES, Moved, io_error, read_if_there, sync_directory};
 use crate::error::StorageError;
 
 const CONDEMNED_FILE: &str = "condemned-state";

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Once, OnceLock};
 use std::{fmt, fs};
 
-use rocksdb::{Env, InfoLogger, LogLevel, Options, DB};
+use rocksdb::{DB, Env, InfoLogger, LogLevel, Options};
 
 /// If a newer RocksDB than the linked one has opened the database in `dir`, returns its version and the linked one.
 ///

@@ -1,6 +1,6 @@
 //! Deleted keys and deleted states leave no cost behind.
 
-use rocksdb::perf::{set_perf_stats, PerfContext, PerfMetric, PerfStatsLevel};
+use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
 use super::*;
 

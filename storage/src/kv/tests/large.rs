@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::snapshots::fill;
 use super::*;
-use crate::kv::database::pace::{pause, LEVEL_0_FILES_PACED};
+use crate::kv::database::pace::{LEVEL_0_FILES_PACED, pause};
 
 const VALUE_BYTES: usize = 4096;
 const KEYS: usize = 1000;

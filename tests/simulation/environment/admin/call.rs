@@ -1,7 +1,7 @@
 //! Runs a function of `bequest_recovery::admin` one ZooKeeper request at a time.
 
 use std::cell::Cell;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::Pin;
 use std::rc::Rc;

@@ -3,12 +3,12 @@
 use bequest::unstable::replica::Input;
 use bequest_recovery::keeper::{KeeperEvent, SessionNumber};
 use bequest_recovery::model::AttachError;
-use rand::Rng;
+use rand::RngExt;
 
-use super::{Connection, Silence, SELF_EXPIRY, SESSION_TIMEOUT};
+use super::{Connection, SELF_EXPIRY, SESSION_TIMEOUT, Silence};
 use crate::environment::rng::Component;
 use crate::environment::world::{Pid, SimEvent, World};
-use crate::faults::mix::{Micros, MILLI};
+use crate::faults::mix::{MILLI, Micros};
 
 impl World {
     /// Breaks a connection, and the client notices at once. Up to `adrift` requests stay in the server's socket.

@@ -3,11 +3,11 @@
 use bequest::unstable::replica::Input;
 use bequest_recovery::keeper::{KeeperEvent, SessionNumber};
 use bequest_recovery::model::SessionId;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::environment::rng::{Component, SimRng, StreamId};
 use crate::environment::world::{Pid, SimEvent, World};
-use crate::environment::zookeeper::{Silence, SESSION_TIMEOUT};
+use crate::environment::zookeeper::{SESSION_TIMEOUT, Silence};
 use crate::faults::crash::Termination;
 use crate::faults::mix::MILLI;
 

@@ -1,6 +1,6 @@
 //! The definitions of all mixes.
 
-use super::{delay, Administration, Forwarding, Machines, Micros, Mix, StoreMix, Weights, MILLI, SECOND};
+use super::{Administration, Forwarding, MILLI, Machines, Micros, Mix, SECOND, StoreMix, Weights, delay};
 
 /// The default of `bequest serve`. An embedded node has none.
 pub const FAST_TIMEOUT: Option<Micros> = Some(60 * MILLI);

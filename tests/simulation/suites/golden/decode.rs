@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bequest_recovery::compression::plain_record;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Request};
-use bequest_recovery::path::{number, GroupPaths, WalName, GROUPS, NODES};
+use bequest_recovery::path::{GROUPS, GroupPaths, NODES, WalName, number};
 use bequest_recovery::record::{self, Answer, Ballot, Manifest, Pin, Pointer, Record, Registration, Segment};
 use bytes::Bytes;
 
@@ -61,11 +61,7 @@ fn ballot(ballot: &Ballot) -> String {
 
 /// Formats an inclusive range of indexes.
 pub fn span(first: u64, last: u64) -> String {
-    if first == last {
-        first.to_string()
-    } else {
-        format!("{first}..{last}")
-    }
+    if first == last { first.to_string() } else { format!("{first}..{last}") }
 }
 
 /// Whether a request only reads or writes the notes. A transaction that checks just the anchor precedes such a read.

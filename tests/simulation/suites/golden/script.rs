@@ -8,7 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::faults::hold::HoldPoint;
-use crate::faults::mix::{Micros, MILLI, SECOND};
+use crate::faults::mix::{MILLI, Micros, SECOND};
 
 /// A syntax error, or a command that could not be executed.
 #[derive(Debug, PartialEq, Eq)]
@@ -157,11 +157,7 @@ fn nodes(words: &[&str]) -> Option<Vec<u64>> {
 }
 
 fn end(word: &str) -> Option<End> {
-    if word == "zookeeper" {
-        Some(End::ZooKeeper)
-    } else {
-        node(word).map(End::Node)
-    }
+    if word == "zookeeper" { Some(End::ZooKeeper) } else { node(word).map(End::Node) }
 }
 
 fn part(word: &str) -> Option<HoldPoint> {

@@ -17,7 +17,7 @@ use crate::environment::rng::RngStreams;
 use crate::environment::world::{Pid, Place, SimEvent, World};
 use crate::environment::zookeeper::Silence;
 use crate::faults::crash::Termination;
-use crate::faults::mix::{Delay, Micros, Mix, MILLI, QUIET, SECOND};
+use crate::faults::mix::{Delay, MILLI, Micros, Mix, QUIET, SECOND};
 
 /// All latencies are constant, and grow with the distance from the core.
 pub const CALM: Mix = Mix {

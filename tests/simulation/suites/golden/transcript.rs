@@ -15,8 +15,8 @@ use bequest::unstable::replica::{
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, RequestId};
 use bequest_recovery::model::{Change, ZooModel};
 
-use super::decode::{is_about_notes, span, Decoder, Kind};
-use super::line::{push_once, render, EffectText, Importance, Line};
+use super::decode::{Decoder, Kind, is_about_notes, span};
+use super::line::{EffectText, Importance, Line, push_once, render};
 use super::peers;
 use crate::environment::apply_thread::Output;
 use crate::environment::clients::Purpose;

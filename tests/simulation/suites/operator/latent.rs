@@ -7,18 +7,18 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::task::{Context, Poll, Waker};
 
-use bequest::unstable::replica::status::ReplicaRole;
 use bequest::unstable::replica::GroupInput;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::admin::{AdminError, Transport};
-use bequest_recovery::export::{export, ObjectStore, Part, Session, StoreError, Summary};
+use bequest_recovery::export::{ObjectStore, Part, Session, StoreError, Summary, export};
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::model::{SessionId, ZooModel};
 use bequest_recovery::notes::Doubt;
 use bequest_recovery::record::SnapshotName;
 use bequest_recovery::store;
-use rand::Rng;
+use rand::RngExt;
 
-use super::{is_ok, play, Action, Operator, ACTIONS, SETTLES_WITHIN};
+use super::{ACTIONS, Action, Operator, SETTLES_WITHIN, is_ok, play};
 use crate::checkers::corruption::CAUSE;
 use crate::environment::bootstrap;
 use crate::environment::world::Pid;
@@ -155,12 +155,12 @@ fn apply_a_remedy(operator: &mut Operator) {
 pub(super) fn accept_what_no_member_can_repair(operator: &mut Operator) {
     let members = operator.members();
     let is_clean = |node: &u64| operator.world.corruption.as_ref().is_some_and(|corruption| corruption.is_clean(*node));
-    if !members.iter().any(|node| is_clean(node) && !operator.is_reported(*node)) {
-        if let Some(node) = members.into_iter().find(|node| operator.world.notes().has_taken_over(*node)) {
-            operator.log("AcceptTakenOver", node);
-            operator.accept(node);
-            accept_again_after_a_rebuild(operator, node);
-        }
+    if !members.iter().any(|node| is_clean(node) && !operator.is_reported(*node))
+        && let Some(node) = members.into_iter().find(|node| operator.world.notes().has_taken_over(*node))
+    {
+        operator.log("AcceptTakenOver", node);
+        operator.accept(node);
+        accept_again_after_a_rebuild(operator, node);
     }
 }
 

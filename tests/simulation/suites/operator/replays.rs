@@ -1,6 +1,6 @@
 //! Replicas whose state is behind while a divergence ends, because they have restarted or are slow (I11).
 
-use super::{is_ok, place, Action, Operator, SETTLES_WITHIN};
+use super::{Action, Operator, SETTLES_WITHIN, is_ok, place};
 use crate::environment::world::SimEvent;
 use crate::faults::crash::Termination;
 use crate::faults::mix::{MILLI, SECOND};

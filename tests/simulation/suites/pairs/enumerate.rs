@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use super::scenario;
 use crate::environment::world::World;
 use crate::faults::effects::{EffectFault, EffectFaults, Kind, Outcome};
-use crate::{panic_message, setting, THREADS};
+use crate::{THREADS, panic_message, setting};
 
 // The ordinary tests run one in this many pairs. It is prime, so that the sample skips no kind of effect.
 const STRIDE: u64 = 719;
@@ -128,25 +128,29 @@ fn enumerate(stride: u64, wanted: impl Fn(EffectFault, EffectFault) -> bool + Sy
     let (next, all) = (AtomicUsize::new(0), Mutex::new(all));
     std::thread::scope(|scope| {
         for _ in 0..THREADS {
-            scope.spawn(|| loop {
-                let place = next.fetch_add(1, Ordering::Relaxed);
-                let Some(first) = firsts.get(place).copied() else { return };
-                let mut tally = Tally::default();
-                let kinds = run(&[first], &mut tally);
-                let seconds = possible_faults(&kinds, first.effect as usize).filter(|second| wanted(first, *second));
-                let seconds: Vec<EffectFault> = seconds.collect();
-                tally.possible += seconds.len() as u64;
-                // Each first fault has another offset, so that together they cover every second fault.
-                for second in seconds.into_iter().skip((offset + place) % stride as usize).step_by(stride as usize) {
-                    run(&[first, second], &mut tally);
-                }
-                for failure_message in &tally.failure_messages {
-                    eprintln!("{failure_message}");
-                }
-                let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
-                all.merge(tally);
-                if setting("BEQUEST_PROGRESS") == Some(1) && place % 50 == 0 {
-                    eprintln!("{place} of {} first strikes, {} pairs", firsts.len(), all.pairs);
+            scope.spawn(|| {
+                loop {
+                    let place = next.fetch_add(1, Ordering::Relaxed);
+                    let Some(first) = firsts.get(place).copied() else { return };
+                    let mut tally = Tally::default();
+                    let kinds = run(&[first], &mut tally);
+                    let seconds =
+                        possible_faults(&kinds, first.effect as usize).filter(|second| wanted(first, *second));
+                    let seconds: Vec<EffectFault> = seconds.collect();
+                    tally.possible += seconds.len() as u64;
+                    // Each first fault has another offset, so that together they cover every second fault.
+                    for second in seconds.into_iter().skip((offset + place) % stride as usize).step_by(stride as usize)
+                    {
+                        run(&[first, second], &mut tally);
+                    }
+                    for failure_message in &tally.failure_messages {
+                        eprintln!("{failure_message}");
+                    }
+                    let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
+                    all.merge(tally);
+                    if setting("BEQUEST_PROGRESS") == Some(1) && place % 50 == 0 {
+                        eprintln!("{place} of {} first strikes, {} pairs", firsts.len(), all.pairs);
+                    }
                 }
             });
         }

@@ -7,7 +7,7 @@ use crate::environment::forwarding::LONG_TIMEOUT;
 use crate::environment::rng::RngStreams;
 use crate::environment::world::{Pid, SimEvent, World};
 use crate::faults::effects::EffectFault;
-use crate::faults::mix::{Delay, Machines, Micros, Mix, FAST_TIMEOUT, MILLI, QUIET, SECOND};
+use crate::faults::mix::{Delay, FAST_TIMEOUT, MILLI, Machines, Micros, Mix, QUIET, SECOND};
 
 /// All latencies are constant. The WAL is so short that three snapshots are taken, and one of them is collected.
 pub const MIX: Mix = Mix {
@@ -100,17 +100,17 @@ impl World {
             }
             let writes = world.groups[0].clients.acknowledged - before;
             assert!(writes < WRITES, "I8: {writes} writes did not bring about: {what}; {}", world.describe());
-            if world.now >= next {
-                if let Some(leader) = world.leader() {
-                    next = world.now + RETRY;
-                    let follower = world
-                        .pids()
-                        .into_iter()
-                        .find(|pid| world.processes[pid].replicas[0].role() == ReplicaRole::Follower);
-                    match follower.filter(|_| world.groups[0].history.writes.len() % 2 == 1) {
-                        Some(follower) => world.forward_write(0, follower, LONG_TIMEOUT),
-                        None => world.write(0, leader),
-                    }
+            if world.now >= next
+                && let Some(leader) = world.leader()
+            {
+                next = world.now + RETRY;
+                let follower = world
+                    .pids()
+                    .into_iter()
+                    .find(|pid| world.processes[pid].replicas[0].role() == ReplicaRole::Follower);
+                match follower.filter(|_| world.groups[0].history.writes.len() % 2 == 1) {
+                    Some(follower) => world.forward_write(0, follower, LONG_TIMEOUT),
+                    None => world.write(0, leader),
                 }
             }
             false

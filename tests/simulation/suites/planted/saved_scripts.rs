@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use super::*;
 use crate::faults::decisions::Allowed;
 use crate::faults::replay_script::{self, Script, ScriptText};
-use crate::faults::shrink::{class, Shrunk};
+use crate::faults::shrink::{Shrunk, class};
 
 fn named(name: &str) -> Bug {
     *Bug::ALL.iter().find(|bug| format!("{bug:?}") == name).unwrap_or_else(|| panic!("no such bug: {name}"))

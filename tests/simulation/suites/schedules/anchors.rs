@@ -1,7 +1,7 @@
 //! A group is deleted and created again while a node of the old group still runs.
 
-use bequest::unstable::replica::status::ReplicaRole;
 use bequest::GroupError;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::genesis::NewGroup;
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
 use bequest_recovery::model::Change;
@@ -9,7 +9,7 @@ use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::bootstrap;
 use crate::suites::golden::stage::CALM;
 

@@ -1,12 +1,12 @@
 //! ZooKeeper is reachable, but appends fail.
 
-use bequest::unstable::replica::status::ReplicaRole;
 use bequest::ReasonCode;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::model::Change;
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::zookeeper::SESSION_TIMEOUT;
-use crate::faults::mix::{Micros, MILLI, SECOND};
+use crate::faults::mix::{MILLI, Micros, SECOND};
 use crate::suites::golden::stage::CALM;
 
 impl Stage {

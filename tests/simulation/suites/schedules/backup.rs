@@ -6,7 +6,7 @@ use std::io::Cursor;
 use std::task::{Context, Poll, Waker};
 
 use bequest_recovery::admin::{AdminError, Transport};
-use bequest_recovery::backup::{verify, Plan, Random, RestoreError, Restored};
+use bequest_recovery::backup::{Plan, Random, RestoreError, Restored, verify};
 use bequest_recovery::export::{ObjectStore, StoreError};
 use bequest_recovery::genesis::{cluster_parents, cluster_record};
 use bequest_recovery::keeper::{Op, Outcome, Request};

@@ -3,9 +3,9 @@
 use bequest::unstable::replica::status::ReplicaRole;
 use bequest::unstable::replica::{GroupInput, Input, MachineEvent};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::process::number;
 use crate::faults::mix::Mix;
 use crate::setting;

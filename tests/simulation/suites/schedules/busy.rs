@@ -7,9 +7,9 @@ use bequest::unstable::command::Command;
 use bequest::unstable::replica::GroupInput;
 
 use super::store::STORED;
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::machine::{command, key_and_value};
-use crate::faults::mix::{Mix, MILLI, SECOND};
+use crate::faults::mix::{MILLI, Mix, SECOND};
 use crate::suites::golden::stage::CALM;
 
 const ROOMY: Mix = Mix { has_releases: true, proposals_in_flight: (1_000, 1 << 20), ..CALM };

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bequest::{ProposeError, ReasonCode};
 
-use super::{stage, Stage};
-use crate::faults::mix::{Mix, MILLI, SECOND};
+use super::{Stage, stage};
+use crate::faults::mix::{MILLI, Mix, SECOND};
 use crate::suites::golden::stage::CALM;
 
 const CAPPED: Mix = Mix { rate_cap: Some((400, 100)), ..CALM };

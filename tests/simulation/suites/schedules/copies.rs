@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use bequest::unstable::replica::status::ReplicaRole;
 use bequest::unstable::replica::MachineEvent;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest::{GroupError, ReasonCode};
 use bequest_recovery::admin::accept_state;
 use bequest_recovery::catalog::Catalog;
 use bequest_recovery::store::Request;
 
 use super::store::STORED;
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::admin::call::Call;
 use crate::environment::bootstrap;
 use crate::environment::store::is_probe;
 use crate::faults::crash::Termination;
-use crate::faults::mix::{delay, Machines, Mix, MILLI};
+use crate::faults::mix::{MILLI, Machines, Mix, delay};
 
 /// A restore takes over 15 s.
 const SLOW: Mix = Mix { copy_step: Some(delay(400 * MILLI, 400 * MILLI)), ..STORED };

@@ -1,12 +1,12 @@
 //! Candidacy, transfers to a chosen node, and fast timers.
 
-use bequest::unstable::replica::status::ReplicaRole;
 use bequest::unstable::replica::GroupInput::{self, SetCandidate, TransferTo};
 use bequest::unstable::replica::NodeId;
+use bequest::unstable::replica::status::ReplicaRole;
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::network::Block;
-use crate::faults::mix::{Forwarding, Micros, Mix, MILLI, SECOND};
+use crate::faults::mix::{Forwarding, MILLI, Micros, Mix, SECOND};
 use crate::suites::golden::stage::CALM;
 
 const THREE: Mix = Mix { nodes: 3, forwarding: Forwarding::MustSucceed, ..CALM };

@@ -3,7 +3,7 @@
 use bequest::unstable::replica::status::ReplicaRole;
 
 use super::store::STORED;
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::apply_thread::Job;
 use crate::faults::mix::{Machines, Mix};
 use crate::faults::store::Outage;

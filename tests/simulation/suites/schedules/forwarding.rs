@@ -1,10 +1,10 @@
 //! Writes and reads through a follower.
 
-use bequest::unstable::replica::NodeId;
 use bequest::ProposeError;
+use bequest::unstable::replica::NodeId;
 use bytes::Bytes;
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::world::SimEvent;
 use crate::faults::hold::HoldPoint;
 use crate::faults::mix::{Forwarding, Mix};

@@ -1,12 +1,12 @@
 //! A store without room, and what a leader keeps in it for a restoring follower.
 
-use bequest::unstable::replica::status::ReplicaRole;
 use bequest::ReasonCode;
+use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::catalog::total_bytes;
 use bequest_recovery::store::Request;
 
 use super::store::STORED;
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::apply_thread::Job;
 use crate::environment::store::Damage;
 use crate::environment::world::SimEvent;

@@ -3,7 +3,7 @@
 use bequest::unstable::replica::{Input, LinkEvent, NodeId};
 use bequest_recovery::planted;
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::network::Block;
 use crate::environment::world::{Pid, SimEvent};
 use crate::faults::crash::Termination;

@@ -1,6 +1,6 @@
 //! Commands that are logged in parts. The second write of each schedule is a large one.
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::faults::mix::{Forwarding, Mix};
 use crate::suites::golden::stage::CALM;
 

@@ -1,11 +1,11 @@
 //! Leaving, joining again, and rebuilding.
 
+use bequest::ReasonCode;
 use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
 use bequest::unstable::replica::{GroupInput, RebuildError};
-use bequest::ReasonCode;
 
 use super::store::STORED;
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::faults::mix::{Machines, Mix};
 use crate::faults::store::Outage;
 use crate::suites::golden::stage::CALM;

@@ -12,7 +12,7 @@ use bequest::unstable::replica::status::ReplicaRole;
 use super::Stage;
 use crate::checkers::meter::Meter;
 use crate::environment::apply_thread::ApplyThread;
-use crate::faults::mix::{delay, Micros, Mix, MILLI};
+use crate::faults::mix::{MILLI, Micros, Mix, delay};
 use crate::suites::golden::stage::CALM;
 
 /// To ZooKeeper and back.

@@ -1,11 +1,11 @@
 //! An operator deletes the last segments of the WAL, or creates a znode beside them.
 
 use bequest::ReasonCode;
-use bequest_recovery::path::{number, GroupPaths, BUCKET_SEGMENTS};
+use bequest_recovery::path::{BUCKET_SEGMENTS, GroupPaths, number};
 use bytes::Bytes;
 
 use super::store::STORED;
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::bootstrap;
 use crate::faults::mix::Mix;
 use crate::suites::golden::stage::CALM;

@@ -5,9 +5,9 @@ use bequest_recovery::admin::{self, AdminError, Change, GroupView};
 use bequest_recovery::genesis::NewGroup;
 use bequest_recovery::keeper::Request;
 
-use super::{stage, Stage};
-use crate::environment::admin::call::Call;
+use super::{Stage, stage};
 use crate::environment::admin::NEW_UUID;
+use crate::environment::admin::call::Call;
 use crate::environment::bootstrap;
 use crate::faults::mix::{Administration, Forwarding, Mix};
 use crate::suites::golden::stage::CALM;

@@ -1,6 +1,6 @@
 //! A peer that runs an outdated release gets no link. The group serves meanwhile, and recovers once that node is upgraded.
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::faults::mix::Mix;
 use crate::suites::golden::stage::CALM;
 

@@ -8,12 +8,12 @@ use std::task::{Context, Poll, Waker};
 
 use bequest::limits::default_limits;
 use bequest_recovery::admin::{self, AdminError, Change, GroupView, Transport};
-use bequest_recovery::backup::{verify, Plan, Random};
+use bequest_recovery::backup::{Plan, Random, verify};
 use bequest_recovery::ballot::seal;
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::epoch::epoch_of;
 use bequest_recovery::export::{ObjectStore, StoreError};
-use bequest_recovery::genesis::{cluster_parents, cluster_record, NewGroup};
+use bequest_recovery::genesis::{NewGroup, cluster_parents, cluster_record};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request, SessionNumber};
 use bequest_recovery::model::{SessionId, ZooModel};
 use bequest_recovery::path::{self, GroupPaths, WalName};
@@ -24,9 +24,9 @@ use bequest_recovery::writer::Writer;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::bootstrap::{self, CLUSTER};
 use crate::suites::golden::stage::CALM;
 
@@ -130,11 +130,7 @@ impl Name {
             (_, Some(view)) if view.ballot.is_deleted() || view.ballot.is_restoring() => return "nothing",
             (_, Some(view)) => return self.lead(&view),
         };
-        if is_done {
-            done
-        } else {
-            failed
-        }
+        if is_done { done } else { failed }
     }
 
     fn restore(&self, uuid: Uuid) -> bool {
@@ -176,11 +172,7 @@ impl Name {
         let mut writer = Writer::new(paths, view.uuid, &ballot, view.version + 1, tail.last, tail.end, None);
         self.write(writer.append(vec![entry], end).request);
         self.ends.insert(view.uuid.0, end);
-        if epoch_of(end.index) > 0 {
-            "wrote after a restore"
-        } else {
-            "wrote"
-        }
+        if epoch_of(end.index) > 0 { "wrote after a restore" } else { "wrote" }
     }
 
     fn read(&self, view: &GroupView, term: u64) -> Tail {

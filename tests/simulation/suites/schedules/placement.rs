@@ -1,12 +1,12 @@
 //! Leadership placement: when leadership moves towards ZooKeeper, and when it must not.
 
-use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
 use bequest::unstable::replica::GroupInput::{SetCandidate, TransferTo};
 use bequest::unstable::replica::NodeId;
+use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
 
 use super::store::STORED;
-use super::{stage, Stage};
-use crate::faults::mix::{delay, Forwarding, Micros, Mix, MILLI, SECOND};
+use super::{Stage, stage};
+use crate::faults::mix::{Forwarding, MILLI, Micros, Mix, SECOND, delay};
 use crate::faults::store::Outage;
 use crate::suites::golden::stage::CALM;
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use bequest::ReasonCode;
+use bequest::unstable::Service;
 use bequest::unstable::replica::status::ReplicaRole;
 use bequest::unstable::replica::{GroupInput, Input, NodeId, Token};
-use bequest::unstable::Service;
-use bequest::ReasonCode;
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::network::LinkFault;
 use crate::environment::process::Replica;
-use crate::faults::mix::{Mix, MILLI};
+use crate::faults::mix::{MILLI, Mix};
 use crate::suites::golden::stage::CALM;
 
 /// The bound of 8 s, and the time in which calls are checked, in rounds of 250 ms.

@@ -6,7 +6,7 @@ use bequest_recovery::path::GroupPaths;
 use bequest_recovery::store::Request;
 
 use super::store::STORED;
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::bootstrap;
 use crate::environment::store::{Damage, URL};
 use crate::faults::mix::{Mix, SECOND};

@@ -3,7 +3,7 @@
 use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::path::GroupPaths;
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::bootstrap;
 use crate::faults::mix::Mix;
 use crate::suites::golden::stage::CALM;

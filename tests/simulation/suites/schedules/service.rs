@@ -1,9 +1,9 @@
 //! What replicas report to each other: stops, versions and digests.
 
-use bequest::unstable::replica::{Input, MachineEvent};
 use bequest::ReasonCode;
+use bequest::unstable::replica::{Input, MachineEvent};
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::process::number;
 use crate::faults::mix::Mix;
 use crate::suites::golden::stage::CALM;

@@ -3,7 +3,7 @@
 use bequest::unstable::replica::status::ReplicaRole;
 use bequest_recovery::path;
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::faults::mix::{Forwarding, Mix};
 use crate::suites::golden::stage::CALM;
 

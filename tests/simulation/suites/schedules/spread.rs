@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
 use bequest::unstable::replica::GroupInput::{SetCandidate, TransferTo};
 use bequest::unstable::replica::NodeId;
+use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::faults::mix::{Forwarding, Mix};
 use crate::suites::golden::stage::CALM;
 

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use bequest::ReasonCode;
 use bequest::unstable::replica::status::ReplicaRole;
 use bequest::unstable::replica::{GroupInput, Input, MachineEvent};
-use bequest::ReasonCode;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record;
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::bootstrap;
 use crate::environment::process::number;
-use crate::faults::mix::{delay, Machines, Mix, MILLI, SECOND};
+use crate::faults::mix::{MILLI, Machines, Mix, SECOND, delay};
 use crate::suites::golden::stage::CALM;
 
 const PLAIN: Mix = Mix { has_releases: true, ..CALM };

@@ -9,10 +9,10 @@ use bequest_recovery::pack::{ObjectName, Pack};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::store::Request;
 
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::environment::bootstrap;
 use crate::environment::store::{Damage, URL};
-use crate::faults::mix::{delay, Mix, StoreMix, MILLI};
+use crate::faults::mix::{MILLI, Mix, StoreMix, delay};
 use crate::faults::store::Outage;
 use crate::suites::golden::stage::CALM;
 

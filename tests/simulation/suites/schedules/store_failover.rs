@@ -1,10 +1,10 @@
 //! Nodes that cannot write to the snapshot store, alone or together.
 
-use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
 use bequest::ReasonCode;
+use bequest::unstable::replica::status::{FailoverCause, ReplicaRole};
 
 use super::store::STORED;
-use super::{stage, Stage};
+use super::{Stage, stage};
 use crate::faults::mix::SECOND;
 use crate::faults::store::Outage;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::{stage, Stage};
-use crate::faults::mix::{Mix, MILLI, SECOND};
+use super::{Stage, stage};
+use crate::faults::mix::{MILLI, Mix, SECOND};
 use crate::suites::golden::stage::CALM;
 
 const TIME: Mix = Mix { uses_time: true, ..CALM };

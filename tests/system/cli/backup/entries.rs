@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::start_node;
 use crate::support::http::put;
 use crate::support::processes::ProcessCluster;
-use crate::support::program::{check, BEQUEST};
+use crate::support::program::{BEQUEST, check};
 
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 struct Stamped;

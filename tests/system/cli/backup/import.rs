@@ -164,10 +164,9 @@ async fn an_import_says_if_it_could_not_check_for_later_writes() {
     let mut lock_out = Some(["--endpoints".to_owned(), endpoint, "auth".to_owned(), "enable".to_owned()]);
     let job = bequest::backup::ImportJob::new(client, dir.path().join("file")).on_progress(move |_| {
         if let Some(arguments) = lock_out.take() {
-            assert!(std::process::Command::new("etcdctl")
-                .args(arguments)
-                .output()
-                .is_ok_and(|ran| ran.status.success()));
+            assert!(
+                std::process::Command::new("etcdctl").args(arguments).output().is_ok_and(|ran| ran.status.success())
+            );
         }
     });
     assert!(job.run().await.expect("a backup").imported.is_some_and(|imported| imported.may_miss_revisions));

@@ -9,7 +9,7 @@ use bequest_harness::{Process, ProcessBuilder};
 use super::start_node;
 use crate::support::http::put;
 use crate::support::processes::ProcessCluster;
-use crate::support::program::{check, BEQUEST};
+use crate::support::program::{BEQUEST, check};
 use crate::support::wait::TIMEOUT;
 
 /// Runs `script` in `dir`, with temporary files in `dir/tmp`. A pipeline fails if any of its commands does.

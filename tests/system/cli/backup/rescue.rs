@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use bequest_harness::gateway::{bytes, Gateway};
 use bequest_harness::ProcessBuilder;
+use bequest_harness::gateway::{Gateway, bytes};
 use bequest_storage::{LogBatch, Options, Store};
 use serde_json::json;
 
@@ -12,7 +12,7 @@ use super::start_node;
 use crate::support::http::{get_until, put, send};
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{bequest, check, command, run};
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 
 fn rescue(data_dir: &Path, dir: &Path, options: &str) -> ProcessBuilder {
     let rescue = bequest().args(["backup", "--output", "rescued", "--data-dir"]).arg(data_dir);

@@ -17,7 +17,7 @@ use super::{peak_mib, start_node};
 use crate::support::http::{get_until, put};
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{bequest, check, command, json_of, run_until};
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 use crate::support::zookeeper::ZooKeeper;
 
 /// A group with a store in a directory. Its WAL is offloaded after every few values.

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use bequest::etcd::proto::watch_request::RequestUnion;
-use bequest::etcd::proto::{path, LeaseKeepAliveRequest, RangeRequest, WatchCreateRequest, WatchRequest};
-use bequest_harness::gateway::{bytes, text, Gateway};
+use bequest::etcd::proto::{LeaseKeepAliveRequest, RangeRequest, WatchCreateRequest, WatchRequest, path};
+use bequest_harness::gateway::{Gateway, bytes, text};
 use prost::Message;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 
 use bequest_harness::{Authority, Close, Framing, Proxy};
 
-use super::{assert_is_open, assert_is_reset, Gateway, PATIENT};
+use super::{Gateway, PATIENT, assert_is_open, assert_is_reset};
+use crate::support::TestResult;
 use crate::support::http::{ask, get_until, put, send};
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{address, check, command, json_of};
-use crate::support::wait::{eventually, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually};
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 pub(super) const OTHER_GROUP: &str = "it belongs to another group";
 const UNREACHED: &str = "cannot fail over to a member that no endpoint reaches";

@@ -12,18 +12,18 @@ use bequest::etcd::client::Client;
 use bequest::etcd::proto::PutRequest;
 use bequest_harness::{Framing, Proxy};
 use futures::future::join_all;
-use rustix::net::{recvmsg, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{assert_is_open, assert_is_reset, gateway, list, response_on, status_on, Gateway, PATIENT};
+use super::{Gateway, PATIENT, assert_is_open, assert_is_reset, gateway, list, response_on, status_on};
+use crate::support::TestResult;
 use crate::support::embedded::within;
-use crate::support::http::{get_until, send, Answer};
+use crate::support::http::{Answer, get_until, send};
 use crate::support::processes::ProcessCluster;
 use crate::support::program::address;
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 /// The head of a write whose body is one byte.
 const PUT: &[u8] = b"PUT /kv/key HTTP/1.1\r\nHost: node\r\nContent-Length: 1\r\n\r\n";

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 
 use bequest_harness::{Close, Process};
 
-use super::identity::{forward, OTHER_GROUP};
-use super::{assert_is_reset, Gateway};
+use super::identity::{OTHER_GROUP, forward};
+use super::{Gateway, assert_is_reset};
 use crate::support::http::put;
 use crate::support::processes::ProcessCluster;
-use crate::support::program::{address, probe_failure, BEQUEST};
+use crate::support::program::{BEQUEST, address, probe_failure};
 use crate::support::wait::TIMEOUT;
-use crate::support::{skipped, TestResult};
+use crate::support::{TestResult, skipped};
 
 const WITH_FILES: &str = r#"mount --bind "$0/hosts" /etc/hosts && mount --bind "$0/nsswitch.conf" /etc/nsswitch.conf &&
     RESOLV_MULTI=on exec "$@""#;

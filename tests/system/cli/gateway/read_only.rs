@@ -4,15 +4,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bequest::unstable::Label;
-use tokio::io::{copy_bidirectional, AsyncWriteExt};
+use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{response_on, Gateway};
-use crate::support::embedded::within;
-use crate::support::http::{get_until, send, Answer};
-use crate::support::processes::ProcessCluster;
-use crate::support::wait::{eventually, require, TIMEOUT};
+use super::{Gateway, response_on};
 use crate::support::TestResult;
+use crate::support::embedded::within;
+use crate::support::http::{Answer, get_until, send};
+use crate::support::processes::ProcessCluster;
+use crate::support::wait::{TIMEOUT, eventually, require};
 
 const WRITER: &str = "writer-0123456789abcdef";
 const READER: &str = "reader-0123456789abcdef";

@@ -1,18 +1,18 @@
 //! What passes through the gateway, with plain sockets as an embedded service's own ports.
 
+use bequest::Node;
 use bequest::admin::GroupBuilder;
 use bequest::config::HttpPort;
-use bequest::Node;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{assert_is_reset, list, Gateway, CLOSING, PATIENT};
-use crate::support::embedded::{leads, within, Cluster, ELECTION_TIMEOUT, GROUP};
+use super::{CLOSING, Gateway, PATIENT, assert_is_reset, list};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, ELECTION_TIMEOUT, GROUP, leads, within};
 use crate::support::processes::ProcessCluster;
 use crate::support::program::address;
 use crate::support::sum::Sum;
-use crate::support::wait::{eventually, TIMEOUT};
-use crate::support::TestResult;
+use crate::support::wait::{TIMEOUT, eventually};
 
 async fn listener() -> TestResult<TcpListener> {
     Ok(TcpListener::bind(address()).await?)

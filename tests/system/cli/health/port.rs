@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use bequest_harness::gateway::{bytes, Gateway};
+use bequest_harness::gateway::{Gateway, bytes};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -12,7 +12,7 @@ use crate::cli::etcd::etcdctl;
 use crate::support::http::{get_until, send};
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::check;
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_fails_no_write_and_ends_no_watch() {

@@ -3,11 +3,11 @@
 use bequest::admin::GroupBuilder;
 use bequest::config::HttpPort;
 
-use super::{address_on, can_stop, HOSTS};
-use crate::support::embedded::{leads, Cluster, ELECTION_TIMEOUT, GROUP};
+use super::{HOSTS, address_on, can_stop};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, ELECTION_TIMEOUT, GROUP, leads};
 use crate::support::program::{check, command, run_until};
 use crate::support::sum::Sum;
-use crate::support::TestResult;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_group_of_a_host_is_checked_and_moved() -> TestResult {

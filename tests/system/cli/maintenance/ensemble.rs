@@ -2,8 +2,8 @@
 
 use bequest_harness::{Ensemble, ZooKeeperServer};
 
-use super::{address_on, can_stop, move_to_own_hosts, PATIENT};
-use crate::support::processes::{settled, Member};
+use super::{PATIENT, address_on, can_stop, move_to_own_hosts};
+use crate::support::processes::{Member, settled};
 use crate::support::program::{check, command, init};
 
 #[tokio::test(flavor = "multi_thread")]

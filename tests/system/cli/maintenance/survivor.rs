@@ -1,7 +1,7 @@
 //! The commands do not leave a group to a node that is healthy, but could not keep serving.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bequest::config::HttpPort;
 use bequest::limits::default_limits;
@@ -9,12 +9,12 @@ use bequest::{Limits, ReasonCode, TypedStateMachine};
 use bequest_harness::{StoreKind, TestStore};
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{address_on, can_stop, move_to_own_hosts, HOSTS, PATIENT};
-use crate::support::embedded::{await_status, group_of, leads, Cluster, ELECTION_TIMEOUT, GROUP};
+use super::{HOSTS, PATIENT, address_on, can_stop, move_to_own_hosts};
+use crate::support::embedded::{Cluster, ELECTION_TIMEOUT, GROUP, await_status, group_of, leads};
 use crate::support::processes::{ProcessCluster, SMALL};
 use crate::support::program::{check, command, run_until};
 use crate::support::small_disk::SmallDisk;
-use crate::support::{skipped, TestResult};
+use crate::support::{TestResult, skipped};
 
 /// Waits until `can-stop` refuses to stop node 1, which leads, and checks that no command moves the leadership.
 async fn node_2_is_refused(zk: &str, cause: &str) {

@@ -1,8 +1,8 @@
 //! `/health?balancer` on embedded nodes: a node that serves a group fails it only while its peer passes.
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bequest::admin::GroupBuilder;
 use bequest::config::HttpPort;
@@ -10,10 +10,10 @@ use bequest::{MachineError, Node, Restore, Snapshot, StateMachine, Typed};
 use bytes::Bytes;
 use tokio::sync::Mutex;
 
-use crate::support::embedded::{await_status, leads, within, Cluster, ELECTION_TIMEOUT, GROUP};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, ELECTION_TIMEOUT, GROUP, await_status, leads, within};
 use crate::support::http::get_until;
 use crate::support::sum::Sum;
-use crate::support::TestResult;
 
 const OTHER: &str = "other";
 

@@ -2,13 +2,13 @@
 
 use std::process::Stdio;
 
-use base64::prelude::{Engine, BASE64_STANDARD};
-use serde_json::{json, Value};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-use crate::support::wait::{eventually, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually};
 
 const FLAGS: [&str; 11] = [
     "--headless",

@@ -9,11 +9,11 @@ use bequest::monitor::Severity;
 use bequest_harness::{Ensemble, Installation, ProcessBuilder, ZooKeeperServer};
 use bequest_recovery::record::{self, Manifest};
 use serde_json::Value;
-use tokio::io::{copy, sink, AsyncReadExt};
+use tokio::io::{AsyncReadExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
-use super::{write_until_two_snapshots, SMALL_LIMITS};
+use super::{SMALL_LIMITS, write_until_two_snapshots};
 use crate::support::http::{get_until, send};
 use crate::support::noise::noise;
 use crate::support::processes::ProcessCluster;
@@ -145,13 +145,7 @@ async fn slowly(rest: Rest) -> Rest {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_request_size_is_checked_despite_a_timeout() {
     static STALLED: AtomicBool = AtomicBool::new(false);
-    let once = || async {
-        if STALLED.swap(true, Ordering::Relaxed) {
-            Rest::Forward
-        } else {
-            Rest::Discard
-        }
-    };
+    let once = || async { if STALLED.swap(true, Ordering::Relaxed) { Rest::Forward } else { Rest::Discard } };
     through_proxy(once, 0).await.has("ok", "request_size", &["1048575"]);
     assert!(STALLED.load(Ordering::Relaxed));
 }

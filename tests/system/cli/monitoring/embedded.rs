@@ -3,8 +3,8 @@
 use std::future::IntoFuture;
 use std::sync::Arc;
 
-use axum::routing::{any, get};
 use axum::Router;
+use axum::routing::{any, get};
 use bequest::admin::GroupBuilder;
 use bequest::config::HttpPort;
 use bequest::security::{ClientPort, ServerTls, Tokens};
@@ -14,12 +14,12 @@ use bytes::Bytes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Barrier;
 
-use crate::support::embedded::{await_status, leads, within, Cluster, ELECTION_TIMEOUT, GROUP};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, ELECTION_TIMEOUT, GROUP, await_status, leads, within};
 use crate::support::http::{get_until, send};
 use crate::support::program::{address, check, command, run};
 use crate::support::sum::Sum;
 use crate::support::wait::{eventually, require};
-use crate::support::TestResult;
 
 const CALL: &str = "NodeBuilder::http";
 const READY: [u16; 3] = [200; 3];

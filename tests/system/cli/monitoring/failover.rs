@@ -7,11 +7,11 @@ use bequest_harness::{Ensemble, ZooKeeperServer};
 
 use super::doctor::Findings;
 use crate::cli::gateway::Gateway;
+use crate::support::TestResult;
 use crate::support::http::get_until;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{address, check, command, run_until};
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_lists_other_members_is_named() -> TestResult {

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use bequest_harness::Process;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use super::{write_until_two_snapshots, SMALL_LIMITS};
+use super::{SMALL_LIMITS, write_until_two_snapshots};
 use crate::support::http::{get_until, put, send};
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{address, check};

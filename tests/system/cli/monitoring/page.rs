@@ -4,7 +4,7 @@ use bequest::Node;
 
 use super::browser::Browser;
 use super::metrics::scrape_until;
-use super::{write_until_two_snapshots, SMALL_LIMITS};
+use super::{SMALL_LIMITS, write_until_two_snapshots};
 use crate::support::http::send;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{check, command};

@@ -1,6 +1,6 @@
 //! `bequest doctor` on an ensemble whose servers verify each other's certificates by reverse DNS.
 
-use bequest_harness::{four_letter_word, Authority, Ensemble, Issued, ZooKeeperServer};
+use bequest_harness::{Authority, Ensemble, Issued, ZooKeeperServer, four_letter_word};
 
 use crate::support::program::{check, command, init};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bequest::admin::{Admin, GroupBuilder};
 use bequest::election::ElectionError;
-use bequest::monitor::{drill, DrillError};
+use bequest::monitor::{DrillError, drill};
 use bequest::{Bytes, Group, MachineError, Node, ReasonCode, Recovered, Restore, RowChange, Snapshot, StateMachine};
 use bequest_storage::{KvCommand, KvMachine, KvOptions, Options, Store};
 use futures::future::join_all;

@@ -1,8 +1,8 @@
 //! `bequest status`.
 
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use super::{write_until_two_snapshots, SMALL_LIMITS};
+use super::{SMALL_LIMITS, write_until_two_snapshots};
 use crate::support::http::send;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{check, command, json_of, run_until};

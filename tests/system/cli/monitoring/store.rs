@@ -4,10 +4,10 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::metrics::{assert_valid, scrape_until, value};
-use super::{write_until_two_snapshots, SMALL_LIMITS};
+use super::{SMALL_LIMITS, write_until_two_snapshots};
 use crate::support::http::{get_until, send};
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{check, command};

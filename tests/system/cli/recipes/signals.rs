@@ -3,11 +3,11 @@
 use bequest::etcd::client::prefix_end;
 use bequest::etcd::proto::DeleteRangeRequest;
 use bequest_harness::{Process, ProcessBuilder};
-use rustix::process::{kill_process, Pid, Signal};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::Jobs;
 use crate::support::program::check;
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 
 /// Prints each signal, and then its process ID once it handles them.
 ///

@@ -11,9 +11,9 @@ use bequest::{
 use bequest_harness::Process;
 use bytes::Bytes;
 
-use super::{commands, RUNBOOK};
-use crate::support::program::{check, command, json_of, BEQUEST};
-use crate::support::wait::{eventually, TIMEOUT};
+use super::{RUNBOOK, commands};
+use crate::support::program::{BEQUEST, check, command, json_of};
+use crate::support::wait::{TIMEOUT, eventually};
 use crate::support::zookeeper::ZooKeeper;
 
 pub(super) const TITLE: &str = "Recover from a poison command\n";

@@ -5,24 +5,24 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use axum::routing::get;
+use bequest::Admin;
 use bequest::admin::{AdminError, BootstrapError, GroupBuilder};
 use bequest::config::HttpPort;
 use bequest::etcd::{self, Etcd};
 use bequest::security::{ClientCredentials, ClientTls, ClusterAccess, ClusterAddress, Credentials, ZooKeeperSecurity};
-use bequest::Admin;
-use bequest_harness::{free_address, Authority, ZooKeeperServer};
-use bequest_recovery::record::{open, seal, Cluster as ClusterRecord};
+use bequest_harness::{Authority, ZooKeeperServer, free_address};
+use bequest_recovery::record::{Cluster as ClusterRecord, open, seal};
 use tokio::net::TcpListener;
 
 use super::raw::{self, assert_has, exchange, http};
 use super::secret::{new_secret, use_secret};
 use super::setup::open_cluster;
-use crate::support::embedded::{group_of, leads, Cluster, GROUP};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, GROUP, group_of, leads};
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{check, command, refused, run, run_until};
 use crate::support::wait::{eventually, require};
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 fn beyond_loopback(url: &str) -> String {
     url.replace("127.0.0.1", "0.0.0.0")

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use bequest_harness::{Authority, Issued, Node};
 
 use super::raw::{self, assert_closed, assert_has, exchange, http, stall};
-use super::setup::{assert_no_secret_is_logged, open_cluster, secured_cluster, READER, WRITER};
+use super::setup::{READER, WRITER, assert_no_secret_is_logged, open_cluster, secured_cluster};
 use crate::support::processes::REDIRECTING;
 use crate::support::wait::{eventually, require};
 use crate::support::zookeeper::ZooKeeper;

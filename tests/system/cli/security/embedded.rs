@@ -6,14 +6,14 @@ use bequest::admin::{AdminError, GroupBuilder};
 use bequest::backup::{BackupJob, RestoreJob};
 use bequest::config::StoreSettings;
 use bequest::election::LeaderDetector;
-use bequest::monitor::{doctor_with_read_limit, Severity};
+use bequest::monitor::{Severity, doctor_with_read_limit};
 use bequest::security::{ClientTls, ClusterAddress, Credentials, ZooKeeperSecurity};
 use bequest::{Admin, KvClient, Node};
-use bequest_harness::{free_address, Authority, TestStore, ZooKeeperServer};
+use bequest_harness::{Authority, TestStore, ZooKeeperServer, free_address};
 
+use crate::support::TestResult;
 use crate::support::wait::TIMEOUT;
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 /// A cluster that only its owner can reach: the port needs TLS, the znodes a password, and an S3 store a key.
 struct Tenant {

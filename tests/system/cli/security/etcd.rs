@@ -6,16 +6,16 @@ use bequest::etcd::client::Client;
 use bequest::etcd::proto::RangeRequest;
 use bequest::etcd::{self, Etcd, ServerConfig};
 use bequest::limits::default_limits;
-use bequest::security::{with_login, ClientPort, PeerTls, ServerTls, Tokens};
+use bequest::security::{ClientPort, PeerTls, ServerTls, Tokens, with_login};
 use bequest::{Admin, Node};
 use bequest_harness::{Authority, Issued};
 use tokio::net::TcpListener;
 
 use super::raw::{self, assert_has, exchange, http};
-use super::setup::{assert_no_secret_is_logged, open_cluster, secured_cluster, READER, WRITER};
+use super::setup::{READER, WRITER, assert_no_secret_is_logged, open_cluster, secured_cluster};
 use crate::cli::etcd::etcdctl;
 use crate::support::program::{self, check, run, run_until};
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{TIMEOUT, eventually, require};
 use crate::support::zookeeper::ZooKeeper;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use bequest_recovery::zookeeper::Identities;
 use bequest_security::TokenTable;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::net::TcpListener;
 
 use crate::support::processes::Member;

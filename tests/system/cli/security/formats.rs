@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bequest::security::{Access, ClientCredentials, ServerTls, Tokens};
 use bequest_harness::Authority;
 use bequest_recovery::zookeeper::Identities;
 use bequest_security::parse_authorities;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use rand::{RngExt, SeedableRng};
 use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
 
 use super::certificates::fixture;
 use super::raw::assert_has;

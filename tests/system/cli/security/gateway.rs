@@ -2,10 +2,10 @@
 
 use bequest_harness::Authority;
 
-use super::setup::{secured_cluster, READER};
+use super::setup::{READER, secured_cluster};
 use crate::cli::gateway::Gateway;
-use crate::support::wait::{eventually, TIMEOUT};
 use crate::support::TestResult;
+use crate::support::wait::{TIMEOUT, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_passes_through_and_the_gateway_needs_only_read_access() -> TestResult {

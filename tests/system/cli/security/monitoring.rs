@@ -1,6 +1,6 @@
 //! The operator's commands on nodes that require TLS and a token.
 
-use super::setup::{secured_cluster, status, READER, WRITER};
+use super::setup::{READER, WRITER, secured_cluster, status};
 use crate::cli::maintenance::move_to_own_hosts;
 use crate::support::program::{check, command, run_until};
 

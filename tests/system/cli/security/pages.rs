@@ -1,13 +1,13 @@
 //! Requests as a browser sends them for a foreign page, to ports without credentials.
 
-use axum::routing::post;
 use axum::Router;
-use bequest::security::{guard, ClientPort};
+use axum::routing::post;
+use bequest::security::{ClientPort, guard};
 use tower::ServiceExt;
 
 use super::raw::{self, assert_has, exchange, http};
-use crate::support::processes::ProcessCluster;
 use crate::support::TestResult;
+use crate::support::processes::ProcessCluster;
 
 const PAGE: &str = "Origin: https://page.example";
 

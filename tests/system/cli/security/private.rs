@@ -4,10 +4,10 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use crate::support::TestResult;
 use crate::support::processes::{ProcessCluster, SMALL};
 use crate::support::wait::{eventually, require};
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 fn mode(path: &Path) -> u32 {
     path.metadata().expect("it exists").permissions().mode() & 0o777

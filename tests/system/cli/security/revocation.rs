@@ -4,10 +4,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::raw::{self, assert_has, exchange, http};
 use super::setup::{READER, WRITER};
+use crate::support::TestResult;
 use crate::support::embedded::within;
 use crate::support::processes::ProcessCluster;
 use crate::support::wait::{eventually, require};
-use crate::support::TestResult;
 
 const DEMOTED: &str = "demoted-s3cr3t-0123456789";
 /// `secret` in Base64.

@@ -3,23 +3,23 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use bequest::Admin;
 use bequest::admin::GroupBuilder;
 use bequest::config::HttpPort;
 use bequest::security::{Access, ClientCredentials, ClientTls, ClusterAddress, Credentials, EnsembleKind, Secret};
-use bequest::Admin;
-use bequest_harness::{free_address, HttpClient, Process, ZooKeeperServer};
+use bequest_harness::{HttpClient, Process, ZooKeeperServer, free_address};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::raw::assert_has;
 use super::setup::open_cluster;
 use crate::cli::etcd::etcdctl;
-use crate::support::embedded::{leads, Cluster, GROUP};
+use crate::support::TestResult;
+use crate::support::embedded::{Cluster, GROUP, leads};
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{bequest, check, command, refused, run, run_until};
 use crate::support::wait::TIMEOUT;
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 const FIXTURE: &str = include_str!("fixtures/secret");
 

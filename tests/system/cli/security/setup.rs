@@ -1,7 +1,7 @@
 //! Tokens and certificates for a [`ProcessCluster`].
 
-use bequest_harness::client::Status;
 use bequest_harness::Authority;
+use bequest_harness::client::Status;
 
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::wait::eventually;

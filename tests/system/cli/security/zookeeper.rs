@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bequest::admin::Admin;
 use bequest::config::Address;
 use bequest::security::{ClientTls, ClusterAddress, Credentials, ZooKeeperSecurity};
-use bequest_harness::{free_address, Authority, Installation, ZooKeeperServer, ZooKeeperServerBuilder};
+use bequest_harness::{Authority, Installation, ZooKeeperServer, ZooKeeperServerBuilder, free_address};
 use bequest_recovery::zookeeper::four_letter_word;
 use zookeeper_client::{Acl, AuthId, Client, Error, Permission, SaslOptions};
 

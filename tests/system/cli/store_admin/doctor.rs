@@ -1,13 +1,13 @@
 //! What `bequest doctor` finds in a snapshot store, and whether its remedies work.
 
 use std::fs;
-use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 
 use bequest_recovery::catalog::{Catalog, Extent};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Manifest, Pointer, Uuid};
 
-use super::{uuid_of, Store};
+use super::{Store, uuid_of};
 use crate::cli::monitoring::doctor::Findings;
 use crate::support::http::{get_until, put};
 use crate::support::processes::{Member, ProcessCluster};

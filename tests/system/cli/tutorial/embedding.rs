@@ -8,14 +8,14 @@ use bequest::admin::GroupBuilder;
 use bequest::backup::{BackupJob, RestoreJob};
 use bequest::election::LeaderDetector;
 use bequest::etcd::{self, Etcd};
-use bequest::testkit::{check_state_machine, Cluster};
+use bequest::testkit::{Cluster, check_state_machine};
 use bequest::{Admin, KvClient, Node, ProposeError, Typed, TypedError, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
+use crate::support::TestResult;
 use crate::support::http::get_until;
 use crate::support::zookeeper::ZooKeeper;
-use crate::support::TestResult;
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Counter(i64);

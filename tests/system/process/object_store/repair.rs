@@ -2,7 +2,7 @@
 
 use bequest_harness::{StoreKind, TestStore};
 
-use super::{Stage, SECRET, UNAVAILABLE, VALUE, WAL_BYTES};
+use super::{SECRET, Stage, UNAVAILABLE, VALUE, WAL_BYTES};
 use crate::support::processes::{Member, ProcessCluster, SMALL};
 use crate::support::skipped;
 

@@ -15,17 +15,17 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bequest_harness::client::{Client, Status};
-use bequest_harness::gateway::{bytes, number, Gateway};
-use bequest_harness::{wait_until_settled, Node};
-use serde_json::{json, Value};
+use bequest_harness::gateway::{Gateway, bytes, number};
+use bequest_harness::{Node, wait_until_settled};
+use serde_json::{Value, json};
 
-use super::contents::{etcd, range, Api, Contents, Group, BACKUPS, DELETED, ETCD, ETCD_SNAPSHOT, LIMITS};
-use super::site::{addresses_of, Site, STORE};
+use super::contents::{Api, BACKUPS, Contents, DELETED, ETCD, ETCD_SNAPSHOT, Group, LIMITS, etcd, range};
+use super::site::{STORE, Site, addresses_of};
 use crate::release::archive;
-use crate::support::wait::{eventually, TIMEOUT};
 use crate::support::TestResult;
+use crate::support::wait::{TIMEOUT, eventually};
 
 /// RocksDB writes the host's name into its files, so the nodes get another one.
 const ANONYMOUS: [&str; 7] =

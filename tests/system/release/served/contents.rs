@@ -5,14 +5,14 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use bequest_harness::client::Client;
-use bequest_harness::gateway::{bytes, list, number, prefix, text, Gateway};
 use bequest_harness::Node;
+use bequest_harness::client::Client;
+use bequest_harness::gateway::{Gateway, bytes, list, number, prefix, text};
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::support::wait::{eventually, TIMEOUT};
 use crate::support::TestResult;
+use crate::support::wait::{TIMEOUT, eventually};
 
 /// The file in which a fixture describes its groups.
 const GROUPS: &str = "contents.json";

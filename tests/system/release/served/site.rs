@@ -7,8 +7,8 @@ use bequest_harness::{Node, Process};
 use serde_json::Value;
 
 use crate::release::archive::Addresses;
-use crate::support::program::check;
 use crate::support::TestResult;
+use crate::support::program::check;
 
 /// ZooKeeper records a store's URL, which must be absolute. This one follows the fixture's directory wherever it is.
 pub(super) const STORE: &str = "file:///proc/self/cwd/store";

@@ -8,9 +8,9 @@ use bequest_harness::client::Client;
 use bequest_harness::{Node, Process};
 use serde_json::Value;
 
-use crate::support::http::{ask, Answer};
-use crate::support::program::{no_defect, refused, BEQUEST};
-use crate::support::wait::{eventually, TIMEOUT};
+use crate::support::http::{Answer, ask};
+use crate::support::program::{BEQUEST, no_defect, refused};
+use crate::support::wait::{TIMEOUT, eventually};
 
 /// A [`Node`] with assertions. Its methods panic instead of returning errors.
 pub(crate) struct Member(Node);

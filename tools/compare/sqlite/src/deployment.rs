@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context, Result};
-use bequest_harness::{free_port, Ensemble, Process, ProcessBuilder, ZooKeeperServer};
+use anyhow::{Context, Result, ensure};
+use bequest_harness::{Ensemble, Process, ProcessBuilder, ZooKeeperServer, free_port};
 
 use crate::http::{Endpoint, TIMEOUT};
 

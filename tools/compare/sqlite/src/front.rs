@@ -10,7 +10,7 @@ use axum::serve::ListenerExt;
 use axum::{Json, Router};
 use hiqlite::{Client, LogSync, Node, NodeConfig, Param};
 use serde::Deserialize;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 /// hiqlite requires one. Its ports are on loopback.

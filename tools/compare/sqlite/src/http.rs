@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
-use axum::body::{to_bytes, Body, Bytes};
-use axum::http::header::CONTENT_TYPE;
+use anyhow::{Context, Result, ensure};
+use axum::body::{Body, Bytes, to_bytes};
 use axum::http::Request;
-use hyper_util::client::legacy::connect::HttpConnector;
+use axum::http::header::CONTENT_TYPE;
 use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 

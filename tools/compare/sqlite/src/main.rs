@@ -1,5 +1,5 @@
 //! Benchmarks `examples/sqlite` beside hiqlite 0.15.3, on loopback and in under four
-//! minutes. It is outside the workspace and needs Rust 1.95. `--quick` only checks that it works. `--dir` moves the data
+//! minutes. It is outside the workspace. `--quick` only checks that it works. `--dir` moves the data
 //! from `/var/tmp`; on a tmpfs, syncs cost nothing.
 //!
 //! ```sh
@@ -38,7 +38,7 @@ use std::path::{Path, PathBuf};
 use std::slice::from_ref;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest_harness::stats::percentile;
 use clap::Parser;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::io::Cursor;
 
-use bequest_recovery::backup::{verify, FileError, FileReader, FileSummary, FileWriter, Item, LogReader};
+use bequest_recovery::backup::{FileError, FileReader, FileSummary, FileWriter, Item, LogReader, verify};
 use bequest_recovery::entry::Entry;
 use bequest_recovery::replay::{ReplayChunk, ReplayHeader, ReplayPart};
 

@@ -10,7 +10,7 @@ use bequest::{MachineError, Recovered, Restore, Snapshot, StateMachine};
 use bequest_recovery::entry::Entry;
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::source::{put_long, with_crc, Source};
+use crate::source::{Source, put_long, with_crc};
 
 /// An entry's data.
 pub fn commands(data: &[u8]) -> bool {

@@ -1,13 +1,13 @@
 //! Calls to the etcd server, in gRPC and in JSON, as far as they are judged without a log or a store.
 
-use std::future::{ready, Future};
+use std::future::{Future, ready};
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use bequest_etcd::proto::{path, Member};
+use bequest_etcd::proto::{Member, path};
 use bequest_etcd::store::{Reader, Store};
 use bequest_etcd::{Backend, BackendError, BackendStatus, Server, ServerConfig};
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use std::io::{Cursor, ErrorKind};
 
 use bequest_etcd::proto::RangeRequest;
 use bequest_etcd::store::{SavedState, Store};
-use ring::digest::{digest, SHA256};
+use ring::digest::{SHA256, digest};
 
 /// What is accepted must give a store with as many keys. A fuzzer does not find checksums, so the input gets a valid one.
 pub fn saved(data: &[u8]) -> bool {

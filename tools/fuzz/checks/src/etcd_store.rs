@@ -8,7 +8,7 @@ use bequest_etcd::proto::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use bequest_etcd::store::{Answer, Command, Fault, Interest, Store};
 use bytes::Bytes;
 
-use crate::source::{put_long, Source};
+use crate::source::{Source, put_long};
 
 const STATE_BYTES_MAX: u64 = 8 << 10;
 

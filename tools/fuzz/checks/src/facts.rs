@@ -12,10 +12,9 @@ pub fn facts(data: &[u8]) -> bool {
     let (members, voters) = facts.members();
     assert!(voters <= members);
     assert!(facts.servers().len() <= members);
-    assert!(facts
-        .servers()
-        .values()
-        .all(|entry| parser::Listing::parse(entry).hosts().all(|host| entry.contains(host))));
+    assert!(
+        facts.servers().values().all(|entry| parser::Listing::parse(entry).hosts().all(|host| entry.contains(host)))
+    );
     assert!(facts.text("Mode").is_none_or(|mode| !mode.contains(char::is_control)));
     assert!(facts.heap_bytes().is_none_or(|bytes| bytes.is_multiple_of(1 << 20)));
     let limits = quota::values(data, ["byteHardLimit", "countHardLimit"]);

@@ -7,7 +7,7 @@ use axum::http::{Request, StatusCode};
 use tower::ServiceExt;
 
 use crate::source::Source;
-use bin::http::{router, Service};
+use bin::http::{Service, router};
 
 #[allow(dead_code, unreachable_pub, reason = "the program's own, which uses all of it")]
 #[path = "../../../../src/bin/bequest"]

@@ -1,12 +1,12 @@
 //! The key-value machine on its RocksDB: commands, questions, and the chunks of a snapshot.
 
 use bequest_storage::{
-    kv_answer, KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, KvResponse, Options, StorageError, Store,
+    KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, KvResponse, Options, StorageError, Store, kv_answer,
 };
 use bytes::Bytes;
 use prost::Message;
 
-use crate::source::{put_long, with_crc, Source};
+use crate::source::{Source, put_long, with_crc};
 
 const GROUP: [u8; 16] = [7; 16];
 const STATE_BYTES_MAX: u64 = 1 << 20;

@@ -9,7 +9,7 @@ use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bequest_recovery::keeper::{Outcome, Reason, Refusal, Reply, Request, SessionNumber, Stat};
 use bequest_recovery::path::{GroupPaths, WalName};
 use bequest_recovery::reader::{Ask, End, Pass, Place, Reader, Tail};
-use bequest_recovery::record::{self, Ballot, ChunkName, Manifest, Pin, Pointer, Segment, SnapshotName, Uuid, FORMAT};
+use bequest_recovery::record::{self, Ballot, ChunkName, FORMAT, Manifest, Pin, Pointer, Segment, SnapshotName, Uuid};
 use bytes::Bytes;
 
 use crate::source::Source;

@@ -8,8 +8,8 @@ use bequest_recovery::kind::KindRecord;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::{self, WalName};
 use bequest_recovery::record::{
-    self, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Genesis, Limits, Manifest, Pin, Pointer,
-    ProbeAnswer, ProbeQuestion, Record, Registration, Segment, SnapshotName, Uuid, WalHeader, FORMAT,
+    self, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, FORMAT, Genesis, Limits, Manifest, Pin, Pointer,
+    ProbeAnswer, ProbeQuestion, Record, Registration, Segment, SnapshotName, Uuid, WalHeader,
 };
 use bequest_recovery::replicas::{self, ReplicaReport};
 use bequest_recovery::segment::{self, Body};

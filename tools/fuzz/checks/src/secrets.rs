@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bequest_recovery::zookeeper::Identities;
-use bequest_security::{parse_authorities, HostName, Secret, TokenTable};
+use bequest_security::{HostName, Secret, TokenTable, parse_authorities};
 
 /// No error may contain this, wherever it stands in a file.
 const SECRET: &str = "s3cr3t";

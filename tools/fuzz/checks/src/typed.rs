@@ -6,7 +6,7 @@ use bequest::unstable::replica::Apply;
 use bequest::{MachineError, Restore, Snapshot, StateMachine, Typed, TypedStateMachine};
 use bequest_recovery::entry::Entry;
 use bytes::Bytes;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Register(Value);

@@ -80,7 +80,7 @@ fn saved_etcd_snapshots_are_judged_without_a_panic() {
 
 #[test]
 fn a_changed_etcd_snapshot_with_a_valid_checksum_is_refused_or_gives_a_sound_store() {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     let (mut rng, seeds) = (rand::rngs::StdRng::seed_from_u64(1), etcd_saved::saved_seeds());
     let mut outcomes = [0; 2];
@@ -118,7 +118,7 @@ fn settings_are_parsed_without_a_panic() {
 
 #[test]
 fn the_gateway_reads_any_response_without_a_panic() {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     let (mut rng, seeds) = (rand::rngs::StdRng::seed_from_u64(1), statuses::status_seeds());
     replay("statuses", statuses::statuses, &seeds);

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use bequest_security::{ClientCredentials, ClientTls, HostName, Secret};
 
-use crate::security::write_private;
 use crate::Error;
+use crate::security::write_private;
 
 /// A symbolic link to `deploy/zoo-tls.cfg`. Cargo packages the file's contents.
 const SHIPPED: &str = include_str!("../../zoo-tls.cfg");

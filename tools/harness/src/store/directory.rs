@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use percent_encoding::percent_encode;
-use rustix::fs::{renameat_with, RenameFlags, CWD};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::object::{StoredObject, ESCAPED};
-use crate::error::file_error;
+use super::object::{ESCAPED, StoredObject};
 use crate::Error;
+use crate::error::file_error;
 
 /// The file with which `bequest init` marks a directory as a store. It is not an object.
 const MARKER: &str = "bequest-store";

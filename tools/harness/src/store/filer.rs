@@ -8,7 +8,7 @@ use hyper::{Method, StatusCode};
 use percent_encoding::utf8_percent_encode;
 use serde::Deserialize;
 
-use super::object::{StoredObject, ESCAPED};
+use super::object::{ESCAPED, StoredObject};
 use crate::{Error, HttpClient};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 use super::filer::Filer;
 use crate::error::file_error;
 use crate::process::find_program;
-use crate::{free_address, Error, HttpClient, Process, ProcessBuilder};
+use crate::{Error, HttpClient, Process, ProcessBuilder, free_address};
 
 pub(super) const BUCKET: &str = "bequest";
 /// An object outside every store's prefix. Reading it shows that the volumes are registered.

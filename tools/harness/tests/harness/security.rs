@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bequest_harness::{four_letter_word, Framing, Proxy, Security, Tunnel, ZooKeeperServer};
+use bequest_harness::{Framing, Proxy, Security, Tunnel, ZooKeeperServer, four_letter_word};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Opens a session with a timeout of 4 s.

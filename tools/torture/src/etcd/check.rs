@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::journal::{Delivery, Holder, Read, Records, Transaction, Write, FIRST_REVISION, ROLE};
+use super::journal::{Delivery, FIRST_REVISION, Holder, ROLE, Read, Records, Transaction, Write};
 use crate::history::Moment;
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bequest_harness::client::RequestError;
 use bequest_harness::gateway::{bytes, list, number, prefix, text};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bequest_harness::client::RequestError;
-use bequest_harness::gateway::{bytes, list, number, prefix, text, Gateway};
 use bequest_harness::ClientCredentials;
-use serde_json::{json, Value as Json};
+use bequest_harness::client::RequestError;
+use bequest_harness::gateway::{Gateway, bytes, list, number, prefix, text};
+use serde_json::{Value as Json, json};
 
-use super::journal::{Journal, Read, Transaction, Write, ROLE};
+use super::journal::{Journal, ROLE, Read, Transaction, Write};
 use crate::history::{Moment, Outcome, Request, Value};
 
 /// Keys that two-key transactions update.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bequest_harness::client::RequestError;
 use bequest_harness::gateway::{list, number, prefix, text};
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 use super::journal::Delivery;
 use super::store::Store;

@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest_harness::client::Client;
 
 use crate::deployment::nodes::Nodes;
-use crate::load::{lock, Target};
+use crate::load::{Target, lock};
 use crate::wait::poll;
 
 /// Enough for the writes of several deaths.

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::Death;
 use crate::options::name;
 use crate::report::Bound::AtMost;
-use crate::report::{median, Axis, Measure, Report};
+use crate::report::{Axis, Measure, Report, median};
 
 /// The tables divide the run into this many parts.
 const PARTS: usize = 5;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest::etcd::client::prefix_end;
 use bequest::etcd::proto::{PutRequest, RangeRequest};
 use bequest_harness::stats::Latencies;
@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::{interval, sleep, MissedTickBehavior};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::system::System;
 use crate::load::grpc::Connection;
@@ -32,7 +32,9 @@ pub(super) struct Bystander {
 }
 
 pub(super) fn describe(pages: usize) -> String {
-    format!("quiet client: an update and a read of 7 KiB; {SLOW_READERS} slow readers keep {pages} pages of 3.5 MiB requested, at 4 MB/s each")
+    format!(
+        "quiet client: an update and a read of 7 KiB; {SLOW_READERS} slow readers keep {pages} pages of 3.5 MiB requested, at 4 MB/s each"
+    )
 }
 
 pub(super) async fn fill(system: &System) -> Result<()> {

@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest::etcd::client::prefix_end;
 use bequest::etcd::proto::{LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest};
 
-use super::system::{System, CALL_TIMEOUT};
+use super::system::{CALL_TIMEOUT, System};
 use crate::load::parallel;
 use crate::load::values::SMALL_BYTES;
 

@@ -2,12 +2,12 @@
 
 use serde::Serialize;
 
+use super::SYSTEMS;
 use super::bystander::Bystander;
 use super::watchers::Delivery;
-use super::SYSTEMS;
 use crate::load::Measured;
 use crate::report::Bound::{AtLeast, AtMost};
-use crate::report::{find_or_push, quotients, Report};
+use crate::report::{Report, find_or_push, quotients};
 
 const MEMORY_MIB_MAX: f64 = 1024.0;
 const IN_FLIGHT_WITH_GOAL: [usize; 2] = [64, 2048];

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::Result;
 use bequest::etcd::client::Client;
 
-use crate::load::values::{Values, SMALL_BYTES};
-use crate::load::{self, grpc, Case, Kind, Measured, Target, Timing};
+use crate::load::values::{SMALL_BYTES, Values};
+use crate::load::{self, Case, Kind, Measured, Target, Timing, grpc};
 use crate::machine::resident_mib;
 
 /// Long enough that the client never sends a slow request twice.

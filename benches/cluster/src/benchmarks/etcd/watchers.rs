@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest::etcd::proto::{PutRequest, WatchCreateRequest};
 use bequest_harness::stats::Latencies;
 use serde::Serialize;
@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::system::{System, CALL_TIMEOUT};
+use super::system::{CALL_TIMEOUT, System};
 use crate::load::values::SMALL_BYTES;
 
 const KEY: &str = "watched";

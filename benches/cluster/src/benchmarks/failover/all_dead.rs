@@ -3,19 +3,19 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest::etcd::proto::{PutRequest, RangeRequest};
-use bequest_harness::client::Client;
 use bequest_harness::Etcd;
+use bequest_harness::client::Client;
 use tokio::time::{sleep, timeout};
 
-use super::clients::Clients;
-use super::results::{Outage, MARKERS};
 use super::Fault;
+use super::clients::Clients;
+use super::results::{MARKERS, Outage};
 use crate::deployment::etcd_addresses;
 use crate::deployment::nodes::Nodes;
 use crate::load::grpc::{self, Connection};
-use crate::wait::{poll, SETTLE_TIMEOUT};
+use crate::wait::{SETTLE_TIMEOUT, poll};
 
 /// How long the survivors of the first death commit.
 const ALONE: Duration = Duration::from_millis(500);

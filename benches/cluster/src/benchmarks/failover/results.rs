@@ -4,14 +4,14 @@ use std::fmt;
 
 use bequest_harness::client::Succession;
 use bequest_harness::stats::percentile;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::{Contender, Fault};
 use crate::load::balanced::{Impact, Proxy};
 use crate::options::name;
-use crate::report::overview::{Cell, Ending, Overview};
 use crate::report::Bound::{AtLeast, AtMost};
-use crate::report::{median, quotients, Report};
+use crate::report::overview::{Cell, Ending, Overview};
+use crate::report::{Report, median, quotients};
 
 /// How many keys are written just before the last node dies, and read afterwards.
 pub(super) const MARKERS: usize = 10;

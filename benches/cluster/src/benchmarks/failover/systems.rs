@@ -5,24 +5,24 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use bequest::limits::default_limits;
 use bequest::security::ClientCredentials;
-use bequest_harness::{network, Ensemble, Etcd, Process, ZooKeeperServer};
+use bequest_harness::{Ensemble, Etcd, Process, ZooKeeperServer, network};
 use tokio::time::{sleep, timeout};
 
 use super::clients::Clients;
 use super::results::{Outage, Series};
-use super::{all_dead, Contender, Fault, Options};
+use super::{Contender, Fault, Options, all_dead};
 use crate::deployment::nodes::Nodes;
-use crate::deployment::{cable, etcd_addresses, Deployment, Topology};
+use crate::deployment::{Deployment, Topology, cable, etcd_addresses};
+use crate::load::Target;
 use crate::load::balanced::Balancer;
 use crate::load::bare::Entrances;
 use crate::load::grpc::{self, Grpc};
 use crate::load::values::Values;
 use crate::load::writers::Writers;
 use crate::load::zookeeper::Updates;
-use crate::load::Target;
 use crate::options::name;
 use crate::run::Run;
 
@@ -284,7 +284,7 @@ impl Victim<'_> {
     fn release(self) -> Result<bool> {
         match self.fault {
             Fault::Kill | Fault::Keeper | Fault::HandOver | Fault::Alone | Fault::All | Fault::Disks => {
-                return Ok(true)
+                return Ok(true);
             }
             Fault::Transfer => {}
             Fault::Stop => self.process.resume()?,

@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::idle::Idle;
 use crate::load::Measured;
 use crate::report::Bound::{AtLeast, AtMost};
-use crate::report::{median, quotients, Axis, Measure, Report};
+use crate::report::{Axis, Measure, Report, median, quotients};
 
 /// The order of the figures for each process.
 const PROCESSES: [&str; 3] = ["leader", "follower", "ZooKeeper"];

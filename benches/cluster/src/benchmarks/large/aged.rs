@@ -9,7 +9,7 @@ mod upload;
 
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 
 use super::etcd::EtcdApi;
@@ -23,7 +23,7 @@ use crate::report::Report;
 use crate::run::Run;
 use keys::{Keys, VALUE_BYTES};
 use results::{Measured, WORST, WORST_WITH_LIMIT};
-use trial::{Trial, ATTEMPTS};
+use trial::{ATTEMPTS, Trial};
 
 /// The least that `bequest serve` accepts.
 const REPLAY_LIMIT_BYTES_MIN: u64 = 1 << 20;

@@ -10,11 +10,11 @@ use bequest::etcd::proto::{KeyValue, PutRequest, RangeRequest};
 use bequest_harness::{Etcd, Node, Process, ProcessBuilder};
 use bytes::Bytes;
 
-use super::service::{execute, restore, Records, Service};
+use super::service::{Records, Service, execute, restore};
 use super::steps::Steps;
 use crate::load::grpc::{Connection, Grpc};
 use crate::load::values::Values;
-use crate::load::{parallel, Target};
+use crate::load::{Target, parallel};
 use crate::run::Run;
 
 const PUTS_IN_FLIGHT: usize = 256;

@@ -6,7 +6,7 @@ use anyhow::Result;
 use bequest_harness::{HttpClient, Method, Process};
 use serde_json::Value;
 
-use super::service::{execute, Service};
+use super::service::{Service, execute};
 use crate::deployment::nodes::Nodes;
 use crate::load::writers::Writers;
 use crate::wait::poll;

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest_harness::{Ensemble, StoreKind, TestStore};
 
-use crate::deployment::nodes::Nodes;
 use crate::deployment::Deployment;
+use crate::deployment::nodes::Nodes;
 use crate::machine::free_bytes;
 use crate::options::size_in_words;
 

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest_harness::{Node, Process, ProcessBuilder};
 
 use super::steps::Steps;
-use crate::load::values::Values;
 use crate::load::Target;
+use crate::load::values::Values;
 
 const VALUE_BYTES: usize = 1000;
 /// The records whose values a verification compares.

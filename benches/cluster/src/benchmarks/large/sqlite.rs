@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure, Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
 use bequest_harness::{HttpClient, Method, Node, Process, ProcessBuilder};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::service::{Records, Service};
-use crate::load::values::Values;
 use crate::load::Target;
+use crate::load::values::Values;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Few enough rows for the service's limit on the time of a query.

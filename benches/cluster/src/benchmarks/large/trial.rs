@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use super::copy::synced_copy;
 use super::group::Group;
-use super::service::{execute, restore, Records, Service};
+use super::service::{Records, Service, execute, restore};
 use super::steps::Steps;
-use crate::load::writers::{Window, Writers, WRITERS};
+use crate::load::writers::{WRITERS, Window, Writers};
 
 pub(super) const COPY: &str = "copy";
 pub(super) const IMPORT: &str = "import";

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::time_rebirth;
 use crate::deployment::nodes::Nodes;
-use crate::deployment::{warm_up, Deployment};
+use crate::deployment::{Deployment, warm_up};
 use crate::load::{self, writers::Writers};
 use crate::report::{Bound, Measure, Report};
 

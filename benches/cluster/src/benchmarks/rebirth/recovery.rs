@@ -3,21 +3,21 @@
 use std::path::Path;
 use std::str::FromStr;
 
-use anyhow::{ensure, Result};
-use bequest::limits::default_limits;
+use anyhow::{Result, ensure};
 use bequest::Limits;
+use bequest::limits::default_limits;
 use bequest_harness::client::Succession;
 use serde::Serialize;
 
 use super::time_rebirth;
 use crate::cost::Cost;
+use crate::deployment::Deployment;
 use crate::deployment::nodes::Nodes;
 use crate::deployment::warm_up::{self, Compilers};
-use crate::deployment::Deployment;
 use crate::load::values::SMALL_BYTES;
 use crate::load::{self, reader};
 use crate::options::{size, size_in_words};
-use crate::report::{median, millis, Axis, Bound, Measure, Report, MIB};
+use crate::report::{Axis, Bound, MIB, Measure, Report, median, millis};
 use crate::wait::poll;
 
 /// The allowance for starting processes, opening sessions and the first write.

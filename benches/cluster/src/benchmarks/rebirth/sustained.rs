@@ -20,12 +20,12 @@ use zookeeper_client::Client;
 
 use crate::counters::Counters;
 use crate::deployment::worker::Worker;
-use crate::deployment::{warm_up, zookeeper, Deployment};
-use crate::load::values::{Values, SMALL_BYTES};
-use crate::load::{self, lock, Case, Load, Target};
+use crate::deployment::{Deployment, warm_up, zookeeper};
+use crate::load::values::{SMALL_BYTES, Values};
+use crate::load::{self, Case, Load, Target, lock};
 use crate::machine::resident_mib;
 use crate::node::{self, GROUP};
-use results::{Sustained, QUANTILES};
+use results::{QUANTILES, Sustained};
 
 pub(super) const IN_FLIGHT: usize = 4096;
 const NAME: &str = "steady";

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest::etcd::proto::PutRequest;
 use bequest::limits::default_limits;
 use clap::Args;
@@ -34,11 +34,7 @@ pub(super) struct Fill {
 
 impl Fill {
     fn state_bytes(&self) -> u64 {
-        if self.overwrite {
-            self.bytes.min(OVERWRITTEN_KEYS * VALUE_BYTES as u64)
-        } else {
-            self.bytes
-        }
+        if self.overwrite { self.bytes.min(OVERWRITTEN_KEYS * VALUE_BYTES as u64) } else { self.bytes }
     }
 
     /// Checks that bequest can hold the state.

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{bail, Result};
+use anyhow::{Result, bail};
 use bequest_harness::{Ensemble, Mode};
 
 use crate::deployment::nodes::Nodes;
 use crate::deployment::sites::{self, NODE_SITES, SITES, THIRD_SITE};
-use crate::load::bare::{connect, Entrances};
+use crate::load::bare::{Entrances, connect};
 use crate::wait::poll;
 
 const ELECTION_ATTEMPTS: u32 = 10;

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{Contender, Row};
 use crate::load::balanced::Proxy;
 use crate::options::name;
-use crate::report::{median, Bound, Report};
+use crate::report::{Bound, Report, median};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) enum Figure {

@@ -1,6 +1,6 @@
 //! The keys and values of a state. Each is computed from its number, so verifying them takes no memory.
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest_harness::client::Item;
 
 use crate::load::values::Values;

@@ -2,12 +2,12 @@
 
 use serde::Serialize;
 
+use super::SMALL_STATE_BYTES;
 use super::contents::Written;
 use super::usage::Usage;
-use super::SMALL_STATE_BYTES;
 use crate::options::size_in_words;
 use crate::report::Bound::AtMost;
-use crate::report::{median, Axis, Measure, Report, MIB};
+use crate::report::{Axis, MIB, Measure, Report, median};
 
 const NODE_MIB_MAX: f64 = 1536.0;
 const DOWNLOADS_MAX: f64 = 2.0;

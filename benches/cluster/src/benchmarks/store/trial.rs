@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest_harness::TestStore;
 
 use super::contents::{self, Written};
@@ -14,7 +14,7 @@ use super::results::{Reborn, Writes};
 use crate::counters::Counters;
 use crate::deployment::nodes::Nodes;
 use crate::load::reader;
-use crate::load::writers::{Window, WRITERS};
+use crate::load::writers::{WRITERS, Window};
 use crate::machine::{busy_seconds, peak_resident_mib};
 use crate::wait::poll;
 

@@ -173,7 +173,7 @@ impl Plan {
     }
 
     /// An entry for each number of connections. More connections than requests would be idle.
-    fn entries(&self, servers: u32, case: Case, contender: Contender) -> impl Iterator<Item = Entry> {
+    fn entries(&self, servers: u32, case: Case, contender: Contender) -> impl Iterator<Item = Entry> + use<> {
         let has_one = contender.pair().is_some() || contender == Contender::Threads;
         let mut counts = if has_one { vec![1] } else { self.connections.clone() };
         counts.retain(|count| *count <= case.in_flight);

@@ -8,7 +8,7 @@ use super::plan::{Contender, Entry};
 use crate::load::{Case, Kind, Measured};
 use crate::options::name;
 use crate::report::Bound::{self, AtLeast, AtMost};
-use crate::report::{quotients, Axis, Report};
+use crate::report::{Axis, Report, quotients};
 
 /// All repetitions of an entry.
 #[derive(Debug, Serialize)]

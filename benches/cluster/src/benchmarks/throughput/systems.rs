@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest::limits::default_limits;
 use bequest::Limits;
+use bequest::limits::default_limits;
 use bequest_harness::{Ensemble, Etcd};
 
 use super::plan::{Contender, Entry, Part};
 use crate::deployment::warm_up::{self, Compilers};
 use crate::deployment::worker::Worker;
-use crate::deployment::{etcd_addresses, etcd_settings, zookeeper, Deployment};
+use crate::deployment::{Deployment, etcd_addresses, etcd_settings, zookeeper};
 use crate::load::bare::Entrances;
 use crate::load::grpc::{self, Grpc};
 use crate::load::values::Values;

@@ -1,7 +1,7 @@
 //! Simulated connections of mixed speeds and sizes.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use bequest_security::{read_file, SecurityError};
+use bequest_security::{SecurityError, read_file};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use reqwest::Url;
 
-use crate::store::client::{ignored, Settings};
+use crate::store::client::{Settings, ignored};
 
 #[derive(Clone, Copy)]
 enum Form {
@@ -94,10 +94,8 @@ pub(super) fn builder(bucket: &str, settings: &Settings, ignored: &mut Vec<Strin
     }
     // `object_store` leaves the bucket out of these requests, as if the endpoint named it.
     let is_virtual = builder.get_config_value(&Key::VirtualHostedStyleRequest).is_some_and(|flag| flag == "true");
-    if is_virtual {
-        if let Some(endpoint) = builder.get_config_value(&Key::Endpoint) {
-            builder = builder.with_config(Key::Endpoint, virtual_host(&endpoint, bucket)?);
-        }
+    if is_virtual && let Some(endpoint) = builder.get_config_value(&Key::Endpoint) {
+        builder = builder.with_config(Key::Endpoint, virtual_host(&endpoint, bucket)?);
     }
     Ok(builder)
 }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{fchown, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use crate::store::client::error::Fault;
@@ -64,7 +64,7 @@ pub(super) fn failed<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Err
                 owner(path).unwrap_or_default()
             ),
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                return Fault::NoSpace(format!("{text}; free space in the store"))
+                return Fault::NoSpace(format!("{text}; free space in the store"));
             }
             _ => return Fault::Unreachable(text),
         })

@@ -5,8 +5,8 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quick_xml::events::Event;
 use quick_xml::Reader;
+use quick_xml::events::Event;
 
 use crate::format::pack::ObjectName;
 use crate::store::client::error::Fault;
@@ -93,19 +93,21 @@ fn root<'a>(reader: &mut Reader<&'a [u8]>) -> Option<Event<'a>> {
 }
 
 fn has_root(body: &[u8], name: &str) -> bool {
-    matches!(root(&mut reader(body)), Some(Event::Start(tag) | Event::Empty(tag)) if tag.name().0 == name.as_bytes())
+    matches!(root(&mut reader(body)), Some(Event::Start(tag) | Event::Empty(tag)) if tag.name().0 == name)
 }
 
 /// Returns the markup inside each element with this name, at any depth.
 fn elements<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = Cow<'a, str>> {
     let mut reader = reader(text.as_bytes());
-    std::iter::from_fn(move || loop {
-        match reader.read_event().ok()? {
-            Event::Start(tag) if tag.name().0 == name.as_bytes() => {
-                return reader.read_text(tag.name()).ok()?.decode().ok();
+    std::iter::from_fn(move || {
+        loop {
+            match reader.read_event().ok()? {
+                Event::Start(tag) if tag.name().0 == name => {
+                    return Some(reader.read_text(tag.name()).ok()?.into_inner());
+                }
+                Event::Eof => return None,
+                _ => {}
             }
-            Event::Eof => return None,
-            _ => {}
         }
     })
 }
@@ -137,7 +139,7 @@ pub fn fuzz_documents(input: &[u8]) {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::format::pack::UploadId;

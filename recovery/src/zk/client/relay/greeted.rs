@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bequest_security::ClientTls;
 
-use super::super::transport::{self, explain, send, Reader, Target, Writer};
+use super::super::transport::{self, Reader, Target, Writer, explain, send};
 use super::frame;
 
 /// Position of the session timeout in a connect response, after the protocol version.

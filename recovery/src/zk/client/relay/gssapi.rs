@@ -9,13 +9,13 @@ use std::io;
 use libgssapi::context::{ClientCtx, CtxFlags, SecurityContext};
 use libgssapi::credential::{Cred, CredUsage};
 use libgssapi::error::Error;
-use libgssapi::oid::{OidSet, GSS_MECH_KRB5};
+use libgssapi::oid::{GSS_MECH_KRB5, OidSet};
 use tokio::sync::Semaphore;
 
 use super::super::diagnostics::Diagnostics;
-use super::super::transport::{self, rejected, Reader, Target, Writer};
+use super::super::transport::{self, Reader, Target, Writer, rejected};
 use super::greeted::Greeted;
-use super::principal::{on_host, Principal};
+use super::principal::{Principal, on_host};
 use super::sasl::exchange;
 use crate::zk::keeper::Fault;
 

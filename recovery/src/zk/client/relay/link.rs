@@ -10,7 +10,7 @@ use futures::{AsyncReadExt, AsyncWriteExt, FutureExt};
 
 use super::super::diagnostics::Diagnostics;
 use super::super::security::Security;
-use super::super::transport::{send, Reader, Target, Writer};
+use super::super::transport::{Reader, Target, Writer, send};
 use super::frame::{self, PREFIX};
 use super::greeted::Greeted;
 use super::listener::Verified;

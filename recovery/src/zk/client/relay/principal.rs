@@ -43,11 +43,7 @@ impl Principal {
             Ok(address) if depends_on_host => on(Host::Reverse(address)),
             _ => return vec![configured],
         };
-        if resolved().contains_key(&reverse) {
-            vec![reverse, configured]
-        } else {
-            vec![configured, reverse]
-        }
+        if resolved().contains_key(&reverse) { vec![reverse, configured] } else { vec![configured, reverse] }
     }
 
     /// Calls `get_ticket` with the resolved name, and remembers the name if that succeeds. Blocks.
@@ -80,11 +76,7 @@ impl Principal {
 /// Returns the GSSAPI name of `service` on `host`.
 pub(super) fn on_host(service: &str, host: &str) -> String {
     let host = host.trim_end_matches('.').to_lowercase();
-    if is_principal(service) {
-        service.replace("_HOST", &host)
-    } else {
-        format!("{service}@{host}")
-    }
+    if is_principal(service) { service.replace("_HOST", &host) } else { format!("{service}@{host}") }
 }
 
 fn is_principal(service: &str) -> bool {

@@ -6,11 +6,11 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use tokio::time::{timeout_at, Instant};
+use tokio::time::{Instant, timeout_at};
 
 use super::super::diagnostics::Diagnostics;
 use super::super::security::Security;
-use super::super::transport::{send, Target};
+use super::super::transport::{Target, send};
 use super::frame::{self, PREFIX};
 use super::greeted::Greeted;
 use super::link::Upstream;

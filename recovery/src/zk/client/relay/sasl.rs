@@ -9,7 +9,7 @@ use rsasl::callback::{Context, Request, SessionCallback, SessionData};
 use rsasl::prelude::{Mechname, SASLClient, SASLConfig, SessionError, State};
 use rsasl::property::{AuthId, Password};
 
-use super::super::transport::{rejected, send, Reader, Writer};
+use super::super::transport::{Reader, Writer, rejected, send};
 use super::frame::{self, PREFIX};
 use crate::zk::address::Credentials;
 use crate::zk::keeper::Fault;

@@ -1,7 +1,7 @@
 //! Seeded runs of the decision: against a model of a group behind a lossy network, and against arbitrary reports.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::gateway::poll::{INTERVAL, TIMEOUT};
@@ -65,7 +65,7 @@ impl World {
             }
             (Event::Transfer, _) => succeed(&mut status, 20, false),
             (Event::LeaderShutsDown, 0) => {
-                return (now < 10_000).then_some(Report { check: Check::ShuttingDown, status: None })
+                return (now < 10_000).then_some(Report { check: Check::ShuttingDown, status: None });
             }
             (Event::LeaderShutsDown, _) => {
                 succeed(&mut status, 250, false);

@@ -89,7 +89,7 @@ pub(crate) fn first_port(text: &str) -> Result<u16, String> {
 mod tests {
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

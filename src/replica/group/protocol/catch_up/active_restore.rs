@@ -4,10 +4,10 @@ use bequest_recovery::reader::Tail;
 
 use super::restore::Restore;
 use super::store_restore::StoreRestore;
+use crate::replica::Now;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
-use crate::replica::Now;
 
 #[derive(Debug)]
 pub(super) enum ActiveRestore {

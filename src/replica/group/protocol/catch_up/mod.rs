@@ -32,10 +32,10 @@ use crate::replica::{MachineEvent, Now};
 use active_restore::ActiveRestore;
 pub(crate) use authority::Authority;
 use read::WalRead;
-pub(crate) use read::{read_ahead, Progress};
+pub(crate) use read::{Progress, read_ahead};
 pub(crate) use replay::replay;
 use restore::Restore;
-use store_restore::{check_catalog, Failure, Route, StoreRestore};
+use store_restore::{Failure, Route, StoreRestore, check_catalog};
 
 /// What a replica does next in a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -257,10 +257,11 @@ impl CatchUp {
             return;
         }
         // An observer's tail is outdated by the end of a long restore, and would occupy the node's memory until then.
-        if let Some(ActiveRestore::Store(restore)) = &mut self.restore {
-            if self.read.is_observer() && restore.drop_tail_if_slow(protocol) {
-                self.read.release();
-            }
+        if let Some(ActiveRestore::Store(restore)) = &mut self.restore
+            && self.read.is_observer()
+            && restore.drop_tail_if_slow(protocol)
+        {
+            self.read.release();
         }
         if integrity.is_rebuilding() {
             let problem = if self.is_cancellable() { self.store_status().problem } else { None };

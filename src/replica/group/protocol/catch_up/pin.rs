@@ -6,9 +6,9 @@ use bequest_recovery::entry::Position;
 use bequest_recovery::keeper::{Outcome, Urgency};
 use bequest_recovery::record::SnapshotName;
 
+use crate::replica::Now;
 use crate::replica::context::{Context, RoleCall};
 use crate::replica::group::shared::Shared;
-use crate::replica::Now;
 
 /// How often the pin is renewed. This is a fraction of its lifetime.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);

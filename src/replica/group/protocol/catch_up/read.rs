@@ -8,13 +8,13 @@ use super::attempts::{Passes, Reach, SnapshotChoice, SnapshotTries, WalDefects};
 use super::authority::Authority;
 use super::replay::replay_prefix;
 use crate::error::GroupError;
-use crate::replica::context::{Context, RoleCall, Usage, RETRY};
+use crate::replica::Now;
+use crate::replica::context::{Context, RETRY, RoleCall, Usage};
 use crate::replica::group::pacing::throttle::Throttle;
 use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::log::local_log::wal_rolled_back;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
-use crate::replica::Now;
 
 /// With more requests than this in flight, no segments are read speculatively.
 const READ_AHEAD_REQUESTS_MAX: usize = 1_000;
@@ -191,7 +191,7 @@ impl WalRead {
                 return Err(wal_rolled_back(shared.protocol.log.verified(), format!("another entry at index {index}")));
             }
             End::Denied { path } if !is_holder && !shared.protocol.log.is_running() => {
-                return Err(GroupError::Denied { path })
+                return Err(GroupError::Denied { path });
             }
             End::Denied { path } => {
                 shared.protocol.set_condition(Condition::AccessDenied { path: Some(path) });

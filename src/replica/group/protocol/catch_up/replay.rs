@@ -9,7 +9,7 @@ use crate::replica::context::Context;
 use crate::replica::group::protocol::log::local_log::LogParts;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
-use crate::replica::raft::engine::{conf_state, Engine};
+use crate::replica::raft::engine::{Engine, conf_state};
 use crate::replica::raft::log::Log;
 use crate::replica::{Apply, Entries, MachineEffect, Persist};
 

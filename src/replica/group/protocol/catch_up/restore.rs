@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::pin::Pin;
 use super::{snapshot_installed, unapplied_entries};
-use crate::replica::context::{Context, RoleCall, RETRY};
+use crate::replica::context::{Context, RETRY, RoleCall};
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::RESTORE_PROGRESS_MIN;

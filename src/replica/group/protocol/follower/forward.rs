@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::command::Command;
+use crate::replica::NodeId;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::writes::forward::Tag;
 use crate::replica::message::{Attempts, ForwardBody, Fragment, ReadIndex};
-use crate::replica::NodeId;
 
 /// A message is closed when its commands reach this size.
 const MESSAGE_BYTES: usize = 512 << 10;

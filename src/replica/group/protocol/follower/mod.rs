@@ -13,7 +13,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::invariants::{self, CHECKS_ALL};
 use super::log::local_log::BACKLOG_BYTES_MAX;
-use super::role::{by_default, RoleEvent, RoleState, RoleStatus, Step, Timers, Transition, STAY};
+use super::role::{RoleEvent, RoleState, RoleStatus, STAY, Step, Timers, Transition, by_default};
 use super::state::Protocol;
 use super::{leader_watch, peers};
 use crate::replica::context::{Context, RoleCall};
@@ -22,7 +22,7 @@ use crate::replica::group::shared::Shared;
 use crate::replica::message::RaftBytes;
 use crate::replica::raft::validate::is_of_another_history;
 use crate::replica::status::{ReplicaRole, StoreStatus};
-use crate::replica::{NodeId, Now, ENTRY_MEMORY};
+use crate::replica::{ENTRY_MEMORY, NodeId, Now};
 use tail::WalTail;
 
 #[derive(Debug)]

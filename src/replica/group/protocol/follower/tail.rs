@@ -12,9 +12,9 @@ use bequest_recovery::reader::Place;
 use bequest_recovery::segment::{self, Body};
 use bytes::Bytes;
 
-use crate::replica::context::{Context, RoleCall, RETRY};
+use crate::replica::context::{Context, RETRY, RoleCall};
 use crate::replica::group::protocol::log::local_log::BACKLOG_BYTES_MAX;
-use crate::replica::group::protocol::role::{or_fail, Step, Transition, STAY};
+use crate::replica::group::protocol::role::{STAY, Step, Transition, or_fail};
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::{NodeId, Now};
 

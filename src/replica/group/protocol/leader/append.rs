@@ -12,7 +12,7 @@ use bequest_recovery::writer::{Writer, WriterEvent};
 
 use super::exit::Exit;
 use crate::error::GroupError;
-use crate::replica::context::{Context, Lane, RoleCall, RETRY};
+use crate::replica::context::{Context, Lane, RETRY, RoleCall};
 use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::busy::Busy;
 use crate::command::{Control, Payload};
 use crate::error::ProposeError;
+use crate::replica::NodeId;
 use crate::replica::context::{Context, RETRY};
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::writes::backlog::Proposal;
@@ -15,7 +16,6 @@ use crate::replica::group::protocol::writes::batch::Caller;
 use crate::replica::group::protocol::writes::forward::Tag;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{Attempts, ForwardBody, Refused};
-use crate::replica::NodeId;
 
 /// The highest attempt number of each origin in this term. It needs no disk, because a term has one process.
 #[derive(Debug, Default)]

@@ -8,8 +8,8 @@ use bequest_recovery::planted;
 use bytes::BytesMut;
 
 use crate::command::SPLIT_COMMAND_BYTES_MAX;
-use crate::replica::message::{Attempts, Fragment};
 use crate::replica::NodeId;
+use crate::replica::message::{Attempts, Fragment};
 
 #[derive(Debug)]
 struct Partial {
@@ -57,7 +57,7 @@ impl Fragments {
 mod tests {
     use bytes::Bytes;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -26,7 +26,7 @@ use bequest_recovery::{planted, store};
 use super::failover::Failover;
 use super::invariants::{self, CHECKS_ALL};
 use super::peers::{self, Rejected};
-use super::role::{by_default, or_fail, RoleEvent, RoleState, RoleStatus, Step, Timers, Transition, STAY};
+use super::role::{RoleEvent, RoleState, RoleStatus, STAY, Step, Timers, Transition, by_default, or_fail};
 use super::state::Protocol;
 use super::stored::ballot::VersionedBallot;
 use super::writes::backlog::Proposal;
@@ -41,7 +41,7 @@ use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, ForwardBody, Fragment, RaftBytes};
-use crate::replica::notice::{first_cause, Notice};
+use crate::replica::notice::{Notice, first_cause};
 use crate::replica::status::{Need, ReplicaRole, StoreStatus};
 use crate::replica::{Effect, GroupEffect, MachineEffect, MachineEvent, NodeId, Now, Token};
 use append::Appender;
@@ -341,11 +341,7 @@ impl Leader {
 
 impl RoleState for Leader {
     fn kind(&self) -> ReplicaRole {
-        if self.serving {
-            ReplicaRole::Leader
-        } else {
-            ReplicaRole::Candidate
-        }
+        if self.serving { ReplicaRole::Leader } else { ReplicaRole::Candidate }
     }
 
     fn status(&self, cx: &Context<'_>) -> RoleStatus<'_> {

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
-use bequest_recovery::catalog::{total_bytes, Extent};
+use bequest_recovery::catalog::{Extent, total_bytes};
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::reader::{Ask, Tail};
 use bequest_recovery::record::SnapshotName;
@@ -57,7 +57,7 @@ use crate::replica::group::pacing::snapshot_size::SnapshotSize;
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::shared::Shared;
-use crate::replica::notice::{first_cause, Notice, SnapshotCause};
+use crate::replica::notice::{Notice, SnapshotCause, first_cause};
 use crate::replica::status::{StoreContents, StoreStatus};
 use crate::replica::{Effect, GroupEffect, MachineEffect, MachineEvent, NodeId, Now};
 

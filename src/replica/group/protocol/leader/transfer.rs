@@ -10,7 +10,7 @@ use crate::replica::group::protocol::condition::Condition;
 use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::group::shared::Shared;
 use crate::replica::message::{Body, TransferRequest};
-use crate::replica::notice::{first_cause, StepDownCause};
+use crate::replica::notice::{StepDownCause, first_cause};
 use crate::replica::status::Need;
 use crate::replica::{NodeId, Now};
 

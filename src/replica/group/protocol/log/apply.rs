@@ -193,11 +193,7 @@ impl ApplyProgress {
         if self.last_restored.index == 0 || self.replayed().is_none() {
             return 0;
         }
-        if self.was_restore_repeated {
-            2
-        } else {
-            1
-        }
+        if self.was_restore_repeated { 2 } else { 1 }
     }
 
     pub(crate) fn restored(&mut self, snapshot: SnapshotName) {

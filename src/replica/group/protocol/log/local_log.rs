@@ -16,7 +16,7 @@ use crate::replica::group::protocol::stored::info::GroupInfo;
 use crate::replica::group::protocol::writes::forward::Forwarder;
 use crate::replica::group::protocol::writes::waiters::Waiters;
 use crate::replica::message::{Body, RaftBytes, WalEnd};
-use crate::replica::raft::engine::{conf_state, Engine, Outputs};
+use crate::replica::raft::engine::{Engine, Outputs, conf_state};
 use crate::replica::raft::log::Log;
 use crate::replica::raft::outbox::{LeaderProgress, Outbox};
 use crate::replica::raft::validate::encode_raft;
@@ -168,11 +168,7 @@ impl LocalLog {
             }
         };
         let known = self.known.position;
-        if known.index > committed.index && entries.position(known.index) == Some(known) {
-            known
-        } else {
-            committed
-        }
+        if known.index > committed.index && entries.position(known.index) == Some(known) { known } else { committed }
     }
 
     /// The last index that is both applied and persisted.
@@ -202,11 +198,7 @@ impl LocalLog {
     /// The highest position that ZooKeeper is known to have had, whether or not the log holds it.
     pub(crate) fn furthest_seen(&self) -> Position {
         let verified = self.verified();
-        if verified.index > self.known.position.index {
-            verified
-        } else {
-            self.known.position
-        }
+        if verified.index > self.known.position.index { verified } else { self.known.position }
     }
 
     /// Like [`Self::saw_in_zookeeper`], but writes to the disk now instead of with the next entries.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::record::{self, Ballot};
 
-use super::info::{bad_record, check_czxid, GroupInfo};
+use super::info::{GroupInfo, bad_record, check_czxid};
 use crate::error::{GroupError, Leader};
 use crate::replica::context::{BallotCall, Context};
 use crate::replica::{Incarnation, NodeId, Now};
@@ -195,7 +195,7 @@ impl BallotView {
             Outcome::Ok(Reply::Data(Some(data))) => data,
             Outcome::Ok(Reply::Data(None)) => return confirm(BallotCall::ConfirmMissing, self.version().unwrap_or(0)),
             Outcome::Refused(refusal) => {
-                return Ok(BallotNews::Unreadable { denied: refusal.reason == Reason::NoAuth })
+                return Ok(BallotNews::Unreadable { denied: refusal.reason == Reason::NoAuth });
             }
             Outcome::Ok(_) | Outcome::Unknown(_) => return Ok(BallotNews::Unreadable { denied: false }),
         };

@@ -29,11 +29,7 @@ pub(crate) struct RecoveryHints {
 impl RecoveryHints {
     /// The last places in `wal`, if its leader has announced them.
     pub(crate) fn wal_end(&self, wal: WalName) -> &[Place] {
-        if self.wal_end.iter().all(|place| place.wal == wal) {
-            &self.wal_end
-        } else {
-            &[]
-        }
+        if self.wal_end.iter().all(|place| place.wal == wal) { &self.wal_end } else { &[] }
     }
 
     pub(crate) fn set_wal_end(&mut self, places: Vec<Place>) {

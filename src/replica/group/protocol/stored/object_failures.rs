@@ -2,8 +2,8 @@
 
 use bequest_recovery::planted;
 
-use crate::replica::group::shared::Shared;
 use crate::replica::Now;
+use crate::replica::group::shared::Shared;
 
 /// Counts the failed reads of one object that an outage does not explain, because a probe has succeeded in between.
 #[derive(Debug, Default)]

@@ -9,9 +9,9 @@ use super::forward::Tag;
 use crate::busy::Busy;
 use crate::command::{Part, SMALL_BYTES_MAX};
 use crate::error::ProposeError;
-use crate::replica::context::sizes::Sizes;
 use crate::replica::context::Context;
-use crate::replica::{Answer, Token, ENTRY_MEMORY, ENTRY_OVERHEAD};
+use crate::replica::context::sizes::Sizes;
+use crate::replica::{Answer, ENTRY_MEMORY, ENTRY_OVERHEAD, Token};
 
 /// The part of the WAL that snapshots cannot free, because they need internal entries.
 const WAL_RESERVED_BYTES: u64 = 256;
@@ -165,7 +165,7 @@ impl ProposalBatch {
     }
 
     /// Takes all proposals in order, in slices of at most `limit` bytes. A larger proposal is a slice by itself.
-    pub(crate) fn take_slices(&mut self, limit: u64) -> impl Iterator<Item = Vec<(Caller, Bytes)>> {
+    pub(crate) fn take_slices(&mut self, limit: u64) -> impl Iterator<Item = Vec<(Caller, Bytes)>> + use<> {
         let mut list = std::mem::take(self).list.into_iter().peekable();
         std::iter::from_fn(move || {
             let size = |(caller, data): &(Caller, Bytes)| (data.len() + caller.context_bytes()) as u64 + ENTRY_OVERHEAD;

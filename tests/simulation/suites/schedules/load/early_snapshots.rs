@@ -1,6 +1,6 @@
 //! Snapshots that are taken because replaying the tail would cost more than restoring the state.
 
-use super::{Stage, LOADED, ROUND_TRIP};
+use super::{LOADED, ROUND_TRIP, Stage};
 use crate::faults::mix::{Mix, SECOND};
 
 const FLOOR: usize = 64 << 10;

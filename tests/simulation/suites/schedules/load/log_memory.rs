@@ -1,10 +1,10 @@
 //! The node-wide budget for log entries in memory. Each scenario also runs with the default one, to show that it would
 //! exceed the small one.
 
-use bequest::unstable::replica::status::ReplicaRole;
 use bequest::ProposeError;
+use bequest::unstable::replica::status::ReplicaRole;
 
-use super::{Stage, LOADED, ROUND_TRIP};
+use super::{LOADED, ROUND_TRIP, Stage};
 use crate::environment::world::SimEvent;
 use crate::faults::mix::{Mix, SECOND};
 

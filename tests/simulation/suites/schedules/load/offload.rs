@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bequest::unstable::replica::status::ReplicaRole;
 
-use super::{Stage, LOADED};
-use crate::faults::mix::{delay, Mix, StoreMix, SECOND};
+use super::{LOADED, Stage};
+use crate::faults::mix::{Mix, SECOND, StoreMix, delay};
 use crate::faults::store::Outage;
 use crate::suites::schedules::store::RELIABLE;
 

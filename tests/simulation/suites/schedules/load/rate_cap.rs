@@ -1,10 +1,10 @@
 //! What a capped node sends to ZooKeeper in a minute.
 
-use bequest::unstable::replica::status::ReplicaRole;
 use bequest::ProposeError;
+use bequest::unstable::replica::status::ReplicaRole;
 
-use super::{Stage, LOADED};
-use crate::faults::mix::{Mix, MILLI, SECOND};
+use super::{LOADED, Stage};
+use crate::faults::mix::{MILLI, Mix, SECOND};
 
 const BYTES: u64 = 128 << 10;
 const TRANSACTIONS: u64 = 40;

@@ -9,10 +9,10 @@ use bequest::unstable::replica::MachineEvent;
 use bequest_recovery::catalog::total_bytes;
 use bequest_recovery::pack::UploadId;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
-use super::{Stage, LOADED};
-use crate::faults::mix::{delay, Mix, StoreMix, MILLI, SECOND};
+use super::{LOADED, Stage};
+use crate::faults::mix::{MILLI, Mix, SECOND, StoreMix, delay};
 use crate::setting;
 use crate::suites::schedules::store::RELIABLE;
 

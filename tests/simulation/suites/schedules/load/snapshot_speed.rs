@@ -2,8 +2,8 @@
 
 use bequest::unstable::replica::status::ReplicaRole;
 
-use super::{Stage, LOADED, ROUND_TRIP};
-use crate::faults::mix::{Micros, Mix, FAST_TIMEOUT, MILLI, SECOND};
+use super::{LOADED, ROUND_TRIP, Stage};
+use crate::faults::mix::{FAST_TIMEOUT, MILLI, Micros, Mix, SECOND};
 
 const CHUNKS: usize = 400;
 /// The header and the accounts. The other chunks are ballast.

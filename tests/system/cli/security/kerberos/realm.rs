@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use bequest_harness::{free_address, Installation, Process, ProcessBuilder, ZooKeeperServer, ZooKeeperServerBuilder};
+use bequest_harness::{Installation, Process, ProcessBuilder, ZooKeeperServer, ZooKeeperServerBuilder, free_address};
 use tempfile::TempDir;
 
 use crate::cli::security::setup::{open_cluster, status};

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use bequest_harness::TestStore;
-use bequest_recovery::catalog::{total_bytes, Catalog};
+use bequest_recovery::catalog::{Catalog, total_bytes};
 use bequest_recovery::pack::UploadId;
 use serde::Serialize;
 

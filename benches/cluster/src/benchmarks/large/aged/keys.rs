@@ -5,15 +5,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest::etcd::proto::request_op::Request;
 use bequest::etcd::proto::{PutRequest, RequestOp, ResponseHeader, TxnRequest};
 
 use super::super::etcd::{count_records, key, read_record};
 use super::ledger::{Ledger, Write};
-use crate::load::grpc::{compact, Connection};
+use crate::load::grpc::{Connection, compact};
 use crate::load::values::Values;
-use crate::load::{self, lock, Case, Load, Target};
+use crate::load::{self, Case, Load, Target, lock};
 
 pub(super) const VALUE_BYTES: usize = 200;
 /// A snapshot has a little more than this for each key, with its value and revisions.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use bequest::etcd::proto::KeyValue;
 
 /// The size of each of the two samples.

@@ -6,7 +6,7 @@ use super::super::steps::Step;
 use super::super::trial::COPY;
 use super::interval::{Interval, Route};
 use crate::options::size_in_words;
-use crate::report::{Bound, Report, MIB};
+use crate::report::{Bound, MIB, Report};
 
 pub(super) const BEST: &str = "best rebirth";
 pub(super) const WORST: &str = "worst rebirth";

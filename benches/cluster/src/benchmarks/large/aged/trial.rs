@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use bequest_harness::TestStore;
 use bequest_recovery::catalog::Extent;
 use bequest_recovery::pack::UploadId;
@@ -18,7 +18,7 @@ use super::super::steps::Steps;
 use super::super::trial::COPY;
 use super::interval::{Interval, Route, Stored};
 use super::keys::Keys;
-use super::results::{Rebirth, BEST};
+use super::results::{BEST, Rebirth};
 use super::upload::Watch;
 use crate::load::Load;
 use crate::options::size_in_words;

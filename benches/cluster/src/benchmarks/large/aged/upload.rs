@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bequest_harness::TestStore;
-use bequest_recovery::pack::{self, ObjectName, Pack, UploadId, PACK_BYTES};
+use bequest_recovery::pack::{self, ObjectName, PACK_BYTES, Pack, UploadId};
 
 /// What remains of an upload must cover the variation in the snapshots' sizes, and the delay until the kill.
 const REMAINING_SHARE: f64 = 0.03;

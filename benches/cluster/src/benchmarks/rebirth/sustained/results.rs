@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::report::Bound::AtMost;
-use crate::report::{Axis, Measure, Report, MIB};
+use crate::report::{Axis, MIB, Measure, Report};
 
 pub(super) const QUANTILES: [f64; 7] = [0.1, 0.5, 0.9, 0.99, 0.999, 0.9999, 0.99999];
 /// The most that still counts as flat memory. A queue that grows evenly from nothing reaches 2.

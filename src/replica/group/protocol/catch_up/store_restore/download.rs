@@ -7,12 +7,12 @@ use bequest_recovery::pack::{ObjectName, Pack};
 use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 
+use crate::replica::Now;
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::object_failures::ObjectFailures;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
-use crate::replica::Now;
 
 /// The packs that one restore may hold, including those that the state machine has not consumed.
 const WINDOW: usize = 8;

@@ -49,10 +49,10 @@ impl OwnState {
             return Some(Self::Verified(position));
         }
         let logged = protocol.log.stored().and_then(|local| local.entries.position(index));
-        if let Some(position) = logged {
-            if index <= protocol.log.verified().index {
-                return Some(Self::Verified(position));
-            }
+        if let Some(position) = logged
+            && index <= protocol.log.verified().index
+        {
+            return Some(Self::Verified(position));
         }
         if planted!(RestartForgetsTheCatchUp) {
             return None;

@@ -1,6 +1,6 @@
 //! Chooses what a restore reads from a catalog.
 
-use bequest_recovery::catalog::{total_bytes, Catalog, Extent};
+use bequest_recovery::catalog::{Catalog, Extent, total_bytes};
 use bequest_recovery::notes::Doubt;
 use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
@@ -30,10 +30,10 @@ pub(crate) struct Route {
 impl Route {
     /// Returns the best route that avoids the objects that are known to be unreadable. If none does, the error names one.
     pub(crate) fn choose(shared: &Shared, cx: &Context<'_>, catalog: &Catalog, tail: &Tail) -> Result<Self, BadObject> {
-        if let Some(route) = Self::for_rebuild(shared, catalog) {
-            if !planted!(RebuildKeepsTheState) {
-                return Ok(route);
-            }
+        if let Some(route) = Self::for_rebuild(shared, catalog)
+            && !planted!(RebuildKeepsTheState)
+        {
+            return Ok(route);
         }
         let from_state = if shared.integrity.is_discarded(&shared.protocol) {
             None

@@ -13,12 +13,12 @@ use bequest_recovery::catalog::Extent;
 use bequest_recovery::keeper::{Outcome, Urgency};
 use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::planted;
-use bequest_recovery::store::{Reply, Request, DELETE_NAMES_MAX};
+use bequest_recovery::store::{DELETE_NAMES_MAX, Reply, Request};
 
+use crate::replica::Now;
 use crate::replica::context::{Context, RoleCall, StorePurpose};
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::protocol::stored::snapshots::BadObject;
-use crate::replica::Now;
 
 /// The longest time between two listings. They also find late PUTs, and an outage while the group is idle.
 const INTERVAL: Duration = Duration::from_secs(600);

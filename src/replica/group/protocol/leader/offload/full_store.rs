@@ -7,11 +7,11 @@ use bequest_recovery::archive::{Archive, Reduction};
 use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 
+use crate::replica::Now;
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::group::pacing::snapshot_schedule::WalUse;
 use crate::replica::group::shared::Shared;
-use crate::replica::notice::{first_cause, Relief};
-use crate::replica::Now;
+use crate::replica::notice::{Relief, first_cause};
 
 /// How many refused writes, each after an accepted deletion, show a full store.
 const REFUSALS: u32 = 2;

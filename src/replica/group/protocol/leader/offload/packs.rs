@@ -10,10 +10,10 @@ use bequest_recovery::pack::{ObjectName, Pack, UploadId};
 use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 
+use crate::replica::Now;
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::group::protocol::state::Protocol;
 use crate::replica::group::shared::Shared;
-use crate::replica::Now;
 
 /// The packs of one upload that may be in flight at full speed.
 pub(super) const WINDOW: usize = 3;

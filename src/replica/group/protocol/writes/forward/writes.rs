@@ -311,7 +311,7 @@ impl ForwardedWrites {
         self.sent.iter().map(|attempt| &attempt.write).chain(&self.unsent).map(|write| write.deadline).min()
     }
 
-    pub(super) fn timers(&self) -> impl Iterator<Item = Now> {
+    pub(super) fn timers(&self) -> impl Iterator<Item = Now> + use<> {
         [self.probe_at, self.retry_at].into_iter().flatten()
     }
 
