@@ -228,7 +228,7 @@ public final class FastFailover {
             metrics.registerGauge("host_probe_port", () -> watch != null && watch.isActive() ? probePort : 0);
             metrics.registerGauge("host_timeout_ms", () -> watch == null ? 0 : watch.provenTimeoutMs());
             metrics.registerGauge("launcher_fallback", () -> hasFallenBack ? 1 : 0);
-            // `bequest-setup --secure` reads these.
+            // `bequest-setup --secure` reads these, and the doctor the second.
             metrics.registerGauge("quorum_tls", () -> isSslQuorum() ? 1 : 0);
             metrics.registerGauge("quorum_plaintext", () -> !isSslQuorum() || shouldUsePortUnification() ? 1 : 0);
             super.start();

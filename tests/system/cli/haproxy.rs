@@ -10,10 +10,12 @@ use crate::support::http::{get_until, send};
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{address, probe_failure};
 use crate::support::wait::TIMEOUT;
-use crate::support::{skipped, TestResult};
+use crate::support::{TestResult, skipped};
 
 const SHIPPED: &str = include_str!("../../../deploy/haproxy.cfg");
 const CHECK: &str = "/health?balancer";
+/// The line that the operator of an open cluster deletes.
+const TLS_CHECKS: &str = "default-server check-ssl ca-file /etc/bequest/client/ca.pem";
 
 /// Starts HAProxy in front of these nodes, which it checks at the path `check`.
 async fn haproxy(cluster: &ProcessCluster, nodes: [SocketAddr; 2], check: &str) -> Option<(Process, SocketAddr)> {
@@ -25,7 +27,8 @@ async fn haproxy(cluster: &ProcessCluster, nodes: [SocketAddr; 2], check: &str) 
     }
     let (proxy, mut settings) = (address(), SHIPPED.to_owned());
     let [bind, first, second] = [proxy, nodes[0], nodes[1]].map(|address| address.to_string());
-    for [from, to] in [["127.0.0.1:2379", &bind], ["zoo2:8101", &first], ["zoo3:8101", &second], [CHECK, check]] {
+    let addresses = [["127.0.0.1:2379", &bind], ["zoo2:8101", &first], ["zoo3:8101", &second]];
+    for [from, to] in addresses.into_iter().chain([[CHECK, check], [TLS_CHECKS, ""]]) {
         assert!(settings.contains(from), "{from}");
         settings = settings.replace(from, to);
     }

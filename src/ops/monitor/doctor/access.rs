@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::cluster::{RETRY, TIMEOUT};
 use super::report::{Check, Finding};
-use super::server::Reached;
+use super::server::{Answers, Reached};
 use crate::ops::admin::AdminError;
 use crate::security::ClusterAccess;
 
@@ -68,11 +68,53 @@ async fn acls(address: &Address, servers: &[Reached], is_closed: bool) -> Findin
         None if servers.iter().any(|server| server.answers.conf.number("secureClientPort").is_none()) => {
             return check.unchecked("a server does not show its ports", "add conf to its 4lw.commands.whitelist");
         }
-        None => return check.ok("the servers admit only the holders of the cluster's secret"),
+        None => {
+            let servers = servers.iter().map(|reached| (reached.server.to_string(), &reached.answers));
+            return quorum_ports(&check, servers, is_closed && !address.is_loopback());
+        }
     };
-    if is_at_risk {
-        check.error(message, remedy)
-    } else {
-        check.warning(message, remedy)
+    if is_at_risk { check.error(message, remedy) } else { check.warning(message, remedy) }
+}
+
+/// Judges a dedicated ensemble whose client ports need the secret. Only the launcher tells about the other two ports.
+fn quorum_ports<'a>(check: &Check, servers: impl Iterator<Item = (String, &'a Answers)>, is_at_risk: bool) -> Finding {
+    let mut are_all_known = true;
+    for (server, answers) in servers {
+        match answers.mntr.number("zk_quorum_plaintext") {
+            Some(0) => {}
+            None => are_all_known = false,
+            Some(_) => {
+                let message = format!("{server} admits servers without the secret, which can copy all znodes");
+                let remedy = "set sslQuorum=true and portUnification=false, as `bequest-setup --secure` does";
+                return if is_at_risk { check.error(message, remedy) } else { check.warning(message, remedy) };
+            }
+        }
+    }
+    if are_all_known {
+        return check.ok("the servers admit only the holders of the cluster's secret");
+    }
+    check.ok("the client ports admit only the holders of the cluster's secret")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::report::Severity;
+    use super::*;
+
+    #[test]
+    fn a_quorum_port_that_admits_plaintext_is_reported() {
+        let (closed, open) = ("zk_quorum_plaintext\t0", "zk_quorum_plaintext\t1");
+        for (answers, is_at_risk, severity, start) in [
+            ([closed, closed], true, Severity::Ok, "the servers admit only"),
+            ([closed, ""], true, Severity::Ok, "the client ports admit only"),
+            (["", open], true, Severity::Error, "second admits servers"),
+            ([open, closed], false, Severity::Warning, "first admits servers"),
+        ] {
+            let answers = answers.map(Answers::of);
+            let servers = ["first", "second"].map(String::from).into_iter().zip(&answers);
+            let finding = quorum_ports(&Check::new("acl"), servers, is_at_risk);
+            assert_eq!(finding.severity, severity);
+            assert!(finding.message.starts_with(start), "{}", finding.message);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Judges a ZooKeeper server's release: its known faults, and what an upgrade would break.
 
 use super::facts::Version;
-use super::report::{not_allowed, Check, Finding};
+use super::report::{Check, Finding, not_allowed};
 use super::server::Answers;
 
 const OLDEST: Version = Version([3, 6, 0]);
@@ -26,8 +26,9 @@ const ADVISORIES: [Advisory; 2] = [
     },
     Advisory {
         fixed: [Version([3, 8, 8]), Version([3, 9, 7])],
-        effect: "lacks the fixes for CVE-2026-100235, with which a client can keep a revoked permission, and for \
-            CVE-2026-100300 and CVE-2026-115448, with which it can keep a server from starting again",
+        effect: "lacks the fixes for CVE-2026-100235 and CVE-2026-100252, with which a client can keep a revoked \
+            permission or claim a SASL identity, and for CVE-2026-100300, CVE-2026-100302 and CVE-2026-115448, with \
+            which it can exhaust a server's heap or keep it from starting again",
     },
 ];
 
