@@ -293,9 +293,9 @@ mod tests {
 
     #[test]
     fn debug_output_hides_the_password() {
-        for zookeeper in ["zk://ann:secret@h/x", "zk://ann:1/secret@h/x", "http://ann:secret@h"] {
+        for zookeeper in ["zk://ann:hunter2@h/x", "zk://ann:1/hunter2@h/x", "http://ann:hunter2@h"] {
             let shown = format!("{:?}", Settings { zookeeper: RawAddress(zookeeper.into()), ..config() });
-            assert!(shown.contains("127.0.0.1:7000") && !shown.contains("secret"), "{shown}");
+            assert!(shown.contains("127.0.0.1:7000") && !shown.contains("hunter2"), "{shown}");
         }
     }
 

@@ -22,7 +22,7 @@ async fn the_addresses_of_the_kubernetes_manifest_work_in_both_families() {
         if let Err(error) = TcpListener::bind((pod, 0)) {
             return skipped(&format!("cannot listen on {pod}: {error}"));
         }
-        let mut cluster = ProcessCluster::prepare(&[]).await;
+        let mut cluster = ProcessCluster::prepare(&["--insecure"]).await;
         for node in &mut cluster.nodes {
             let expand = |flag, address: SocketAddr| format!("{}:{}", manifest_host(flag, pod), address.port());
             let peer = expand("advertise", node.listen);

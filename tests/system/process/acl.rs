@@ -106,7 +106,7 @@ async fn a_node_that_may_not_use_the_cluster_or_group_is_refused_at_start_with_t
         operator.deny(denied).await;
         let written = cluster.nodes[0].refused().await;
         assert!(written.contains(&format!("access denied by zookeeper: path={named}")), "{denied}: {written}");
-        assert!(written.contains("check the ACL and the credentials"), "{written}");
+        assert!(written.contains("check the ACL, and look for a wrong secret"), "{written}");
         operator.allow(denied).await;
     }
     cluster.start_nodes().await;

@@ -31,7 +31,7 @@ fn answer(query: &[u8]) -> Option<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_name_server_keeps_nobody_from_zookeeper() {
-    serves_with_a_dead_name_server(ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await, 0).await;
+    serves_with_a_dead_name_server(ProcessCluster::prepare_on(ZooKeeper::own().await, &["--insecure"]).await, 0).await;
 }
 
 /// Starts the nodes, and makes them reconnect. Each test needs its own loopback `subnet` for the name servers.

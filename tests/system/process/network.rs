@@ -42,7 +42,7 @@ impl Net {
         let hosts = Hosts::make()?;
         let ip = hosts.keeper_address(Hosts::KEEPER).parse().expect("an address");
         let server = ZooKeeperServer::builder().ip(ip).port(2181).prefix(hosts.prefix(Hosts::KEEPER));
-        let mut cluster = ProcessCluster::prepare_on(ZooKeeper::configured(server).await, &[]).await;
+        let mut cluster = ProcessCluster::prepare_on(ZooKeeper::configured(server).await, &["--insecure"]).await;
         for (at, node) in cluster.nodes.iter_mut().enumerate() {
             node.set_http(parsed(&hosts.test_address(at), 8080));
             node.listen = parsed(&hosts.peer_address(at), 7070);

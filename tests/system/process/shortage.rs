@@ -136,7 +136,7 @@ async fn a_zookeeper_whose_name_nobody_knows_is_named_and_asked_for_again_at_lei
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_zookeeper_whose_name_nobody_knows_beside_one_that_works_does_no_harm() {
-    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
+    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &["--insecure"]).await;
     let servers = [NOWHERE.to_owned(), cluster.zookeeper.address().to_string()];
     let orders = [format!("{},{}", servers[0], servers[1]), format!("{},{}", servers[1], servers[0])];
     for (node, servers) in cluster.nodes.iter_mut().zip(orders) {

@@ -143,13 +143,13 @@ async fn an_import_logs_in_with_a_password_or_a_certificate() {
         (import(""), 1, "--cacert"),
         (other(import("")), 1, "a user with the role root"),
         (other(import("--user root --password-file wrong")), 1, "invalid user ID or password"),
-        (other(import("--user root:secret --password-file right")), 1, "only a name"),
-        (other(import("--user root --password-file secret")), 1, "cannot read the --password-file"),
+        (other(import("--user root:hunter2 --password-file right")), 1, "only a name"),
+        (other(import("--user root --password-file hunter2")), 1, "cannot read the --password-file"),
         (other(import("--user root --password-file /dev/zero")), 1, "too long: limit=4096"),
         (other(import("--user root --password-file right")), 0, "users and roles are not copied"),
         (root(import("")), 0, "keys=1"),
     ] {
-        assert!(!check(command, code, output).await.contains("secret"));
+        assert!(!check(command, code, output).await.contains("hunter2"));
     }
 }
 

@@ -55,7 +55,8 @@ async fn an_unsafe_or_malformed_transfer_is_refused_and_changes_nothing() {
     let term = || async { value(&send(http, "GET", "/metrics", &[], b"").await.text(), r#"term{group="kv"}"#) };
     let before = term().await;
     for (node, headers, body, status, reason) in [
-        (http, &[JSON, "Origin: http://example.invalid"][..], body, 403, "browsers"),
+        (http, &[JSON, "Origin: http://example.invalid"][..], body, 403, "another origin"),
+        (http, &[JSON, "Sec-Fetch-Site: same-origin"], body, 403, "browsers"),
         (http, &["Content-Type: text/plain"], body, 415, "application/json"),
         (http, &[JSON], "{", 400, "expected"),
         (http, &[JSON], r#"{"group":"other"}"#, 400, "another group"),

@@ -299,7 +299,8 @@ async fn a_divergence_is_shown_with_its_index_until_the_wrong_replica_is_rebuilt
 
     let body = &format!(r#"{{"group":"kv","node":{id}}}"#)[..];
     for (node, headers, body, status, reason) in [
-        (wrong, &[JSON, "Origin: http://example.invalid"][..], body, 403, "browsers"),
+        (wrong, &[JSON, "Origin: http://example.invalid"][..], body, 403, "another origin"),
+        (wrong, &[JSON, "Sec-Fetch-Site: same-origin"], body, 403, "browsers"),
         (wrong, &[JSON], r#"{"group":"kv"}"#, 400, "expected"),
         (wrong, &[JSON], &body.replace("kv", "other"), 400, "another group"),
         (right, &[JSON], body, 400, "another node"),

@@ -135,7 +135,7 @@ async fn changed_files_are_reloaded_and_invalid_ones_keep_the_previous_content()
 async fn a_node_warns_about_each_exposed_port_without_authentication() {
     let mut cluster = open_cluster(ZooKeeper::shared().await);
     let tokens = cluster.file("tokens", &format!("read-write {WRITER}\n"));
-    cluster.init(&[]).await;
+    cluster.init(&["--insecure"]).await;
     for node in &mut cluster.nodes {
         let [peer, client] = [node.listen, node.http].map(|address| address.to_string());
         node.set("ADVERTISE", peer);
@@ -150,7 +150,8 @@ async fn a_node_warns_about_each_exposed_port_without_authentication() {
         node.start();
         node.wait_for_log(" serving ", 1).await;
     }
-    assert_has(&open.log(), &["the peer port has no authentication", "the client port has no authentication"]);
+    assert_has(&open.log(), &["the client port has no authentication"]);
+    assert!(!open.log().contains("the peer port has no authentication"), "{}", open.log());
     assert!(!secured.log().contains("no authentication"), "{}", secured.log());
     open.kill().await;
     open.set("HTTP_TOKENS", tokens);

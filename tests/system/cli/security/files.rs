@@ -70,7 +70,7 @@ async fn an_empty_setting_is_refused_if_it_opens_access_and_reported_otherwise()
     let unused = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = unused.local_addr().expect("it is bound");
     let serve = Member::new(1, &format!("zk://{address}/p"), dir.path()).command().env("BEQUEST_LOG", "warn");
-    for name in ["HTTP_TOKENS", "HTTP_CLIENT_CA", "PEER_CERT", "PEER_KEY", "PEER_CA", "ZK_CREDENTIALS"] {
+    for name in ["HTTP_TOKENS", "HTTP_CLIENT_CA", "ZK_CREDENTIALS"] {
         for value in ["", " \r", "\"\" # later"] {
             check(serve.clone().env(format!("BEQUEST_{name}"), value), 2, &format!("{name} is empty, so anyone")).await;
         }
@@ -86,6 +86,7 @@ async fn an_empty_setting_is_refused_if_it_opens_access_and_reported_otherwise()
     let run = bequest().args(["run", "--role", "r", "--endpoints", &address.to_string(), "--", "./missing"]);
     for (command, names) in [
         (&with_tokens, &["HTTP_CLIENT_CA", "HTTP_CERT", "HTTP_KEY", "ZK_CA", "ZK_CERT", "ZK_KEY"][..]),
+        (&with_tokens, &["PEER_CERT", "PEER_KEY", "PEER_CA"]),
         (&run, &["CACERT", "CERT", "KEY", "TOKEN_FILE", "ZK_CREDENTIALS"]),
     ] {
         let command = names.iter().fold(command.clone(), |command, name| command.env(format!("BEQUEST_{name}"), ""));

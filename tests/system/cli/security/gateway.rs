@@ -21,7 +21,7 @@ async fn tls_passes_through_and_the_gateway_needs_only_read_access() -> TestResu
         (vec!["--cacert", &ca, "--token-file", &token], leads.as_str()),
         (vec!["--cacert", &ca, "--cert", &certificate, "--key", &key], &leads),
         (vec!["--cacert", &ca], "pass --token-file, or --cert and --key"),
-        (vec!["--cacert", &other], "TLS failed; check --cacert"),
+        (vec!["--cacert", &other], "not signed by a trusted CA: add its issuer to the CA file"),
         (vec![], "--cacert"),
     ] {
         let gateway = Gateway::start(cluster.dir(), &cluster.addresses(), &options).await?;

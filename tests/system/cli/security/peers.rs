@@ -106,12 +106,11 @@ async fn a_cluster_moves_to_tls_and_to_another_ca_and_a_failed_handshake_deposes
         [issued.certificate, issued.key, ca_file]
     };
 
-    // One node has TLS and the other does not. The leader stays, and the follower reads the WAL.
+    // One node has a certificate and the other does not. The leader stays, and the follower reads the WAL.
     cluster.nodes[follower].shut_down().await.expect("a graceful shutdown");
     let followers_files = secure(&mut cluster, follower);
     cluster.nodes[follower].start();
-    let cause = if follower == 0 { "this port requires TLS" } else { "a peer uses TLS" };
-    cluster.nodes[0].wait_for_log(cause, 1).await;
+    cluster.nodes[0].wait_for_log("only one side has a peer certificate", 1).await;
     cluster.nodes[follower].wait_for_log(" serving ", 2).await;
     cluster.put("mixed").await;
     assert_eq!(status(&cluster.nodes[leader]).await.term, term);
