@@ -47,6 +47,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::admission::Admission;
 use self::connection::Ends;
+pub(crate) use self::connection::holding;
 pub(crate) use self::etcd::waits_for_others;
 use self::label::Label;
 use self::overload::{Overload, Overloads};
@@ -316,10 +317,13 @@ impl Collector for PortServer {
         ] {
             gauge(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
-        if let Some(count) = self.0.security.anonymous_requests() {
+        if let Some(requests) = self.0.security.anonymous_requests() {
             let help = "Requests without TLS or credentials that were admitted while clients move to both.";
             let metric = encoder.encode_descriptor("bequest_anonymous_requests", help, None, MetricType::Counter)?;
-            ConstCounter::new(count).encode(metric)?;
+            ConstCounter::new(requests.total).encode(metric)?;
+            let (name, help) =
+                ("bequest_anonymous_requests_open", "Those of them that have not ended, such as watches.");
+            gauge(requests.open).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
         let help = "Requests refused and connections closed by the limits of the client port.";
         let mut family = encoder.encode_descriptor("bequest_client_overloads", help, None, MetricType::Counter)?;

@@ -46,8 +46,8 @@ pub use bequest_recovery::access::ClusterAccess;
 pub use bequest_recovery::zookeeper::{KerberosError, SecureError, Secured, Security as ZooKeeperSecurity};
 #[doc(inline)]
 pub use bequest_security::{
-    Accepted, Access, Caller, Cause, ClientCredentials, ClientPort, ClientTls, EnsembleKind, FileStatus, HostName,
-    HostNameError, PeerTls, Refusal, Refusals, Secret, SecurityError, ServerTls, Stream, Tokens,
+    Accepted, Access, AnonymousRequests, Caller, Cause, ClientCredentials, ClientPort, ClientTls, EnsembleKind,
+    FileStatus, HostName, HostNameError, PeerTls, Refusal, Refusals, Secret, SecurityError, ServerTls, Stream, Tokens,
 };
 pub use credentials::{ClusterAddress, Credentials};
 #[cfg(feature = "http")]

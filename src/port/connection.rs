@@ -377,7 +377,7 @@ impl Api {
 }
 
 /// Keeps `held` until the body is dropped.
-fn holding(body: Body, held: impl Send + 'static) -> Body {
+pub(crate) fn holding(body: Body, held: impl Send + 'static) -> Body {
     Body::new(body.map_frame(move |frame| {
         let _ = &held;
         frame

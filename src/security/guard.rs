@@ -4,8 +4,9 @@
 pub(super) mod etcd;
 mod revocation;
 
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::{Request, State};
+use axum::http::uri::Scheme;
 use axum::http::{HeaderValue, Method, StatusCode, Version, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -14,6 +15,7 @@ use bequest_security::{Access, Caller, Cause, ClientPort, Refusal};
 use serde_json::{Map, Value, json};
 
 use super::pages::Site;
+use crate::port::holding;
 
 const GRPC_PERMISSION_DENIED: &str = "7";
 const GRPC_UNAVAILABLE: &str = "14";
@@ -55,7 +57,35 @@ async fn refuse_pages(State(port): State<ClientPort>, request: Request, next: Ne
 
 /// The part of [`guard`] for a server that refuses web pages by itself.
 pub(crate) fn require_credentials(router: Router, port: &ClientPort) -> Router {
-    if port.requires_credentials() { router.layer(from_fn_with_state(port.clone(), check)) } else { router }
+    if !port.requires_credentials() {
+        return router;
+    }
+    let router = router.layer(from_fn_with_state(port.clone(), check));
+    if port.admits_anonymous() { router.layer(from_fn_with_state(port.clone(), observe_move)) } else { router }
+}
+
+/// Counts the requests of clients that have yet to move to TLS and credentials.
+///
+/// The nodes register no scheme meanwhile, so a request over TLS gets the extension [`Scheme::HTTPS`]. Its response must
+/// name no plaintext URL, to which the client would send its token.
+async fn observe_move(
+    State(port): State<ClientPort>,
+    Extension(caller): Extension<Caller>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if caller.is_tls {
+        request.extensions_mut().insert(Scheme::HTTPS);
+    }
+    if is_health_check(request.method(), request.uri().path()) {
+        return next.run(request).await;
+    }
+    let open = port.record_if_anonymous(&caller, request.headers());
+    let response = next.run(request).await;
+    match open {
+        Some(open) if response.body().size_hint().exact().is_none() => response.map(|body| holding(body, open)),
+        _ => response,
+    }
 }
 
 async fn check(
@@ -66,9 +96,6 @@ async fn check(
 ) -> Response {
     let method = request.method();
     let path = request.uri().path();
-    if !is_health_check(method, path) {
-        port.record_if_anonymous(&caller, request.headers());
-    }
     #[cfg(feature = "etcd")]
     if bequest_etcd::is_call(path) {
         return etcd::check(&port, caller, request, next).await;

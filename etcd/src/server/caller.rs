@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use http::request::Parts;
+use http::uri::Scheme;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
@@ -51,6 +52,8 @@ pub(super) struct Caller {
     pub(super) account: Arc<Account>,
     pub(super) wire: Wire,
     pub(super) access: Access,
+    /// Whether a layer has set the extension [`Scheme::HTTPS`].
+    pub(super) needs_https: bool,
     needs_leader: bool,
     pub(super) deadline: Option<Instant>,
     effort: Effort,
@@ -67,7 +70,18 @@ impl Caller {
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let access = request.extensions.get().copied().unwrap_or_default();
         let wire = Wire::of(&request.headers);
-        Self { replica, account, wire, deadline, access, needs_leader, effort: Effort::Ordinary, client: Weak::new() }
+        let needs_https = request.extensions.get() == Some(&Scheme::HTTPS);
+        Self {
+            replica,
+            account,
+            wire,
+            deadline,
+            access,
+            needs_https,
+            needs_leader,
+            effort: Effort::Ordinary,
+            client: Weak::new(),
+        }
     }
 
     /// The caller for work that the server must finish, to which the client's deadline does not apply.

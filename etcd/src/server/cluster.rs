@@ -14,7 +14,12 @@ pub(super) const VERSION: &str = "3.5.33";
 
 pub(super) async fn member_list(caller: Caller, _: MemberListRequest) -> Result<MemberListResponse, Status> {
     let replica = &caller.replica;
-    let members = replica.await_backend(replica.backend.members()).await?;
+    let mut members = replica.await_backend(replica.backend.members()).await?;
+    if caller.needs_https {
+        for url in members.iter_mut().flat_map(|member| &mut member.client_urls) {
+            *url = url.replacen("http://", "https://", 1);
+        }
+    }
     Ok(MemberListResponse { header: replica.header(0), members })
 }
 

@@ -17,6 +17,7 @@
 #[cfg(not(unix))]
 compile_error!("bequest needs a Unix system such as Linux; on Windows, build and run it in WSL 2");
 
+mod anonymous;
 mod cause;
 mod certificate;
 mod client;
@@ -37,6 +38,7 @@ mod secret;
 mod server;
 mod tokens;
 
+pub use anonymous::AnonymousRequests;
 pub use cause::Cause;
 pub use client::{ClientCredentials, ClientTls, Stream};
 pub use error::SecurityError;

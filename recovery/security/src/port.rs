@@ -4,7 +4,7 @@ use std::borrow::{Borrow, Cow};
 use std::future::{Future, ready};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -14,10 +14,11 @@ use http::header::{AUTHORIZATION, ORIGIN};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
+use crate::anonymous::{Anonymous, AnonymousRequests};
 use crate::cause::Cause;
 use crate::client::Stream;
 use crate::handshake::{self, Handshakes, is_tls};
-use crate::refusal::{Refusal, Refusals, Tally};
+use crate::refusal::{Refusal, Refusals};
 use crate::server::{ServerTls, access_of};
 use crate::tokens::{Access, Tokens};
 use crate::{HostName, Secret};
@@ -39,7 +40,7 @@ pub struct ClientPort {
     tokens: Option<Tokens>,
     names: Arc<[HostName]>,
     /// The requests without TLS or credentials, if the port admits those although it has both.
-    anonymous: Option<Arc<Mutex<Tally>>>,
+    anonymous: Option<Arc<Anonymous>>,
     handshakes: Arc<Handshakes>,
     refusals: Arc<Refusals>,
 }
@@ -109,7 +110,7 @@ impl ClientPort {
 
     /// Also admits clients without TLS or credentials, with write access, and counts their requests.
     ///
-    /// Use it only while the clients of an open cluster move to TLS and tokens. A wrong token is still refused.
+    /// Use it only while the clients of an open cluster move to TLS and tokens. A wrong token is refused only over TLS.
     #[must_use]
     pub fn admitting_anonymous(self) -> Self {
         Self { anonymous: Some(Arc::default()), ..self }
@@ -138,25 +139,17 @@ impl ClientPort {
     }
 
     /// Returns how many requests only [`admitting_anonymous`](Self::admitting_anonymous) has let in, if that is set.
-    pub fn anonymous_requests(&self) -> Option<u64> {
-        self.anonymous().map(|tally| tally.count)
+    pub fn anonymous_requests(&self) -> Option<AnonymousRequests> {
+        self.anonymous.as_deref().map(Anonymous::requests)
     }
 
     /// Counts a request if it has neither TLS nor credentials, or only one of them, and the port admits it regardless.
+    /// The request counts as open until the result is dropped.
     #[doc(hidden)]
-    pub fn record_if_anonymous(&self, caller: &Caller, headers: &HeaderMap) {
-        let Some(mut tally) = self.anonymous() else { return };
+    pub fn record_if_anonymous(&self, caller: &Caller, headers: &HeaderMap) -> Option<Arc<()>> {
+        let anonymous = self.anonymous.as_ref()?;
         let has_credentials = caller.certificate.is_some() || self.token(headers).is_some();
-        if caller.is_tls && has_credentials {
-            return;
-        }
-        if let Some(total) = tally.add() {
-            tracing::warn!(from = %caller.address, total, "admitted a client that lacks TLS or credentials");
-        }
-    }
-
-    fn anonymous(&self) -> Option<MutexGuard<'_, Tally>> {
-        self.anonymous.as_ref().map(|tally| tally.lock().unwrap_or_else(PoisonError::into_inner))
+        (!caller.is_tls || !has_credentials).then(|| anonymous.record(caller.address))
     }
 
     /// Returns the counts of refused connections and requests.
@@ -240,7 +233,9 @@ impl ClientPort {
     /// # Errors
     /// [`Cause::NoCredentials`] or [`Cause::BadToken`]. The caller records the refusal, if it refuses the request.
     pub fn authenticate(&self, caller: &Caller, headers: &HeaderMap) -> Result<Access, Refusal> {
-        if !self.requires_credentials() {
+        // A client that has not moved yet may send credentials that the open cluster has ignored.
+        let has_not_moved = self.anonymous.is_some() && !caller.is_tls;
+        if has_not_moved || !self.requires_credentials() {
             return Ok(Access::ReadWrite);
         }
         let (access, is_automatic) = match (self.token(headers), caller.certificate) {
@@ -263,7 +258,7 @@ impl ClientPort {
         headers: &HeaderMap,
         access: Access,
     ) -> Option<impl Future<Output = ()> + Send + 'static + use<>> {
-        self.tokens.as_ref().filter(|tokens| tokens.can_change())?;
+        self.tokens.as_ref().filter(|tokens| tokens.can_change() && self.anonymous.is_none())?;
         let Presented { tokens, token, .. } = self.token(headers)?;
         Some(tokens.revocation(token.into_owned(), access))
     }

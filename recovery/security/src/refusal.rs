@@ -77,11 +77,15 @@ impl Tally {
     /// Counts an event. Returns the total if the event is to be logged.
     pub(crate) fn add(&mut self) -> Option<u64> {
         self.count += 1;
-        if self.logged.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
+        if self.was_just_logged() {
             return None;
         }
         self.logged = Some(Instant::now());
         Some(self.count)
+    }
+
+    pub(crate) fn was_just_logged(&self) -> bool {
+        self.logged.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL)
     }
 }
 

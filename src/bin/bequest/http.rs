@@ -170,11 +170,12 @@ pub(crate) fn router(service: Arc<Service>, operator: &Arc<Operator>) -> Router 
 }
 
 fn key_value_routes(service: &Arc<Service>) -> Router<Arc<Service>> {
-    Router::new()
+    let routes = Router::new()
         .route("/kv", get(keys::list))
         .route("/kv/{*key}", get(keys::read).put(keys::write).delete(keys::remove))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(middleware::from_fn_with_state(Arc::clone(service), bounded))
+        .layer(middleware::from_fn_with_state(Arc::clone(service), bounded));
+    if service.redirect { routes.layer(middleware::from_fn(keys::keep_tls)) } else { routes }
 }
 
 /// Limits the number of concurrent requests.

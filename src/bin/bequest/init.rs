@@ -3,6 +3,7 @@
 use anyhow::{Result, bail};
 use bequest::Limits;
 use bequest::admin::{Admin, BootstrapError, Bootstrapped, GroupBuilder, GroupInfo};
+use bequest::security::ClusterAccess;
 use bequest::unstable::with_limits_between;
 
 use crate::keys::Keys;
@@ -93,9 +94,14 @@ async fn existing_snapshots(admin: &Admin, group: &str) -> Snapshots {
 }
 
 /// Prints the settings, which may have changed since the group was created. Returns the heap that they need, in MiB.
-async fn report_existing(admin: &Admin, Init { place, compression, .. }: &Init) -> Result<u64> {
+async fn report_existing(admin: &Admin, Init { place, compression, access, .. }: &Init) -> Result<u64> {
     let GroupInfo { name, members, limits, snapshot_store, is_compressed, .. } = admin.group(&place.group).await?;
     print(&format!("group {name} is there already, with nodes {members:?}; nothing changed"));
+    if access.insecure && admin.access().await? != Some(ClusterAccess::Insecure) {
+        print(
+            "--insecure applies only to a new cluster. To admit everybody to this one, run `bequest access insecure`.",
+        );
+    }
     if is_compressed && !compression {
         print("It stays compressed.");
     }

@@ -21,8 +21,9 @@ const GRPC_INVALID_ARGUMENT: &str = "3";
 
 /// Lets etcd clients log in with any user name and one of the tokens of `port` as the password.
 pub fn with_login(config: ServerConfig, port: &ClientPort) -> ServerConfig {
+    let admits_all = port.admits_anonymous();
     match port.tokens().cloned() {
-        Some(tokens) => config.login(move |password| tokens.access(password.as_bytes()).is_some()),
+        Some(tokens) => config.login(move |password| admits_all || tokens.access(password.as_bytes()).is_some()),
         None => config,
     }
 }

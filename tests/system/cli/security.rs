@@ -10,6 +10,7 @@ mod formats;
 mod gateway;
 mod kerberos;
 mod monitoring;
+mod moving;
 mod pages;
 mod peers;
 mod private;

@@ -9,7 +9,9 @@ use axum::body::{Bytes, HttpBody};
 use axum::extract::rejection::{BytesRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
+use axum::http::uri::Scheme;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bequest_storage::{KEY_BYTES_MAX, KvCommand, KvPair, SCAN_PAIRS_MAX};
 use percent_encoding::percent_decode_str;
@@ -250,6 +252,18 @@ fn store<'a>(service: &'a Service, uri: &'a Uri) -> Result<Store<'a>, Refusal> {
         node: service.node,
         target,
     })
+}
+
+/// Keeps a client that has come over TLS from following a redirect in plaintext, while the nodes admit both.
+pub(super) async fn keep_tls(request: Request, next: Next) -> Response {
+    let needs_https = request.extensions().get() == Some(&Scheme::HTTPS);
+    let mut response = next.run(request).await;
+    let location = response.headers().get(header::LOCATION).filter(|_| needs_https);
+    let plaintext = location.and_then(|location| location.as_bytes().strip_prefix(b"http://"));
+    if let Some(Ok(secured)) = plaintext.map(|rest| HeaderValue::from_bytes(&[b"https://", rest].concat())) {
+        response.headers_mut().insert(header::LOCATION, secured);
+    }
+    response
 }
 
 fn bad_query(rejection: QueryRejection) -> Refusal {

@@ -71,6 +71,7 @@ async fn a_cluster_that_strangers_could_reach_is_created_only_with_an_identity_o
 
     // A repeated call creates no cluster, but a node without an identity would create open znodes.
     check(command(&existing, "init --voters 1,2"), 0, "nothing changed").await;
+    check(command(&existing, "init --voters 1,2 --insecure"), 0, "run `bequest access insecure`").await;
     cluster.nodes[0].zk = existing;
     assert_has(&cluster.nodes[0].refused().await, &["no identity for ZooKeeper", "bequest access insecure"]);
     Ok(())

@@ -60,7 +60,8 @@ pub(super) fn failed<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Err
                  is in the unit's ReadWritePaths"
             ),
             ErrorKind::PermissionDenied => format!(
-                "{text}{}; the store must belong to the nodes' user: run `chown -R USER` on its directory",
+                "{text}{}; the store must belong to the nodes' user: run `chown -R USER` on its directory. \
+                 Any other user must be in the nodes' group, and the store needs `chmod -R g+rX,o=`",
                 owner(path).unwrap_or_default()
             ),
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
