@@ -119,7 +119,7 @@ impl Etcd {
 
     /// Like [`serve`](Self::serve), with the TLS and authentication that `port` has.
     ///
-    /// For clients that send their token as a password, join with [`with_login`](crate::security::with_login). With TLS,
+    /// For clients that send their token as a password, join with [`with_login`]. With TLS,
     /// start the node's [`client_address`](crate::NodeBuilder::client_address) with `https://`.
     pub async fn serve_with(&self, listener: TcpListener, port: ClientPort) {
         // An unknown address counts as a wildcard.
