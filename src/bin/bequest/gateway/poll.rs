@@ -373,8 +373,10 @@ impl Port {
 
     fn request(&self, path: &str) -> Result<Request<Empty<Bytes>>> {
         // Without TLS, a node can take a name that it does not know for DNS rebinding.
-        let dialled = self.origin.filter(|_| self.tls.is_none());
-        let host = dialled.map_or_else(|| self.address.to_string(), |origin| origin.address.to_string());
+        let host = match self.origin {
+            Some(origin) if self.tls.is_none() => origin.address.to_string(),
+            _ => self.address.to_string(),
+        };
         let mut request = Request::get(path).header(HOST, host);
         if let Some(token) = self.credentials.current_token() {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));

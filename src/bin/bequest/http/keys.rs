@@ -258,7 +258,10 @@ fn store<'a>(service: &'a Service, uri: &'a Uri) -> Result<Store<'a>, Refusal> {
 pub(super) async fn keep_tls(request: Request, next: Next) -> Response {
     let needs_https = request.extensions().get() == Some(&Scheme::HTTPS);
     let mut response = next.run(request).await;
-    let location = response.headers().get(header::LOCATION).filter(|_| needs_https);
+    if !needs_https {
+        return response;
+    }
+    let location = response.headers().get(header::LOCATION);
     let plaintext = location.and_then(|location| location.as_bytes().strip_prefix(b"http://"));
     if let Some(Ok(secured)) = plaintext.map(|rest| HeaderValue::from_bytes(&[b"https://", rest].concat())) {
         response.headers_mut().insert(header::LOCATION, secured);
