@@ -68,7 +68,6 @@ struct Connection {
     router: Router,
     caller: Caller,
     loopback: Option<SocketAddr>,
-    is_labelled: bool,
     place: Place,
     reconnect: Registration,
     etcd: etcd::Connection,
@@ -129,20 +128,8 @@ async fn run(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let caller = accepted.caller;
-    let is_labelled = reconnect.has_label();
-    let state = Arc::new(Connection {
-        port,
-        router,
-        caller,
-        loopback,
-        is_labelled,
-        place,
-        reconnect,
-        etcd,
-        meter,
-        unread,
-        exemption,
-    });
+    let state =
+        Arc::new(Connection { port, router, caller, loopback, place, reconnect, etcd, meter, unread, exemption });
     let service = service_fn(|request| {
         let request = RequestBody::wrap(request, state.unread.clone(), &state.meter);
         Flow::serve_request(number, state.clone().respond(request))
@@ -278,13 +265,8 @@ impl Connection {
         if !security.admits_anonymous() {
             return None;
         }
-        let site = Site {
-            listed: security.names(),
-            own: own_names,
-            loopback: self.loopback,
-            is_tls: self.caller.is_tls,
-            is_relayed: self.is_labelled,
-        };
+        let site =
+            Site { listed: security.names(), own: own_names, loopback: self.loopback, is_tls: self.caller.is_tls };
         let refusal = site.check(request).err()?.into();
         security.refusals().record(&refusal, self.caller.address);
         Some(forbid(&refusal, api == Api::Grpc))

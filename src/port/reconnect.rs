@@ -103,10 +103,6 @@ impl Registration {
         }
     }
 
-    pub(super) fn has_label(&self) -> bool {
-        lock(&self.connections.0).get(&self.number).is_some_and(|entry| entry.label.is_some())
-    }
-
     pub(super) fn record_http2(&self) {
         self.signal.is_http2.store(true, Ordering::Relaxed);
     }

@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use axum::http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN, UPGRADE, USER_AGENT};
+use axum::http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN, UPGRADE};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Request, Version};
 use bequest_security::{Cause, HostName};
@@ -28,8 +28,6 @@ pub(crate) struct Site<'a> {
     /// The listener's address, if that is a loopback address.
     pub(crate) loopback: Option<SocketAddr>,
     pub(crate) is_tls: bool,
-    /// Whether the connection comes from a gateway, which passes a page's headers on unchanged.
-    pub(crate) is_relayed: bool,
 }
 
 impl Site<'_> {
@@ -72,16 +70,15 @@ impl Site<'_> {
         }
         let headers = request.headers();
         let Some(host) = text(headers, HOST.as_str()).filter(|host| !self.is_known(host)) else { return false };
-        match self.loopback {
-            // A page can add a proxy's headers, but cannot hide the port that it has called.
-            Some(listener) => {
-                let port = host.parse::<Authority>().ok().and_then(|authority| authority.port_u16());
-                let is_forwarded = FORWARDING_HEADERS.iter().any(|name| headers.contains_key(*name));
-                !is_forwarded || self.is_relayed || port.unwrap_or(80) == listener.port()
-            }
-            // Programs reach a port on a network by names that the node cannot know.
-            None => is_browser(headers) && !STATUS_PATHS.contains(&request.uri().path()),
+        if is_plaintext_page(headers) && !STATUS_PATHS.contains(&request.uri().path()) {
+            return true;
         }
+        // Programs reach a port on a network by names that the node cannot know. On loopback, only a proxy does.
+        let Some(listener) = self.loopback else { return false };
+        // A page can add a proxy's headers, but cannot hide the port that it has called.
+        let port = host.parse::<Authority>().ok().and_then(|authority| authority.port_u16());
+        let is_forwarded = FORWARDING_HEADERS.iter().any(|name| headers.contains_key(*name));
+        !is_forwarded || port.unwrap_or(80) == listener.port()
     }
 
     /// Returns whether no stranger can make this `Host` resolve to the port.
@@ -97,10 +94,12 @@ impl Site<'_> {
     }
 }
 
-/// Some programs send one of the last two headers, but not both.
-fn is_browser(headers: &HeaderMap) -> bool {
-    let has_browser_name = text(headers, USER_AGENT.as_str()).is_some_and(|name| name.starts_with("Mozilla/"));
-    headers.contains_key(ORIGIN) || (has_browser_name && headers.contains_key(ACCEPT_LANGUAGE))
+/// Returns whether a browser may have sent the request to an `http://` URL.
+///
+/// A page can change the value of `Accept-Language`, but can remove neither of the first two headers, nor add the third.
+/// A browser sends that one only to loopback and over TLS, and Node.js always does.
+fn is_plaintext_page(headers: &HeaderMap) -> bool {
+    (headers.contains_key(ORIGIN) || headers.contains_key(ACCEPT_LANGUAGE)) && !headers.contains_key("sec-fetch-mode")
 }
 
 /// Returns a header's value. One that is not ASCII becomes a foreign name.
@@ -172,8 +171,17 @@ mod tests {
             assert_eq!(verdict(site, "GET /kv", headers), is_refused.then_some(Cause::ForeignHost), "{headers}");
             assert_eq!(verdict(site, "GET /health", headers), None, "{headers}");
         }
-        let through_gateway = Site { is_relayed: true, ..site };
-        assert_eq!(verdict(through_gateway, "GET /kv", "host: page.example:2379|via: 1"), Some(Cause::ForeignHost));
+    }
+
+    #[test]
+    fn a_page_can_pose_neither_as_a_proxy_nor_as_a_program() {
+        let posing = "host: page.example:2379|via: 1|user-agent: node|accept-language: *";
+        for site in [loopback(), Site::default()] {
+            assert_eq!(verdict(site, "GET /kv", posing), Some(Cause::ForeignHost));
+            // Node.js, and a browser behind a proxy that ends TLS.
+            assert_eq!(verdict(site, "GET /kv", &format!("{posing}|sec-fetch-mode: cors")), None);
+            assert_eq!(verdict(site, "GET /ui", posing), None);
+        }
     }
 
     #[test]
@@ -185,6 +193,6 @@ mod tests {
         assert_eq!(verdict(site, "PUT /kv/a", rebound), Some(Cause::ForeignHost));
         assert_eq!(verdict(site, "GET /ui", &browser), None);
         assert_eq!(verdict(Site { is_tls: true, ..site }, "GET /kv", &browser), None);
-        assert_eq!(verdict(site, "GET /kv", "host: db.example:8101|user-agent: node|accept-language: *"), None);
+        assert_eq!(verdict(site, "GET /kv", "host: db.example:8101|user-agent: curl"), None);
     }
 }

@@ -19,6 +19,7 @@ mod target;
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,7 @@ use self::router::Router;
 use self::target::Target;
 use crate::keys::Keys;
 use crate::options::Gateway;
+use crate::placement::is_loopback;
 use crate::signals;
 
 /// The first clients wait this long for a leader to be found, because a connection stays on its node.
@@ -77,6 +79,10 @@ async fn run(options: Gateway, keys: &Keys) -> Result<()> {
     let own = listener.local_addr().context("cannot listen for clients")?;
     let resolve = |all: Vec<&str>| all.into_iter().map(|it| Address::new(it, own)).collect::<Result<Vec<_>>>();
     let endpoints = resolve(endpoints)?;
+    let is_protected = tls.as_ref().is_some_and(|tls| tls.has_certificate() || credentials.current_token().is_some());
+    if !is_protected && !options.insecure && targets.is_none() {
+        refuse_exposure(own, &endpoints)?;
+    }
     let addresses = match targets {
         Some(targets) => resolve(targets)?,
         None => endpoints.clone(),
@@ -110,6 +116,17 @@ async fn run(options: Gateway, keys: &Keys) -> Result<()> {
         () = router.follow(received) => Err(anyhow!("defect: the status polls have ended")),
         () = serve => Ok(()),
     }
+}
+
+/// Fails if only the gateway at `own` would let strangers reach the nodes. Those need no protection on loopback.
+fn refuse_exposure(own: SocketAddr, endpoints: &[Address]) -> Result<()> {
+    let are_hidden = endpoints.iter().all(|endpoint| is_loopback(endpoint.host()));
+    ensure!(
+        !are_hidden || own.ip().to_canonical().is_loopback(),
+        "this would open nodes on loopback to everybody: --listen {own}. Give the nodes a --secret-file, and the gateway \
+         --cacert and --token-file; or pass --insecure"
+    );
+    Ok(())
 }
 
 /// Returns each `HOST:PORT` without its scheme.

@@ -196,9 +196,10 @@ async fn silence_alone_counts_only_while_another_node_is_heard() -> TestResult {
     // Each new status connection follows a timeout of 2 s, so this outlasts the long silence.
     let dials = paths[0].connections();
     eventually("three timeouts", async || require(paths[0].connections(), |now| *now >= dials + 3)).await;
-    let dials = paths[1].connections();
     paths[1].resume().await;
     gateway.process.wait_for_log("a node answers again", TIMEOUT).await?;
+    // That line follows the last dial, and the trial of the label.
+    let dials = paths[1].connections();
     paths[0].resume().await;
     assert_is_open(&mut held).await;
     gateway.assert_closed_nothing()?;
@@ -206,8 +207,20 @@ async fn silence_alone_counts_only_while_another_node_is_heard() -> TestResult {
     paths[0].silence();
     assert_is_reset(&mut held).await;
     gateway.process.wait_for_log("it has been silent for seconds", TIMEOUT).await?;
-    assert!(paths[1].connections() <= dials + 1, "the gateway keeps its status connection");
+    assert_eq!(paths[1].connections(), dials, "the gateway keeps its status connection");
     put(gateway.address, "/kv/key", b"value").await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unprotected_nodes_on_loopback_are_opened_to_a_network_only_on_request() -> TestResult {
+    let cluster = ProcessCluster::pair(&[], &PATIENT).await;
+    let local = address();
+    let exposing = gateway(SocketAddr::from(([0; 4], local.port())), &list(&cluster.addresses()));
+    check(exposing.clone(), 1, "or pass --insecure").await;
+    let process = exposing.arg("--insecure").log(cluster.dir().join("gateway.log")).spawn()?;
+    process.wait_for_log("listening", TIMEOUT).await?;
+    put(local, "/kv/key", b"value").await;
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Options of `gateway`.
 
-use clap::Args;
+use clap::{ArgAction, Args};
 
 use super::recipes::{EndpointList, endpoints};
 use super::{ClientSecurity, values};
@@ -25,6 +25,10 @@ pub(crate) struct Gateway {
     #[arg(long, value_name = "COUNT", value_parser = connections, env = "BEQUEST_GATEWAY_CONNECTIONS")]
     #[arg(default_value = "10000")]
     pub(crate) connections: u64,
+    /// Listen on a network although the nodes are on loopback, and lack TLS or credentials.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_INSECURE")]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    pub(crate) insecure: bool,
     #[command(flatten)]
     pub(crate) security: ClientSecurity,
 }
