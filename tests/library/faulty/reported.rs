@@ -5,9 +5,14 @@ use std::path::PathBuf;
 use bequest::admin::RebuildError;
 use bequest::backup::{BackupJob, RescueJob, verify};
 use bequest::durable::Result;
+use bequest::monitor::SnapshotInfo;
 use bequest::{ReasonCode, ReplicaRole};
 
 use super::{List, Pair, SECOND};
+
+/// Marks the snapshots of the sound node. A snapshot's term does not show its author: it is that of the last entry, and
+/// a new leader may take a snapshot before it has applied an entry of its own term.
+const SOUND_PADDING: usize = 4096;
 
 /// Starts a pair whose state should be `[7]`, and is `[0]` on the given nodes.
 async fn garbled(nodes: &[u64]) -> Result<Pair> {
@@ -21,10 +26,19 @@ async fn garbled(nodes: &[u64]) -> Result<Pair> {
 /// Node 1 has `[0]` and takes snapshots of it, while node 2 keeps `[7]`.
 async fn published_beside_a_sound_follower() -> Result<Pair> {
     let pair = garbled(&[1]).await?;
+    pair.host(2).padding = SOUND_PADDING;
     // Through the follower, so that it never falls behind a snapshot.
     pair.fill(2).await?;
     assert_eq!(pair.read(2).await?, Some(vec![7]));
     Ok(pair)
+}
+
+/// Waits until the sound node of [`published_beside_a_sound_follower`] has taken both stored snapshots.
+async fn both_snapshots_are_sound(pair: &Pair) {
+    let is_sound = |snapshot: &&SnapshotInfo| snapshot.bytes > Some(SOUND_PADDING as u64);
+    let are_sound =
+        async || pair.stored().await.is_ok_and(|found| found.snapshots.iter().filter(is_sound).count() == 2);
+    pair.until("both snapshots are sound", are_sound).await;
 }
 
 fn report(pair: &Pair, node: u64) {
@@ -88,34 +102,31 @@ async fn a_report_that_never_reached_zookeeper_keeps_a_lone_node_from_publishing
 }
 
 /// Node 1 publishes `[0]` beside a sound node 2, reports it, and exits before ZooKeeper has the report.
-/// Also returns the term in which it led.
-async fn reported_and_gone() -> Result<(Pair, u64)> {
+async fn reported_and_gone() -> Result<Pair> {
     let mut pair = published_beside_a_sound_follower().await?;
     pair.until("a snapshot", async || pair.stored().await.is_ok_and(|found| !found.snapshots.is_empty())).await;
-    let term = pair.status(1).term;
     pair.cluster.partition_from_zookeeper(1);
     report(&pair, 1);
     pair.cluster.kill(1).await;
     pair.cluster.heal();
-    Ok((pair, term))
+    Ok(pair)
 }
 
 #[tokio::test]
 async fn a_report_just_before_an_exit_doubts_the_snapshots_although_the_state_is_gone() -> Result<()> {
-    let (mut pair, term) = reported_and_gone().await?;
+    let mut pair = reported_and_gone().await?;
     std::fs::remove_file(pair.host(1).dir.join("list"))?;
     pair.cluster.restart(1).await?;
     both_hold(&pair, 7).await;
     pair.until("the report is removed", async || saved(&pair, 1, ".report").is_none()).await;
-    let are_new = async || pair.stored().await.is_ok_and(|found| found.snapshots.iter().all(|it| it.term > term));
-    pair.until("the snapshots are replaced", are_new).await;
+    both_snapshots_are_sound(&pair).await;
     assert_eq!(pair.rebirth().await?, Some(vec![7]));
     Ok(())
 }
 
 #[tokio::test]
 async fn a_rescue_is_in_doubt_if_only_the_disk_has_the_report() -> Result<()> {
-    let (pair, _) = reported_and_gone().await?;
+    let pair = reported_and_gone().await?;
     let dir = pair.host(1).dir.clone();
     let job = RescueJob::open(dir.with_file_name("node"), "test", dir.with_file_name("rescued.backup")).await?;
     assert!(job.run(move |_| Ok(List::open(&dir, &Default::default()))).await?.is_in_doubt);
@@ -278,10 +289,9 @@ async fn a_report_after_a_restart_has_both_snapshots_replaced() -> Result<()> {
     let mut pair = published_beside_a_sound_follower().await?;
     pair.cluster.restart(1).await?;
     pair.codes_become([ReasonCode::Ok; 2]).await;
-    let (stored, term) = (async || pair.stored().await.map(|found| found.snapshots), pair.status(1).term);
     report(&pair, 1);
     both_hold(&pair, 7).await;
-    pair.until("both are new", async || stored().await.is_ok_and(|all| all.iter().all(|it| it.term >= term))).await;
+    both_snapshots_are_sound(&pair).await;
     assert_eq!(pair.rebirth().await?, Some(vec![7]));
     Ok(())
 }
