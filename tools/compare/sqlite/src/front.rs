@@ -57,10 +57,10 @@ impl From<Parameter> for Param {
 type Response = Result<Json<Value>, (StatusCode, String)>;
 
 pub async fn serve(options: Options) -> Result<()> {
-    let node = |(pair, id): (&[String], u64)| Node { id, addr_raft: pair[0].clone(), addr_api: pair[1].clone() };
+    let node = |(pair, id): (&[String; 2], u64)| Node { id, addr_raft: pair[0].clone(), addr_api: pair[1].clone() };
     let mut config = NodeConfig {
         node_id: options.id,
-        nodes: options.peers.chunks_exact(2).zip(1..).map(node).collect(),
+        nodes: options.peers.as_chunks().0.iter().zip(1..).map(node).collect(),
         listen_addr_api: "127.0.0.1".into(),
         listen_addr_raft: "127.0.0.1".into(),
         data_dir: options.dir.into(),
