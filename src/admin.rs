@@ -1,4 +1,4 @@
-//! Creates, inspects, reconfigures and deletes groups. This needs only ZooKeeper: no member has to be running.
+//! Creates, inspects, reconfigures, retires and deletes groups. This needs only ZooKeeper: no member has to be running.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {

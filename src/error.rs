@@ -1,6 +1,9 @@
 //! The errors of calls, groups and nodes.
 
-use bequest_recovery::record::{Addresses, Uuid};
+use std::path::PathBuf;
+
+use bequest_recovery::history::Rollback;
+use bequest_recovery::record::{Addresses, Ballot, Uuid};
 
 use crate::busy::{Busy, BusyCause};
 use crate::node_id::NodeId;
@@ -165,6 +168,29 @@ impl GroupError {
     pub(crate) fn recreated(what: &'static str, seen: String, found: &str) -> Self {
         Self::WentBackwards { what, seen, found: format!("{found} {RECREATED}") }
     }
+
+    /// Returns the error for the group with this ballot, if it is retired.
+    pub(crate) fn retired(name: &str, ballot: &Ballot) -> Option<Self> {
+        let retirement = ballot.retirement()?;
+        match &retirement.rollback {
+            Some(Rollback { node, seen, found }) if !retirement.is_replaced => Some(Self::WentBackwards {
+                what: "group",
+                seen: format!("{seen} (by node {node})"),
+                found: found.clone(),
+            }),
+            _ => Some(Self::Retired { name: name.to_owned(), cause: ballot.retirement_cause()? }),
+        }
+    }
+
+    /// Returns the evidence to record, if this error of `node` shows that ZooKeeper has lost a part of the group's history.
+    pub(crate) fn rollback(&self, node: u64) -> Option<Rollback> {
+        match self {
+            Self::WentBackwards { what, seen, found } if *what != "group" && !found.ends_with(RECREATED) => {
+                Some(Rollback { node, seen: format!("{what} {seen}"), found: found.clone() })
+            }
+            _ => None,
+        }
+    }
 }
 
 fn rollback_remedy(found: &str) -> &'static str {
@@ -172,7 +198,8 @@ fn rollback_remedy(found: &str) -> &'static str {
         "a tree that was copied znode by znode cannot be used: move the group with `bequest backup` and `bequest \
          restore`. Local data is kept"
     } else {
-        "restore ZooKeeper's newer state, local data is kept"
+        "restore ZooKeeper's newer state, or rescue the group from a node's directory. No node serves it until then, and \
+         local data is kept"
     }
 }
 
@@ -237,7 +264,32 @@ pub enum GroupError {
         /// The group's name.
         name: String,
     },
-    /// ZooKeeper's data is older than this node has seen: the ensemble was rolled back, erased or replaced.
+    /// The group is [retired](crate::Admin::retire). Its local data is kept.
+    #[error(
+        "group is retired: name={name}: {cause}; point this node at the group that replaces it, or run `bequest group reinstate`"
+    )]
+    #[non_exhaustive]
+    Retired {
+        /// The group's name.
+        name: String,
+        /// Who has retired it, and which group has replaced it.
+        cause: String,
+    },
+    /// This node has served another group of this name, whose clients this one would mislead.
+    #[error(
+        "second history of a group: name={name}: {cause}. Only if no client of the other group remains, delete {}", .path.display()
+    )]
+    #[non_exhaustive]
+    SecondHistory {
+        /// The group's name.
+        name: String,
+        /// The conflict, and its remedy.
+        cause: String,
+        /// The file in which the node remembers the other group.
+        path: PathBuf,
+    },
+    /// ZooKeeper's data is older than a node has seen: the ensemble was rolled back, erased or replaced. That node has
+    /// [retired](crate::Admin::retire) the group, so the others stop with this error too.
     #[error("zookeeper went backwards: {what} seen={seen} found={found}; {}", rollback_remedy(.found))]
     WentBackwards {
         /// The record that is out of date.

@@ -1,4 +1,4 @@
-//! Changes the members, limits, compression and snapshot store of a group, and deletes it.
+//! Changes the members, limits, compression and snapshot store of a group, and retires or deletes it.
 //!
 //! A change is one compare-and-set that writes a vacant ballot with the new configuration. It fences the leader, so the
 //! configuration is constant within a term, and there is no intermediate state to crash in. Every quorum contains
@@ -8,6 +8,7 @@
 //! so the simulator can poll them. Dropping a future is equivalent to a crash.
 
 mod access;
+mod challenge;
 mod deletion;
 mod error;
 mod kind;
@@ -21,8 +22,8 @@ mod usage;
 mod view;
 
 pub use access::{access, exposed_nodes, seen_access, set_access};
-pub(crate) use deletion::delete_if_unchanged;
-pub use deletion::{release_store, reuse_name};
+pub use challenge::Challenge;
+pub use deletion::{delete_if_unchanged, release_store, reuse_name};
 pub use error::{AdminError, limit_remedy};
 pub use kind::{StoredKind, replace_kind, stored_kind};
 pub use migration::{MoveProgress, move_progress};

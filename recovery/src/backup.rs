@@ -13,5 +13,5 @@ mod writer;
 pub use log::{IndexError, LogReader, format_indexes};
 pub use metadata::{Marks, Metadata, Survivor};
 pub use reader::{FileError, FileReader, FileSummary, Item, Prefix, verify};
-pub use restore::{Plan, Random, RestoreError, Restored};
+pub use restore::{Plan, Random, Relation, RestoreError, Restored};
 pub use writer::FileWriter;

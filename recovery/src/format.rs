@@ -6,6 +6,7 @@ pub mod compression;
 pub mod configuration;
 pub mod entry;
 pub mod epoch;
+pub mod history;
 pub mod kind;
 pub mod notes;
 pub mod pack;

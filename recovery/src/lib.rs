@@ -28,13 +28,13 @@
 //! |---|---|---|
 //! | `backup/` | [`backup`] | The backup file, and restoring a group from it |
 //! | `export/` | [`export`] | Reading a whole group without a node |
-//! | `admin/` | [`admin`] | Membership, limits, upgrade and deletion |
+//! | `admin/` | [`admin`] | Membership, limits, upgrade, retirement and deletion |
 //! | `snapshot/` | [`archive`] | Snapshot upload and WAL trimming |
 //! | `wal/` | [`writer`], [`reader`] | Appending and recovery |
 //! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
 //! | `store/` | [`store`] | Access to an object store |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
-//! | `format/` | [`path`], [`record`], [`configuration`], [`kind`], [`segment`], [`entry`], [`compression`], [`catalog`], [`pack`], [`replicas`], [`notes`] | Names and contents of znodes and objects |
+//! | `format/` | [`path`], [`record`], [`configuration`], [`history`], [`kind`], [`segment`], [`entry`], [`compression`], [`catalog`], [`pack`], [`replicas`], [`notes`] | Names and contents of znodes and objects |
 //! | top level | [`backoff`] | Retry delays |
 //!
 //! # Features
@@ -56,8 +56,8 @@ mod wal;
 mod zk;
 
 pub use format::{
-    access, catalog, compression, configuration, entry, epoch, kind, notes, pack, path, record, replay, replicas,
-    segment,
+    access, catalog, compression, configuration, entry, epoch, history, kind, notes, pack, path, record, replay,
+    replicas, segment,
 };
 pub use snapshot::archive;
 pub use wal::{reader, writer};

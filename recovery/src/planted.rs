@@ -186,6 +186,8 @@ mod chosen {
         RejoinKeepsItsTags: "a replica that joins again tags its forwarded calls as its predecessor did",
         AnySnapshotIsFresh: "a rebuild accepts the leader's answer to an earlier request",
         RebuildKeepsTheState: "a rebuild takes the shortest route through the store, which keeps the state",
+        RollbackIsKeptSecret: "a replica that finds ZooKeeper rolled back stops, and lets its peers serve on",
+        RetiredGroupIsServed: "a replica takes the ballot of a retired group",
         RebuildSurvivesItsSeal: "a rebuild goes on although its node takes over",
         BacklogOutOfOrder: "proposals overtake each other while they wait for the rate cap",
         RefusalSpansAGap: "the refusal of two overdue attempts includes those between them",

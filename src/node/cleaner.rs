@@ -3,6 +3,7 @@
 //! Only a tombstone with the group's UUID allows an erasure, never a missing znode.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use bequest_recovery::record::{self, Ballot, Uuid};
 use bequest_storage::{GroupUuid, Store};
 
 use super::replicas::{Replicas, Reserved};
+use super::served::ServedFile;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::requester::Requester;
 use crate::driver::runtime;
@@ -29,6 +31,7 @@ pub(super) struct Cleaner {
     pub(super) monitor: Monitor,
     /// Groups that have a local log, or have had a replica that may have created one.
     pub(super) stored: Mutex<HashMap<String, GroupUuid>>,
+    pub(super) data_dir: PathBuf,
     /// Locked during an erasure. The node takes it when it ends, so that no task keeps the data directory open.
     pub(super) store: Arc<Mutex<Option<Store>>>,
 }
@@ -45,37 +48,37 @@ impl Cleaner {
         not_running.map(|(name, uuid)| (name.clone(), Uuid(*uuid))).collect()
     }
 
-    /// Retires the groups that are deleted, or that the node is removed from, until the node ends.
+    /// Dismisses the groups that are deleted or retired, or that the node is removed from, until the node ends.
     pub(super) async fn run(self: Arc<Self>, requester: Requester) {
         let mut unread = Vec::new();
         while !self.replicas.is_closed() {
             runtime::sleep(INTERVAL).await;
             for (name, _) in self.replicas.deleted_or_removed() {
-                self.retire_in_background(&name, None);
+                self.dismiss_in_background(&name, None);
             }
             if unread.is_empty() {
                 unread = self.stored_without_replica();
             }
             let batch = unread.split_off(unread.len().saturating_sub(READS_MAX));
             for (name, uuid) in find_deleted(&requester, batch).await {
-                self.retire_in_background(&name, Some(uuid));
+                self.dismiss_in_background(&name, Some(uuid));
             }
         }
     }
 
-    /// Retires a group on a task of its own, because its state machine may hang.
-    fn retire_in_background(self: &Arc<Self>, name: &str, deleted: Option<Uuid>) {
+    /// Dismisses a group on a task of its own, because its state machine may hang.
+    fn dismiss_in_background(self: &Arc<Self>, name: &str, deleted: Option<Uuid>) {
         let Some(reserved) = self.replicas.try_reserve_for_cleanup(name) else { return };
         // A join may have replaced the stored group, or started a replica, since the tombstone was read.
         let deleted = deleted.filter(|uuid| self.stored(name) == Some(*uuid) && !self.replicas.runs(name));
         if deleted.is_some() || reserved.is_deleted_or_removed() {
             let cleaner = self.clone();
-            runtime::spawn(async move { cleaner.retire(&reserved, deleted).await });
+            runtime::spawn(async move { cleaner.dismiss(&reserved, deleted).await });
         }
     }
 
     /// Stops and forgets a name's replica, if any. Erases the group that the caller or the replica has found `deleted`.
-    pub(super) async fn retire(&self, reserved: &Reserved, deleted: Option<Uuid>) {
+    pub(super) async fn dismiss(&self, reserved: &Reserved, deleted: Option<Uuid>) {
         reserved.stop(&self.calls).await;
         // The node now waits for the state machine instead, which may still be using its files.
         if self.replicas.is_closed() {
@@ -84,9 +87,9 @@ impl Cleaner {
         match (deleted, reserved.cause()) {
             (Some(uuid), _) | (None, Some(GroupError::Deleted { uuid, .. })) => {
                 self.erase_or_warn(&reserved.name, uuid).await;
-                self.monitor.retire(&reserved.name, None);
+                self.monitor.dismiss(&reserved.name, None);
             }
-            (None, Some(cause)) => self.monitor.retire(&reserved.name, Some(cause.to_string())),
+            (None, Some(cause)) => self.monitor.dismiss(&reserved.name, Some(cause.to_string())),
             (None, None) => {}
         }
         reserved.forget();
@@ -95,9 +98,14 @@ impl Cleaner {
     /// Erases a group's log and state. No replica of it may be running.
     pub(super) async fn erase(&self, name: &str, uuid: Uuid) -> Result<(), NodeError> {
         let store = self.store.clone();
-        let erased = runtime::spawn_blocking(move || lock(&store).as_ref().map(|store| store.forget(uuid.0))).await;
+        let served = ServedFile::new(&self.data_dir, name);
+        let erase = move |store: &Store| {
+            served.forget(uuid).map_err(|error| error.to_string())?;
+            store.forget(uuid.0).map_err(|error| error.to_string())
+        };
+        let erased = runtime::spawn_blocking(move || lock(&store).as_ref().map(erase)).await;
         if let Some(erased) = erased.map_err(|error| NodeError::Internal { message: error.to_string() })? {
-            erased.map_err(|error| NodeError::Disk { message: error.to_string() })?;
+            erased.map_err(|message| NodeError::Disk { message })?;
             lock(&self.stored).remove(name);
             tracing::info!(group = name, %uuid, "erased the local data of a deleted group");
         }

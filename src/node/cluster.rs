@@ -111,6 +111,9 @@ pub(super) fn check_membership(view: &GroupView, node: u64, stored: Option<Uuid>
     if view.ballot.is_restoring() {
         return Err(GroupError::Restoring { name: view.name.clone() });
     }
+    if let Some(error) = GroupError::retired(&view.name, &view.ballot) {
+        return Err(error);
+    }
     let members = view.members().to_vec();
     match stored {
         _ if members.contains(&node) => Ok(()),
@@ -151,7 +154,12 @@ impl GroupError {
         use GroupError::*;
         matches!(
             self,
-            Left | Removed { .. } | NotAVoter { .. } | Deleted { .. } | NoSuchGroup { .. } | Restoring { .. }
+            Left | Removed { .. }
+                | NotAVoter { .. }
+                | Deleted { .. }
+                | Retired { .. }
+                | NoSuchGroup { .. }
+                | Restoring { .. }
         )
     }
 }

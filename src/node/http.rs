@@ -187,9 +187,11 @@ fn routes(operator: &Arc<Operator>, extend: &Extend) -> Result<Router, OpenError
         .map_err(|panic| OpenError::HttpRoutes { cause: panic_message(&*panic) })
 }
 
-/// Returns whether `node` may join the group, or `None` if the group cannot be read.
+/// Returns whether `node` is meant to run the group, or `None` if the group cannot be read.
 async fn is_member(zk: &Requester, name: &str, node: u64) -> Option<bool> {
-    read_group(zk, name).await.map(|view| check_membership(&view, node, None).is_ok())
+    let view = read_group(zk, name).await?;
+    let is_lost = view.ballot.is_rolled_back() && view.ballot.replacement().is_none() && view.members().contains(&node);
+    Some(is_lost || check_membership(&view, node, None).is_ok())
 }
 
 async fn bind(listen: String) -> io::Result<(SocketAddr, TcpListener)> {

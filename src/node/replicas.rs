@@ -152,8 +152,9 @@ impl Replica {
     }
 
     fn deletion_or_removal(&self) -> Option<GroupError> {
-        use GroupError::{Deleted, NotAVoter, Removed};
-        self.cause().filter(|cause| matches!(cause, Deleted { .. } | Removed { .. } | NotAVoter { .. }))
+        use GroupError::{Deleted, NotAVoter, Removed, Retired};
+        self.cause()
+            .filter(|cause| matches!(cause, Deleted { .. } | Removed { .. } | NotAVoter { .. } | Retired { .. }))
     }
 }
 

@@ -19,6 +19,7 @@ use super::join_budget::{JoinBudget, Loaded};
 use super::kind::{self, Runs};
 use super::open::{Components, open};
 use super::replicas::{Replicas, Reserved};
+use super::served::ServedFile;
 use super::settings::Settings;
 use super::threads::Threads;
 use super::{cluster, history, local_store, standby};
@@ -120,6 +121,7 @@ impl Node {
             calls: calls.clone(),
             monitor: monitor.clone(),
             stored: Mutex::new(local),
+            data_dir: settings.data_dir.clone(),
             store: Arc::new(Mutex::new(Some(store.clone()))),
         });
         // Built before the wait below, so that dropping this future stops the threads.
@@ -279,6 +281,10 @@ impl Node {
         if view.is_recreated || stored.is_some_and(|local| local != uuid) {
             return Ok((uuid, genesis));
         }
+        let served = ServedFile::new(&self.settings.data_dir, name);
+        let ballot = view.ballot.clone();
+        let admitted = runtime::spawn_blocking(move || served.admit(&ballot)).await;
+        admitted.map_err(|error| JoinError::Thread { message: error.to_string() })??;
         if let Some(kind) = runs.kind() {
             let joiner = Joiner { kind, is_typed: runs.is_typed(), has_log: stored.is_some() };
             kind::admit(&self.requester, &self.settings.credentials, &view, joiner).await?;
@@ -510,7 +516,7 @@ impl Node {
         let reserved = reserved.ok_or_else(|| JoinError::AlreadyJoined { name: name.to_owned() })?;
         reserved.stop(&self.calls).await;
         if reserved.is_deleted_or_removed() {
-            self.cleaner.retire(&reserved, None).await;
+            self.cleaner.dismiss(&reserved, None).await;
         }
         Ok(reserved)
     }
@@ -550,8 +556,8 @@ impl Node {
         if self.replicas.has_never_joined(name) {
             return Err(JoinError::NotJoined { name: name.to_owned() });
         }
-        self.cleaner.retire(&reserved, None).await;
-        self.monitor.forget_retired();
+        self.cleaner.dismiss(&reserved, None).await;
+        self.monitor.forget_dismissed();
         Ok(())
     }
 

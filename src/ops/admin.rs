@@ -1,4 +1,4 @@
-//! [`Admin`]: creates, inspects, reconfigures and deletes groups.
+//! [`Admin`]: creates, inspects, reconfigures, retires and deletes groups.
 
 use std::sync::Arc;
 
@@ -14,9 +14,10 @@ use super::connection::{Connection, TIMEOUT};
 use super::footprint::{Census, Footprint};
 use super::group_builder::GroupBuilder;
 use super::quota::{self, Budget, Quota};
+use super::retirement::{self, LaterWrites};
 use super::{kind, store_admin};
 use crate::driver::runtime;
-use crate::security::ClusterAddress;
+use crate::security::{ClusterAddress, Credentials};
 
 /// A group's identity and current configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +47,8 @@ pub struct GroupInfo {
     pub is_deleted: bool,
     /// Whether the group's [restore](crate::backup::RestoreJob) is unfinished.
     pub is_restoring: bool,
+    /// Why no node may serve the group, if it is [retired](Admin::retire).
+    pub retirement: Option<String>,
 }
 
 /// Administers the groups of one cluster. Clones share one ZooKeeper session.
@@ -72,13 +75,22 @@ impl Admin {
     pub async fn connect(address: impl Into<ClusterAddress>) -> Result<Self, AdminError> {
         let ClusterAddress { address, credentials } = address.into();
         let legacy = Address::legacy(&address);
-        let address = address.parse()?;
-        let connection = Arc::new(Connection::open(&address, &credentials));
+        let admin = Self::open(address.parse()?, &credentials);
         if let Some(legacy) = legacy {
-            let checked = runtime::timeout(TIMEOUT, connection.refuse_cluster_at(&legacy)).await;
-            checked.map_err(|_| connection.no_answer())??;
+            let checked = runtime::timeout(TIMEOUT, admin.connection.refuse_cluster_at(&legacy)).await;
+            checked.map_err(|_| admin.connection.no_answer())??;
         }
-        Ok(Self { connection, address: Some(address), is_insecure: false })
+        Ok(admin)
+    }
+
+    pub(super) fn open(address: Address, credentials: &Credentials) -> Self {
+        let connection = Arc::new(Connection::open(&address, credentials));
+        Self { connection, address: Some(address), is_insecure: false }
+    }
+
+    /// The cluster's address without credentials, as records hold it. It is empty for an in-process ZooKeeper.
+    pub(super) fn public_address(&self) -> String {
+        self.address.clone().map(|address| Address { credentials: None, ..address }.to_string()).unwrap_or_default()
     }
 
     /// Uses the ZooKeeper client that `start` returns. Its root must be an existing cluster.
@@ -135,6 +147,7 @@ impl Admin {
             leader: view.holder(),
             is_deleted: view.ballot.is_deleted(),
             is_restoring: view.ballot.is_restoring(),
+            retirement: view.ballot.retirement_cause(),
             name: view.name,
             api: view.genesis.api,
         })
@@ -326,6 +339,37 @@ impl Admin {
         self.change(name, Change::Upgrade).await
     }
 
+    /// Keeps every node from serving a group, once this returns. Its data stays, and can still be backed up.
+    ///
+    /// Replicas stop with [`GroupError::Retired`](crate::GroupError::Retired) and keep their data, and joins fail with it.
+    /// A [restore](crate::backup::RestoreJob) or a [move](crate::backup::MoveJob) retires the group that it replaces, so call
+    /// this only if that group could not be reached then.
+    ///
+    /// # Errors
+    /// If the group has been deleted.
+    pub async fn retire(&self, name: &str) -> Result<bool, AdminError> {
+        let GroupInfo { uuid, .. } = self.group(name).await?;
+        self.change(name, Change::Retire(uuid, None)).await
+    }
+
+    /// Ends a group's [retirement](Self::retire), so that its nodes can join it again. A group that has replaced it is retired
+    /// first, with this handle's credentials.
+    ///
+    /// # Errors
+    /// [`AdminError::LaterHistory`] if that group has served or cannot be read, or if a node has found ZooKeeper rolled back.
+    pub async fn reinstate(&self, name: &str) -> Result<bool, AdminError> {
+        Box::pin(retirement::reinstate(self, name, LaterWrites::Refuse)).await
+    }
+
+    /// Like [`reinstate`](Self::reinstate), although the group may lack acknowledged writes. **It then issues fencing tokens
+    /// that are not above theirs.** A restore of its backup with a new epoch avoids that.
+    ///
+    /// # Errors
+    /// If the group has been deleted, or the cluster of the group that replaced it refuses the retirement.
+    pub async fn force_reinstate(&self, name: &str) -> Result<bool, AdminError> {
+        Box::pin(retirement::reinstate(self, name, LaterWrites::Abandon)).await
+    }
+
     /// Deletes a group and its data, irreversibly. Repeat the call to finish an interrupted deletion.
     ///
     /// Take `uuid` from [`group`](Self::group); it keeps a retry from deleting a new group of the same name. Replicas
@@ -381,7 +425,7 @@ impl Admin {
         Ok(is_changed)
     }
 
-    async fn change(&self, name: &str, change: Change) -> Result<bool, AdminError> {
+    pub(super) async fn change(&self, name: &str, change: Change) -> Result<bool, AdminError> {
         admin::change(&self.connection.operation(), name, &change, rand::random()).await
     }
 }

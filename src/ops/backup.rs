@@ -9,15 +9,18 @@
 //! let backup = BackupJob::new("orders", "orders.backup").run(&old).await?;
 //!
 //! let new = Admin::connect("zk://new1:2181/shop").await?;
-//! RestoreJob::new("orders.backup", backup.epoch + 1).run(&new).await?;
+//! RestoreJob::new("orders.backup", backup.epoch + 1).replaces(&old).run(&new).await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
+//! The restore [retires](crate::Admin::retire) the old group, so that only one of them can serve. To test a backup, use
+//! [`RestoreJob::rehearsal`]. To keep every write of a running group, use [`MoveJob`].
+//!
 //! A backup is self-contained: it includes what the group keeps in a snapshot store. A restored group has a store only if
 //! [`RestoreJob::snapshot_store`] names one.
 //!
-//! Neither job needs a running node. If ZooKeeper or the store is lost for good, [`RescueJob`] makes a backup from a
+//! No job needs a running node. If ZooKeeper or the store is lost for good, [`RescueJob`] makes a backup from a
 //! node's disk.
 //!
 //! [`Entries`] lists a backup's log, and [`RestoreJob::up_to`] restores only a prefix of it. That recovers an earlier
@@ -42,9 +45,11 @@ mod import;
 mod info;
 mod input;
 mod log_entry;
+mod moving;
 mod output;
 mod paced;
 mod pipe;
+mod predecessors;
 mod progress_log;
 pub(crate) mod rescue;
 pub(crate) mod restore;
@@ -65,6 +70,7 @@ pub use error::{BackupError, RescueError};
 pub use import::ImportJob;
 pub use info::{BackupInfo, Dropped, Imported, Rescued};
 pub use log_entry::{EntryKind, LogEntry};
+pub use moving::{MoveJob, Moved};
 pub use rescue::RescueJob;
 pub use restore::{RestoreJob, verify};
 pub use save::BackupJob;

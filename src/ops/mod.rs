@@ -11,7 +11,9 @@ pub(crate) mod group_builder;
 #[cfg(feature = "http")]
 pub(crate) mod http;
 pub(crate) mod kind;
+mod lineage;
 pub(crate) mod monitor;
 mod quota;
+mod retirement;
 pub(crate) mod store_access;
 mod store_admin;

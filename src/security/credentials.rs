@@ -52,6 +52,11 @@ impl Credentials {
         self.secret.iter().fold(self.zookeeper.clone(), ZooKeeperSecurity::with_secret)
     }
 
+    /// Returns the part of the settings for ZooKeeper that an untrusted server may see.
+    pub(crate) fn without_passwords(&self) -> Self {
+        Self::new().zookeeper(self.for_zookeeper().without_passwords())
+    }
+
     #[cfg(feature = "object-store")]
     pub(crate) fn open_store(&self, location: &Location) -> Result<Client, ClientError> {
         Client::open(location, &self.store.clone().unwrap_or_else(StoreSettings::from_env))

@@ -10,6 +10,7 @@
 //! rocksdb/condemned-state  a reason for the next open to quarantine RocksDB's files
 //! condemned                a reason for the next open to quarantine all of rocksdb/
 //! diverged/                backups of diverged states; never deleted by the program
+//! served/                  for each name, the last group that the node has joined; it outlives rocksdb/
 //! damaged-<n>/             quarantined files and the reason; never deleted by the program
 //! old-*/                   what an operator has renamed rocksdb/ to, which empties the directory
 //! ```
@@ -231,7 +232,7 @@ fn refuse_foreign(path: &Path) -> Result<(), StorageError> {
     }
     names.sort();
     let ours = |name: &str| {
-        matches!(name, LOCK_FILE | DATABASE | CONDEMNED_FILE | "diverged")
+        matches!(name, LOCK_FILE | DATABASE | CONDEMNED_FILE | "diverged" | "served")
             // These belong to a file system that is mounted here.
             || matches!(name, "lost+found" | ".snapshot" | ".snapshots" | ".zfs")
             || name.starts_with(OLD_PREFIX)

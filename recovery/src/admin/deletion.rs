@@ -17,7 +17,7 @@ use super::transport::{Transport, children, get, refused_path, transact};
 use super::view::{ATTEMPTS_MAX, GroupView, read};
 use crate::format::configuration::Configuration;
 use crate::format::entry::Position;
-use crate::format::record::{self, Uuid};
+use crate::format::record::{self, Ballot, Uuid};
 use crate::genesis::{NewGroup, create_first_wal, create_pointer, first_ballot, first_term};
 use crate::planted;
 use crate::zk::keeper::{Op, Reason, Refusal};
@@ -25,7 +25,7 @@ use crate::zk::keeper::{Op, Reason, Refusal};
 /// Deletions per transaction. This stays far below ZooKeeper's request size limit.
 const BATCH_MAX: usize = 128;
 
-/// Replaces a deleted group by a new one. That inherits the tombstones.
+/// Replaces a deleted group by a new one. That inherits the tombstones, and the memory of their epochs.
 ///
 /// Returns `false` if `view` is not, or no longer, that of a deleted group. The caller should then read the group
 /// again: if a reply was lost, the group already has the new UUID.
@@ -49,7 +49,8 @@ pub async fn reuse_name(zk: &impl Transport, view: &GroupView, group: &NewGroup)
     let uuid = group.uuid;
     let is_restoring = group.config.is_restoring;
     // A node that was down during the deletion still needs its tombstone.
-    let config = Configuration { tombstones: old.tombstones.clone(), ..group.config.clone() };
+    let tombstones = old.tombstones.clone();
+    let config = Configuration { tombstones, earlier_epoch: view.ballot.epoch_max(), ..group.config.clone() };
     // A restore begins its log later. Until then the old term stays, so its epoch is known if the restore is discarded.
     let term = if is_restoring { view.ballot.term } else { first_term(0, view.version) };
     let ballot = first_ballot(uuid, config, term);
@@ -96,13 +97,16 @@ fn create_empty(path: String) -> Op {
 
 /// Writes the tombstone of a group without a leader, unless its ballot has changed since `view`. The caller must read
 /// the group again to learn the result.
-pub(crate) async fn delete_if_unchanged(zk: &impl Transport, view: &GroupView) -> Result<(), AdminError> {
-    set_configuration(zk, view, Change::Delete(view.uuid).apply(view, 0)?).await.map(drop)
+///
+/// # Errors
+/// If the group has been deleted already, or ZooKeeper refuses or does not answer.
+pub async fn delete_if_unchanged(zk: &impl Transport, view: &GroupView) -> Result<(), AdminError> {
+    set_ballot(zk, view, &Change::Delete(view.uuid).apply(view, 0)?).await.map(drop)
 }
 
-/// Writes `config` into the ballot. Returns `false` if the ballot has changed since `view`.
-async fn set_configuration(zk: &impl Transport, view: &GroupView, config: Configuration) -> Result<bool, AdminError> {
-    let data = record::seal(&view.ballot.clone().configured(config));
+/// Replaces the ballot. Returns `false` if it has changed since `view`.
+async fn set_ballot(zk: &impl Transport, view: &GroupView, ballot: &Ballot) -> Result<bool, AdminError> {
+    let data = record::seal(ballot);
     let ops = [Op::Set { path: view.paths().ballot(), data, version: view.version }, view.check_anchor()];
     match transact(zk, &ops).await? {
         Ok(()) => Ok(true),
@@ -127,7 +131,7 @@ pub async fn release_store(zk: &impl Transport, name: &str, uuid: Uuid) -> Resul
         // The write below fences concurrent purges, which take that as proof that nothing is left.
         purge(zk, &view).await?;
         let config = Configuration { is_store_released: true, ..old };
-        if set_configuration(zk, &view, config).await? {
+        if set_ballot(zk, &view, &view.ballot.clone().configured(config)).await? {
             return Ok(());
         }
     }

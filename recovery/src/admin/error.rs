@@ -70,6 +70,17 @@ pub enum AdminError {
         /// The name.
         name: String,
     },
+    /// The group stays retired, because it may lack writes that clients have seen. Nothing was changed.
+    #[error(
+        "group stays retired: name={name}: {cause}; restore a backup with a new epoch instead. With --force it serves \
+         again without those writes, and repeats or lowers their fencing tokens"
+    )]
+    LaterHistory {
+        /// The name.
+        name: String,
+        /// The evidence of the later writes.
+        cause: String,
+    },
     /// The group of this name is not the one that the call refers to.
     #[error(
         "group has another uuid: name={name} expected={expected} found={found}; check the name and the ZooKeeper path"

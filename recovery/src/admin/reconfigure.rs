@@ -7,7 +7,6 @@ use super::error::AdminError;
 use super::rules::Change;
 use super::transport::{Transport, conflict, get, refused_path};
 use super::view::{ATTEMPTS_MAX, GroupView, read, registration, unreadable};
-use crate::format::configuration::Configuration;
 use crate::format::path;
 use crate::format::record::{self, Ballot, Cluster, Genesis, Registration};
 use crate::genesis::create_anchor;
@@ -79,15 +78,14 @@ async fn transaction(
     zk: &impl Transport,
     view: &GroupView,
     change: &Change,
-    config: Configuration,
+    ballot: Ballot,
 ) -> Result<Vec<Op>, AdminError> {
     let paths = view.paths();
     if planted!(MembersInUncheckedZnode) && matches!(change, Change::Add(_) | Change::Remove(_)) {
-        let genesis = Genesis { voters: config.members, ..view.genesis.clone() };
+        let voters = ballot.config.unwrap_or_default().members;
+        let genesis = Genesis { voters, ..view.genesis.clone() };
         return Ok(vec![view.rewrite_genesis(record::seal(&genesis))]);
     }
-    // Members take a vacant ballot without delay if it is marked as served.
-    let ballot = Ballot { vacant: true, served: true, ..view.ballot.clone() }.configured(config);
     let mut ops = vec![Op::Set { path: paths.ballot(), data: record::seal(&ballot), version: view.version }];
     for node in change.new_readers(view) {
         ops.extend(require_support(zk, node, &ballot).await?);

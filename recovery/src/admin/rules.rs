@@ -2,8 +2,9 @@
 
 use super::error::AdminError;
 use super::view::GroupView;
-use crate::format::configuration::{Configuration, MEMBERS_MAX, STATE_BYTES_MAX, is_node_id};
-use crate::format::record::{Limits, Uuid};
+use crate::format::configuration::{MEMBERS_MAX, STATE_BYTES_MAX, is_node_id};
+use crate::format::history::{Retirement, Successor};
+use crate::format::record::{Ballot, Limits, Uuid};
 use crate::store::Location;
 
 // A smaller WAL would leave no room between one snapshot and the next.
@@ -35,6 +36,12 @@ pub enum Change {
     Delete(Uuid),
     /// Lets the group compress its segments and chunks.
     Compress,
+    /// Keeps every node from serving the group, if it has this uuid. A restore also names the group's successor.
+    Retire(Uuid, Option<Box<Successor>>),
+    /// Ends the retirement of the group, if it has this uuid.
+    Reinstate(Uuid),
+    /// Records that the group with this uuid is no longer a copy, because its source has been retired.
+    Promote(Uuid),
 }
 
 impl Change {
@@ -59,7 +66,11 @@ impl Change {
     pub(super) fn is_in_force(&self, view: &GroupView) -> bool {
         match self {
             Self::Delete(uuid) => view.ballot.has_tombstone(*uuid),
-            _ if view.ballot.is_deleted() => false,
+            _ if view.ballot.is_deleted() || self.uuid().is_some_and(|uuid| uuid != view.uuid) => false,
+            Self::Retire(_, None) => view.ballot.retirement().is_some(),
+            Self::Retire(_, Some(successor)) => view.ballot.replacement() == Some(successor),
+            Self::Reinstate(_) => view.ballot.retirement().is_none(),
+            Self::Promote(_) => view.ballot.copied_origin().is_none(),
             Self::Upgrade | Self::UpgradeToJoin => view.ballot.config.is_some(),
             Self::Add(node) => view.members().contains(node),
             Self::Remove(node) => !view.members().contains(node),
@@ -69,14 +80,25 @@ impl Change {
         }
     }
 
-    /// Returns the next configuration. The change must not be in force yet.
-    pub(super) fn apply(&self, view: &GroupView, change_id: u64) -> Result<Configuration, AdminError> {
+    /// The group that the change is meant for, if it names one.
+    fn uuid(&self) -> Option<Uuid> {
+        match *self {
+            Self::Delete(uuid) | Self::Retire(uuid, _) | Self::Reinstate(uuid) | Self::Promote(uuid) => Some(uuid),
+            _ => None,
+        }
+    }
+
+    /// Returns the next ballot. The change must not be in force yet.
+    pub(super) fn apply(&self, view: &GroupView, change_id: u64) -> Result<Ballot, AdminError> {
         let name = view.name.clone();
         if view.ballot.is_deleted() {
             return Err(AdminError::Deleted { name });
         }
-        if view.ballot.is_restoring() && !matches!(self, Self::Delete(_)) {
+        if view.ballot.is_restoring() && !matches!(self, Self::Delete(_) | Self::Retire(..)) {
             return Err(AdminError::Restoring { name });
+        }
+        if let Some(expected) = self.uuid().filter(|uuid| *uuid != view.uuid) {
+            return Err(AdminError::OtherGroup { name, expected, found: view.uuid });
         }
         let mut config = view.configuration();
         match *self {
@@ -105,22 +127,29 @@ impl Change {
             }
             Self::MoveToStore(ref store) => config.snapshot_store = store.to_string(),
             Self::Compress => config.is_compressed = true,
-            Self::Delete(expected) if expected != view.uuid => {
-                return Err(AdminError::OtherGroup { name, expected, found: view.uuid });
+            Self::Retire(_, None) => config.retirement = Some(Box::default()),
+            Self::Retire(_, Some(ref successor)) => {
+                let rollback = config.retirement.and_then(|retirement| retirement.rollback);
+                config.retirement = Some(Box::new(Retirement { is_replaced: true, rollback }));
+                config.successor = Some(successor.clone());
             }
+            Self::Reinstate(_) => config.retirement = None,
+            Self::Promote(_) => config.is_copy = false,
             Self::Delete(uuid) => {
+                // Nodes of every release must be able to read the tombstone.
+                config.retirement = None;
                 config.tombstones.push(uuid.to_bytes());
                 config.tombstones.drain(..config.tombstones.len().saturating_sub(TOMBSTONES_MAX));
             }
         }
         config.members.sort_unstable();
-        Ok(Configuration { revision: config.revision + 1, change_id, ..config })
+        Ok(view.ballot.changed(config, change_id))
     }
 
     /// The nodes that must be able to run the changed group.
     pub(super) fn new_readers(&self, view: &GroupView) -> Vec<u64> {
         let changes_format = match self {
-            Self::UpgradeToJoin => return Vec::new(),
+            Self::UpgradeToJoin | Self::Retire(..) => return Vec::new(),
             Self::MoveToStore(_) | Self::Compress => true,
             _ => view.ballot.config.is_none(),
         };

@@ -7,7 +7,7 @@ use crate::format::configuration::{are_limits, are_members};
 use crate::format::kind::GroupKind;
 use crate::format::notes::{Difference, Notes, trust};
 use crate::format::path::valid_group_name;
-use crate::format::record::{Limits, SnapshotName, Uuid, is_valid_api};
+use crate::format::record::{Ballot, Limits, SnapshotName, Uuid, is_valid_api};
 use crate::genesis::DEFAULT_LIMITS;
 
 /// The identity and configuration of a backup's group.
@@ -46,6 +46,16 @@ pub struct Metadata {
     /// The encoded [`kind`](Self::kind), or 0.
     #[prost(uint32, tag = "20")]
     pub kind_code: u32,
+    /// The address of the group's cluster, without credentials. It is empty if the backup was not read from ZooKeeper.
+    #[prost(string, tag = "21")]
+    pub address: String,
+    /// The group's origin, or empty if that is unknown. Read it with [`origin`](Self::origin).
+    #[prost(bytes = "bytes", tag = "22")]
+    pub origin_uuid: Bytes,
+    /// The term of a ballot that was vacant before the backup began. The backup has every write of the group until that
+    /// has a later term.
+    #[prost(uint64, optional, tag = "23")]
+    pub closed_term: Option<u64>,
 }
 
 /// The part of a group's notes that stays with its data. It is encoded as further fields of the [`Metadata`].
@@ -111,8 +121,24 @@ impl Metadata {
             last_term,
             survivor: None,
             snapshot_store: view.ballot.snapshot_store().map(str::to_owned),
-            kind_code: 0,
+            origin_uuid: view.ballot.origin().clone(),
+            ..Self::default()
         }
+    }
+
+    /// Returns the UUID of the first group of the backup's history, as far as it is known.
+    pub fn origin(&self) -> &Bytes {
+        if self.origin_uuid.is_empty() { &self.uuid } else { &self.origin_uuid }
+    }
+
+    /// Returns whether the group with this ballot is the backup's own, or shares its history.
+    pub fn is_related_to(&self, ballot: &Ballot) -> bool {
+        [&ballot.uuid, ballot.origin()].iter().any(|uuid| **uuid == self.uuid || *uuid == self.origin())
+    }
+
+    /// Returns whether the backup has every write of the group with this ballot, so far.
+    pub fn has_every_write_of(&self, ballot: &Ballot) -> bool {
+        ballot.uuid == self.uuid && self.closed_term == Some(ballot.term)
     }
 
     /// Returns the kind of a group without an API label, if it is known.
@@ -151,6 +177,16 @@ mod tests {
         let metadata = Metadata { name: "kv".to_owned(), ..Metadata::default() };
         assert_eq!(metadata.with_kind(Some(GroupKind::Application)).encode_to_vec(), fixture);
         assert_eq!(Metadata::decode(fixture).expect("metadata").kind(), Some(GroupKind::Application));
+    }
+
+    #[test]
+    fn a_stored_source_opens() {
+        let fixture: &[u8] = include_bytes!("fixtures/metadata-1-source.bin");
+        let address = "zk://old:2181/prod".to_owned();
+        let origin_uuid = Uuid([1; 16]).to_bytes();
+        let metadata = Metadata { address, origin_uuid, closed_term: Some(7), ..Metadata::default() };
+        assert_eq!(metadata.encode_to_vec(), fixture);
+        assert_eq!(Metadata::decode(fixture), Ok(metadata));
     }
 
     #[test]

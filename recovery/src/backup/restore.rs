@@ -1,6 +1,7 @@
 //! Creates a group from a backup, in three steps:
 //!
-//! 1. *Claim* the name: create the group with a new UUID and a ballot that is marked as restoring. No node joins it.
+//! 1. *Claim* the name: create the group with a new UUID and a ballot that is marked as restoring. No node joins it. The
+//!    caller can now retire the groups that this one replaces.
 //! 2. *Upload* the file as one snapshot: as chunks that are fenced by that ballot, or as objects in a snapshot store.
 //! 3. *Publish* in one transaction: the manifest, the pointer, a WAL with one no-op, the notes, the kind, and a vacant
 //!    ballot.
@@ -85,6 +86,14 @@ pub enum RestoreError {
         /// The name.
         name: String,
     },
+    /// A move would lose the writes that its group lacks. No node can serve the new group.
+    #[error("group was not moved, because it may lack later writes: name={name}: {cause}")]
+    WouldLoseWrites {
+        /// The name.
+        name: String,
+        /// The evidence, and the remedy.
+        cause: String,
+    },
     /// A restore with another file, epoch, members, store or last index has claimed the name. Nothing was changed.
     #[error(
         "another restore is unfinished: name={name}; repeat it with its file, epoch, members, store and last index, \
@@ -135,6 +144,26 @@ pub struct Restored {
     pub first_index: u64,
     /// An earlier call had completed this restore, and nothing was changed.
     pub was_complete: bool,
+    /// The backup's group was left in service, so its nodes refuse to serve the new one.
+    pub is_copy: bool,
+    /// The backup had every write of the group that this call has retired.
+    pub has_every_write: bool,
+    /// The addresses of the groups that this call has retired, or has found retired.
+    pub retired: Vec<String>,
+    /// The address of a group that was to be retired, but whose ZooKeeper did not answer.
+    pub unreachable: Option<String>,
+}
+
+/// How a restored group relates to the group of its backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Relation {
+    /// The other group stays in service.
+    Copy,
+    /// The new group takes its place, and may lack its latest writes.
+    #[default]
+    Replacement,
+    /// The new group takes its place, with every write.
+    Continuation,
 }
 
 /// Fresh random values for one run of a restore.
@@ -188,7 +217,7 @@ impl Plan {
         if store.is_none() && (file.frames > FRAMES_MAX || state_bytes > STATE_BYTES_MAX) {
             return Err(RestoreError::TooLarge { bytes: file.bytes, parts: file.frames });
         }
-        check_epoch(epoch, file.last.max(file.metadata.last_term))?;
+        check_epoch(epoch, epoch_of(file.last.max(file.metadata.last_term)))?;
         let tail = file.tails.last().expect("a file has its own tail").clone();
         let store = store.map(Location::to_string);
         Ok(Self {
@@ -258,16 +287,35 @@ impl Plan {
         self.file.bytes + second_pass
     }
 
-    /// Checks the epoch against a deleted group of this name, as a run would.
-    pub async fn check(&self, zk: &impl Transport) -> Result<(), RestoreError> {
+    /// Returns whether the restore keeps every entry of the file.
+    pub fn is_whole(&self) -> bool {
+        self.tail.last == self.file.last
+    }
+
+    /// Checks that the epoch is above `used`.
+    ///
+    /// # Errors
+    /// [`RestoreError::Epoch`].
+    pub fn check_epoch_above(&self, used: u64) -> Result<(), RestoreError> {
+        check_epoch(self.epoch, used)
+    }
+
+    /// Checks the name, and the epoch against a deleted group of that name, as a run would. Returns the group that an earlier run of
+    /// this restore has created, if there is one.
+    ///
+    /// # Errors
+    /// If the name is taken, the epoch is too low, or ZooKeeper does not answer.
+    pub async fn check(&self, zk: &impl Transport) -> Result<Option<GroupView>, RestoreError> {
         match admin::read(zk, &self.name).await {
-            Ok(view) if view.ballot.is_deleted() => check_epoch(self.epoch, view.ballot.term),
+            Ok(view) if view.ballot.is_deleted() => check_epoch(self.epoch, view.ballot.epoch_max()).map(|()| None),
+            Ok(view) if view.configuration().restore_id == self.id() => Ok(Some(view)),
+            Ok(view) if self.state.is_empty() => Err(taken(view)),
             Err(error @ AdminError::NoAnswer { .. }) => Err(error.into()),
-            _ => Ok(()),
+            _ => Ok(None),
         }
     }
 
-    /// Runs the restore in an existing cluster. `input` is the file again.
+    /// Runs the restore in an existing cluster, and retires nothing. `input` is the file again.
     ///
     /// # Errors
     /// See [`RestoreError`].
@@ -279,14 +327,26 @@ impl Plan {
         random: Random,
     ) -> Result<Restored, RestoreError> {
         let claimed = self.claim(zk, random.uuid).await?;
-        // After a later change, an operator may have compressed the group on purpose.
-        if self.wants_compression == Some(false) && claimed.ballot.is_compressed() && claimed.ballot.revision() == 0 {
-            return Err(RestoreError::Compressed { name: claimed.name });
-        }
+        self.complete(zk, store, input, &claimed, random.nonce, Relation::default()).await
+    }
+
+    /// Uploads and publishes the [claimed](Self::claim) group, unless an earlier run has done so.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn complete(
+        &self,
+        zk: &impl Transport,
+        store: &impl ObjectStore,
+        input: impl Read + Seek,
+        claimed: &GroupView,
+        nonce: u64,
+        relation: Relation,
+    ) -> Result<Restored, RestoreError> {
         let was_complete = !claimed.ballot.is_restoring();
         if !was_complete {
-            match self.upload(zk, store, &claimed, input, random.nonce).await {
-                Ok(manifest) => self.publish(zk, &claimed, manifest).await?,
+            match self.upload(zk, store, claimed, input, nonce).await {
+                Ok(manifest) => self.publish(zk, claimed, manifest, relation).await?,
                 Err(Stop::Fenced) => {}
                 Err(Stop::File(error)) => return Err(error.into()),
                 Err(Stop::Admin(error)) => return Err(error.into()),
@@ -305,9 +365,13 @@ impl Plan {
             limits: view.limits(),
             snapshot_store: view.ballot.snapshot_store().map(str::to_owned),
             is_compressed: view.ballot.is_compressed(),
+            is_copy: view.ballot.copied_origin().is_some(),
             name: view.name,
             first_index: first_index(self.epoch),
             was_complete,
+            has_every_write: !was_complete && relation == Relation::Continuation,
+            retired: Vec::new(),
+            unreachable: None,
         })
     }
 
@@ -323,12 +387,26 @@ impl Plan {
             snapshot_store: self.store.clone().unwrap_or_default(),
             restore_id: self.id(),
             is_restoring: true,
+            // A file that was written from a state machine has no group before it.
+            origin: if self.state.is_empty() { metadata.origin().clone() } else { Bytes::new() },
             ..Configuration::new(&self.members, limits)
         }
     }
 
-    /// Returns the group of this restore, which it creates if necessary.
-    async fn claim(&self, zk: &impl Transport, uuid: Uuid) -> Result<GroupView, RestoreError> {
+    /// Returns the group of this restore, which it creates with `uuid` if necessary.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn claim(&self, zk: &impl Transport, uuid: Uuid) -> Result<GroupView, RestoreError> {
+        let claimed = self.find_or_create(zk, uuid).await?;
+        // After a later change, an operator may have compressed the group on purpose.
+        if self.wants_compression == Some(false) && claimed.ballot.is_compressed() && claimed.ballot.revision() == 0 {
+            return Err(RestoreError::Compressed { name: claimed.name });
+        }
+        Ok(claimed)
+    }
+
+    async fn find_or_create(&self, zk: &impl Transport, uuid: Uuid) -> Result<GroupView, RestoreError> {
         let is_compressed = self.wants_compression == Some(true);
         let config = Configuration { is_compressed, ..self.configuration() };
         let metadata = &self.file.metadata;
@@ -352,7 +430,7 @@ impl Plan {
             match &view.ballot.config {
                 _ if view.ballot.has_tombstone(uuid) => return Err(AdminError::Deleted { name: name() }.into()),
                 _ if view.ballot.is_deleted() => {
-                    check_epoch(self.epoch, view.ballot.term)?;
+                    check_epoch(self.epoch, view.ballot.epoch_max())?;
                     admin::reuse_name(zk, &view, &group).await?;
                 }
                 _ if *id == group.config.restore_id[..ID_BYTES] => return Ok(view),
@@ -360,8 +438,7 @@ impl Plan {
                     admin::delete_if_unchanged(zk, &view).await?;
                 }
                 _ if both_have_state_hash && state == self.state => return Ok(view),
-                Some(found) if found.is_restoring => return Err(RestoreError::OtherRestore { name: name() }),
-                _ => return Err(RestoreError::Exists { name: name() }),
+                _ => return Err(taken(view)),
             }
         }
     }
@@ -396,12 +473,18 @@ impl Plan {
         Ok(record::seal(&Manifest::of_chunks(view.uuid, voters, end, chunks)))
     }
 
-    async fn publish(&self, zk: &impl Transport, view: &GroupView, manifest: Bytes) -> Result<(), RestoreError> {
+    async fn publish(
+        &self,
+        zk: &impl Transport,
+        view: &GroupView,
+        manifest: Bytes,
+        relation: Relation,
+    ) -> Result<(), RestoreError> {
         let paths = view.paths();
         let uuid = view.uuid.to_bytes();
         let base = self.base(view);
         let first = base.index;
-        let config = Configuration { is_restoring: false, ..view.configuration() };
+        let config = Configuration { is_restoring: false, is_copy: relation == Relation::Copy, ..view.configuration() };
         let ballot = first_ballot(view.uuid, config, first_term(self.epoch, view.version));
         let newest = Some(SnapshotName { index: first, term: first });
         let pointer = Pointer { format: FORMAT, uuid, newest, previous: None };
@@ -428,13 +511,18 @@ impl Plan {
     }
 }
 
-/// Checks that the epoch `given` is valid and above that of `used`, which is an index or term of the group's past.
+/// Checks that the epoch `given` is valid and above the epoch `used`.
 fn check_epoch(given: u64, used: u64) -> Result<(), RestoreError> {
-    let min = epoch_of(used) + 1;
+    let min = used + 1;
     if !(min..=EPOCH_MAX).contains(&given) {
         return Err(RestoreError::Epoch { given, min });
     }
     Ok(())
+}
+
+/// Returns the error for a name that another group has.
+fn taken(GroupView { name, ballot, .. }: GroupView) -> RestoreError {
+    if ballot.is_restoring() { RestoreError::OtherRestore { name } } else { RestoreError::Exists { name } }
 }
 
 fn inconsistent(ops: &[Op], refusal: Refusal) -> RestoreError {

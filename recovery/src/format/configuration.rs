@@ -1,12 +1,14 @@
 //! A group's configuration, which its ballot holds.
 //!
-//! The ballot has format 2, format 3 with a snapshot store, and format 4 in a compressed group. A stored ballot of format 1
-//! has no configuration, so the members and limits are those of the genesis. Its group is at *level* 1 until a node joins
-//! it or an administrator changes it.
+//! The ballot has format 2, format 3 with a snapshot store, format 4 in a compressed group, and format 5 in a retired
+//! one. A stored ballot of format 1 has no configuration, so the members and limits are those of the genesis. Its group is at
+//! *level* 1 until a node joins it or an administrator changes it.
 
 use bytes::Bytes;
 use prost::Message;
 
+use super::epoch::EPOCH_MAX;
+use super::history::{Retirement, Successor};
 use super::path::WalName;
 use super::record::{Ballot, COUNT_MAX, FORMAT, Limits, Uuid};
 
@@ -18,7 +20,9 @@ const CONFIGURED_BALLOT_FORMAT: u32 = 2;
 /// The format of a ballot that names a snapshot store.
 pub const STORE_BALLOT_FORMAT: u32 = 3;
 /// The format of a compressed group's ballot.
-pub(super) const COMPRESSED_BALLOT_FORMAT: u32 = 4;
+const COMPRESSED_BALLOT_FORMAT: u32 = 4;
+/// The format of a retired group's ballot. A release that knows no retirement cannot read it, and so cannot serve.
+pub(super) const RETIRED_BALLOT_FORMAT: u32 = 5;
 /// The maximum number of members of a group.
 pub const MEMBERS_MAX: usize = 7;
 /// The largest state limit without a snapshot store. A snapshot in ZooKeeper has a bounded number of chunks, and
@@ -41,7 +45,7 @@ pub(crate) fn are_limits(limits: &Limits) -> bool {
     ![limits.wal_bytes, limits.wal_segments, limits.state_bytes].contains(&0)
 }
 
-/// The part of a ballot that only an administrator changes. Seals and vacates copy it.
+/// The part of a ballot that only an administrator changes, or a node that retires the group. Seals and vacates copy it.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Configuration {
     /// The nodes that may seal, ascending.
@@ -77,6 +81,21 @@ pub struct Configuration {
     /// The group is deleted, and its objects have been removed or abandoned. Its name can then be reused.
     #[prost(bool, tag = "22")]
     pub is_store_released: bool,
+    /// Set while nobody may seal, because another group has or is to have this one's place.
+    #[prost(message, optional, boxed, tag = "24")]
+    pub retirement: Option<Box<Retirement>>,
+    /// The group that has last been put in this one's place.
+    #[prost(message, optional, boxed, tag = "25")]
+    pub successor: Option<Box<Successor>>,
+    /// The highest epoch of the deleted groups of this name, and of their successors.
+    #[prost(uint64, tag = "26")]
+    pub earlier_epoch: u64,
+    /// In a restored group, the origin of the backup's group. Read it with [`Ballot::origin`].
+    #[prost(bytes = "bytes", tag = "27")]
+    pub origin: Bytes,
+    /// The restore has left the backup's group in service.
+    #[prost(bool, tag = "28")]
+    pub is_copy: bool,
 }
 
 impl Configuration {
@@ -93,12 +112,21 @@ impl Configuration {
             ("limits", are_limits(limits)),
             ("revision", self.revision <= COUNT_MAX),
             ("tombstones", self.tombstones.iter().all(|uuid| Uuid::from_slice(uuid).is_some())),
+            ("successor", self.successor.as_ref().is_none_or(|successor| successor.is_valid())),
+            ("earlier_epoch", self.earlier_epoch <= EPOCH_MAX),
         ];
         checks.into_iter().find(|(_, is_valid)| !is_valid).map(|(field, _)| field)
     }
 
     /// Returns the name of the field that contradicts a ballot of this `format`, or `None` if the two agree.
     fn field_contradicting(&self, format: u32) -> Option<&'static str> {
+        if self.retirement.is_some() != (format == RETIRED_BALLOT_FORMAT) {
+            return Some("retirement");
+        }
+        // A retired group has the same format whatever its other settings are.
+        if self.retirement.is_some() {
+            return None;
+        }
         if self.is_compressed != (format == COMPRESSED_BALLOT_FORMAT) {
             return Some("is_compressed");
         }
@@ -119,8 +147,18 @@ impl Ballot {
         Self { format: ballot.required_format(), ..ballot }
     }
 
+    /// Returns the vacant ballot that puts `config` in force as the next revision. Writing it fences the leader.
+    #[must_use]
+    pub fn changed(&self, config: Configuration, change_id: u64) -> Self {
+        let config = Configuration { revision: config.revision + 1, change_id, ..config };
+        // Members take a vacant ballot without delay if it is marked as served.
+        Self { vacant: true, served: true, ..self.clone() }.configured(config)
+    }
+
     fn required_format(&self) -> u32 {
-        if self.is_compressed() {
+        if self.retirement().is_some() {
+            RETIRED_BALLOT_FORMAT
+        } else if self.is_compressed() {
             COMPRESSED_BALLOT_FORMAT
         } else if self.snapshot_store().is_some() {
             STORE_BALLOT_FORMAT

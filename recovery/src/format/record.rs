@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 
 use crate::format::catalog::{CATALOG_FORMAT, StoredExtent};
-use crate::format::configuration::{COMPRESSED_BALLOT_FORMAT, Configuration};
+use crate::format::configuration::{Configuration, RETIRED_BALLOT_FORMAT};
 use crate::format::entry::{Entry, Position};
 use crate::format::path::valid_group_name;
 
@@ -356,7 +356,7 @@ records! {
         api: Option<String>,
     }
     /// The ballot, which names the only leader that may write, and its term.
-    Ballot("ballot" [term incarnation], max = COMPRESSED_BALLOT_FORMAT, check = Ballot::invalid_configuration) {
+    Ballot("ballot" [term incarnation], max = RETIRED_BALLOT_FORMAT, check = Ballot::invalid_configuration) {
         /// Raft term.
         #[prost(uint64, tag = "3")]
         term: u64,

@@ -110,7 +110,9 @@ async fn read_groups(zk: &str, only: Option<Part>, keys: &Keys) -> Result<Vec<In
     }
     let groups = found?;
     ensure!(!groups.is_empty(), "the cluster has no groups; check the ZooKeeper path, or pass --only zookeeper");
-    groups.into_iter().map(|(name, group)| group.with_context(|| format!("cannot read group {name}"))).collect()
+    let in_service =
+        groups.into_iter().filter(|(_, found)| !found.as_ref().is_ok_and(|it| it.group.retirement.is_some()));
+    in_service.map(|(name, group)| group.with_context(|| format!("cannot read group {name}"))).collect()
 }
 
 /// Returns an obstacle for each node that `stays` and would be left without a ZooKeeper server.

@@ -1,4 +1,4 @@
-//! `bequest group` and `bequest upgrade`: list, resize, move, compress, delete and upgrade groups.
+//! `bequest group` and `bequest upgrade`: list, resize, move, compress, retire, delete and upgrade groups.
 
 use anyhow::{Result, bail, ensure};
 use bequest::admin::{GroupInfo, GroupKind};
@@ -20,6 +20,8 @@ pub(crate) async fn group(command: Group, keys: &Keys) -> Result<()> {
         Group::Kind { kind, force, place } => set_kind(place, kind, force, keys).await,
         Group::Store(options) => store::store(options, keys).await,
         Group::Compress { place, all_groups } => compress(place, all_groups, keys).await,
+        Group::Retire(place) => retire(place, keys).await,
+        Group::Reinstate { place, force } => reinstate(place, force, keys).await,
         Group::Delete(options) => delete(options, keys).await,
     }
 }
@@ -61,6 +63,7 @@ fn row(group: GroupInfo, kind: Option<GroupKind>) -> Row {
         ("api", api_name(group.api.as_deref(), kind).into()),
         ("snapshot_store", group.snapshot_store.into()),
         ("restoring", group.is_restoring.then_some(true).into()),
+        ("retired", group.retirement.is_some().then_some(true).into()),
         ("compressed", group.is_compressed.into()),
     ])
 }
@@ -165,6 +168,26 @@ async fn accept(MemberChange { node, place: Place { cluster, group } }: MemberCh
         format!("accepted the state of node {node}; `bequest doctor` names any member that still needs a rebuild")
     } else {
         format!("the state of node {node} is not in doubt; nothing changed")
+    });
+    Ok(())
+}
+
+async fn retire(Place { cluster, group }: Place, keys: &Keys) -> Result<()> {
+    print(&if keys.admin(&cluster.zk).await?.retire(&group).await? {
+        format!("retired group {group}; its data stays, and `bequest group reinstate` lets its nodes serve it again")
+    } else {
+        format!("group {group} is already retired; nothing changed")
+    });
+    Ok(())
+}
+
+async fn reinstate(Place { cluster, group }: Place, force: bool, keys: &Keys) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
+    let is_changed = if force { admin.force_reinstate(&group).await? } else { admin.reinstate(&group).await? };
+    print(&if is_changed {
+        format!("reinstated group {group}; start its nodes")
+    } else {
+        format!("group {group} is not retired; nothing changed")
     });
     Ok(())
 }

@@ -95,8 +95,12 @@ async fn existing_snapshots(admin: &Admin, group: &str) -> Snapshots {
 
 /// Prints the settings, which may have changed since the group was created. Returns the heap that they need, in MiB.
 async fn report_existing(admin: &Admin, Init { place, compression, access, .. }: &Init) -> Result<u64> {
-    let GroupInfo { name, members, limits, snapshot_store, is_compressed, .. } = admin.group(&place.group).await?;
+    let GroupInfo { name, members, limits, snapshot_store, is_compressed, retirement, .. } =
+        admin.group(&place.group).await?;
     print(&format!("group {name} is there already, with nodes {members:?}; nothing changed"));
+    if let Some(cause) = retirement {
+        print(&format!("It is retired: {cause}."));
+    }
     if access.insecure && admin.access().await? != Some(ClusterAccess::Insecure) {
         print(
             "--insecure applies only to a new cluster. To admit everybody to this one, run `bequest access insecure`.",

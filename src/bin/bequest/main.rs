@@ -141,6 +141,7 @@ fn execute(command: Command, keys: &Keys, log: &Log) -> Result<ExitCode> {
         Command::Backup(options) => runtime.block_on(backup::backup(options, keys)),
         Command::Entries(options) => runtime.block_on(backup::entries(options)),
         Command::Restore(options) => runtime.block_on(backup::restore(options, keys)),
+        Command::Move(options) => runtime.block_on(backup::move_group(options, keys)),
         Command::Completions { shell } => return Ok(completions::completions(shell)),
         Command::ManPages { dir } => clap_mangen::generate_to(Options::command(), &dir)
             .with_context(|| format!("cannot write the man pages to {}", dir.display())),

@@ -22,7 +22,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub(crate) use admin::{Api, Delete, Format, Group, Init, Leader, LimitOptions, Member, MemberChange, Store};
-pub(crate) use backup::{Backup, Entries, Restore};
+pub(crate) use backup::{Backup, Entries, Move, Restore};
 pub(crate) use gateway::Gateway;
 pub(crate) use maintenance::{CanStop, Part, Transfer};
 pub(crate) use monitor::{Doctor, Drill, Inspect, Rebuild};
@@ -98,7 +98,7 @@ pub(crate) enum Command {
     /// Add, remove or list the group's nodes. A change causes one failover.
     #[command(subcommand)]
     Member(Member),
-    /// List or delete groups, change their limits, or move them to an object store.
+    /// List, retire or delete groups, change their limits, or move them to an object store.
     #[command(subcommand)]
     Group(Group),
     /// Migrate a group that is stored at level 1 to level 2 now, instead of at the next start of a node. Cannot be undone.
@@ -120,8 +120,15 @@ pub(crate) enum Command {
     Backup(Backup),
     /// List the log entries in a backup, or show one command.
     Entries(Entries),
-    /// Create a new group from a backup. Never overwrites a group, and is safe to repeat.
+    /// Create a new group from a backup, and retire the group that it replaces. Never overwrites a group, and is safe to
+    /// repeat.
+    ///
+    /// Without --replaces or --rehearsal, it retires the backup's group at the address that the backup records. If a node
+    /// still runs that group, or the new one has another name, it makes a copy instead.
     Restore(Restore),
+    /// Move the group to another ZooKeeper ensemble or path, with every write, and retire the old one. Repeat the command if
+    /// it was interrupted.
+    Move(Move),
     /// Print a completion script for a shell.
     Completions {
         /// The shell.

@@ -248,13 +248,14 @@ async fn shut_down(node: Node, group: &Group, service: &Service, operator: &Oper
 }
 
 /// Waits until the group stops. Returns the cause if the process must exit: the node was removed, the group was
-/// deleted, or its etcd store failed. Returns `None` if the process keeps running.
+/// deleted or retired, or its etcd store failed. Returns `None` if the process keeps running.
 async fn must_exit(group: &Group, is_etcd: bool) -> Option<anyhow::Error> {
     let error = group.client().wait_for_status(|status| status.stopped.is_some()).await?.stopped?;
     match error {
-        GroupError::NotAVoter { .. } | GroupError::Removed { .. } | GroupError::Deleted { .. } => {
-            Some(with_remedy(error, group.name()))
-        }
+        GroupError::NotAVoter { .. }
+        | GroupError::Removed { .. }
+        | GroupError::Deleted { .. }
+        | GroupError::Retired { .. } => Some(with_remedy(error, group.name())),
         // A restart reopens or rebuilds the store. A failure of the key-value store stops the whole node by itself.
         GroupError::Failed { .. } if is_etcd => Some(error.into()),
         _ => None,

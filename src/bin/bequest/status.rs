@@ -50,6 +50,7 @@ fn problems(found: &Inspection) -> Vec<String> {
     let members = || found.members.iter();
     let stopped: Vec<_> = members().filter(|member| member.stopped().is_some()).map(|member| member.node).collect();
     let mut problems = Vec::from_iter(members().filter_map(|member| Some(check_release(member).err()?.to_string())));
+    problems.extend(found.group.retirement.iter().map(|cause| format!("the group is retired: {cause}")));
     if !stopped.is_empty() {
         let effect = match members().filter(|member| member.is_running()).count() {
             0 => "no replica is running, so no node could take over: ",
@@ -121,6 +122,7 @@ impl Report {
             ("uuid", group.uuid.to_string().into()),
             ("snapshot_store", group.snapshot_store.into()),
             ("restoring", group.is_restoring.then_some(true).into()),
+            ("retired", group.retirement.is_some().then_some(true).into()),
             ("version", version.into()),
             ("version_hold", version_hold.into()),
             ("compressed", group.is_compressed.into()),

@@ -37,6 +37,9 @@ const HARMLESS: [ReasonCode; 8] = [
 /// Succeeds unless the group is in a condition in which it needs all of its nodes.
 pub(crate) fn check_group(found: &Inspection) -> Result<()> {
     ensure!(!found.group.is_restoring, "its restore is unfinished; repeat `bequest restore`");
+    if let Some(cause) = &found.group.retirement {
+        bail!("it is retired: {cause}");
+    }
     if let Some(index) = found.diverged_index {
         bail!("its replicas have diverged: first index={index}; {DIVERGED_REMEDY}");
     }

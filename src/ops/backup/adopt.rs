@@ -46,7 +46,7 @@ pub async fn create_from(
     machine: impl StateMachine,
 ) -> Result<Bootstrapped, BackupError> {
     let metadata = NewGroup::new(&group)?.into_metadata();
-    let log = ProgressLog::new(&metadata.name);
+    let log = ProgressLog::new(&metadata.name, "creating the group from a state");
     log.during(Box::pin(create(admin, &group, metadata, machine, &log))).await
 }
 
@@ -58,7 +58,7 @@ async fn create(
     log: &ProgressLog,
 ) -> Result<Bootstrapped, BackupError> {
     let epoch = match admin::read(&admin.connection.operation(), &metadata.name).await {
-        Ok(view) if view.ballot.is_deleted() || view.ballot.is_restoring() => epoch_of(view.ballot.term) + 1,
+        Ok(view) if view.ballot.is_deleted() || view.ballot.is_restoring() => view.ballot.epoch_max() + 1,
         Ok(view) => epoch_of(view.ballot.term).max(1),
         // The restore reports any other cause than a missing group.
         Err(_) => 1,

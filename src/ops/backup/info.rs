@@ -52,6 +52,10 @@ pub struct BackupInfo {
     pub is_in_doubt: bool,
     /// Set by a backup that has [accepted the loss](super::BackupJob::accept_lost_end) of the writes after `index`.
     pub has_lost_end: bool,
+    /// Set by the backup of a [retired](crate::Admin::retire) group, to the cause. Another group may have later writes.
+    pub retirement: Option<String>,
+    /// See [`Metadata::closed_term`].
+    pub(super) closed_term: Option<u64>,
 }
 
 /// The entries of a backup that a restore has left out.
@@ -99,6 +103,7 @@ pub struct Rescued {
 impl BackupInfo {
     pub(super) fn new(metadata: Metadata, marks: Marks, index: u64, bytes: u64) -> Self {
         let kind = metadata.kind();
+        let closed_term = metadata.closed_term;
         let Metadata { name, uuid, api, members, limits, last_term: term, survivor, snapshot_store, .. } = metadata;
         let uuid = Uuid::from_slice(&uuid).expect("metadata is validated when it is read");
         let rescued = survivor.map(|survivor| Rescued { node: survivor.node, committed_index: survivor.committed });
@@ -124,6 +129,8 @@ impl BackupInfo {
             imported: None,
             dropped: None,
             has_lost_end: false,
+            retirement: None,
+            closed_term,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Logs the progress of [`create_from`](super::adopt::create_from), which takes no observer from its caller.
+//! Logs the progress of [`create_from`](super::adopt::create_from) or of a move, which take no observer from their callers.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
@@ -13,13 +13,14 @@ const INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(super) struct ProgressLog {
     group: String,
+    action: &'static str,
     /// `None` until the state machine has produced a chunk.
     latest: Arc<Mutex<Option<Progress>>>,
 }
 
 impl ProgressLog {
-    pub(super) fn new(group: &str) -> Self {
-        Self { group: group.to_owned(), latest: Arc::default() }
+    pub(super) fn new(group: &str, action: &'static str) -> Self {
+        Self { group: group.to_owned(), action, latest: Arc::default() }
     }
 
     /// Returns an observer for a job, which logs the beginning of each stage.
@@ -59,6 +60,6 @@ impl ProgressLog {
         };
         let done_bytes = latest.map(|progress| progress.bytes);
         let total_bytes = latest.and_then(|progress| progress.total_bytes);
-        tracing::info!(group = self.group, phase, done_bytes, total_bytes, "creating the group from a state");
+        tracing::info!(group = self.group, phase, done_bytes, total_bytes, "{}", self.action);
     }
 }

@@ -212,8 +212,7 @@ fn describe(copy: &LocalCopy, applied: u64, limits: GroupLimits, state_limit: Op
         logs_state_limit: state_limit.is_some(),
         last_term,
         survivor: Some(Survivor { node: copy.node, committed: copy.committed().max(applied) }),
-        snapshot_store: None,
-        kind_code: 0,
+        ..Metadata::default()
     }
 }
 

@@ -3,19 +3,20 @@
 use std::io::{BufReader, Seek};
 use std::path::PathBuf;
 
-use bequest_recovery::admin::{self, AdminError};
-use bequest_recovery::backup::{Plan, Random, RestoreError, Restored};
+use bequest_recovery::admin::{self, AdminError, Change};
+use bequest_recovery::backup::{Plan, Relation, RestoreError, Restored};
 use bequest_recovery::configuration::STATE_BYTES_MAX;
 use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{Location, LocationError};
 use bytes::Bytes;
 
-use super::background::{self, Observer, Progress, Stage};
+use super::background::{self, Observer, Progress, Reporter, Stage};
 use super::entries;
 use super::error::BackupError;
 use super::info::BackupInfo;
 use super::input::Input;
 use super::paced::Paced;
+use super::predecessors::{Intent, Predecessors};
 use crate::node::settings::check_rate_cap;
 use crate::ops::admin::Admin;
 use crate::ops::bootstrap::BootstrapError;
@@ -38,6 +39,12 @@ pub async fn verify(input: impl Into<PathBuf>) -> Result<BackupInfo, BackupError
 ///
 /// The group has a new UUID. Its nodes must start with empty data directories and states. Its indexes
 /// and terms continue at `epoch << 52`, so fencing tokens do not go back. Client sessions are dropped.
+///
+/// Before any node can serve the new group, the restore [retires](Admin::retire) the backup's group, and any group that has
+/// replaced that since. A backup records where its group was. If that ZooKeeper does not answer for ten seconds, the
+/// restore goes on, and [`Restored::unreachable`] says so. If a node still runs that group, if its cluster denies access, or
+/// if the new group has another name, the restore retires nothing and makes a [copy](Self::rehearsal). Call
+/// [`replaces`](Self::replaces) or [`rehearsal`](Self::rehearsal) to decide that yourself.
 ///
 /// With the `etcd` feature, the file may also be one of `etcdctl snapshot save`. If etcd itself wrote it, the defaults
 /// are those of `ImportJob`.
@@ -62,14 +69,17 @@ pub struct RestoreJob {
     observer: Observer,
     /// See [`Plan::of_state`].
     pub(super) state: Bytes,
+    intent: Intent,
+    /// The restore is part of a move.
+    pub(super) needs_every_write: bool,
 }
 
 impl RestoreJob {
     /// Prepares a restore of the file `input`.
     ///
     /// `epoch` must be higher than that of every earlier restore of this group, from any backup, and at most
-    /// [`EPOCH_MAX`](super::EPOCH_MAX). The first restore can use 1. Only the backup's own epoch can be checked, and that
-    /// of a deleted group whose name is reused.
+    /// [`EPOCH_MAX`](super::EPOCH_MAX). The first restore can use 1. The restore refuses an epoch that the backup, the
+    /// groups that it retires or a deleted group of this name know to be used, and a node refuses one that it has served.
     pub fn new(input: impl Into<PathBuf>, epoch: u64) -> Self {
         let input = input.into();
         Self {
@@ -83,7 +93,24 @@ impl RestoreJob {
             cap: RateCap::default(),
             observer: Observer::default(),
             state: Bytes::new(),
+            intent: Intent::Unstated,
+            needs_every_write: false,
         }
+    }
+
+    /// Retires the group of the backup's name in the cluster of `old`, even while it serves, and any group that has replaced it.
+    ///
+    /// If an earlier run of this restore has made a copy, that becomes the replacement.
+    pub fn replaces(self, old: &Admin) -> Self {
+        Self { intent: Intent::Replace(old.clone()), ..self }
+    }
+
+    /// Makes a copy, for example to test a backup. The restore neither contacts nor retires the backup's group.
+    ///
+    /// A node that has served that group refuses a copy of the same name, so give the copy other data directories. Its epoch
+    /// does not count as used.
+    pub fn rehearsal(self) -> Self {
+        Self { intent: Intent::Rehearse, ..self }
     }
 
     /// Keeps the entries up to and including `index`, and drops all later ones, even if they were acknowledged.
@@ -142,72 +169,124 @@ impl RestoreJob {
     /// # Errors
     /// [`BackupError::Config`], [`BackupError::Read`], [`BackupError::Index`], [`BackupError::Bootstrap`] or
     /// [`BackupError::Restore`].
-    pub async fn run(self, admin: &Admin) -> Result<(Restored, BackupInfo), BackupError> {
-        let Self { input: path, epoch, up_to, name, members, store, wants_compression, cap, observer, state } = self;
+    pub async fn run(mut self, admin: &Admin) -> Result<(Restored, BackupInfo), BackupError> {
         let admin = admin.clone();
-        check_rate_cap(cap)?;
-        let store = store.transpose().map_err(BootstrapError::StoreUrl)?;
-        let access = StoreAccess::new(admin.connection.credentials());
-        // Verifying the file can take long, so missing credentials are reported first.
-        if let Some(store) = &store {
-            access.client(&store.to_string()).map_err(|error| unusable(store, error.cause))?;
-        }
-        background::run(observer, move |mut reporter| {
-            let Input { mut file, summary, mut info } = Input::open(&path, &mut reporter)?;
-            let name = name.as_ref().unwrap_or(&info.name);
-            let members = members.as_ref().unwrap_or(&info.members);
-            let mut plan =
-                Plan::new(summary.clone(), name, members, epoch, store.as_ref()).map_err(BackupError::Restore)?;
-            if let Some(index) = up_to {
-                plan = plan.up_to(index)?;
-                let input = reporter.watch(Stage::Verifying, &file, summary.bytes);
-                let dropped = entries::after(index, BufReader::new(input), &summary);
-                info.dropped = Some(dropped.map_err(|cause| BackupError::read(&path, cause))?);
-                file.rewind().map_err(|cause| BackupError::read(&path, cause))?;
-            }
+        background::run(std::mem::take(&mut self.observer), move |mut reporter| {
+            let Prepared { input: Input { file, summary, info }, plan, mut predecessors, is_promotion } =
+                self.prepare(&admin, &mut reporter)?;
             let caller = reporter.caller();
-            let zk = Paced::new(admin.connection.operation(), cap);
-            if let Some(store) = &store {
-                caller.block_on(probe(&admin, name, store))??;
-            }
             caller.block_on(crate::ops::bootstrap::create_cluster(&admin))??;
-            let name = name.clone();
-            let limits = info.limits.clone();
-            let members = members.len();
-            let mut group = Footprint { name, limits, members, has_store: store.is_some(), snapshot_bytes: 0 };
-            if !group.has_store {
-                group.limits.state_bytes = group.limits.state_bytes.min(STATE_BYTES_MAX);
-                group.snapshot_bytes = summary.bytes;
+            caller.block_on(quota::warn_if_exceeded(&admin.connection, &self.footprint(&info)))?;
+            let zk = Paced::new(admin.connection.operation(), self.cap);
+            let claimed = caller.block_on(plan.claim(&zk, Uuid(rand::random())))?.map_err(BackupError::Restore)?;
+            let retiring = predecessors.retire(&admin, &claimed, self.epoch, &summary.metadata);
+            let relation = match caller.block_on(retiring)?.map_err(admin_failed)? {
+                Relation::Continuation if !plan.is_whole() => Relation::Replacement,
+                relation => relation,
+            };
+            if self.needs_every_write && claimed.ballot.is_restoring() && relation != Relation::Continuation {
+                let cause = "it has had a leader or another successor since the backup; repeat the move".to_owned();
+                return Err(BackupError::Restore(RestoreError::WouldLoseWrites { name: claimed.name, cause }));
             }
-            caller.block_on(quota::warn_if_exceeded(&admin.connection, &group))?;
+            if is_promotion {
+                caller.block_on(admin.change(&claimed.name, Change::Promote(claimed.uuid)))?.map_err(admin_failed)?;
+            }
+            let access = StoreAccess::new(admin.connection.credentials());
             let input = BufReader::new(reporter.watch(Stage::Uploading, file, plan.input_bytes()));
-            let random = Random { uuid: Uuid(rand::random()), nonce: rand::random() };
-            let plan = plan.of_state(state).compression(wants_compression);
-            match caller.block_on(plan.run(&zk, &access, input, random))? {
-                Ok(restored) => Ok((restored, info)),
-                Err(RestoreError::File(cause)) => Err(BackupError::read(&path, cause)),
+            match caller.block_on(plan.complete(&zk, &access, input, &claimed, rand::random(), relation))? {
+                Ok(mut restored) => {
+                    restored.was_complete &= !is_promotion;
+                    predecessors.describe(&mut restored);
+                    Ok((restored, info))
+                }
+                Err(RestoreError::File(cause)) => Err(BackupError::read(&self.input, cause)),
                 Err(error) => Err(BackupError::Restore(error)),
             }
         })
         .await
     }
+
+    /// Makes every check that can precede the claim. Changes no group.
+    fn prepare(&self, admin: &Admin, reporter: &mut Reporter) -> Result<Prepared, BackupError> {
+        check_rate_cap(self.cap)?;
+        let store = self.store.clone().transpose().map_err(BootstrapError::StoreUrl)?;
+        // Verifying the file can take long, so missing credentials are reported first.
+        if let Some(store) = &store {
+            let access = StoreAccess::new(admin.connection.credentials());
+            access.client(&store.to_string()).map_err(|error| unusable(store, error.cause))?;
+        }
+        let mut input = Input::open(&self.input, reporter)?;
+        let name = self.name.clone().unwrap_or_else(|| input.info.name.clone());
+        let members = self.members.as_ref().unwrap_or(&input.info.members);
+        let plan = Plan::new(input.summary.clone(), &name, members, self.epoch, store.as_ref());
+        let mut plan =
+            plan.map_err(BackupError::Restore)?.of_state(self.state.clone()).compression(self.wants_compression);
+        if let Some(index) = self.up_to {
+            plan = plan.up_to(index)?;
+            let file = reporter.watch(Stage::Verifying, &input.file, input.summary.bytes);
+            let dropped = entries::after(index, BufReader::new(file), &input.summary);
+            input.info.dropped = Some(dropped.map_err(|cause| BackupError::read(&self.input, cause))?);
+            input.file.rewind().map_err(|cause| BackupError::read(&self.input, cause))?;
+        }
+        let caller = reporter.caller();
+        if let Some(store) = &store {
+            caller.block_on(probe(admin, &name, store))??;
+        }
+        let own = caller.block_on(plan.check(&admin.connection.operation()))?.map_err(BackupError::Restore)?;
+        let is_promotion = matches!(self.intent, Intent::Replace(_))
+            && own
+                .as_ref()
+                .is_some_and(|own| own.ballot.copied_origin().is_some() && own.ballot.retirement().is_none());
+        // A repetition must not retire what has taken the place of a finished or abandoned restore.
+        let has_ended = own.as_ref().is_some_and(|own| !own.ballot.is_restoring() || own.ballot.retirement().is_some());
+        if has_ended && !is_promotion {
+            return Ok(Prepared { input, plan, predecessors: Predecessors::default(), is_promotion });
+        }
+        let own = own.map(|own| own.uuid);
+        let finding = Predecessors::find(&self.intent, admin, &name, &input.summary.metadata, own);
+        let predecessors = caller.block_on(finding)?.map_err(admin_failed)?;
+        plan.check_epoch_above(predecessors.epoch_max(own)).map_err(BackupError::Restore)?;
+        Ok(Prepared { input, plan, predecessors, is_promotion })
+    }
+
+    fn footprint(&self, info: &BackupInfo) -> Footprint {
+        let name = self.name.clone().unwrap_or_else(|| info.name.clone());
+        let members = self.members.as_ref().unwrap_or(&info.members).len();
+        let limits = info.limits.clone();
+        let mut group = Footprint { name, limits, members, has_store: self.store.is_some(), snapshot_bytes: 0 };
+        if !group.has_store {
+            group.limits.state_bytes = group.limits.state_bytes.min(STATE_BYTES_MAX);
+            group.snapshot_bytes = info.bytes;
+        }
+        group
+    }
 }
 
-/// Checks that the epoch and the lack of a store suit the file and any deleted group of its name. Changes nothing.
-pub async fn check_restore(job: RestoreJob, admin: &Admin) -> Result<(), BackupError> {
-    let store = job.store.transpose().map_err(BootstrapError::StoreUrl)?;
-    let Input { summary, info, .. } =
-        background::run(job.observer, move |mut reporter| Input::open(&job.input, &mut reporter)).await?;
-    let plan = Plan::new(summary, &job.name.unwrap_or(info.name), &info.members, job.epoch, store.as_ref());
-    let plan = plan.map_err(BackupError::Restore)?;
-    plan.check(&admin.connection.operation()).await.map_err(BackupError::Restore)
+/// A restore that has passed its checks.
+struct Prepared {
+    input: Input,
+    plan: Plan,
+    predecessors: Predecessors,
+    /// An earlier run has created a copy, which is now to replace its source.
+    is_promotion: bool,
+}
+
+/// Makes the checks of a restore, such as those of its epoch and its store. Changes no group.
+pub async fn check_restore(mut job: RestoreJob, admin: &Admin) -> Result<(), BackupError> {
+    let admin = admin.clone();
+    let observer = std::mem::take(&mut job.observer);
+    background::run(observer, move |mut reporter| job.prepare(&admin, &mut reporter).map(drop)).await
+}
+
+pub(super) fn admin_failed(error: AdminError) -> BackupError {
+    BackupError::Restore(error.into())
 }
 
 /// Tests the store before its URL is bound to the name. Nothing is uploaded if the group is in use.
 async fn probe(admin: &Admin, name: &str, store: &Location) -> Result<(), BackupError> {
     match admin::read(&admin.connection.operation(), name).await {
         Ok(view) if !view.ballot.is_deleted() && !view.ballot.is_restoring() => Ok(()),
-        Err(error @ AdminError::NoAnswer { .. }) => Err(BackupError::Restore(error.into())),
+        Err(error @ AdminError::NoAnswer { .. }) => Err(admin_failed(error)),
         _ => store_admin::probe(&admin.connection, store).await.map_err(|cause| unusable(store, cause)),
     }
 }

@@ -71,6 +71,8 @@ impl BackupJob {
             let store = StoreAccess::new(admin.connection.credentials());
             let mut take = |part: Part<'_>| sink.take(part);
             let before = caller.block_on(read_notes(&zk, &group))??;
+            let first =
+                caller.block_on(admin::read(&zk, &group))?.map_err(|error| BackupError::Export(error.into()))?;
             let pin = Some(rand::random());
             let exported = if accepts_lost_end {
                 caller.block_on(salvage(&zk, Some(&store), &group, pin, &mut take))?
@@ -93,11 +95,16 @@ impl BackupJob {
             marks.is_in_doubt = after.snapshot_doubt(snapshot) != Doubt::NONE;
             let kind = caller.block_on(kind::find_certain(&zk, &summary.view))?;
             let kind = kind.map_err(|error| BackupError::Export(error.into()))?;
-            let metadata = Metadata::of(&summary.view, summary.end.term).with_kind(kind);
+            let mut metadata = Metadata::of(&summary.view, summary.end.term).with_kind(kind);
+            metadata.address = admin.public_address();
+            // No append succeeds under a vacant ballot, so the export has found the whole log of that term.
+            let is_closed = first.ballot.vacant && first.uuid == summary.view.uuid && summary.lost_end.is_none();
+            metadata.closed_term = is_closed.then_some(first.ballot.term);
             let draft = sink.draft.expect("an export begins with a start");
             draft.writer.marked(marks).finish(&metadata).map(drop).map_err(|cause| output.error(cause))?;
             let info = BackupInfo::new(metadata, marks, summary.end.index, output.commit(&caller)?);
-            Ok(BackupInfo { has_lost_end: summary.lost_end.is_some(), ..info })
+            let retirement = summary.view.ballot.retirement_cause();
+            Ok(BackupInfo { has_lost_end: summary.lost_end.is_some(), retirement, ..info })
         })
         .await
     }

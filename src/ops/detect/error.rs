@@ -35,6 +35,15 @@ pub enum DetectError {
         /// The name.
         name: String,
     },
+    /// The group is [retired](crate::Admin::retire).
+    #[error("group is retired: name={name}: {cause}; use the address of the group that replaces it")]
+    #[non_exhaustive]
+    Retired {
+        /// The name.
+        name: String,
+        /// Who has retired it, and which group has replaced it.
+        cause: String,
+    },
     /// ZooKeeper denies read access.
     #[error("access denied by zookeeper: path={path}; check the ACL, and look for a wrong secret or wrong credentials")]
     Denied {

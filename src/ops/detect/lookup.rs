@@ -6,6 +6,7 @@ use bequest_recovery::replicas;
 
 use super::error::DetectError;
 use super::session::{Failure, Session};
+use crate::error::GroupError;
 use crate::node_id::NodeId;
 
 /// A leader, as a [`LeaderDetector`](crate::election::LeaderDetector) reports it.
@@ -40,6 +41,10 @@ impl Lookup {
         let is_name_reused = self.newest.as_ref().is_some_and(|newest| newest.uuid != ballot.uuid);
         if ballot.is_deleted() || is_name_reused {
             return Err(DetectError::Deleted { name: self.name.clone() }.into());
+        }
+        // A group that was rolled back has no leader until ZooKeeper's newer data is restored.
+        if let Some(GroupError::Retired { name, cause }) = GroupError::retired(&self.name, &ballot) {
+            return Err(DetectError::Retired { name, cause }.into());
         }
         let is_newest = self.advance(&ballot);
         if !is_newest || ballot.vacant || !holder_is_running(session, &ballot, &self.name).await? {

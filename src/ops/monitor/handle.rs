@@ -37,8 +37,8 @@ struct Groups {
     absent: VecDeque<(String, String)>,
     /// The groups that the node must run to be ready, each with the error of its latest join if that has failed.
     required: BTreeMap<String, Option<String>>,
-    /// The arguments of [`Monitor::retire`] for the replica that is still shown.
-    retired: Option<(String, Option<String>)>,
+    /// The arguments of [`Monitor::dismiss`] for the replica that is still shown.
+    dismissed: Option<(String, Option<String>)>,
 }
 
 /// A required group that has no running replica.
@@ -71,8 +71,8 @@ impl Groups {
 
     /// Forgets a group's replica and its handle. With a cause, the group is then reported as absent.
     fn forget(&mut self, name: &str, cause: Option<String>) {
-        if self.retired.as_ref().is_some_and(|(other, _)| other == name) {
-            self.retired = None;
+        if self.dismissed.as_ref().is_some_and(|(other, _)| other == name) {
+            self.dismissed = None;
         }
         self.joined.retain(|(other, _)| other != name);
         self.handles.remove(name);
@@ -83,8 +83,8 @@ impl Groups {
         self.absent.drain(..self.absent.len().saturating_sub(ABSENT_MAX));
     }
 
-    fn forget_retired(&mut self) {
-        if let Some((name, cause)) = self.retired.take() {
+    fn forget_dismissed(&mut self) {
+        if let Some((name, cause)) = self.dismissed.take() {
             self.forget(&name, cause);
         }
     }
@@ -121,7 +121,7 @@ impl Monitor {
     /// Replaces an earlier replica of the group.
     pub(crate) fn add_group(&self, name: &str, status: watch::Receiver<Observations>) {
         let mut groups = lock(&self.groups);
-        groups.forget_retired();
+        groups.forget_dismissed();
         groups.forget(name, None);
         groups.joined.push((name.to_owned(), status));
     }
@@ -177,17 +177,17 @@ impl Monitor {
     /// Forgets a group that the node need not run any more. Only a deleted one has no `cause` to report.
     ///
     /// The last replica is shown until the next join or leave, because a node without any seems to be starting.
-    pub(crate) fn retire(&self, name: &str, cause: Option<String>) {
+    pub(crate) fn dismiss(&self, name: &str, cause: Option<String>) {
         let mut groups = lock(&self.groups);
         groups.required.remove(name);
         match &groups.joined[..] {
-            [(last, _)] if last == name => groups.retired = Some((name.to_owned(), cause)),
+            [(last, _)] if last == name => groups.dismissed = Some((name.to_owned(), cause)),
             _ => groups.forget(name, cause),
         }
     }
 
-    pub(crate) fn forget_retired(&self) {
-        lock(&self.groups).forget_retired();
+    pub(crate) fn forget_dismissed(&self) {
+        lock(&self.groups).forget_dismissed();
     }
 
     /// Makes the node unready while it does not run this group.

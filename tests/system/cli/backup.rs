@@ -4,6 +4,7 @@ mod entries;
 mod import;
 mod pipes;
 mod rescue;
+mod retiring;
 mod store;
 
 use std::collections::BTreeMap;

@@ -95,6 +95,13 @@ impl Security {
         self
     }
 
+    /// Keeps only the TLS settings, which reveal no secret to any server.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_passwords(self) -> Self {
+        Self { credentials: None, kerberos: None, ..self }
+    }
+
     /// Returns the TLS settings.
     pub fn tls(&self) -> Option<&ClientTls> {
         self.tls.as_ref()

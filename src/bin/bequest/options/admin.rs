@@ -180,6 +180,20 @@ pub(crate) enum Group {
         #[arg(long)]
         all_groups: bool,
     },
+    /// Keep every node from serving the group. Its data stays. Safe to repeat.
+    #[command(
+        after_help = "`bequest restore` and `bequest move` retire the group that they replace, if they can reach it."
+    )]
+    Retire(Place),
+    /// Let nodes serve a retired group again, and retire any group that has replaced it. Safe to repeat.
+    Reinstate {
+        #[command(flatten)]
+        place: Place,
+        /// Do so although that group has served, or ZooKeeper went backwards. Those writes are lost, and fencing tokens
+        /// fall.
+        #[arg(long)]
+        force: bool,
+    },
     /// Permanently erase a group, in ZooKeeper, in its snapshot store and on its nodes. Repeat the command if it was
     /// interrupted.
     Delete(Delete),

@@ -1,4 +1,4 @@
-//! Options of the commands that back up and restore a group, and list the entries of a backup.
+//! Options of the commands that back up, restore and move a group, and list the entries of a backup.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, Args};
 
 use super::admin::{Format, LimitOptions};
 use super::cap::RateCap;
-use super::place::Cluster;
+use super::place::{Cluster, Place};
 use super::security::Insecure;
 use super::{ClientSecurity, values};
 
@@ -73,6 +73,12 @@ pub(crate) struct Restore {
     /// tokens and revisions from going back.
     #[arg(long, value_name = "N", value_parser = epoch)]
     pub(crate) epoch: u64,
+    /// ZooKeeper address of the old cluster. The backup's group there is retired, even while it serves.
+    #[arg(long, value_name = "URL")]
+    pub(crate) replaces: Option<String>,
+    /// Make a copy for a test, and retire nothing. Nodes that have served the backup's group refuse a copy of its name.
+    #[arg(long, conflicts_with = "replaces")]
+    pub(crate) rehearsal: bool,
     /// Keep the entries up to this index, and drop all later ones, even if they were acknowledged. `bequest entries`
     /// lists them [default: keep all]
     #[arg(long, value_name = "INDEX", value_parser = values::count)]
@@ -96,6 +102,30 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_COMPRESSION")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
     pub(crate) compression: bool,
+    #[command(flatten)]
+    pub(crate) access: Insecure,
+    #[command(flatten)]
+    pub(crate) cap: RateCap,
+    #[command(flatten)]
+    pub(crate) format: Format,
+}
+
+#[derive(Args)]
+pub(crate) struct Move {
+    #[command(flatten)]
+    pub(crate) place: Place,
+    /// ZooKeeper address of the new cluster, which is created if it does not exist.
+    #[arg(long, value_name = "URL")]
+    pub(crate) to: String,
+    /// Move every group of the cluster, one after another.
+    #[arg(long)]
+    pub(crate) all_groups: bool,
+    /// Epoch of the new group [default: the lowest that is not known to have been used]
+    #[arg(long, value_name = "N", value_parser = epoch)]
+    pub(crate) epoch: Option<u64>,
+    /// Object store of the new group: s3://bucket/prefix or file:///shared/dir [default: the group's present one, if any]
+    #[arg(long, value_name = "URL", value_parser = values::store_url)]
+    pub(crate) snapshot_store: Option<String>,
     #[command(flatten)]
     pub(crate) access: Insecure,
     #[command(flatten)]

@@ -127,3 +127,15 @@ pub(super) async fn anchor(server: &Reached, view: &GroupView) -> Option<Finding
         Check::new("rebirth").group(&view.name).error(message, format!("{remedy}, and restart the nodes"))
     })
 }
+
+/// Reports a group that no node may serve.
+pub(super) fn retirement(view: &GroupView) -> Option<Finding> {
+    let check = Check::new("retired").group(&view.name);
+    let message = format!("no node may serve it: {}", view.ballot.retirement_cause()?);
+    if view.ballot.is_rolled_back() && view.ballot.replacement().is_none() {
+        return Some(
+            check.error(message, "restore ZooKeeper's newer data, or rescue the group from a node's directory"),
+        );
+    }
+    Some(check.warning(message, "delete it once its data is not needed any more, or run `bequest group reinstate`"))
+}

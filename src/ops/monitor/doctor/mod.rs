@@ -215,6 +215,10 @@ async fn check_group(server: &Reached, view: &GroupView, findings: &mut Vec<Find
     findings.push(cluster::write_access(server, view).await);
     findings.extend(cluster::anchor(server, view).await);
     findings.push(Box::pin(compression::check(server, view)).await);
+    if let Some(finding) = cluster::retirement(view) {
+        findings.push(finding);
+        return;
+    }
     let members = admin::members(&server.connection.operation(), &view.name).await;
     match &members {
         Ok(members) => {

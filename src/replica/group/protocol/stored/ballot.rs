@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
+use bequest_recovery::planted;
 use bequest_recovery::record::{self, Ballot};
 
 use super::info::{GroupInfo, bad_record, check_czxid};
@@ -214,6 +215,13 @@ impl BallotView {
         // A lagging server may show the previous group of this name.
         if record.uuid != info.uuid().0[..] {
             return confirm(BallotCall::ConfirmForeign, version);
+        }
+        // A lagging server may show a retirement that has ended.
+        if let Some(error) = GroupError::retired(info.name(), &record)
+            && Some(version) > self.version()
+            && !planted!(RetiredGroupIsServed)
+        {
+            return Err(error);
         }
         match Some(version).cmp(&self.version()) {
             // Nobody may seal before the restore has published its data. This read may be stale, so it is retried.

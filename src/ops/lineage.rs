@@ -1,0 +1,138 @@
+//! Finds a group and the groups that have replaced it, which may be in other clusters, and retires them.
+
+use std::time::Duration;
+
+use bequest_recovery::address::Address;
+use bequest_recovery::admin::{self, AdminError, Change, GroupView};
+use bequest_recovery::history::Successor;
+use bequest_recovery::record::Uuid;
+
+use super::admin::Admin;
+use crate::security::Credentials;
+
+/// How long to wait for a cluster that may be gone for good.
+const REACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each restore points every group that it reaches at the new one, so real chains are far shorter.
+const GROUPS_MAX: usize = 64;
+
+/// Opens sessions with the clusters that a backup or a ballot names.
+pub(super) struct Dialler<'a> {
+    /// Handles whose servers and credentials serve for every cluster on their ensembles.
+    pub(super) known: Vec<&'a Admin>,
+    /// The credentials for any other ensemble.
+    pub(super) credentials: Credentials,
+}
+
+impl Dialler<'_> {
+    /// Returns `None` if `address` is none, as that of an in-process ZooKeeper.
+    pub(super) fn dial(&self, address: &str) -> Option<Admin> {
+        let address: Address = address.parse().ok()?;
+        for admin in &self.known {
+            let Some(own) = &admin.address else { continue };
+            if own.servers.iter().any(|server| address.servers.contains(server)) {
+                let address = Address { chroot: address.chroot, ..own.clone() };
+                return Some(Admin::open(address, admin.connection.credentials()));
+            }
+        }
+        Some(Admin::open(address, &self.credentials))
+    }
+}
+
+pub(super) struct Found {
+    pub(super) admin: Admin,
+    pub(super) view: GroupView,
+}
+
+/// A group, followed by its successor, that group's successor, and so on.
+#[derive(Default)]
+pub(super) struct Lineage {
+    pub(super) groups: Vec<Found>,
+    /// The address of the next group, and the reason why it could not be read.
+    pub(super) unread: Option<(String, AdminError)>,
+}
+
+impl Lineage {
+    /// Starts at the group `name`, and ends before the first group that `belongs` rejects. A group that its predecessor names
+    /// by UUID need not pass that test. The group `own` and what follows it are left out.
+    pub(super) async fn read(
+        mut admin: Admin,
+        name: &str,
+        dialler: &Dialler<'_>,
+        own: Option<Uuid>,
+        belongs: impl Fn(&Self, &GroupView) -> bool,
+    ) -> Self {
+        let mut lineage = Self::default();
+        let mut named: Option<Successor> = None;
+        while lineage.groups.len() < GROUPS_MAX {
+            let view = match reach(&admin, named.as_ref().map_or(name, |successor| &successor.name)).await {
+                Ok(view) => view,
+                Err(AdminError::NoSuchCluster | AdminError::NoSuchGroup { .. }) => break,
+                Err(error) => {
+                    lineage.unread = Some((admin.public_address(), error));
+                    break;
+                }
+            };
+            let is_named = named.is_some_and(|successor| successor.uuid == view.ballot.uuid);
+            let is_new = Some(view.uuid) != own && lineage.groups.iter().all(|found| found.view.uuid != view.uuid);
+            if !is_new || !(is_named || belongs(&lineage, &view)) {
+                break;
+            }
+            // A reinstated group has its place back.
+            named = if view.ballot.is_deleted() { view.ballot.successor() } else { view.ballot.replacement() }.cloned();
+            lineage.groups.push(Found { admin, view });
+            let Some(next) = named.as_ref().and_then(|successor| dialler.dial(&successor.address)) else { break };
+            admin = next;
+        }
+        lineage
+    }
+
+    /// Returns the highest epoch that these groups know to have been used, apart from that of the group `own`.
+    pub(super) fn epoch_max(&self, own: Option<Uuid>) -> u64 {
+        let used = self.groups.iter().map(|Found { view, .. }| match view.ballot.successor() {
+            Some(successor) if Uuid::from_slice(&successor.uuid) == own => view.ballot.own_epoch_max(),
+            _ => view.ballot.epoch_max(),
+        });
+        used.max().unwrap_or(0)
+    }
+
+    /// Returns whether it is certain that no group but `own` has served in place of the one at `position`.
+    pub(super) fn is_latest(&self, position: usize, own: Option<Uuid>) -> bool {
+        let Some(successor) = self.groups[position].view.ballot.replacement() else { return true };
+        if !successor.is_direct {
+            return false;
+        }
+        if Uuid::from_slice(&successor.uuid) == own {
+            return true;
+        }
+        let Some(Found { view, .. }) = self.groups.get(position + 1) else { return false };
+        view.ballot.uuid == successor.uuid && !view.ballot.has_had_leader() && self.is_latest(position + 1, own)
+    }
+
+    /// Retires the groups from `start` on in favour of `successor`, and reads them again.
+    ///
+    /// The last one goes first. After a crash, each group that is not retired yet can therefore still be found.
+    pub(super) async fn retire(&mut self, start: usize, successor: &Successor) -> Result<(), AdminError> {
+        for position in (start..self.groups.len()).rev() {
+            let is_direct = self.is_latest(position, Uuid::from_slice(&successor.uuid));
+            let Found { admin, view } = &mut self.groups[position];
+            if view.ballot.is_deleted() {
+                continue;
+            }
+            let successor = Box::new(Successor { is_direct, ..successor.clone() });
+            admin.change(&view.name, Change::Retire(view.uuid, Some(successor))).await?;
+            *view = admin::read(&admin.connection.operation(), &view.name).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Describes the group in `view` as a successor.
+pub(super) fn successor(admin: &Admin, view: &GroupView, epoch: u64) -> Successor {
+    let address = admin.public_address();
+    Successor { address, name: view.name.clone(), uuid: view.uuid.to_bytes(), epoch, is_direct: false }
+}
+
+async fn reach(admin: &Admin, name: &str) -> Result<GroupView, AdminError> {
+    let zk = &admin.connection;
+    zk.timeout(REACH_TIMEOUT, admin::read(&zk.operation(), name)).await?
+}
