@@ -46,6 +46,8 @@ enum State {
     Reading,
     /// The append was refused because its predecessor is missing. A read of that segment's bucket is in flight.
     Counting,
+    /// That bucket is missing too. A read of the WAL's header is in flight.
+    CountingBuckets,
     /// ZooKeeper has the segment.
     Done,
 }
@@ -97,7 +99,15 @@ pub enum WriterEvent {
         /// The segment.
         path: String,
     },
-    /// Acknowledged data has disappeared from ZooKeeper. The group must stop.
+    /// ZooKeeper looks as it did before an acknowledged append, so no reader could notice the loss. The group must be
+    /// retired.
+    RolledBack {
+        /// The missing znode.
+        path: String,
+        /// The last index before the refused segment.
+        index: u64,
+    },
+    /// Another client has deleted or changed acknowledged data. The replica must stop.
     Vanished {
         /// The znode.
         path: String,
@@ -316,7 +326,7 @@ impl Writer {
 
     /// Whether an append must be resent, and no request is in flight that it would have to wait for.
     pub fn must_reissue(&self) -> bool {
-        let is_in_flight = |flight: &Flight| matches!(flight.state, State::Sent | State::Reading | State::Counting);
+        let is_in_flight = |flight: &Flight| !matches!(flight.state, State::Resend | State::Done);
         self.is_interrupted() && !self.flights.iter().any(is_in_flight)
     }
 
@@ -346,6 +356,10 @@ impl Writer {
             }
             (State::Reading, Outcome::Ok(Reply::Data(data))) => self.on_segment_read(at, data.map(|(bytes, _)| bytes)),
             (State::Counting, Outcome::Ok(Reply::Data(data))) => self.on_bucket_read(at, data.map(|(_, stat)| stat)),
+            (State::CountingBuckets, Outcome::Ok(Reply::Data(data))) => {
+                let buckets = (self.flights[at].ordinal - 1) / BUCKET_SEGMENTS + 1;
+                self.lose(at, data.is_some_and(|(_, stat)| stat.created_children() < buckets))
+            }
             (State::Sent, Outcome::Refused(refusal)) => {
                 let (purposes, ops) = self.ops(at);
                 match (purposes.get(refusal.op), ops.get(refusal.op)) {
@@ -353,7 +367,7 @@ impl Writer {
                     _ => (Vec::new(), vec![WriterEvent::Refused { path: self.path(at), reason: refusal.reason }]),
                 }
             }
-            (State::Reading | State::Counting, Outcome::Refused(refusal)) => {
+            (State::Reading | State::Counting | State::CountingBuckets, Outcome::Refused(refusal)) => {
                 (Vec::new(), vec![WriterEvent::Refused { path: self.path(at), reason: refusal.reason }])
             }
             (_, Outcome::Unknown(_)) if planted!(UnknownAppendIsDone) => {
@@ -416,8 +430,21 @@ impl Writer {
                 self.lost = Some(path);
                 (Vec::new(), Vec::new())
             }
-            _ => (Vec::new(), vec![WriterEvent::Vanished { path, index: flight.first - 1 }]),
+            Some(stat) => self.lose(at, stat.created_children() < created),
+            None => self.read(at, State::CountingBuckets, self.paths.wal(self.wal)),
         }
+    }
+
+    /// Reports that the flight's predecessor is gone. Only a rollback lowers a znode's count of created children.
+    fn lose(&self, at: usize, is_count_lower: bool) -> (Vec<Ask>, Vec<WriterEvent>) {
+        let path = self.predecessor_path(at);
+        let index = self.flights[at].first - 1;
+        let event = if is_count_lower {
+            WriterEvent::RolledBack { path, index }
+        } else {
+            WriterEvent::Vanished { path, index }
+        };
+        (Vec::new(), vec![event])
     }
 
     /// Handles the read of a segment whose append was refused because the segment exists.

@@ -162,6 +162,8 @@ pub(crate) enum RoleCall {
     Vacate,
     /// Looks for the group's tombstone, in a transaction and then a read.
     Tombstone,
+    /// Reads the ballot and then retires the group, after a rollback.
+    Retire,
 }
 
 /// The requests in flight, and the node-wide limits on appends, snapshots and memory.

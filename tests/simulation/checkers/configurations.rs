@@ -33,6 +33,7 @@ impl Configurations {
     /// Checks a new ballot. Returns whether it changes the configuration.
     pub fn ballot_written(&mut self, ballot: &Ballot) -> bool {
         if ballot.config == self.stored {
+            assert!(ballot.vacant || ballot.retirement().is_none(), "a node sealed a retired group: {ballot:?}");
             assert!(ballot.vacant || self.current().members.contains(&ballot.node), "a non-member sealed: {ballot:?}");
             return false;
         }

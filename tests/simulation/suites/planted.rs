@@ -174,6 +174,8 @@ fn by(bug: Bug) -> By {
         RestoringHolderIsAwaited | RestartForgetsTheCatchUp => By::SlowCopies,
         FirstRefusalIsDeath => By::Schedule("a_node_that_restarts_behind_a_rejecting_firewall_deposes_no_leader"),
         LinkSetupIsNotAwaited => By::Schedule("a_link_that_is_being_set_up_deposes_no_distant_leader"),
+        RollbackIsKeptSecret => By::Schedule("a_node_that_knows_of_a_rollback_stops_a_leader_that_does_not"),
+        RetiredGroupIsServed => By::Schedule("no_node_serves_a_group_between_its_retirement_and_its_reinstatement"),
         DeletionIsDamage => By::Schedule("a_starting_node_stops_when_the_name_is_reused"),
         ReturnedLeaderIsMissing => By::Schedule("an_election_of_zookeeper_deposes_no_working_leader"),
         InstallingIsNoProgress => By::Schedule("only_a_sound_node_replaces_a_candidate_whose_state_machine_is_slow"),

@@ -28,6 +28,7 @@ mod placement;
 mod readiness;
 mod reads;
 mod repair;
+mod retirement;
 mod seals;
 mod service;
 mod sessions;
@@ -83,6 +84,10 @@ schedules! {
     lost_end::the_leader_replaces_its_lost_last_segments,
     lost_end::a_foreign_znode_that_came_and_went_stops_no_failover,
     lost_end::a_leader_does_not_take_a_rollback_for_deleted_segments,
+    retirement::no_node_serves_a_group_between_its_retirement_and_its_reinstatement,
+    retirement::a_node_that_knows_of_a_rollback_stops_a_leader_that_does_not,
+    retirement::a_leader_that_finds_a_rollback_lets_no_peer_take_over,
+    retirement::a_rollback_is_recorded_despite_a_fault_at_any_step,
     paths::a_group_serves_again_once_its_anchor_is_replaced,
     anchors::a_delayed_vacate_does_not_change_a_recreated_group,
     anchors::a_delayed_seal_does_not_change_a_recreated_group,

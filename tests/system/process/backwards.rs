@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::process::disk::copy;
 use crate::support::processes::ProcessCluster;
+use crate::support::program::{bequest, check, command};
 use crate::support::zookeeper::ZooKeeper;
 
 /// Stops ZooKeeper and copies its data aside.
@@ -125,4 +126,39 @@ async fn a_rollback_is_still_detected_after_the_state_was_corrupted() {
         assert!(log.contains("moved aside") && log.contains("zookeeper went backwards"), "{log}");
     }
     everything_is_back_on(&mut cluster, &newer).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_knows_of_a_rollback_keeps_a_node_without_evidence_from_serving() {
+    let mut cluster = ProcessCluster::start_on(ZooKeeper::own().await, &[]).await;
+    let older = stop_and_copy(&mut cluster, "older").await;
+    cluster.zookeeper.server_mut().restart().await.expect("it starts");
+    cluster.write(20, 10).await;
+    cluster.nothing_is_lost().await;
+    for node in &mut cluster.nodes {
+        let process = node.process.take().expect("a started node");
+        process.terminate().expect("a signal");
+        process.wait().await;
+    }
+    stop_and_copy(&mut cluster, "newer").await;
+    start_on(&mut cluster, &older).await;
+    cluster.nodes[1].wipe();
+    assert!(cluster.nodes[0].refused().await.contains("zookeeper went backwards"));
+    assert!(cluster.nodes[1].refused().await.contains("(by node 1)"));
+    let old = cluster.zk.clone();
+    let new = format!("{old}-new");
+    check(command(&old, "doctor"), 1, "zookeeper went backwards: node 1 had seen").await;
+    check(command(&old, "group reinstate"), 1, "group stays retired").await;
+    check(command(&old, &format!("move --to {new}")), 1, "may lack later writes").await;
+
+    let rescue = bequest().args(["backup", "--output", "rescue.backup", "--data-dir"]).arg(&cluster.nodes[0].data_dir);
+    check(rescue.dir(cluster.dir()), 0, "rescued").await;
+    let restore = format!("restore --input rescue.backup --epoch 1 --voters 1,2 --replaces {old}");
+    check(command(&new, &restore).dir(cluster.dir()), 0, "restored").await;
+    for node in &mut cluster.nodes {
+        node.wipe();
+        node.zk.clone_from(&new);
+    }
+    cluster.start_nodes().await;
+    cluster.nothing_is_lost().await;
 }

@@ -263,7 +263,24 @@ fn the_leader_bridges_neither_a_rollback_nor_a_lost_bucket() {
             world.zoo.tamper(&world.paths.bucket(FIRST, 0), None);
         }
         let path = world.paths.segment(FIRST, 3, 4);
-        assert_eq!(world.append(&mut writer, 1), [WriterEvent::Vanished { path, index: 4 }]);
+        let event = if is_rollback {
+            WriterEvent::RolledBack { path, index: 4 }
+        } else {
+            WriterEvent::Vanished { path, index: 4 }
+        };
+        assert_eq!(world.append(&mut writer, 1), [event]);
         assert_eq!(writer.take_lost(), None);
     }
+}
+
+#[test]
+fn the_leader_recognizes_a_rollback_to_before_its_last_bucket() {
+    let (mut world, mut writer) = written(3);
+    let backup = world.zoo.backup();
+    for _ in 0..BUCKET_SEGMENTS {
+        world.append(&mut writer, 1);
+    }
+    world.zoo.roll_back(&backup);
+    world.session = world.zoo.connect(0);
+    assert!(matches!(world.append(&mut writer, 1)[..], [WriterEvent::RolledBack { .. }]));
 }

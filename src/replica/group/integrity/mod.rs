@@ -10,7 +10,7 @@
 //! | Replicas that apply an entry with different results | `comparison` finds them, and `divergence` tracks their sides. |
 //! | Replacing this replica's state | `self_repair` and `replacement` decide, `rebuild` and the role `rebuilding` carry it out, and `snapshot_requests` is the leader's side. |
 //! | Replacing unreadable snapshots | `unreadable` collects the findings. The role `awaiting_repair` with `repair_request` and `repair_wait`; on the leader, `repair` and `verifier` |
-//! | Before a replica stops | The roles `checking_deletion` and `failing` |
+//! | Before a replica stops | The roles `checking_deletion`, `retiring` and `failing` |
 
 mod awaiting_repair;
 mod checking_deletion;
@@ -26,6 +26,7 @@ mod repair;
 mod repair_request;
 mod repair_wait;
 mod replacement;
+mod retiring;
 mod self_repair;
 mod snapshot_requests;
 mod trust;
@@ -45,6 +46,7 @@ use crate::replica::{NodeId, Safeguard, SafekeepingFacts};
 // The roles, for `protocol/transitions.rs`.
 pub(super) use {
     awaiting_repair::AwaitingRepair, checking_deletion::CheckingDeletion, failing::Failing, rebuilding::Rebuilding,
+    retiring::Retiring,
 };
 // The parts of a leader's snapshots.
 pub(super) use comparison::{Comparison, Mismatch, Window};

@@ -15,7 +15,8 @@
 //! In a cold start, `Starting` can seal directly. A role that holds no ballot stops without resigning. If stored
 //! data is unreadable, `Starting` and `Candidate` go to `AwaitingRepair`, which returns to `Starting` or stops. During
 //! a rebuild, `Rebuilding` takes the place of `Follower`, and leads to `Starting`. `Failing` precedes `Stopped` while
-//! the cause is stored, and `CheckingDeletion` precedes both if a deletion of the group could be that cause.
+//! the cause is stored, and `CheckingDeletion` precedes both if a deletion of the group could be that cause. `Retiring`
+//! precedes `Stopped` if the cause is a rollback of ZooKeeper.
 //!
 //! These transitions are rarer:
 //!
@@ -39,8 +40,9 @@ use super::resigning::Resigning;
 use super::role::{RoleEvent, RoleState, STAY, Step, Transition, or_fail};
 use super::starting::Starting;
 use super::stopped::Stopped;
+use super::stored::ballot::VersionedBallot;
 use crate::replica::context::Context;
-use crate::replica::group::integrity::{AwaitingRepair, CheckingDeletion, Failing, Rebuilding};
+use crate::replica::group::integrity::{AwaitingRepair, CheckingDeletion, Failing, Rebuilding, Retiring};
 use crate::replica::group::shared::Shared;
 use crate::replica::status::ReplicaRole;
 
@@ -123,6 +125,11 @@ impl CurrentRole {
                 self.enter(AwaitingRepair::new(error), shared, cx);
             }
             Transition::Fail(error) if self.absorb_failure(&error) => {}
+            // The ballot is not vacated first, because that would invite a peer to serve.
+            Transition::Fail(error) if self.held_ballot().is_some() && error.rollback(cx.config.node.0).is_some() => {
+                self.step_down(shared, cx, Condition::Failed(error.clone()));
+                return Break(Transition::Stop(error));
+            }
             Transition::Fail(error) if self.held_ballot().is_some() => {
                 let why = match CheckingDeletion::suspected_group(&shared.protocol, &error) {
                     Some(_) => Condition::CheckingDeletion,
@@ -131,11 +138,14 @@ impl CurrentRole {
                 self.resign(shared, cx, why, Some(Transition::Stop(error)));
             }
             Transition::Fail(error) | Transition::Stop(error) => {
-                let Some(uuid) = CheckingDeletion::suspected_group(&shared.protocol, &error) else {
-                    return Break(Transition::Halt(error));
-                };
                 shared.protocol.reject_batch(cx);
-                self.enter(CheckingDeletion::new(cx, uuid, error), shared, cx);
+                if let Some(retiring) = Retiring::after(&shared.protocol, cx, &error) {
+                    self.enter(retiring, shared, cx);
+                } else if let Some(uuid) = CheckingDeletion::suspected_group(&shared.protocol, &error) {
+                    self.enter(CheckingDeletion::new(cx, uuid, error), shared, cx);
+                } else {
+                    return Break(Transition::Halt(error));
+                }
             }
             Transition::Halt(error) => {
                 shared.protocol.reject_batch(cx);
@@ -164,14 +174,20 @@ impl CurrentRole {
 
     /// Stops leading, and vacates the ballot. Afterwards the replica takes the transition `then`, or else follows.
     fn resign(&mut self, shared: &mut Shared, cx: &mut Context<'_>, why: Condition, then: Option<Transition>) {
+        let served = self.kind() == ReplicaRole::Leader;
+        let ballot = self.step_down(shared, cx, why);
+        self.enter(Resigning::new(&shared.protocol, &ballot, served, then), shared, cx);
+    }
+
+    /// Stops leading, and returns the ballot that still names this node. The caller must enter another role.
+    fn step_down(&mut self, shared: &mut Shared, cx: &mut Context<'_>, why: Condition) -> VersionedBallot {
         // A follower resigns when it finds its own name in the ballot, after a seal that took effect late.
         let ballot = self.held_ballot().unwrap_or(shared.protocol.ballot.current()).clone();
-        let served = self.kind() == ReplicaRole::Leader;
         shared.protocol.set_condition(why);
         shared.protocol.log.step_down(ballot.term);
         self.leave(shared, cx);
         shared.protocol.reject_batch(cx);
-        self.enter(Resigning::new(&shared.protocol, &ballot, served, then), shared, cx);
+        ballot
     }
 
     /// Replaces the role. The outcomes of the old role's requests will be ignored.

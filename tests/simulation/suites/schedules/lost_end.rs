@@ -11,7 +11,7 @@ use crate::faults::mix::Mix;
 use crate::suites::golden::stage::CALM;
 
 impl Stage {
-    fn write_segments(&mut self, count: usize) {
+    pub(super) fn write_segments(&mut self, count: usize) {
         self.play("start n1; until n1 leads; start n2; until n2 follows");
         (0..count).for_each(|_| self.play("propose n1; until answered; pass 10ms"));
         self.0.expects_stops = true;
@@ -28,7 +28,7 @@ impl Stage {
         lost
     }
 
-    fn must_stop_with(&mut self, node: u64, words: &str) {
+    pub(super) fn must_stop_with(&mut self, node: u64, words: &str) {
         self.play(&format!("until n{node} stops"));
         let reason = &self.status(node).reason;
         assert!(reason.contains(words), "{reason}");
@@ -100,6 +100,6 @@ pub fn a_leader_does_not_take_a_rollback_for_deleted_segments() {
         stage.0.zoo.roll_back(&backup);
         stage.0.break_connection(stage.pid(1), 0);
         stage.play("pass 500ms; propose n1");
-        stage.must_stop_with(1, "deleted or changed by another client");
+        stage.must_stop_with(1, "zookeeper went backwards");
     });
 }

@@ -21,11 +21,11 @@ impl Stage {
         self.play("start n1; until n1 leads; start n2; until n2 follows; submit n2; until answered; until quiet");
     }
 
-    fn change(&mut self, change: Change) {
+    pub(super) fn change(&mut self, change: Change) {
         assert_eq!(self.0.reconfigure(change), Ok(true));
     }
 
-    fn view(&mut self) -> GroupView {
+    pub(super) fn view(&mut self) -> GroupView {
         let read = Call::new(async |zk| admin::read(zk, &bootstrap::name(0)).await);
         read.complete(&mut self.0.zoo).expect("the group exists")
     }

@@ -143,6 +143,10 @@ impl Appender {
             WriterEvent::Fenced => Err(Exit::Fenced),
             WriterEvent::BallotMissing => Err(Exit::Fail(protocol.info.ballot_missing())),
             WriterEvent::Conflict { path } => Err(Exit::Fail(GroupError::WalConflict { path })),
+            WriterEvent::RolledBack { path, index } => {
+                let seen = format!("index {index}");
+                Err(Exit::Fail(GroupError::WentBackwards { what: "wal", seen, found: format!("no {path}") }))
+            }
             WriterEvent::Vanished { path, index } => {
                 let what = "deleted or changed by another client".to_owned();
                 Err(Exit::Fail(GroupError::Damaged { path, index, what }))

@@ -1,0 +1,139 @@
+//! A replica that has found ZooKeeper rolled back retires its group before it stops (I6).
+//!
+//! Its peers may have no evidence of the rollback, and would serve a history that lacks acknowledged writes. The
+//! retirement is an ordinary change of the configuration, so it fences any leader, and no node seals after it.
+
+use std::ops::ControlFlow::Break;
+
+use bequest_recovery::configuration::Configuration;
+use bequest_recovery::history::{Retirement, Rollback};
+use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, Stat, Urgency};
+use bequest_recovery::planted;
+use bequest_recovery::record::{self, Ballot};
+use bytes::Bytes;
+
+use crate::error::GroupError;
+use crate::replica::Now;
+use crate::replica::context::{Context, RETRY, RoleCall};
+use crate::replica::group::protocol::condition::Condition;
+use crate::replica::group::protocol::invariants;
+use crate::replica::group::protocol::role::{RoleEvent, RoleState, STAY, Step, Timers, Transition, by_default};
+use crate::replica::group::protocol::state::Protocol;
+use crate::replica::group::shared::Shared;
+use crate::replica::status::ReplicaRole;
+
+#[derive(Debug)]
+pub(crate) struct Retiring {
+    error: GroupError,
+    evidence: Rollback,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    RetryAt(Now),
+    Reading,
+    /// A transaction on the version that was read is in flight.
+    Writing,
+}
+
+impl Retiring {
+    /// Returns the role for a replica that stops with `error`, if that is its own evidence of a rollback.
+    pub(crate) fn after(protocol: &Protocol, cx: &Context<'_>, error: &GroupError) -> Option<Self> {
+        if !protocol.info().is_identified() || planted!(RollbackIsKeptSecret) {
+            return None;
+        }
+        let evidence = error.rollback(cx.config.node.0)?;
+        Some(Self { error: error.clone(), evidence, stage: Stage::RetryAt(cx.now) })
+    }
+
+    fn read_if_due(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+        if cx.facts.usable() && matches!(self.stage, Stage::RetryAt(at) if cx.now >= at) {
+            self.stage = Stage::Reading;
+            let read = Request::Get { path: protocol.info().paths().ballot(), watch: false };
+            protocol.info().call(cx, Urgency::Urgent, RoleCall::Retire, read);
+        }
+    }
+
+    fn outcome(&mut self, protocol: &Protocol, cx: &mut Context<'_>, outcome: Outcome) -> Step {
+        match (self.stage, outcome) {
+            (Stage::Reading, Outcome::Ok(Reply::Data(Some((bytes, stat))))) => {
+                let Some(op) = self.operation(protocol, cx, &bytes, stat) else { return self.halt() };
+                self.stage = Stage::Writing;
+                protocol.info().call(cx, Urgency::Urgent, RoleCall::Retire, Request::Multi(vec![op]));
+            }
+            (_, Outcome::Unknown(_) | Outcome::Refused(Refusal { op: 0, reason: Reason::BadVersion })) => {
+                self.stage = Stage::RetryAt(cx.now + RETRY);
+            }
+            // The group is retired, has no ballot that a node could take, or refuses this node's writes.
+            (_, Outcome::Ok(_) | Outcome::Refused(_)) => return self.halt(),
+        }
+        STAY
+    }
+
+    /// Returns the operation that succeeds only if the group is retired afterwards, or `None` if no node can serve it anyway.
+    fn operation(&self, protocol: &Protocol, cx: &Context<'_>, bytes: &Bytes, stat: Stat) -> Option<Op> {
+        let info = protocol.info();
+        let ballot: Ballot = record::open(bytes, Some(info.uuid())).ok()?;
+        let path = info.paths().ballot();
+        if ballot.is_deleted() {
+            return None;
+        }
+        let earlier = ballot.retirement().cloned().unwrap_or_default();
+        if earlier.rollback.is_some() {
+            return Some(Op::Check { path, version: stat.version });
+        }
+        let members = Vec::from_iter(info.voters().iter().map(|node| node.0));
+        let mut config = ballot.config.clone().unwrap_or_else(|| Configuration::new(&members, info.limits().clone()));
+        config.retirement = Some(Box::new(Retirement { rollback: Some(self.evidence.clone()), ..earlier }));
+        let data = record::seal(&ballot.changed(config, cx.config.nonce));
+        Some(Op::Set { path, data, version: stat.version })
+    }
+
+    fn halt(&self) -> Step {
+        Break(Transition::Halt(self.error.clone()))
+    }
+}
+
+impl RoleState for Retiring {
+    fn kind(&self) -> ReplicaRole {
+        ReplicaRole::Starting
+    }
+
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        shared.protocol.set_condition(Condition::Failed(self.error.clone()));
+        self.read_if_due(&shared.protocol, cx);
+    }
+
+    fn absorb_failure(&mut self, _: &GroupError) -> bool {
+        true
+    }
+
+    fn timers(&self, _: &Shared, _: &Context<'_>) -> Timers {
+        match self.stage {
+            Stage::RetryAt(at) => Timers::at(Some(at)),
+            Stage::Reading | Stage::Writing => Timers::default(),
+        }
+    }
+
+    fn handle(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: RoleEvent<'_>) -> Step {
+        match event {
+            RoleEvent::Tick => self.read_if_due(&shared.protocol, cx),
+            RoleEvent::Outcome { outcome, .. } => self.outcome(&shared.protocol, cx, outcome)?,
+            event => by_default(self, shared, cx, event)?,
+        }
+        STAY
+    }
+
+    fn process_ready(&mut self, _: &mut Shared, _: &mut Context<'_>) -> Step {
+        STAY
+    }
+
+    fn flush(&mut self, _: &mut Shared, _: &mut Context<'_>) -> Step {
+        STAY
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(&shared.protocol);
+    }
+}

@@ -1,0 +1,80 @@
+//! An operator retires a group, or a node does so because it has found ZooKeeper rolled back.
+
+use bequest_recovery::admin::Change;
+
+use super::{Stage, stage};
+use crate::environment::bootstrap;
+use crate::suites::golden::stage::CALM;
+
+impl Stage {
+    /// Node 1 leads and is paused. Node 2 has led since and is down, and ZooKeeper has forgotten that.
+    fn roll_back_behind_a_paused_leader(&mut self) {
+        self.write_segments(2);
+        self.play("until quiet; pause n1");
+        let backup = self.0.zoo.backup();
+        let reached = self.0.groups[0].mirror.end().index;
+        self.play("until n2 leads; propose n2; until answered; pass 2s; kill n2");
+        self.0.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
+    }
+
+    fn must_refuse_the_rolled_back_history(&mut self) {
+        assert!(self.view().ballot.is_rolled_back(), "I6: a node knows of the rollback, and the group can be served");
+        self.play("continue n1");
+        self.must_stop_with(1, "(by node 2)");
+    }
+}
+
+pub fn no_node_serves_a_group_between_its_retirement_and_its_reinstatement() {
+    for millis in 0..4 {
+        stage(&CALM, |stage| {
+            stage.write_segments(2);
+            stage.play(&format!("propose n1; pass {}us", 1 + millis * 700));
+            stage.change(Change::Retire(bootstrap::uuid(0), None));
+            for node in [1, 2] {
+                stage.must_stop_with(node, "an operator has retired it");
+            }
+            stage.play("kill n1 n2; wipe n2; start n1 n2; until n1 stops; until n2 stops; kill n1 n2");
+            stage.change(Change::Reinstate(bootstrap::uuid(0)));
+            stage.0.expects_stops = false;
+            stage.must_recover();
+        });
+    }
+}
+
+pub fn a_node_that_knows_of_a_rollback_stops_a_leader_that_does_not() {
+    stage(&CALM, |stage| {
+        stage.roll_back_behind_a_paused_leader();
+        stage.play("start n2");
+        stage.must_stop_with(2, "zookeeper went backwards");
+        stage.must_refuse_the_rolled_back_history();
+    });
+}
+
+/// The follower has lost its disk, so only the leader knows of the rollback.
+pub fn a_leader_that_finds_a_rollback_lets_no_peer_take_over() {
+    stage(&CALM, |stage| {
+        stage.write_segments(2);
+        stage.play("kill n2; wipe n2");
+        let backup = stage.0.zoo.backup();
+        let reached = stage.0.groups[0].mirror.end().index;
+        stage.play("propose n1; until answered");
+        stage.0.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
+        stage.play("pass 500ms; propose n1");
+        stage.must_stop_with(1, "zookeeper went backwards");
+        stage.play("start n2");
+        stage.must_stop_with(2, "(by node 1)");
+    });
+}
+
+pub fn a_rollback_is_recorded_despite_a_fault_at_any_step() {
+    for fault in ["kill n2; start n2", "break n2", "break n2 leaving 1", "expire n2"] {
+        for millis in 4..40 {
+            stage(&CALM, |stage| {
+                stage.roll_back_behind_a_paused_leader();
+                stage.play(&format!("start n2; pass {millis}ms; {fault}"));
+                stage.must_stop_with(2, "zookeeper went backwards");
+                stage.must_refuse_the_rolled_back_history();
+            });
+        }
+    }
+}
