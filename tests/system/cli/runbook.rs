@@ -18,6 +18,8 @@ const SETTINGS: &str = include_str!("../../../deploy/bequest.env");
 /// Creates the cluster that the runbook assumes.
 const SETUP: &str = "```sh
 bequest init --zk \"$ZK\" --voters 1,2 --zk-heap 4GiB
+```
+```sh
 # on every node
 systemctl start bequest
 ```";
@@ -70,7 +72,10 @@ impl Host {
                 process.wait().await;
             }
             _ => {
-                assert!(["bequest ", "mv ", "sed "].iter().any(|known| line.starts_with(known)), "unknown: {line}");
+                assert!(
+                    ["bequest ", "grep ", "mv ", "sed "].iter().any(|known| line.starts_with(known)),
+                    "unknown: {line}"
+                );
                 if epoch == 1 && line.contains("old-before-epoch-") {
                     // A node that meets the restored group with its old data names this step.
                     check(self.node.command_for(new_zk), 1, "mv DIR/rocksdb DIR/old-").await;
@@ -91,15 +96,15 @@ impl Host {
 fn commands(section: &str) -> Vec<(usize, &str)> {
     let mut commands = Vec::new();
     for block in section.split("```").filter_map(|block| block.strip_prefix("sh\n")) {
-        let mut places = 0..1;
-        for line in block.lines() {
-            match line {
-                "# anywhere" | "# on node 1" => places = 0..1,
-                "# on node 2" => places = 1..2,
-                "# on node 3" => places = 2..3,
-                "# on every node" => places = 0..2,
-                _ => commands.extend(places.clone().map(|host| (host, line))),
-            }
+        let hosts = match block.lines().next() {
+            Some("# on node 2") => 1..2,
+            Some("# on node 3") => 2..3,
+            Some("# on every node") => 0..2,
+            _ => 0..1,
+        };
+        for host in hosts {
+            let lines = block.lines().filter(|line| !line.starts_with('#'));
+            commands.extend(lines.map(|line| (host, line.trim_end_matches(" &&"))));
         }
     }
     commands
@@ -115,7 +120,7 @@ async fn every_procedure_keeps_the_data_and_indexes_only_rise() {
     let is_run_here = |section: &&str| !section.starts_with(poison::TITLE) && !commands(section).is_empty();
     let sections = RUNBOOK.split("\n## ").skip(1).filter(is_run_here);
     for (number, section) in (1..).zip(std::iter::once(SETUP).chain(sections)) {
-        epoch += u32::from(section.contains("--epoch \"$EPOCH\""));
+        epoch += u32::from(section.contains("BEQUEST_ZK=$NEW_ZK"));
         hosts[2].configure(&hosts[0].zk());
         for (host, line) in commands(section) {
             hosts[host].run(line, &zk(number), epoch).await;
