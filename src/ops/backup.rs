@@ -26,6 +26,8 @@
 //! With the `etcd` feature, `ImportJob` makes a backup of a running etcd, and a restore also takes the files of `etcdctl
 //! snapshot save`.
 //!
+//! A job replaces an existing file only if that is an earlier backup of the same history. See [`BackupJob::overwrite`].
+//!
 //! An input or output may be a pipe, such as `/dev/stdout`. The backup then passes through a file without a name in
 //! [`std::env::temp_dir`], because a backup may have to start again and a restore verifies its input first.
 //!
@@ -46,6 +48,7 @@ mod output;
 mod paced;
 mod pipe;
 mod progress_log;
+mod replace;
 pub(crate) mod rescue;
 pub(crate) mod restore;
 mod save;

@@ -163,6 +163,11 @@ impl<R: Read> FileReader<R> {
         self.read_header()
     }
 
+    /// The snapshot's index, or 0 without one.
+    pub(super) fn base(&self) -> u64 {
+        self.base
+    }
+
     /// The file up to the last entry that has been read.
     pub(super) fn entries_read(&self) -> Prefix {
         self.entries

@@ -6,6 +6,7 @@ use prost::Message;
 
 use super::frame::{self, Entries};
 use super::metadata::{Marks, Metadata};
+use super::outline::{EtcdSource, Origin};
 use crate::format::entry::Entry;
 
 /// Writes a backup as a stream: the entries in order, then the chunks in order.
@@ -16,6 +17,7 @@ pub struct FileWriter<W> {
     /// An encoded [`Entries`] message. Encoding each entry at once releases the segment that it was sliced from.
     pending: Vec<u8>,
     marks: Marks,
+    origin: Origin,
 }
 
 impl<W: Write> FileWriter<W> {
@@ -24,7 +26,13 @@ impl<W: Write> FileWriter<W> {
     /// # Errors
     /// If the output fails.
     pub fn new(output: W, base: u64) -> io::Result<Self> {
-        let mut writer = Self { output, hasher: blake3::Hasher::new(), pending: Vec::new(), marks: Marks::default() };
+        let mut writer = Self {
+            output,
+            hasher: blake3::Hasher::new(),
+            pending: Vec::new(),
+            marks: Marks::default(),
+            origin: Origin::default(),
+        };
         writer.write(frame::MAGIC)?;
         writer.write(&[frame::FORMAT])?;
         writer.frame(frame::BASE, &base.to_le_bytes())?;
@@ -65,13 +73,22 @@ impl<W: Write> FileWriter<W> {
         Self { marks, ..self }
     }
 
+    /// Records the etcd cluster that the snapshot was imported from.
+    #[must_use]
+    pub fn imported(self, source: EtcdSource) -> Self {
+        Self { origin: Origin { etcd: Some(source) }, ..self }
+    }
+
     /// Completes the file, and returns the output.
     ///
     /// # Errors
     /// If the output fails.
     pub fn finish(mut self, metadata: &Metadata) -> io::Result<W> {
         self.flush_entries()?;
-        self.frame(frame::METADATA, &[metadata.encode_to_vec(), self.marks.encode_to_vec()].concat())?;
+        self.frame(
+            frame::METADATA,
+            &[metadata.encode_to_vec(), self.marks.encode_to_vec(), self.origin.encode_to_vec()].concat(),
+        )?;
         self.output.write_all(self.hasher.finalize().as_bytes())?;
         self.output.flush()?;
         Ok(self.output)

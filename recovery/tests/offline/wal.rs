@@ -7,5 +7,6 @@ mod export;
 mod log;
 mod lost_end;
 mod objects;
+mod replacement;
 mod stored;
 mod world;

@@ -29,8 +29,19 @@ pub(crate) use entries::entries;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn backup(options: Backup, keys: &Keys) -> Result<()> {
-    let Backup { cluster, group, output, verify, format, data_dir, limits, import, all_groups, accept_lost_end } =
-        &options;
+    let Backup {
+        cluster,
+        group,
+        output,
+        verify,
+        format,
+        data_dir,
+        limits,
+        import,
+        all_groups,
+        accept_lost_end,
+        overwrite,
+    } = &options;
     if *all_groups {
         return until_signal(backup_all(&options, keys), "some groups were not reached, so repeat the command").await;
     }
@@ -38,14 +49,14 @@ pub(crate) async fn backup(options: Backup, keys: &Keys) -> Result<()> {
     let work = async {
         match (verify, data_dir, cluster, output.clone()) {
             (Some(input), ..) => Ok(("backup is intact", backup::verify(input).await?)),
-            (_, Some(dir), _, Some(output)) => Ok(("rescued", rescue(dir, group, output, limits).await?)),
+            (_, Some(dir), _, Some(output)) => Ok(("rescued", rescue(dir, group, output, limits, *overwrite).await?)),
             (.., Some(output)) if !import.from_etcd.is_empty() => {
-                let job = ImportJob::new(import::connect(&options).await?, output).name(group);
+                let job = ImportJob::new(import::connect(&options).await?, output).name(group).overwrite(*overwrite);
                 Ok(("imported", job.on_progress(log_progress()).run().await?))
             }
             (_, _, Some(cluster), Some(output)) => {
                 let admin = keys.admin(&cluster.zk).await?;
-                let job = BackupJob::new(group, output).accept_lost_end(*accept_lost_end);
+                let job = BackupJob::new(group, output).accept_lost_end(*accept_lost_end).overwrite(*overwrite);
                 Ok(("backed up", job.on_progress(log_progress()).run(&admin).await?))
             }
             _ => bail!("pass --output with --zk, --data-dir or --from-etcd, or pass --verify"),
@@ -60,7 +71,7 @@ pub(crate) async fn backup(options: Backup, keys: &Keys) -> Result<()> {
     Ok(())
 }
 
-async fn backup_all(Backup { cluster, output, verify, format, .. }: &Backup, keys: &Keys) -> Result<()> {
+async fn backup_all(Backup { cluster, output, verify, format, overwrite, .. }: &Backup, keys: &Keys) -> Result<()> {
     if let Some(dir) = verify {
         let verify = async |name: &str| {
             let info = directory::verify(dir, name).await?;
@@ -71,10 +82,19 @@ async fn backup_all(Backup { cluster, output, verify, format, .. }: &Backup, key
     }
     let (Some(cluster), Some(dir)) = (cluster, output) else { bail!("pass --output with --zk, or pass --verify") };
     let admin = keys.admin(&cluster.zk).await?;
-    let names = all_groups::names(&admin).await?;
+    let mut names = all_groups::names(&admin).await?;
+    let lost = if *overwrite { Vec::new() } else { directory::lost_groups(dir, &names, &admin).await? };
+    names.extend_from_slice(&lost);
     directory::write_list(dir, &names)?;
     let save = async |name: &str| {
-        let job = BackupJob::new(name, directory::file(dir, name)).on_progress(log_progress());
+        if lost.iter().any(|lost| lost == name) {
+            bail!(
+                "the cluster lacks this group and has not deleted it, so its backup is kept: path={}; restore the \
+                 group, or move the file away",
+                directory::file(dir, name).display()
+            );
+        }
+        let job = BackupJob::new(name, directory::file(dir, name)).overwrite(*overwrite).on_progress(log_progress());
         let info = job.run(&admin).await?;
         log_caveats(&info);
         Ok(describe(&info))
@@ -88,10 +108,16 @@ fn is_stdout(path: &Path) -> bool {
     identity(path) == identity(Path::new("/dev/stdout")) && (identity(path).is_some() || path.starts_with("/dev"))
 }
 
-async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions) -> Result<BackupInfo> {
+async fn rescue(
+    dir: &Path,
+    group: &str,
+    output: PathBuf,
+    limits: &LimitOptions,
+    overwrite: bool,
+) -> Result<BackupInfo> {
     let given = limits::choose(limits, bequest::limits::default_limits(), Snapshots::InZooKeeper)?;
     tracing::info!(dir = %dir.display(), "copying the data directory");
-    let job = RescueJob::open(dir, group, output).await?.on_progress(log_progress());
+    let job = RescueJob::open(dir, group, output).await?.overwrite(overwrite).on_progress(log_progress());
     // The group may have had a lower state limit than its heap allowed.
     let job = if limits.state_bytes.is_some() { job.limits(given) } else { with_likely_limits(job, given) };
     Ok(match job.api() {

@@ -49,6 +49,10 @@ impl<'a> Conversion<'a> {
         Ok(Self { file, state, metadata, marks, index })
     }
 
+    pub(super) fn revision(&self) -> i64 {
+        self.state.revision
+    }
+
     /// Completes a backup that was begun at [`index`](Self::index). `unwritable` explains the errors of `writer`.
     pub(super) fn write(
         &mut self,

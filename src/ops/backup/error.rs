@@ -22,6 +22,20 @@ pub enum BackupError {
         /// The operating system's error.
         cause: io::Error,
     },
+    /// The output file holds something that the new backup does not supersede. See
+    /// [`BackupJob::overwrite`](super::BackupJob::overwrite).
+    #[error(
+        "the output file is kept: path={} cause={cause}; move it away or choose another path, or discard it with \
+         --overwrite",
+        path.display()
+    )]
+    #[non_exhaustive]
+    Exists {
+        /// The output file.
+        path: PathBuf,
+        /// What the file holds.
+        cause: String,
+    },
     /// The backup file cannot be read, or is truncated or corrupt.
     #[error("cannot read the backup: path={} cause={}", path.display(), found.map_or(cause.to_string(), other_kind))]
     #[non_exhaustive]

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bequest_etcd::client::{Client, Streaming};
-use bequest_etcd::proto::{RangeRequest, SnapshotRequest, SnapshotResponse, path};
+use bequest_etcd::proto::{RangeRequest, ResponseHeader, SnapshotRequest, SnapshotResponse, path};
 use bequest_recovery::admin::AdminError;
+use bequest_recovery::backup::EtcdSource;
 use bequest_recovery::path::valid_group_name;
 use bequest_storage::SyncingWriter;
 
@@ -36,18 +37,25 @@ pub struct ImportJob {
     client: Client,
     output: PathBuf,
     name: Option<String>,
+    overwrites: bool,
     observer: Observer,
 }
 
 impl ImportJob {
     /// Prepares a backup to the file `output`. If etcd has authentication enabled, `client` needs the role `root`.
     pub fn new(client: Client, output: impl Into<PathBuf>) -> Self {
-        Self { client, output: output.into(), name: None, observer: Observer::default() }
+        Self { client, output: output.into(), name: None, overwrites: false, observer: Observer::default() }
     }
 
     /// Sets the group's name.
     pub fn name(self, name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..self }
+    }
+
+    /// Replaces the output file whatever it holds, like [`BackupJob::overwrite`](super::BackupJob::overwrite). By default,
+    /// an import replaces an earlier one from the same etcd cluster.
+    pub fn overwrite(self, overwrites: bool) -> Self {
+        Self { overwrites, ..self }
     }
 
     /// Calls `observe` frequently, on the job's thread.
@@ -58,26 +66,28 @@ impl ImportJob {
     /// Makes the backup.
     ///
     /// # Errors
-    /// [`BackupError::Import`] or [`BackupError::Write`], or [`BackupError::Restore`] if no group can have the name.
+    /// [`BackupError::Import`], [`BackupError::Exists`] or [`BackupError::Write`], or [`BackupError::Restore`] if no group
+    /// can have the name.
     pub async fn run(self) -> Result<BackupInfo, BackupError> {
-        let Self { client, output: path, name, observer } = self;
+        let Self { client, output: path, name, overwrites, observer } = self;
         if let Some(name) = name.clone().filter(|name| !valid_group_name(name)) {
             return Err(BackupError::Restore(RestoreError::Admin(AdminError::Name { name })));
         }
         background::run(observer, move |mut reporter| {
             let caller = reporter.caller();
-            let output = Output::create(&path, &caller)?;
+            let output = Output::create(&path, &caller)?.overwrite(overwrites);
             let unusable = |cause: io::Error| match cause.kind() {
                 ErrorKind::InvalidData => BackupError::Import { cause: cause.to_string() },
                 _ => output.error(cause),
             };
-            let acknowledged = caller.block_on(revision(&client))??;
+            let ResponseHeader { cluster_id, revision: acknowledged, .. } = caller.block_on(header(&client))??;
             let mut saved = caller.block_on(download(&client, &output, &mut reporter))??;
             // The snapshot is usable even if etcd has just stopped, or the login has expired.
-            let latest = caller.block_on(revision(&client))?.ok();
+            let latest = caller.block_on(header(&client))?.ok().map(|header| header.revision);
             let mut conversion = Conversion::new(&mut saved, &mut reporter).map_err(unusable)?;
             conversion.metadata.name = name.unwrap_or(conversion.metadata.name);
-            let writer = output.start(conversion.index).map_err(unusable)?;
+            let source = EtcdSource { cluster: cluster_id, revision: conversion.revision() };
+            let writer = output.start(conversion.index).map_err(unusable)?.imported(source);
             let mut imported = conversion.write(writer, |cause| cause, &mut reporter).map_err(unusable)?;
             if imported.revision < acknowledged {
                 let behind = format!("the member is behind: revision={} expected={acknowledged}", imported.revision);
@@ -93,10 +103,10 @@ impl ImportJob {
     }
 }
 
-/// Returns the cluster's revision. The read is linearizable, so the member that answers has caught up with it.
-async fn revision(client: &Client) -> Result<i64, BackupError> {
+/// Returns the cluster's ID and revision. The read is linearizable, so the member that answers has caught up with it.
+async fn header(client: &Client) -> Result<ResponseHeader, BackupError> {
     let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
-    Ok(client.call(request).await.map_err(refused)?.header.unwrap_or_default().revision)
+    Ok(client.call(request).await.map_err(refused)?.header.unwrap_or_default())
 }
 
 async fn download(client: &Client, output: &Output, reporter: &mut Reporter) -> Result<File, BackupError> {

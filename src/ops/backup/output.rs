@@ -11,7 +11,7 @@ use tempfile::TempPath;
 
 use super::background::Caller;
 use super::error::BackupError;
-use super::pipe;
+use super::{pipe, replace};
 
 pub(super) type Writer = FileWriter<BufWriter<SyncingWriter>>;
 
@@ -22,6 +22,7 @@ pub(super) struct Output {
     destination: Destination,
     path: PathBuf,
     directory: PathBuf,
+    overwrites: bool,
 }
 
 #[derive(Debug)]
@@ -48,7 +49,7 @@ impl Output {
             Ok((file, Destination::File(name)))
         };
         let (file, destination) = create().map_err(|cause| BackupError::write(path, cause))?;
-        Ok(Self { file, destination, path: path.to_owned(), directory })
+        Ok(Self { file, destination, path: path.to_owned(), directory, overwrites: false })
     }
 
     /// Returns where a backup to `path` keeps temporary files: beside it if possible, because the system's temporary
@@ -80,25 +81,32 @@ impl Output {
         FileWriter::new(BufWriter::new(SyncingWriter::new(file)), base)
     }
 
+    /// Sets whether the backup replaces any file, instead of only one that it supersedes.
+    pub(super) fn overwrite(self, overwrites: bool) -> Self {
+        Self { overwrites, ..self }
+    }
+
     /// Durably replaces the destination or fills the pipe, and returns the backup's size.
     pub(super) fn commit(self, caller: &Caller) -> Result<u64, BackupError> {
-        let Self { mut file, destination, path, directory } = self;
-        let commit = || {
-            let bytes = file.metadata()?.len();
-            match destination {
-                Destination::File(name) => {
-                    file.sync_all()?;
-                    name.persist(&path)?;
-                    File::open(directory)?.sync_all()?;
+        let Self { mut file, destination, path, directory, overwrites } = self;
+        let unwritable = |cause| BackupError::write(&path, cause);
+        let bytes = file.metadata().map_err(unwritable)?.len();
+        match destination {
+            Destination::File(name) => {
+                file.sync_all().map_err(unwritable)?;
+                if overwrites {
+                    name.persist(&path).map_err(|failed| unwritable(failed.error))?;
+                } else {
+                    replace::unless_better(&file, name, &path, caller)?;
                 }
-                Destination::Pipe(pipe) => {
-                    file.rewind()?;
-                    pipe::send(file, pipe, caller)?;
-                }
+                File::open(directory).and_then(|directory| directory.sync_all()).map_err(unwritable)?;
             }
-            Ok(bytes)
-        };
-        commit().map_err(|cause| BackupError::write(&path, cause))
+            Destination::Pipe(pipe) => {
+                file.rewind().map_err(unwritable)?;
+                pipe::send(file, pipe, caller).map_err(unwritable)?;
+            }
+        }
+        Ok(bytes)
     }
 }
 

@@ -90,6 +90,11 @@ impl RescueJob {
         Self { limits, is_state_limit_given: true, ..self }
     }
 
+    /// Replaces the output file whatever it holds, like [`BackupJob::overwrite`](super::BackupJob::overwrite).
+    pub fn overwrite(self, overwrites: bool) -> Self {
+        Self { output: self.output.overwrite(overwrites), ..self }
+    }
+
     /// Calls `observe` frequently, on the job's thread.
     pub fn on_progress(self, observe: impl FnMut(Progress) + Send + 'static) -> Self {
         Self { observer: Observer::new(observe), ..self }
@@ -119,7 +124,8 @@ impl RescueJob {
     /// node's log still starts at the first entry.
     ///
     /// # Errors
-    /// [`BackupError::Rescue`] or [`BackupError::Write`], or [`BackupError::Bootstrap`] if the limits are invalid.
+    /// [`BackupError::Rescue`], [`BackupError::Exists`] or [`BackupError::Write`], or [`BackupError::Bootstrap`] if the
+    /// limits are invalid.
     pub async fn run<M: StateMachine>(
         self,
         open: impl FnOnce(&JoinContext) -> Result<M, MachineError> + Send + 'static,

@@ -23,7 +23,7 @@ use crate::state_machine::version::FIRST_VERSION;
 ///
 /// The backup is consistent, and contains every write that was acknowledged before it began. The group may be under
 /// load, or have no running node. The file is readable only by its owner, and replaces an existing one only once it is
-/// complete and synced.
+/// complete and synced, and only if it [supersedes](Self::overwrite) that one.
 ///
 /// A group's snapshot store is read with this process's credentials. Its WAL is then also kept in a temporary file beside
 /// the output.
@@ -36,19 +36,34 @@ pub struct BackupJob {
     group: String,
     output: PathBuf,
     accepts_lost_end: bool,
+    overwrites: bool,
     observer: Observer,
 }
 
 impl BackupJob {
     /// Prepares a backup of `group` to the file `output`.
     pub fn new(group: impl Into<String>, output: impl Into<PathBuf>) -> Self {
-        Self { group: group.into(), output: output.into(), accepts_lost_end: false, observer: Observer::default() }
+        Self {
+            group: group.into(),
+            output: output.into(),
+            accepts_lost_end: false,
+            overwrites: false,
+            observer: Observer::default(),
+        }
     }
 
     /// Backs up what remains if ZooKeeper has lost the last segments of the WAL, instead of failing. **Their writes are
     /// then missing, even if they were acknowledged**, and [`BackupInfo::has_lost_end`] says so.
     pub fn accept_lost_end(self, accepts_lost_end: bool) -> Self {
         Self { accepts_lost_end, ..self }
+    }
+
+    /// Replaces the output file whatever it holds.
+    ///
+    /// By default, a backup replaces only an empty file, an earlier backup of the same history, or a backup of a group
+    /// with the same name and API in a lower epoch, as after a restore. Otherwise it fails with [`BackupError::Exists`].
+    pub fn overwrite(self, overwrites: bool) -> Self {
+        Self { overwrites, ..self }
     }
 
     /// Calls `observe` frequently, on the job's thread.
@@ -59,13 +74,13 @@ impl BackupJob {
     /// Makes the backup from the cluster of `admin`.
     ///
     /// # Errors
-    /// [`BackupError::Export`] or [`BackupError::Write`].
+    /// [`BackupError::Export`], [`BackupError::Exists`] or [`BackupError::Write`].
     pub async fn run(self, admin: &Admin) -> Result<BackupInfo, BackupError> {
-        let Self { group, output: path, accepts_lost_end, observer } = self;
+        let Self { group, output: path, accepts_lost_end, overwrites, observer } = self;
         let admin = admin.clone();
         background::run(observer, move |reporter| {
             let caller = reporter.caller();
-            let output = Output::create(&path, &caller)?;
+            let output = Output::create(&path, &caller)?.overwrite(overwrites);
             let mut sink = Sink { output: &output, reporter, draft: None };
             let zk = admin.connection.operation();
             let store = StoreAccess::new(admin.connection.credentials());

@@ -3,6 +3,7 @@
 mod entries;
 mod import;
 mod pipes;
+mod replacing;
 mod rescue;
 mod store;
 

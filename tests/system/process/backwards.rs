@@ -35,6 +35,29 @@ async fn everything_is_back_on(cluster: &mut ProcessCluster, copy: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_backup_after_a_rollback_keeps_the_earlier_file_even_once_the_group_has_passed_it() {
+    use crate::support::program::{check, command};
+
+    let mut cluster = ProcessCluster::start_on(ZooKeeper::own().await, &[]).await;
+    let backup = command(&cluster.zk, "backup --output file").dir(cluster.dir());
+    cluster.kill_nodes().await;
+    let older = stop_and_copy(&mut cluster, "older").await;
+    cluster.zookeeper.server_mut().restart().await.expect("it starts");
+    cluster.start_nodes().await;
+    cluster.write(5, 10).await;
+    check(backup.clone(), 0, "backed up").await;
+    cluster.lose_both_disks().await;
+    cluster.zookeeper.server_mut().stop().await.expect("it ends");
+    start_on(&mut cluster, &older).await;
+    check(backup.clone(), 1, "it is a later backup").await;
+    cluster.start_nodes().await;
+    cluster.write(40, 10).await;
+    check(backup.clone(), 1, "it holds another history of the group").await;
+    check(backup.clone().arg("--overwrite"), 0, "backed up").await;
+    check(backup, 0, "backed up").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_zookeeper_rolled_back_or_wiped_between_two_lives_is_refused_and_local_data_is_kept() {
     let mut cluster = ProcessCluster::start_on(ZooKeeper::own().await, &[]).await;
     cluster.write(5, 10).await;

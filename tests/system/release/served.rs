@@ -246,7 +246,10 @@ async fn released_data_directories_are_rescued_whole_without_zookeeper() -> Test
         for group in &fixture.groups {
             let Group { name, nodes: [first, second], .. } = group;
             let node = if group.may_lack_state((*first).into()) { second } else { first };
-            site.run_offline(&format!("backup --group {name} --data-dir node-{node} --output rescued {LIMITS}")).await;
+            site.run_offline(&format!(
+                "backup --group {name} --data-dir node-{node} --output rescued --overwrite {LIMITS}"
+            ))
+            .await;
             site.run(&format!("restore --input rescued --epoch 2 --voters {first},{second}")).await;
         }
         fixture.remove_disks()?;

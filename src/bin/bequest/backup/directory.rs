@@ -1,13 +1,16 @@
 //! The backup of all groups: a directory with an ordinary backup of each, and a list of their names.
 //!
 //! The list is written first. A restore therefore notices a missing file, and ignores that of a deleted group.
+//! A group therefore leaves the list only if it is known to be deleted, or has no file.
 
+use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use bequest::admin::{Admin, AdminError};
 use bequest::backup::BackupInfo;
 use bequest_recovery::path::valid_group_name;
 use serde::{Deserialize, Serialize};
@@ -22,6 +25,36 @@ const LIST_BYTES_MAX: usize = 16 << 20;
 struct List {
     format: u32,
     groups: Vec<String>,
+}
+
+/// Returns the groups that `dir` lists and has a file of, but that the cluster neither has nor has deleted. ZooKeeper may
+/// have lost them. `existing` names the cluster's groups.
+///
+/// # Errors
+/// If the list cannot be read, or the cluster knows none of its groups.
+pub(super) async fn lost_groups(dir: &Path, existing: &[String], admin: &Admin) -> Result<Vec<String>> {
+    const REMEDY: &str = "choose another directory, or replace its list and files with --overwrite";
+    if !dir.join(LIST).exists() {
+        return Ok(Vec::new());
+    }
+    let mut listed = read_list(dir).with_context(|| format!("the directory is kept; {REMEDY}"))?;
+    listed.retain(|name| !matches!(file(dir, name).try_exists(), Ok(false)));
+    let existing = BTreeSet::from_iter(existing);
+    let mut lost = Vec::new();
+    for name in listed.iter().filter(|name| !existing.contains(name)) {
+        match admin.group(name).await {
+            Ok(_) => {}
+            Err(AdminError::NoSuchGroup { .. }) => lost.push(name.clone()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    ensure!(
+        lost.is_empty() || lost.len() < listed.len(),
+        "the directory is kept, because this cluster knows none of its groups: path={} first={}; {REMEDY}",
+        dir.display(),
+        lost[0]
+    );
+    Ok(lost)
 }
 
 /// Creates `dir` if its parent exists, and durably replaces its list.

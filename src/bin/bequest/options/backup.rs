@@ -24,9 +24,13 @@ pub(crate) struct Backup {
     /// fails keeps its earlier file.
     #[arg(long, conflicts_with_all = ["data_dir", "from_etcd", "LimitOptions"])]
     pub(crate) all_groups: bool,
-    /// File or pipe to write, or - for standard output. An existing file is replaced once the new backup is complete.
+    /// File or pipe to write, or - for standard output. Once the new backup is complete, it replaces an earlier backup
+    /// of the group, also one from before a restore.
     #[arg(long, value_name = "FILE", value_parser = file("/dev/stdout"), required_unless_present = "verify")]
     pub(crate) output: Option<PathBuf>,
+    /// Replace the output even if it is a later backup, that of another group or history, or no backup at all.
+    #[arg(long, conflicts_with = "verify")]
+    pub(crate) overwrite: bool,
     /// Only check this backup file, or - for standard input, and describe it.
     #[arg(long, value_name = "FILE", value_parser = file("/dev/stdin"), conflicts_with_all = ["output", "data_dir"])]
     pub(crate) verify: Option<PathBuf>,

@@ -91,6 +91,12 @@ async fn etcd_moves_to_two_nodes_from_its_endpoints_or_from_its_snapshot_file() 
     let copied = bequest().args(["backup", "--verify", "etcd-1/data/member/snap/db"]).dir(dir.path());
     check(copied, 1, "start etcd on that directory and run `bequest backup --from-etcd`").await;
 
+    check(import(&format!("{endpoint} --output repeated")), 0, "imported").await;
+    check(etcdctl(endpoint, "put later 1"), 0, "").await;
+    check(import(&format!("{endpoint} --output repeated")), 0, &format!("revision={}", revision + 1)).await;
+    check(import(&format!("{endpoint} --output repeated --group other")), 1, "backup of another group").await;
+    check(import(&format!("{endpoint} --output repeated --group other --overwrite")), 0, "imported").await;
+
     for file in ["imported", "saved.db"] {
         let mut cluster = ProcessCluster::new(ZooKeeper::shared().await);
         check(command(&cluster.zk, &format!("restore --epoch 1 --input {file}")).dir(dir.path()), 0, "restored").await;

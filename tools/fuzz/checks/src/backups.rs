@@ -2,7 +2,7 @@
 
 use std::io::Cursor;
 
-use bequest_recovery::backup::{FileError, FileReader, FileSummary, FileWriter, Item, LogReader, verify};
+use bequest_recovery::backup::{FileError, FileReader, FileSummary, FileWriter, Item, LogReader, Outlined, verify};
 use bequest_recovery::entry::Entry;
 use bequest_recovery::replay::{ReplayChunk, ReplayHeader, ReplayPart};
 
@@ -21,8 +21,14 @@ pub fn backups(input: &[u8]) -> bool {
         return true;
     }
     let file = [input, blake3::hash(input).as_bytes()].concat();
+    let outlined = || Outlined::read(Cursor::new(&file));
+    let compared = outlined().and_then(|mut new| new.conflict_with(&mut outlined()?));
     let Some(items) = read(&file) else { return false };
     let Some(Item::End(summary)) = items.last() else { unreachable!("a file that was read has an end") };
+    if compared.is_ok() {
+        let outline = outlined().expect("it was read").outline().clone();
+        assert_eq!((&outline.metadata, outline.base, outline.last), (&summary.metadata, summary.base, summary.last));
+    }
     if let Ok(indexes) = list(&file, summary) {
         assert!(indexes.is_sorted() && indexes.into_iter().eq(summary.entries_after(0).into_iter().flatten()));
     }
