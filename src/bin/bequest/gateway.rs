@@ -3,7 +3,8 @@
 //! A task per node polls its status (`poll`, `report`). After each poll, `identity` says whether the node belongs to
 //! the group, `decision` where new connections go and whose connections are closed, and `coverage` which members have
 //! no endpoint. A task per client dials a node (`router`, `target`, `address`) and copies bytes (`relay`).
-//! `listener` and `drain` keep a restart from failing the clients' calls.
+//! `listener` and `drain` keep a restart from failing the clients' calls, and `memory` and `record` from changing the
+//! group.
 
 mod address;
 mod coverage;
@@ -11,7 +12,9 @@ mod decision;
 mod drain;
 mod identity;
 mod listener;
+mod memory;
 mod poll;
+mod record;
 mod relay;
 mod report;
 mod router;
@@ -33,6 +36,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::address::Address;
 use self::drain::Drain;
+use self::memory::Memory;
 use self::poll::{Poller, Requests};
 use self::router::Router;
 use self::target::Target;
@@ -51,7 +55,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Runs a gateway until SIGTERM or SIGINT.
 ///
 /// # Errors
-/// If its settings are invalid, or it cannot listen.
+/// If its settings or its state file are invalid, or it cannot listen.
 pub(crate) fn gateway(options: Gateway, keys: &Keys) -> Result<()> {
     // One thread copies more than a group can serve, and needs no wake-ups between threads.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -78,6 +82,7 @@ async fn run(options: Gateway, keys: &Keys) -> Result<()> {
     let listener = listener::open(&options.listen, inherited).await?;
     let own = listener.local_addr().context("cannot listen for clients")?;
     let resolve = |all: Vec<&str>| all.into_iter().map(|it| Address::new(it, own)).collect::<Result<Vec<_>>>();
+    let named = endpoints.clone();
     let endpoints = resolve(endpoints)?;
     let is_protected = tls.as_ref().is_some_and(|tls| tls.has_certificate() || credentials.current_token().is_some());
     if !is_protected && !options.insecure && targets.is_none() {
@@ -87,6 +92,7 @@ async fn run(options: Gateway, keys: &Keys) -> Result<()> {
         Some(targets) => resolve(targets)?,
         None => endpoints.clone(),
     };
+    let memory = Memory::open(options.state_dir.as_deref(), &options.listen, options.group.as_deref(), &named)?;
 
     let (reports, received) = mpsc::channel(endpoints.len());
     let label = Label::random();
@@ -113,7 +119,7 @@ async fn run(options: Gateway, keys: &Keys) -> Result<()> {
         drain.run(nodes).await;
     };
     tokio::select! {
-        () = router.follow(received) => Err(anyhow!("defect: the status polls have ended")),
+        () = router.follow(received, memory) => Err(anyhow!("defect: the status polls have ended")),
         () = serve => Ok(()),
     }
 }

@@ -34,15 +34,27 @@ fn list(addresses: &[SocketAddr]) -> String {
     Vec::from_iter(addresses.iter().map(ToString::to_string)).join(",")
 }
 
-fn gateway(listen: SocketAddr, endpoints: &str) -> ProcessBuilder {
-    bequest().args(["gateway", "--listen", &listen.to_string(), "--endpoints", endpoints])
+fn gateway(dir: &Path, listen: SocketAddr, endpoints: &str) -> ProcessBuilder {
+    bequest().env("STATE_DIRECTORY", dir).args(["gateway", "--listen", &listen.to_string(), "--endpoints", endpoints])
 }
 
 impl Gateway {
     pub(super) async fn start(dir: &Path, nodes: &[SocketAddr], options: &[&str]) -> TestResult<Self> {
-        let address = address();
+        Self::start_at(address(), dir, nodes, options).await
+    }
+
+    /// Kills the gateway, and starts it again with these endpoints.
+    async fn restart(self, dir: &Path, nodes: &[SocketAddr]) -> TestResult<Self> {
+        if self.process.is_running() {
+            self.process.kill().await?;
+        }
+        std::fs::remove_file(self.process.log().expect("a log"))?;
+        Self::start_at(self.address, dir, nodes, &[]).await
+    }
+
+    async fn start_at(address: SocketAddr, dir: &Path, nodes: &[SocketAddr], options: &[&str]) -> TestResult<Self> {
         let log = dir.join(format!("gateway-{}.log", address.port()));
-        let process = gateway(address, &list(nodes)).args(options).log(log).spawn()?;
+        let process = gateway(dir, address, &list(nodes)).args(options).log(log).spawn()?;
         process.wait_for_log("listening", TIMEOUT).await?;
         Ok(Self { process, address })
     }
@@ -216,7 +228,7 @@ async fn silence_alone_counts_only_while_another_node_is_heard() -> TestResult {
 async fn unprotected_nodes_on_loopback_are_opened_to_a_network_only_on_request() -> TestResult {
     let cluster = ProcessCluster::pair(&[], &PATIENT).await;
     let local = address();
-    let exposing = gateway(SocketAddr::from(([0; 4], local.port())), &list(&cluster.addresses()));
+    let exposing = gateway(cluster.dir(), SocketAddr::from(([0; 4], local.port())), &list(&cluster.addresses()));
     check(exposing.clone(), 1, "or pass --insecure").await;
     let process = exposing.arg("--insecure").log(cluster.dir().join("gateway.log")).spawn()?;
     process.wait_for_log("listening", TIMEOUT).await?;
@@ -226,6 +238,7 @@ async fn unprotected_nodes_on_loopback_are_opened_to_a_network_only_on_request()
 
 #[tokio::test]
 async fn settings_that_cannot_work_are_refused_with_the_remedy() -> TestResult {
+    let dir = tempfile::tempdir()?;
     let (listen, node) = (address(), address().to_string());
     for (endpoints, options, code, message) in [
         (format!("{node},http://{node}"), vec![], 1, "twice; name each node once"),
@@ -234,9 +247,9 @@ async fn settings_that_cannot_work_are_refused_with_the_remedy() -> TestResult {
         (format!("{node},{}", address()), vec!["--targets", &node], 1, "given=1 needed=2"),
         (node.clone(), vec!["--connections", "0"], 2, "expected 1 to 1000000"),
     ] {
-        check(gateway(listen, &endpoints).args(options), code, message).await;
+        check(gateway(dir.path(), listen, &endpoints).args(options), code, message).await;
     }
     let _taken = tokio::net::TcpListener::bind(listen).await?;
-    check(gateway(listen, &node), 1, "stop what uses it").await;
+    check(gateway(dir.path(), listen, &node), 1, "stop what uses it").await;
     Ok(())
 }

@@ -20,6 +20,7 @@ impl Gateway {
         let log = dir.join("gateway.log");
         let options = [format!("--listen={address}"), format!("--endpoints={},{}", nodes[0], nodes[1])];
         let process = Process::builder(program).arg("gateway").args(options).env("BEQUEST_LOG", "info");
+        let process = process.env("STATE_DIRECTORY", dir);
         let process = security.configure_gateway(process).log(&log).spawn()?;
         Ok(Self { address, process, log })
     }

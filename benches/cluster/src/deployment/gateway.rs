@@ -39,6 +39,7 @@ impl Launcher {
         let address = free_address()?;
         let command = Process::builder(&self.program).arg("gateway").arg(format!("--listen={address}"));
         let command = self.security.configure_gateway(command).args(["--endpoints", &self.endpoints]);
+        let command = command.env("STATE_DIRECTORY", self.log.with_extension("state"));
         let process = command.env("BEQUEST_LOG", "info").log(&self.log).spawn()?;
         process.wait_for_log("it leads", SETTLE_TIMEOUT).await?;
         Ok(Gateway { address, log: self.log.clone(), process })

@@ -4,7 +4,8 @@
 //!
 //! - The gateway begins to serve once every endpoint has been polled, and no two that have answered disagree.
 //! - From then on, an endpoint that names another UUID is refused.
-//! - The gateway follows a restore once every endpoint has named the new UUID.
+//! - The gateway follows a restore once every endpoint has named the new UUID, but never back to a lower epoch.
+//! - A gateway that remembers its group starts as if every endpoint had named it.
 
 use std::fmt;
 
@@ -60,10 +61,11 @@ pub(super) struct Identities {
     group: Option<Group>,
 }
 
-#[derive(Debug)]
-struct Group {
-    uuid: String,
-    epoch: u64,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Group {
+    pub(super) uuid: String,
+    /// The highest that its nodes have shown.
+    pub(super) epoch: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -90,6 +92,16 @@ enum History {
 impl Identities {
     pub(super) fn new(endpoints: usize) -> Self {
         Self { endpoints: vec![Endpoint::default(); endpoints], has_started: false, group: None }
+    }
+
+    /// Continues with the group that the gateway served before its restart.
+    pub(super) fn resume(endpoints: usize, group: Group) -> Self {
+        let endpoint = Endpoint { history: History::NamedTheUuid, ..Endpoint::default() };
+        Self { endpoints: vec![endpoint; endpoints], has_started: true, group: Some(group) }
+    }
+
+    pub(super) fn group(&self) -> Option<&Group> {
+        self.group.as_ref()
     }
 
     /// The UUID of the group that the gateway serves, if it is known.
@@ -147,9 +159,12 @@ impl Identities {
         let id = |vote: &Answer| vote.status.as_ref().map(|status| status.id);
         let are_several = votes.iter().skip(1).any(|vote| id(vote).is_none() || id(vote) != id(votes[0]));
         // A restore raises the epoch.
-        let is_restored = |new: &Group| self.group.as_ref().is_some_and(|old| new.epoch > old.epoch);
+        let may_follow = |new: &Group| match &self.group {
+            Some(old) => new.uuid != old.uuid && (new.epoch > old.epoch || (new.epoch == old.epoch && are_several)),
+            None => are_several,
+        };
         match Group::of(votes[0]) {
-            Some(new) if self.uuid() != Some(&new.uuid) && (are_several || is_restored(&new)) => self.group = Some(new),
+            Some(new) if may_follow(&new) => self.group = Some(new),
             None if are_several => {
                 for endpoint in &mut self.endpoints {
                     if endpoint.history == History::NamedTheUuid {
@@ -256,7 +271,7 @@ impl fmt::Display for Refusal {
             Self::OtherUuid { served, found } => write!(
                 formatter,
                 "it belongs to another group: served={served} found={found}; after a restore, start the node of every \
-                 endpoint; otherwise {REMEDY}"
+                 endpoint; otherwise {REMEDY}; to serve that group instead, first delete the state file"
             ),
             Self::Outdated { node } => AdminError::OlderRelease { node: *node }.fmt(formatter),
             Self::Unconfirmed => write!(

@@ -1,5 +1,6 @@
 //! Carries out the decisions: dials the nodes in their order, and closes the connections of a failed or foreign one.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use tokio::time::sleep;
 use super::coverage::Coverage;
 use super::decision::{Observations, Standing, decide};
 use super::identity::{Answer, Identities, Verdict};
+use super::memory::Memory;
 use super::poll::Poll;
 use super::relay::Upstream;
 use super::report::{Check, Report};
@@ -40,16 +42,20 @@ impl Router {
     }
 
     /// Decides after each poll.
-    pub(super) async fn follow(&self, mut polls: mpsc::Receiver<(usize, Poll)>) {
+    pub(super) async fn follow(&self, mut polls: mpsc::Receiver<(usize, Poll)>, mut memory: Memory) {
         let nodes = self.targets.len();
         let mut known = Knowledge {
-            identities: Identities::new(nodes),
+            identities: memory.group().map_or(Identities::new(nodes), |group| Identities::resume(nodes, group)),
             observations: Observations::new(nodes),
             coverage: Coverage::new(nodes),
             announced: None,
         };
         while let Some((node, poll)) = polls.recv().await {
-            self.identify(&mut known, node, &poll);
+            self.identify(&mut known, node, &poll, memory.path());
+            // This precedes the verdict's publication, so no client reaches a group that a restart would forget.
+            if let Some(group) = known.identities.group() {
+                memory.keep(group).await;
+            }
             if !known.identities.are_all_polled() {
                 continue;
             }
@@ -64,7 +70,7 @@ impl Router {
         }
     }
 
-    fn identify(&self, known: &mut Knowledge, node: usize, poll: &Poll) {
+    fn identify(&self, known: &mut Knowledge, node: usize, poll: &Poll, state_file: Option<&Path>) {
         let uuid_before = known.identities.uuid().map(str::to_owned);
         let verdict_before = known.identities.verdict(node).clone();
         known.identities.record(node, poll.answer.clone());
@@ -84,7 +90,8 @@ impl Router {
             (before, now) if before == now => {}
             (_, Verdict::Refused(cause)) => {
                 let group_uuid = poll.answer.as_ref().and_then(|answer| answer.claim.uuid());
-                tracing::warn!(node = %target.endpoint(), group_uuid, %cause, "refusing an endpoint");
+                let state_file = state_file.map(|path| tracing::field::display(path.display()));
+                tracing::warn!(node = %target.endpoint(), group_uuid, %cause, state_file, "refusing an endpoint");
             }
             (Verdict::Refused(_), Verdict::Own) => tracing::info!(node = %target.endpoint(), "admitting an endpoint"),
             _ => {}

@@ -1,5 +1,7 @@
 //! Options of `gateway`.
 
+use std::path::PathBuf;
+
 use clap::{ArgAction, Args};
 
 use super::recipes::{EndpointList, endpoints};
@@ -25,6 +27,10 @@ pub(crate) struct Gateway {
     #[arg(long, value_name = "COUNT", value_parser = connections, env = "BEQUEST_GATEWAY_CONNECTIONS")]
     #[arg(default_value = "10000")]
     pub(crate) connections: u64,
+    /// Directory in which the gateway remembers its group. Gateways can share it [default: $STATE_DIRECTORY, or else
+    /// $XDG_STATE_HOME/bequest, or else ~/.local/state/bequest]
+    #[arg(long, value_name = "DIR", value_parser = super::directory(), env = "BEQUEST_GATEWAY_STATE_DIR")]
+    pub(crate) state_dir: Option<PathBuf>,
     /// Listen on a network although the nodes are on loopback, and lack TLS or credentials.
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_INSECURE")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]

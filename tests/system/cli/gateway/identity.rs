@@ -62,6 +62,44 @@ async fn a_stranger_at_a_retired_address_gets_no_write_even_while_the_group_is_d
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_gateway_refuses_a_stranger_until_its_state_file_is_deleted() -> TestResult {
+    let (mut cluster, stranger) = tokio::join!(ProcessCluster::pair(&[], &PATIENT), ProcessCluster::single(&[]));
+    let gateway = Gateway::start(cluster.dir(), &cluster.addresses(), &[]).await?;
+    put(gateway.address, "/kv/first", b"value").await;
+    cluster.kill_at_once().await;
+    let endpoints = [cluster.nodes[0].http, stranger.http()];
+    let gateway = gateway.restart(cluster.dir(), &endpoints).await?;
+    let state_file = cluster.dir().join(format!("gateway-{}-{}.json", gateway.address.ip(), gateway.address.port()));
+    gateway
+        .process
+        .wait_for_log(&format!("delete the state file state_file={}", state_file.display()), TIMEOUT)
+        .await?;
+    assert_serves_nobody(&gateway).await;
+    cluster.nodes[0].start();
+    put(gateway.address, "/kv/second", b"value").await;
+    assert_eq!(cluster.nodes[0].keys().await, ["first", "second"]);
+    assert_is_untouched(&stranger).await;
+
+    cluster.nodes[0].kill().await;
+    std::fs::remove_file(state_file)?;
+    let gateway = gateway.restart(cluster.dir(), &endpoints).await?;
+    put(gateway.address, "/kv/meant", b"value").await;
+    assert_eq!(stranger.nodes[0].keys().await, ["meant"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_without_a_usable_default_directory_warns_and_serves() -> TestResult {
+    let cluster = ProcessCluster::single(&[]).await;
+    let listen = address();
+    let command = super::gateway("/dev/null".as_ref(), listen, &cluster.http().to_string());
+    let process = command.log(cluster.dir().join("gateway.log")).spawn()?;
+    process.wait_for_log("cannot remember the group", TIMEOUT).await?;
+    put(listen, "/kv/key", b"value").await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_changes_hands_between_two_polls_gets_no_write() -> TestResult {
     let (cluster, stranger) = tokio::join!(ProcessCluster::single(&[]), ProcessCluster::single(&[]));
     let path = forward(address(), cluster.http()).await?;
@@ -103,6 +141,9 @@ async fn a_restore_is_followed_once_every_endpoint_has_the_new_group() -> TestRe
     let lone = Gateway::start(cluster.dir(), &[cluster.http()], &[]).await?;
     put(pair.address, "/kv/first", b"value").await;
     put(lone.address, "/kv/first", b"value").await;
+    let stopped = Gateway::start(cluster.dir(), &cluster.addresses(), &[]).await?;
+    put(stopped.address, "/kv/first", b"value").await;
+    stopped.process.kill().await?;
     check(command(&cluster.zk, "backup --output kv.backup").dir(cluster.dir()), 0, "").await;
     cluster.lose_both_disks().await;
     let other = ZooKeeper::shared().await;
@@ -111,6 +152,8 @@ async fn a_restore_is_followed_once_every_endpoint_has_the_new_group() -> TestRe
 
     cluster.nodes[0].start();
     put(lone.address, "/kv/lone", b"value").await;
+    let stopped = stopped.restart(cluster.dir(), &[cluster.http()]).await?;
+    put(stopped.address, "/kv/lone", b"value").await;
     pair.process.wait_for_log("after a restore, start the node of every endpoint", TIMEOUT).await?;
     assert_serves_nobody(&pair).await;
     cluster.nodes[1].start();

@@ -228,7 +228,7 @@ async fn a_connection_during_a_restart_waits_in_the_port_that_the_supervisor_kee
     let listen = address();
     let endpoints = list(&cluster.addresses());
     let log = cluster.dir().join("gateway.log");
-    let first = gateway(listen, &endpoints).env("NOTIFY_SOCKET", &store_path).log(log).spawn()?;
+    let first = gateway(cluster.dir(), listen, &endpoints).env("NOTIFY_SOCKET", &store_path).log(log).spawn()?;
     first.wait_for_log("listening", TIMEOUT).await?;
     first.terminate()?;
     let (message, port) = receive(&store)?;
@@ -241,7 +241,10 @@ async fn a_connection_during_a_restart_waits_in_the_port_that_the_supervisor_kee
         let mut command = tokio::process::Command::new("sh");
         command.args(["-c", r#"LISTEN_PID=$$ LISTEN_FDS=1 exec "$@" 3<&0 </dev/null 2>/dev/null"#, "sh"]);
         command.args([env!("CARGO_BIN_EXE_bequest"), "gateway", "--endpoints", &endpoints]);
-        command.arg(format!("--listen={listen}")).env("NOTIFY_SOCKET", &store_path);
+        command
+            .arg(format!("--listen={listen}"))
+            .env("NOTIFY_SOCKET", &store_path)
+            .env("STATE_DIRECTORY", cluster.dir());
         command.stdin(port.try_clone()?).kill_on_drop(true).spawn()
     };
     let _second = restart(listen)?;

@@ -34,6 +34,7 @@ async fn a_name_may_fail_move_or_also_lead_to_a_stranger() -> TestResult {
     let first = forward(host(2), cluster.http()).await?;
     let options = [format!("--listen={listen}"), format!("--endpoints=node.test:{port}")];
     let command = Process::builder("unshare").args(prefix).args([BEQUEST, "gateway"]).args(options);
+    let command = command.env("STATE_DIRECTORY", cluster.dir());
     let process = command.env("BEQUEST_LOG", "info").log(cluster.dir().join("gateway.log")).spawn()?;
     let gateway = Gateway { process, address: listen };
     put(listen, "/kv/key", b"value").await;

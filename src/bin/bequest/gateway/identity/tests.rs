@@ -158,3 +158,34 @@ fn while_one_endpoint_stays_with_the_group_no_stranger_is_ever_admitted() {
         }
     }
 }
+
+fn resumed<const N: usize>(before: [Option<Answer>; N]) -> Identities {
+    Identities::resume(N, serving(before).group().expect("a group").clone())
+}
+
+#[test]
+fn a_restarted_gateway_refuses_strangers_and_serves_its_group_beside_them() {
+    for stranger in [node(THEIRS, 2), outdated(2), without_status(Claim::Hidden), None] {
+        let seen = &mut resumed([node(OURS, 1), node(OURS, 2)]);
+        assert_eq!(admitted(seen, [None, stranger.clone()]), [false, false], "{stranger:?}");
+        assert_eq!(admitted(seen, [node(OURS, 1), stranger.clone()]), [true, false], "{stranger:?}");
+        assert_eq!(admitted(&mut resumed([node(OURS, 1)]), [stranger.clone()]), [false], "{stranger:?}");
+    }
+}
+
+#[test]
+fn a_restarted_gateway_follows_what_every_endpoint_has_changed_meanwhile() {
+    let hidden = || without_status(Claim::Hidden);
+    for answers in [[node("restored", 1), node("restored", 2)], [hidden(), hidden()]] {
+        assert_eq!(admitted(&mut resumed([node(OURS, 1), node(OURS, 2)]), answers), [true, true]);
+    }
+}
+
+#[test]
+fn the_source_of_a_restore_is_not_followed_even_at_every_endpoint() {
+    let restored = |id| with(node("restored", id), |status| status.term = 1 << 52);
+    let seen = &mut resumed([node(OURS, 1), node(OURS, 2)]);
+    assert_eq!(admitted(seen, [restored(1), restored(2)]), [true, true]);
+    assert_eq!(admitted(seen, [node(OURS, 1), node(OURS, 2)]), [false, false]);
+    assert_eq!(admitted(seen, [restored(1), None]), [true, false]);
+}
