@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+pub(crate) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 #[cfg(feature = "programs")]
 const README: &str = include_str!("../../README.md");
 
@@ -12,7 +12,7 @@ fn files_in(folder: &str, extension: &str) -> Vec<PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
-fn manual() -> Vec<PathBuf> {
+pub(crate) fn manual() -> Vec<PathBuf> {
     ["docs", "docs/guides", "docs/reference", "docs/internals"].map(|folder| files_in(folder, "md")).concat()
 }
 

@@ -34,15 +34,15 @@ async fn the_service_survives_a_killed_leader_and_the_loss_of_both_disks() {
     let page = ports.iter().fold(page, |page, port| page.replace(&format!("<{port}>"), &address().port().to_string()));
     let (_build, steps) = page.split_once("\n## 2. ").expect("a second step");
 
-    // Each block prints to a file of its own. A failed command ends the run, but `wait` returns a killed job's status.
+    // Each block prints to a file of its own. A failed block ends the run.
     let mut script = String::from(
-        r#"set -euo pipefail; trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT; wait() { builtin wait "$@" || true; }
+        r#"set -euo pipefail; trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT
         PATH="$PROGRAMS:${EXAMPLE%/*}:$PATH""#,
     );
     let mut expected = Vec::new();
     for (number, (language, text)) in blocks(steps).into_iter().enumerate() {
         match language {
-            "sh" => write!(script, "\n{{\n{text}}} > \"$TMPDIR/{number}\"").expect("a string takes any text"),
+            "sh" => write!(script, "\n{{\n{text}}} > \"$TMPDIR/{number}\" || exit").expect("a string takes any text"),
             "text" => expected.push((number - 1, text)),
             _ => {}
         }
