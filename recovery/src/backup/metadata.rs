@@ -121,7 +121,7 @@ impl Metadata {
             last_term,
             survivor: None,
             snapshot_store: view.ballot.snapshot_store().map(str::to_owned),
-            origin_uuid: view.ballot.origin().clone(),
+            origin_uuid: view.ballot.known_origin().cloned().unwrap_or_default(),
             ..Self::default()
         }
     }

@@ -107,6 +107,7 @@ fn relation(old: &Outline, new: &Outline) -> Result<Relation, Conflict> {
         (Some(old), Some(new)) if old.cluster == new.cluster => Ok(Relation::Succeeds),
         // A restore keeps the name, the API and the kind, and raises the epoch.
         _ if old.metadata.api != new.metadata.api || have_other_kinds => Err(Conflict::OtherGroup),
+        _ if new.epoch() > old.epoch() && have_other_origins(old, new) => Err(Conflict::OtherGroup),
         _ if new.epoch() > old.epoch() => Ok(Relation::Succeeds),
         _ if new.epoch() < old.epoch() => Err(Conflict::Later),
         // An import of release 0.1.8 records neither its cluster nor its revision.
@@ -114,6 +115,13 @@ fn relation(old: &Outline, new: &Outline) -> Result<Relation, Conflict> {
         _ if is_same_uuid => Err(Conflict::Incomparable),
         _ => Err(Conflict::OtherGroup),
     }
+}
+
+/// Whether both files know where their histories began, and disagree.
+fn have_other_origins(old: &Outline, new: &Outline) -> bool {
+    let origin = &new.metadata.origin_uuid;
+    let is_old_known = !may_be_import(old) && (old.epoch() == 0 || !old.metadata.origin_uuid.is_empty());
+    is_old_known && !origin.is_empty() && ![&old.metadata.uuid, old.metadata.origin()].contains(&origin)
 }
 
 /// An import has only a snapshot, at the second index of its epoch.

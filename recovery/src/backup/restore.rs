@@ -190,6 +190,7 @@ pub struct Plan {
     /// The hash of the state, which follows the ID in the ballot. It is empty unless the file was written from a state
     /// machine.
     state: Bytes,
+    origin: Bytes,
 }
 
 impl Plan {
@@ -221,6 +222,7 @@ impl Plan {
         let tail = file.tails.last().expect("a file has its own tail").clone();
         let store = store.map(Location::to_string);
         Ok(Self {
+            origin: file.metadata.origin().clone(),
             file,
             tail,
             name: name.to_owned(),
@@ -267,6 +269,12 @@ impl Plan {
     #[must_use]
     pub fn of_state(self, state: Bytes) -> Self {
         Self { state, ..self }
+    }
+
+    /// Marks the file's UUID as made up, so that the new group does not take it for its origin.
+    #[must_use]
+    pub fn without_origin(self) -> Self {
+        Self { origin: Bytes::new(), ..self }
     }
 
     /// Makes the group a compressed one, if this run creates it and its members allow that.
@@ -387,8 +395,7 @@ impl Plan {
             snapshot_store: self.store.clone().unwrap_or_default(),
             restore_id: self.id(),
             is_restoring: true,
-            // A file that was written from a state machine has no group before it.
-            origin: if self.state.is_empty() { metadata.origin().clone() } else { Bytes::new() },
+            origin: self.origin.clone(),
             ..Configuration::new(&self.members, limits)
         }
     }

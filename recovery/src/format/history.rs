@@ -107,11 +107,19 @@ impl Ballot {
     }
 
     /// Returns the UUID of the first group of this history. A copy begins a history of its own.
-    pub fn origin(&self) -> &Bytes {
+    ///
+    /// It is unknown in a group that was restored from a state, from etcd's snapshot, or by release 0.1.8.
+    pub fn known_origin(&self) -> Option<&Bytes> {
         match &self.config {
-            Some(config) if !config.is_copy && !config.origin.is_empty() => &config.origin,
-            _ => &self.uuid,
+            Some(config) if config.is_copy => Some(&self.uuid),
+            Some(config) if !config.origin.is_empty() => Some(&config.origin),
+            _ => (epoch_of(self.term) == 0).then_some(&self.uuid),
         }
+    }
+
+    /// Returns the UUID of the earliest known group of this history.
+    pub fn origin(&self) -> &Bytes {
+        self.known_origin().unwrap_or(&self.uuid)
     }
 
     /// Returns the origin of the group that this one is a copy of.

@@ -221,6 +221,9 @@ impl RestoreJob {
         let plan = Plan::new(input.summary.clone(), &name, members, self.epoch, store.as_ref());
         let mut plan =
             plan.map_err(BackupError::Restore)?.of_state(self.state.clone()).compression(self.wants_compression);
+        if input.info.imported.is_some() || !self.state.is_empty() {
+            plan = plan.without_origin();
+        }
         if let Some(index) = self.up_to {
             plan = plan.up_to(index)?;
             let file = reporter.watch(Stage::Verifying, &input.file, input.summary.bytes);

@@ -121,6 +121,20 @@ fn another_uuid_needs_the_same_name_and_state_machine_and_a_higher_epoch() {
 }
 
 #[test]
+fn a_higher_epoch_needs_the_same_origin_if_both_files_know_theirs() {
+    let from = |origin: u8, group| Metadata { origin_uuid: vec![origin; 16].into(), ..group };
+    for (old, new, expected) in [
+        (from(9, group(1)), from(9, group(2)), None),
+        (from(9, group(1)), from(1, group(2)), None),
+        (from(9, group(1)), from(8, group(2)), Some(Conflict::OtherGroup)),
+        (from(9, group(1)), group(2), None),
+        (group(1), from(8, group(2)), None),
+    ] {
+        assert_eq!(conflict(&of_state(&old, 2, 100), &of_state(&new, 3, 2)), expected, "{old:?} {new:?}");
+    }
+}
+
+#[test]
 fn imports_are_ordered_by_the_revision_of_their_cluster() {
     for (old, new, expected) in [
         (import(7, 10), import(7, 10), None),
