@@ -41,8 +41,7 @@ fn metadata() -> Metadata {
         logs_state_limit: true,
         last_term: 3,
         survivor: Some(Survivor { node: 2, committed: 8 }),
-        snapshot_store: None,
-        kind_code: 0,
+        ..Metadata::default()
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use bequest::ReasonCode;
 use bequest::unstable::replica::MachineEvent;
 use bequest::unstable::replica::status::ReplicaRole;
-use bequest::{GroupError, ReasonCode};
 use bequest_recovery::admin::accept_state;
 use bequest_recovery::catalog::Catalog;
 use bequest_recovery::store::Request;
@@ -250,7 +250,7 @@ pub fn an_interrupted_catch_up_is_not_continued_in_another_history() {
             });
             stage.play("pass 100ms; start n2; pass 5s");
             assert_eq!(stage.state_index(2), reached, "I4: entries of another history were applied");
-            assert!(matches!(stage.0.stops[..], [(_, GroupError::WentBackwards { .. })]), "{:?}", stage.0.stops);
+            stage.must_have_stopped_for_a_rollback();
         });
     }
 }

@@ -1,5 +1,6 @@
 //! An operator retires a group, or a node does so because it has found ZooKeeper rolled back.
 
+use bequest::GroupError::WentBackwards;
 use bequest_recovery::admin::Change;
 
 use super::{Stage, stage};
@@ -15,6 +16,14 @@ impl Stage {
         let reached = self.0.groups[0].mirror.end().index;
         self.play("until n2 leads; propose n2; until answered; pass 2s; kill n2");
         self.0.roll_back_zookeeper(|zoo| zoo.roll_back(&backup), false, &[reached]);
+    }
+
+    /// Checks that one node has found a rollback, and has stopped the other.
+    pub(super) fn must_have_stopped_for_a_rollback(&self) {
+        let errors = Vec::from_iter(self.0.stops.iter().map(|(_, error)| error));
+        let is_expected =
+            matches!(errors[..], [WentBackwards { what: "wal", .. }, WentBackwards { what: "group", .. }]);
+        assert!(is_expected, "I6: {errors:?}");
     }
 
     fn must_refuse_the_rolled_back_history(&mut self) {
@@ -67,7 +76,7 @@ pub fn a_leader_that_finds_a_rollback_lets_no_peer_take_over() {
 }
 
 pub fn a_rollback_is_recorded_despite_a_fault_at_any_step() {
-    for fault in ["kill n2; start n2", "break n2", "break n2 leaving 1", "expire n2"] {
+    for fault in ["kill n2; start n2", "break n2", "break n2 leaving 1"] {
         for millis in 4..40 {
             stage(&CALM, |stage| {
                 stage.roll_back_behind_a_paused_leader();

@@ -259,7 +259,7 @@ pub fn log_packs_are_not_applied_to_another_history() {
         stage.play("pass 100ms; start n2; pass 5s");
         let applied = stage.process(2).replicas[0].machine.applied();
         assert_eq!(applied, known, "I4: entries of another history were applied");
-        assert!(matches!(stage.0.stops[..], [(_, GroupError::WentBackwards { .. })]), "{:?}", stage.0.stops);
+        stage.must_have_stopped_for_a_rollback();
     });
 }
 
@@ -283,7 +283,7 @@ pub fn a_rollback_is_detected_after_the_wal_has_moved_to_the_store() {
                 stage.status(1).last_index > known + 40
             });
             stage.play("pass 100ms; start n2; pass 5s");
-            assert!(matches!(stage.0.stops[..], [(_, GroupError::WentBackwards { .. })]), "I6: {:?}", stage.0.stops);
+            stage.must_have_stopped_for_a_rollback();
             let applied = stage.process(2).replicas[0].machine.applied();
             assert!(applied <= reached, "I4: entries of another history were applied: {applied} > {reached}");
             stage.0.check_rollback_detected(false);
