@@ -77,6 +77,9 @@ pub struct Configuration {
     /// The group is deleted, and its objects have been removed or abandoned. Its name can then be reused.
     #[prost(bool, tag = "22")]
     pub is_store_released: bool,
+    /// The restore that created the group has found that its backup had every write of the group that it replaces.
+    #[prost(bool, tag = "23")]
+    pub has_every_write: bool,
 }
 
 impl Configuration {
