@@ -4,6 +4,7 @@
 //! An unknown variant is an error, and is never skipped: a newer release wrote it, and skipping it would make replicas
 //! diverge.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +23,9 @@ pub const LARGE_PROPOSAL_BYTES_MAX: usize = 8 << 20;
 /// The maximum size of an encoded command that is logged in parts.
 pub(crate) const SPLIT_COMMAND_BYTES_MAX: usize = LARGE_PROPOSAL_BYTES_MAX + COMMAND_OVERHEAD_BYTES_MAX;
 
+/// The IDs that a node chooses for client sessions. No log reaches these indexes, and JSON's numbers hold them exactly.
+pub(crate) const RANDOM_SESSION_IDS: Range<u64> = 1 << 51..1 << 52;
+
 /// The command in a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -29,6 +33,8 @@ pub enum Command {
     Plain(Bytes),
     /// Opens a client session. Its ID is the index of this entry.
     OpenSession,
+    /// Opens a client session with this random ID. If a session has that ID, it acts like `OpenSession`.
+    OpenSessionAs(u64),
     /// Bytes for the state machine, applied at most once per session and sequence number.
     InSession(SessionRequest, Bytes),
     /// A no-op that the leader appends for its own purposes. It does not change the state.
@@ -82,7 +88,7 @@ pub enum Payload {
 /// They are plain values, so a client can use them to retry the request on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionRequest {
-    /// The session's ID, which is the index of the entry that opened it.
+    /// The session's ID.
     pub session: u64,
     /// The request's number in the session. The client counts from 1, and keeps the number for a retry.
     pub sequence: u64,
@@ -117,7 +123,7 @@ pub enum CommandError {
 
 #[derive(Clone, PartialEq, Message)]
 struct Envelope {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     kind: Option<Kind>,
     /// A command's stamp. Releases without stamps ignore both fields.
     #[prost(fixed64, optional, tag = "14")]
@@ -154,6 +160,8 @@ enum Kind {
     Part(Part),
     #[prost(uint32, tag = "9")]
     RaiseVersion(u32),
+    #[prost(uint64, tag = "10")]
+    OpenSessionAs(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -176,7 +184,7 @@ impl Command {
     pub fn carried_bytes(&self) -> usize {
         match self {
             Self::Plain(data) | Self::InSession(_, data) => data.len(),
-            Self::OpenSession | Self::Internal => 0,
+            Self::OpenSession | Self::OpenSessionAs(_) | Self::Internal => 0,
         }
     }
 
@@ -190,6 +198,7 @@ impl Command {
         let kind = match self {
             Self::Plain(data) => Kind::Plain(data),
             Self::OpenSession => Kind::OpenSession(Empty {}),
+            Self::OpenSessionAs(session) => Kind::OpenSessionAs(session),
             Self::InSession(request, data) => Kind::InSession(InSession {
                 session: request.session,
                 sequence: request.sequence,
@@ -264,6 +273,10 @@ impl Payload {
         let payload = match envelope.kind.ok_or(CommandError::UnknownKind { bytes })? {
             Kind::Plain(data) => Self::Command(Command::Plain(data)),
             Kind::OpenSession(Empty {}) => Self::Command(Command::OpenSession),
+            Kind::OpenSessionAs(session) if !RANDOM_SESSION_IDS.contains(&session) => {
+                return Err(CommandError::Field { field: "session" });
+            }
+            Kind::OpenSessionAs(session) => Self::Command(Command::OpenSessionAs(session)),
             Kind::Internal(Empty {}) => Self::Command(Command::Internal),
             Kind::InSession(InSession { session, sequence, lowest_open, data }) => {
                 let request = SessionRequest { session, sequence, lowest_open };
@@ -349,6 +362,18 @@ mod tests {
     }
 
     #[test]
+    fn the_encoding_of_a_random_session_id_is_stable() {
+        let fixture = Bytes::from_static(b"\x50\x87\x80\x80\x80\x80\x80\x80\x04");
+        let command = Command::OpenSessionAs((1 << 51) + 7);
+        assert_eq!(command.clone().encode(), fixture);
+        assert_eq!(Command::decode(&fixture), Ok(command));
+        for session in [7, 1 << 52] {
+            let encoded = Command::OpenSessionAs(session).encode();
+            assert_eq!(Command::decode(&encoded), Err(CommandError::Field { field: "session" }));
+        }
+    }
+
+    #[test]
     fn the_encoding_of_parts_is_stable() {
         let fixtures = [&b"\x42\x07\x10\x02\x1a\x03abc"[..], b"\x42\x08\x08\x01\x10\x02\x1a\x02de"];
         assert_eq!(Vec::from_iter(Part::split(&"abcde".into(), 3)), fixtures);
@@ -360,8 +385,8 @@ mod tests {
 
     #[test]
     fn a_kind_of_a_newer_release_is_an_error_and_never_skipped() {
-        // Field 10, length-delimited, 3 bytes: what a newer release might write.
-        let newer = Bytes::from_static(&[0x52, 3, 1, 2, 3]);
+        // Field 11, length-delimited, 3 bytes: what a newer release might write.
+        let newer = Bytes::from_static(&[0x5a, 3, 1, 2, 3]);
         assert_eq!(Command::decode(&newer), Err(CommandError::UnknownKind { bytes: 5 }));
         let garbage = Bytes::from_static(&[0xff; 11]);
         assert_eq!(Command::decode(&garbage), Err(CommandError::Malformed { bytes: 11 }));

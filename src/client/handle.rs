@@ -9,6 +9,7 @@ use super::changes::Changes;
 use super::election::Election;
 use super::forward::{self, Caller, Committed, TIMEOUT_MAX};
 use super::group::Group;
+use super::opening;
 use super::session::Session;
 use crate::busy::Busy;
 use crate::command::{Command, SessionRequest};
@@ -95,7 +96,7 @@ impl Client {
     /// # Errors
     /// As for [`propose`](Self::propose). After `Unknown`, open another session; the first is eventually evicted.
     pub async fn open_session(&self) -> Result<Session, ProposeError> {
-        Ok(self.resume_session(forward::write(&self.group, self.caller, Command::OpenSession).await?.index, 1))
+        Ok(self.resume_session(opening::open_session(&self.group, self.caller).await?, 1))
     }
 
     /// Resumes a session that was opened on any node of this group.

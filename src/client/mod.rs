@@ -10,6 +10,7 @@ pub(crate) mod handle;
 #[cfg(feature = "node")]
 pub(crate) mod kv_client;
 pub(crate) mod messages;
+mod opening;
 pub(crate) mod peer_wait;
 pub(crate) mod quota;
 pub(crate) mod replica_calls;

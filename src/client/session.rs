@@ -34,7 +34,9 @@ impl Session {
         Self { group, id, open: Arc::new(Mutex::new(Sequences::starting_at(next_sequence))), timeout }
     }
 
-    /// The session's id: the index of the entry that opened it.
+    /// The session's ID. It is random and below 2^53, so another group, even of the same name, does not know it.
+    ///
+    /// While a member runs release 0.1.8, a new session's ID is the index of the entry that opened it.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -106,7 +108,7 @@ impl Request {
     /// # Errors
     /// As for [`send`](Self::send). [`ProposeError::OtherGroup`] if `group` is not the session's group.
     pub async fn send_to(&self, group: &Group) -> Result<Bytes, ProposeError> {
-        // Session ids are log indexes, so another group may have an unrelated session with the same id.
+        // Another group would only report that the session is gone, or mistake an ID that is a log index for its own.
         let expected = self.session.group.shared.uuid;
         let found = group.shared.uuid;
         if expected != found {

@@ -370,6 +370,7 @@ impl Applier {
                 self.sessions.open(index);
                 Ok(Answer::Opened { session: index })
             }
+            Command::OpenSessionAs(wanted) => Ok(Answer::Opened { session: self.sessions.open_as(wanted, index) }),
             Command::Plain(data) => self.apply_data(index, &data, stamp, observe).map(Answer::Machine),
             Command::InSession(request, data) => self.apply_in_session(index, request, &data, stamp, observe),
         }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::sessions::SessionTable;
 use super::version::FIRST_VERSION;
-use crate::command::{Command, Control, Payload, SessionRequest};
+use crate::command::{Command, Control, Payload, RANDOM_SESSION_IDS, SessionRequest};
 use crate::error::GroupError;
 
 /// A recovered table's claim that no session changed between its last recorded use and the applied index.
@@ -53,7 +53,7 @@ impl SessionAudit {
             return Ok(());
         }
         match Payload::decode(data) {
-            Ok(Payload::Command(Command::OpenSession)) => self.check_change(index),
+            Ok(Payload::Command(Command::OpenSession | Command::OpenSessionAs(_))) => self.check_change(index),
             Ok(Payload::Control(Control::Tick(_))) if !self.has_time => self.check_change(index),
             Ok(Payload::Control(Control::RaiseVersion(version))) if version > self.version => self.check_change(index),
             // A request of an unknown session changes nothing.
@@ -67,9 +67,11 @@ impl SessionAudit {
 
     /// Checks the claim against the session table of a snapshot at any index.
     pub(crate) fn check_snapshot(&self, table: &SessionTable) -> Result<(), GroupError> {
-        // A session's id is the index that opened it.
-        for (opened, used) in table.uses() {
-            self.check_change(opened)?;
+        for (id, used) in table.uses() {
+            // Any other ID is the index that opened the session.
+            if !RANDOM_SESSION_IDS.contains(&id) {
+                self.check_change(id)?;
+            }
             self.check_change(used)?;
         }
         Ok(())

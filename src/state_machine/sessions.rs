@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use twox_hash::XxHash3_128;
 
 use super::traits::RowChange;
-use crate::command::SessionRequest;
+use crate::command::{RANDOM_SESSION_IDS, SessionRequest};
 
 /// The maximum number of sessions. Opening another evicts the least recently used.
 pub const SESSIONS_MAX: usize = 1024;
@@ -92,12 +92,23 @@ struct RowKey {
 impl SessionTable {
     /// Opens a session. Its ID is `index`, the index of the entry that requests it.
     pub fn open(&mut self, index: u64) {
+        self.insert(index, index);
+    }
+
+    /// Opens a session for the entry at `index`, and returns its ID. That is `wanted`, or `index` if `wanted` is taken.
+    pub(super) fn open_as(&mut self, wanted: u64, index: u64) -> u64 {
+        let id = if self.sessions.contains_key(&wanted) { index } else { wanted };
+        self.insert(id, index);
+        id
+    }
+
+    fn insert(&mut self, id: u64, index: u64) {
         let session = ClientSession { lowest_open: 1, used: index, bytes: 0, answers: BTreeMap::new() };
-        let replaced = self.sessions.insert(index, session);
+        let replaced = self.sessions.insert(id, session);
         assert!(replaced.is_none(), "an index opens one session: index={index}");
-        self.by_use.insert(index, index);
+        self.by_use.insert(index, id);
         self.use_sum = self.use_sum.wrapping_add(index);
-        self.changed.insert(RowKey { session: index, sequence: None });
+        self.changed.insert(RowKey { session: id, sequence: None });
         if self.sessions.len() > SESSIONS_MAX {
             self.evict_least_used();
         }
@@ -189,7 +200,9 @@ impl SessionTable {
                     let session = ClientSession::decode(value).ok_or_else(|| error("unknown value"))?;
                     // The session's indexes must have been applied. If not, a later entry could open it again, or use
                     // an index that is already taken.
-                    if !(1..=session.used).contains(&key.session) || session.used > applied {
+                    let was_opened =
+                        (1..=session.used).contains(&key.session) || RANDOM_SESSION_IDS.contains(&key.session);
+                    if !was_opened || !(1..=applied).contains(&session.used) {
                         return Err(error("of an entry that was not applied"));
                     }
                     if session.lowest_open == 0 || session.lowest_open == u64::MAX {
@@ -342,6 +355,18 @@ mod tests {
         let mut table = SessionTable::from_rows(&table.rows(), 3).expect("own rows");
         assert_eq!(table.admit(4, request(1, 1, 1), b"another"), Admission::Reused);
         assert_eq!(table.admit(5, request(1, 1, 1), COMMAND), Admission::Done(Bytes::from_static(b"done")));
+    }
+
+    #[test]
+    fn a_session_with_a_random_id_is_stored_and_is_not_found_by_its_index() {
+        let id = RANDOM_SESSION_IDS.start + 7;
+        let mut table = SessionTable::default();
+        assert_eq!(table.open_as(id, 1), id);
+        assert_eq!(apply(&mut table, 2, request(id, 1, 1), b"done"), Admission::Apply);
+        let mut table = SessionTable::from_rows(&table.rows(), 2).expect("own rows");
+        assert_eq!(table.admit(3, request(1, 1, 1), COMMAND), Admission::Gone);
+        assert_eq!(table.open_as(id, 4), 4);
+        assert_eq!(table.admit(5, request(id, 1, 1), COMMAND), Admission::Done(Bytes::from_static(b"done")));
     }
 
     #[test]

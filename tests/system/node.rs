@@ -17,6 +17,7 @@ mod membership;
 mod refusals;
 mod rejoin;
 mod routes;
+mod session_ids;
 mod spread;
 mod store_admin;
 mod store_status;

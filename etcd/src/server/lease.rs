@@ -1,6 +1,7 @@
 //! The Lease service. Renewals go through the log, so they survive failovers.
 
 use futures::{StreamExt, TryStreamExt, stream};
+use ring::rand::SystemRandom;
 use tonic::Status;
 
 use super::caller::{Caller, Effort};
@@ -17,13 +18,23 @@ use crate::store::{Answer, Command, LeaseRenewRequest};
 /// The renewals of one stream that share a command.
 const RENEWAL_BATCH_MAX: usize = 256;
 
-pub(super) async fn grant(caller: Caller, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
+pub(super) async fn grant(caller: Caller, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
+    // The store would derive the ID from the log index, which other groups have too.
+    if request.id == 0 {
+        request.id = random_id()?;
+    }
     match caller.propose(Command::LeaseGrant(request)).await? {
         Answer::LeaseGrant(response) => {
             Ok(LeaseGrantResponse { header: caller.replica.complete(response.header), ..response })
         }
         _ => Err(errors::mismatched_answer()),
     }
+}
+
+fn random_id() -> Result<i64, Status> {
+    let random = ring::rand::generate(&SystemRandom::new());
+    let bytes = random.map_err(|_| Status::unavailable("no random numbers for a lease ID; try another node"))?.expose();
+    Ok(i64::from_be_bytes(bytes) & i64::MAX)
 }
 
 pub(super) async fn revoke(caller: Caller, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {

@@ -37,6 +37,12 @@ async fn renewals_are_answered_in_order_and_unknown_leases_get_no_ttl() {
 }
 
 #[tokio::test]
+async fn groups_with_the_same_log_choose_different_lease_ids() {
+    let ids = [Node::new().grant(0).await, Node::new().grant(0).await];
+    assert!(ids[0] != ids[1] && ids.iter().all(|id| *id > 0), "{ids:?}");
+}
+
+#[tokio::test]
 async fn a_read_only_caller_reads_and_changes_nothing() {
     let writer = Node::new();
     let (revision, id) = (writer.put("a", "1").await, writer.grant(5).await);

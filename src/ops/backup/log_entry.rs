@@ -22,6 +22,8 @@ pub struct LogEntry {
     pub kind: EntryKind,
     /// The session and sequence number of a command that has them.
     pub request: Option<SessionRequest>,
+    /// The ID of the session that the entry opens.
+    pub opened_session: Option<u64>,
     /// The stamp of a command, if the state machine [uses stamps](crate::StateMachine::uses_stamps).
     pub stamp: Option<Stamp>,
     /// The bytes of a command as the state machine receives them, of a part, or of an unknown entry.
@@ -48,7 +50,7 @@ pub enum EntryKind {
     },
     /// Has no effect on the state, like the first entry of each term.
     NoOp,
-    /// Opens a client session, whose id is the entry's index.
+    /// Opens the client session [`LogEntry::opened_session`].
     OpenSession,
     /// Closes the client session with this id.
     CloseSession(u64),
@@ -81,7 +83,15 @@ pub(super) struct Decoder {
 impl Decoder {
     pub(super) fn decode(&mut self, entry: Entry) -> LogEntry {
         let Entry { index, term, .. } = entry;
-        let no_op = LogEntry { index, term, kind: EntryKind::NoOp, request: None, stamp: None, data: Bytes::new() };
+        let no_op = LogEntry {
+            index,
+            term,
+            kind: EntryKind::NoOp,
+            request: None,
+            opened_session: None,
+            stamp: None,
+            data: Bytes::new(),
+        };
         let decoded = self.describe(&entry, no_op.clone());
         let decoded =
             decoded.unwrap_or_else(|cause| LogEntry { kind: EntryKind::Unknown(cause), data: entry.data, ..no_op });
@@ -112,7 +122,10 @@ impl Decoder {
         Ok(match command {
             Command::Plain(data) => LogEntry { kind, stamp, data, ..no_op },
             Command::InSession(request, data) => LogEntry { kind, request: Some(request), stamp, data, ..no_op },
-            Command::OpenSession => LogEntry { kind: EntryKind::OpenSession, ..no_op },
+            Command::OpenSession => {
+                LogEntry { kind: EntryKind::OpenSession, opened_session: Some(entry.index), ..no_op }
+            }
+            Command::OpenSessionAs(id) => LogEntry { kind: EntryKind::OpenSession, opened_session: Some(id), ..no_op },
             Command::Internal => no_op,
         })
     }

@@ -251,7 +251,10 @@ impl RescueFile<'_> {
     fn follow_state_limit(&mut self, data: &Bytes) {
         match Payload::decode(data) {
             Ok(Payload::Control(Control::SetStateLimit(bytes))) => self.state_limit = Some(bytes),
-            Ok(Payload::Control(_) | Payload::Command(Command::Internal | Command::OpenSession)) => {}
+            Ok(
+                Payload::Control(_)
+                | Payload::Command(Command::Internal | Command::OpenSession | Command::OpenSessionAs(_)),
+            ) => {}
             _ => self.uses_initial_limit |= self.state_limit.is_none(),
         }
     }

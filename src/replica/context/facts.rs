@@ -124,6 +124,8 @@ pub(crate) struct Facts {
     last_write: Option<(Now, Duration)>,
     /// The last sampled write is too old to describe ZooKeeper now. A node that only follows rarely writes.
     is_latency_outdated: bool,
+    /// For each peer whose registration has been read: whether that lacks a key, as in release 0.1.8, or is unreadable.
+    pub(crate) may_run_0_1_8: BTreeMap<NodeId, bool>,
     /// The node is shutting down.
     pub(crate) shutting_down: bool,
     /// The number of replicas that have not been released.

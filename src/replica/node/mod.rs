@@ -114,6 +114,7 @@ impl Core {
         unused.retain(|peer| !self.replicas.iter().any(|replica| replica.voters().contains(peer)));
         for peer in &unused {
             self.env.facts.peers.remove(peer);
+            self.env.facts.may_run_0_1_8.remove(peer);
             self.registry.forget_peer(*peer);
             self.challenges.forget_peer(&mut self.env.context(), *peer);
             self.env.effects.push(Effect::Keeper(KeeperEffect::Unwatch(path::node(peer.0))));
@@ -250,6 +251,7 @@ impl Core {
         }
         match owner {
             Owner::Registry(call) => {
+                env.facts.may_run_0_1_8.extend(self.registry.may_run_0_1_8(call, &outcome));
                 let news = self.registry.outcome(&mut env.context(), call, session, outcome);
                 self.registry_news(news);
             }

@@ -152,6 +152,24 @@ impl Registry {
         self.peers.remove(&peer);
     }
 
+    /// Returns what the outcome of a call says about the release of a watched peer.
+    pub(super) fn may_run_0_1_8(&self, call: Call, outcome: &Outcome) -> Option<(NodeId, bool)> {
+        let Call::Peer(peer) = call else { return None };
+        if !self.peers.contains(&peer) {
+            return None;
+        }
+        let may_be_old = match outcome {
+            Outcome::Ok(Reply::Data(Some((bytes, _)))) => {
+                let found = record::open::<Registration>(bytes, self.cluster);
+                !found.is_ok_and(|found| !found.has_started() || !found.peer_key.is_empty())
+            }
+            Outcome::Ok(_) => false,
+            Outcome::Refused(_) => true,
+            Outcome::Unknown(_) => return None,
+        };
+        Some((peer, may_be_old))
+    }
+
     fn request_peer(&mut self, cx: &mut Context<'_>, peer: NodeId) {
         Self::call(cx, Call::Peer(peer), Request::Get { path: path::node(peer.0), watch: true });
     }

@@ -29,6 +29,8 @@ pub struct MemberLink {
     pub takeover_time: Option<Duration>,
     /// Whether this peer leads, and its state machine has committed an entry of its term.
     pub is_answering: Option<bool>,
+    /// Whether it may last have been started with release 0.1.8. It is `None` until its registration has been read.
+    pub may_run_0_1_8: Option<bool>,
 }
 
 #[cfg(feature = "node-lite")]

@@ -146,7 +146,8 @@ async fn an_entry_has_its_session_and_stamp_and_any_bytes_are_shown_as_inert_tex
     let request = session.request(Machine::encode_command(&change)?)?;
     request.send().await?;
     BackupJob::new(cluster.group_name(), &file).run(&cluster.admin()).await?;
-    assert_eq!(entry(&file, request.numbers().session).await?.kind, EntryKind::OpenSession);
+    let opening = list(&file).await?.into_iter().find(|entry| entry.kind == EntryKind::OpenSession);
+    assert_eq!(opening.and_then(|entry| entry.opened_session), Some(session.id()));
     let mut found = list(&file).await?.into_iter().find(|entry| entry.request.is_some()).ok_or("no request")?;
     assert_eq!(found.request, Some(request.numbers()));
     assert!(matches!(found.stamp, Some(Stamp { time, .. }) if time.elapsed()? <= began.elapsed()?), "{found:?}");

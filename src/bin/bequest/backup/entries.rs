@@ -88,7 +88,7 @@ fn describe(entry: &LogEntry) -> Row {
         EntryKind::Command { parts, .. } => ("command", vec![("parts", (*parts > 1).then_some(*parts).into())]),
         EntryKind::Part { number, parts, .. } => ("part", vec![("part", json!(number)), ("parts", json!(parts))]),
         EntryKind::NoOp => ("no_op", vec![]),
-        EntryKind::OpenSession => ("open_session", vec![("session", exact(entry.index))]),
+        EntryKind::OpenSession => ("open_session", vec![("session", entry.opened_session.map(exact).into())]),
         EntryKind::CloseSession(session) => ("close_session", vec![("session", exact(*session))]),
         EntryKind::SetStateLimit(bytes) => ("set_state_limit", vec![("state_bytes", json!(bytes))]),
         EntryKind::Tick(elapsed) => ("tick", vec![("seconds", json!(elapsed.as_secs_f64()))]),

@@ -104,6 +104,7 @@ impl Health {
                 unready: if shows_readiness { readiness.unready } else { None },
                 takeover_time: Some(readiness.takeover_time),
                 is_answering: None,
+                may_run_0_1_8: Some(false),
             };
         }
         let reports = &self.reports;
@@ -118,6 +119,7 @@ impl Health {
             unready: reports.readiness(cx.facts, integrity, node).and_then(|readiness| readiness.unready),
             takeover_time: reports.takeover_time(cx.facts, node),
             is_answering: reports.is_answering(cx.facts, node),
+            may_run_0_1_8: cx.facts.may_run_0_1_8.get(&node).copied(),
         }
     }
 
