@@ -162,6 +162,16 @@ impl Store {
         self.machine.next_deadline()
     }
 
+    /// Continues at `index` after a backup that may lack writes. Its leases run out, and cannot be used any more.
+    ///
+    /// # Errors
+    /// If the store has failed.
+    pub fn writes_lost(&mut self, index: u64) -> Result<(), Fault> {
+        self.database().check()?;
+        self.machine.writes_lost(index);
+        Ok(())
+    }
+
     /// Sets the state limit for the commands that follow. The store does not keep it across a restart.
     pub fn set_state_limit(&mut self, bytes: u64) {
         self.machine.keys.state_bytes_max = bytes;

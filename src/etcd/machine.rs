@@ -61,6 +61,10 @@ impl StateMachine for EtcdMachine {
         self.0.next_deadline()
     }
 
+    fn writes_lost(&mut self, index: u64) -> Result<(), MachineError> {
+        self.0.writes_lost(index).map_err(failed)
+    }
+
     fn set_state_limit(&mut self, bytes: u64) {
         self.0.set_state_limit(bytes);
     }

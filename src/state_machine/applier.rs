@@ -407,9 +407,14 @@ impl Applier {
         Ok(())
     }
 
-    /// Gives the state machine the limit and the time that hold at `index`.
+    /// Prepares the state machine for the entry at `index`, unless it does not support the group's version.
     fn update_machine(&mut self, index: u64) -> Result<(), GroupError> {
         self.version.require(self.version.current(), index)?;
+        self.pass_limit_and_time(index)
+    }
+
+    /// Gives the state machine the limit and the time that hold at `index`.
+    fn pass_limit_and_time(&mut self, index: u64) -> Result<(), GroupError> {
         // The limit is passed on here and not at recovery, because a starting replica may still restore an older
         // snapshot that has no limit.
         if let Some(bytes) = self.state_limit.take_unannounced() {
@@ -471,7 +476,10 @@ impl Applier {
     }
 
     /// Ends the [replay](super::replay) of a backup: closes every client session, and continues at `index`.
-    pub(super) fn jump_to(&mut self, index: u64) -> Result<(), GroupError> {
+    pub(super) fn jump_to(&mut self, index: u64, may_lack_writes: bool) -> Result<(), GroupError> {
+        if may_lack_writes {
+            self.report_lost_writes(index).inspect_err(|error| self.failed = Some(error.clone()))?;
+        }
         let sessions: Vec<_> = self.sessions.uses().map(|(session, _)| session).collect();
         for session in sessions {
             self.sessions.close(session);
@@ -480,6 +488,13 @@ impl Applier {
         self.applied = index - 1;
         let entry = Entry { index, ..Entry::default() };
         self.apply(vec![Apply { entry, token: None }]).map(drop)
+    }
+
+    fn report_lost_writes(&mut self, index: u64) -> Result<(), GroupError> {
+        self.pass_limit_and_time(index)?;
+        let place = || format!("writes_lost: index={index}");
+        guard_with(place, || self.machine.writes_lost(index))?
+            .map_err(|error| GroupError::Failed { message: format!("error in {}: {error}", place()) })
     }
 
     /// Runs a query on the current state.

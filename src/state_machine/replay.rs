@@ -54,7 +54,8 @@ pub(crate) fn load(applier: &mut Applier, next: &mut dyn FnMut() -> Option<Piece
     }
     if has_snapshot || oldest.after > 0 {
         // A saved copy of a state has no entries, and stands for whatever that state had reached.
-        let last = if oldest.last > oldest.after { oldest.last } else { u64::MAX };
+        let is_saved_copy = oldest.last == oldest.after && !oldest.is_cut;
+        let last = if is_saved_copy { u64::MAX } else { oldest.last };
         restoring.finish_up_to(oldest.after, last)?;
     } else {
         // The source had no snapshot, so the old state remains. It is empty, or what an interrupted replay left.
@@ -67,7 +68,7 @@ pub(crate) fn load(applier: &mut Applier, next: &mut dyn FnMut() -> Option<Piece
             source.finish_at(resume_at)?;
         }
         if applier.applied() < tail.resume_at {
-            applier.jump_to(tail.resume_at).map_err(failure)?;
+            applier.jump_to(tail.resume_at, tail.may_lack_writes).map_err(failure)?;
         }
     }
     Ok(())
@@ -141,8 +142,8 @@ impl Front {
             announced = announced.map(|count| count - 1);
             let part = if front.has_snapshot { None } else { ReplayPart::open(&chunk).map_err(failure)? };
             match part {
-                Some(ReplayPart::Header(ReplayHeader { after, last, resume_at, chunks })) => {
-                    front.nest(Tail { after, last, resume_at, buffered: None })?;
+                Some(ReplayPart::Header(ReplayHeader { after, last, resume_at, chunks, may_lack_writes, is_cut })) => {
+                    front.nest(Tail { after, last, resume_at, may_lack_writes, is_cut, buffered: None })?;
                     announced = Some(chunks);
                 }
                 Some(ReplayPart::Entries(chunk)) => front.buffer(chunk)?,
@@ -163,7 +164,7 @@ impl Front {
                 batches.push(entries);
                 Ok(())
             }
-            _ => self.nest(Tail { after, last, resume_at, buffered: Some(vec![entries]) }),
+            _ => self.nest(Tail { after, last, resume_at, buffered: Some(vec![entries]), ..Tail::default() }),
         }
     }
 
@@ -177,10 +178,13 @@ impl Front {
 }
 
 /// The entries of one backup.
+#[derive(Default)]
 struct Tail {
     after: u64,
     last: u64,
     resume_at: u64,
+    may_lack_writes: bool,
+    is_cut: bool,
     /// One batch for each chunk, if they preceded the snapshot.
     buffered: Option<Vec<Vec<Entry>>>,
 }

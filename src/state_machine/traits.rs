@@ -208,6 +208,23 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// Reports that the group was restored from a backup which may lack acknowledged writes, and continues at `index`.
+    ///
+    /// Clients may still rely on leases that those writes granted or renewed. Restart the TTL of every lease, refuse to
+    /// renew any of them, and grant nothing for the longest TTL. Also raise your own counters that must never repeat.
+    /// `index` exceeds every index of the old group.
+    ///
+    /// Called on every replica and in every replay, after the backup's last command. It is preceded by
+    /// [`advance_time`](Self::advance_time) like a command, and its effects belong to the current batch. It is not called
+    /// if the backup had every write, or if release 0.1.8 or earlier made the restore.
+    ///
+    /// # Errors
+    /// As [`try_apply`](Self::try_apply).
+    fn writes_lost(&mut self, index: u64) -> Result<(), MachineError> {
+        let _ = index;
+        Ok(())
+    }
+
     /// Ends a batch. Must store the batch's effects, `applied` and the changes in `rows` atomically.
     ///
     /// They need not be on disk on return. A crash may lose any number of whole batches, but only the most recent ones.
@@ -349,6 +366,10 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn next_deadline(&self) -> Option<Duration> {
         (**self).next_deadline()
+    }
+
+    fn writes_lost(&mut self, index: u64) -> Result<(), MachineError> {
+        (**self).writes_lost(index)
     }
 
     fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {

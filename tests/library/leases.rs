@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use bequest::backup::{BackupJob, RestoreJob};
 use bequest::testkit::{Cluster, Rule, check_state_machine};
 use bequest::{Typed, TypedClient, TypedStateMachine};
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,10 @@ impl<const DEFECT: u8> TypedStateMachine for Leases<DEFECT> {
 
     fn next_deadline(&self) -> Option<Duration> {
         self.expiries.values().min().copied().filter(|_| DEFECT != FORGETS_DEADLINE || self.has_granted)
+    }
+
+    fn writes_lost(&mut self, index: u64) {
+        self.expiries.insert(format!("epoch {}", index >> 52), self.now + Duration::from_secs(3_600));
     }
 }
 
@@ -140,5 +145,25 @@ async fn time_and_leases_survive_the_loss_of_both_disks() -> TestResult {
     eventually("only the long lease", async || require(names().await?, |names| *names == ["long"])).await;
     let after = client.propose(lease("b", 1)).await?.answer;
     assert!(before + Duration::from_millis(300) <= after && after <= began.elapsed(), "{before:?} {after:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_replicas_of_a_restored_group_learn_of_lost_writes() -> TestResult {
+    let mut cluster = start().await?;
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("backup");
+    let admin = cluster.admin();
+    cluster.typed_client(1)?.propose(lease("kept", 3_600_000)).await?;
+    let uuid = BackupJob::new(cluster.group_name(), &file).run(&admin).await?.uuid;
+    cluster.typed_client(1)?.propose(lease("lost", 3_600_000)).await?;
+    cluster.wipe(1).await?;
+    cluster.wipe(2).await?;
+    admin.delete_group(cluster.group_name(), uuid).await?;
+    RestoreJob::new(&file, 7).run(&admin).await?;
+    for node in [1, 2] {
+        cluster.restart(node).await?;
+        assert_eq!(cluster.typed_client(node)?.read(()).await?, ["epoch 7", "kept"]);
+    }
     Ok(())
 }

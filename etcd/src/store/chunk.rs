@@ -15,7 +15,9 @@ use twox_hash::XxHash3_128;
 
 use super::error::Fault;
 
-const FORMAT: u8 = 1;
+pub(super) const FORMAT: u8 = 1;
+/// The format of a snapshot with a stale lease. A release that would renew that lease refuses it.
+pub(super) const STALE_FORMAT: u8 = 2;
 const ROWS: u8 = 1;
 const END: u8 = 2;
 
@@ -30,13 +32,14 @@ const ROW_BYTES_MAX: usize = 32 << 20;
 
 pub(super) struct ChunkWriter<'a, E> {
     sink: &'a mut dyn FnMut(Bytes) -> Result<(), E>,
+    format: u8,
     chunk: Vec<u8>,
     checksums: u32,
 }
 
 impl<'a, E> ChunkWriter<'a, E> {
-    pub(super) fn new(sink: &'a mut dyn FnMut(Bytes) -> Result<(), E>) -> Self {
-        Self { sink, chunk: vec![FORMAT, ROWS], checksums: 0 }
+    pub(super) fn new(format: u8, sink: &'a mut dyn FnMut(Bytes) -> Result<(), E>) -> Self {
+        Self { sink, format, chunk: vec![format, ROWS], checksums: 0 }
     }
 
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), E> {
@@ -53,10 +56,10 @@ impl<'a, E> ChunkWriter<'a, E> {
     }
 
     pub(super) fn finish(mut self) -> Result<(), E> {
-        if self.chunk != [FORMAT, ROWS] {
+        if self.chunk != [self.format, ROWS] {
             self.emit()?;
         }
-        self.chunk = vec![FORMAT, END];
+        self.chunk = vec![self.format, END];
         self.chunk.put_u32(self.checksums);
         self.emit()
     }
@@ -72,7 +75,7 @@ impl<'a, E> ChunkWriter<'a, E> {
     }
 
     fn emit(&mut self) -> Result<(), E> {
-        let mut chunk = std::mem::replace(&mut self.chunk, vec![FORMAT, ROWS]);
+        let mut chunk = std::mem::replace(&mut self.chunk, vec![self.format, ROWS]);
         let checksum = crc32c::crc32c(&chunk).to_be_bytes();
         chunk.extend(checksum);
         self.checksums = crc32c::crc32c_append(self.checksums, &checksum);
@@ -102,12 +105,16 @@ impl ChunkReader {
         self.stream.drain(..std::mem::take(&mut self.consumed));
         match content {
             _ if self.ended => return Err(corrupt("follows the last one")),
-            [FORMAT, ROWS, body @ ..] => self.stream.extend_from_slice(body),
-            [FORMAT, END, body @ ..] if body == self.checksums.to_be_bytes() && self.stream.is_empty() => {
+            [FORMAT | STALE_FORMAT, ROWS, body @ ..] => self.stream.extend_from_slice(body),
+            [FORMAT | STALE_FORMAT, END, body @ ..]
+                if body == self.checksums.to_be_bytes() && self.stream.is_empty() =>
+            {
                 self.ended = true;
             }
-            [FORMAT, END, ..] => return Err(corrupt("is missing, repeated or out of order")),
-            [format, ..] if *format > FORMAT => return Err(Fault::Unsupported(format!("snapshot format {format}"))),
+            [FORMAT | STALE_FORMAT, END, ..] => return Err(corrupt("is missing, repeated or out of order")),
+            [format, ..] if *format > STALE_FORMAT => {
+                return Err(Fault::Unsupported(format!("snapshot format {format}")));
+            }
             _ => return Err(corrupt("has an unknown kind")),
         }
         self.checksums = crc32c::crc32c_append(self.checksums, checksum);

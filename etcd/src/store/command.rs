@@ -74,7 +74,7 @@ pub struct LeaseRenewResponse {
     /// The store's revision.
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
-    /// The TTL of each lease in seconds, in the request's order. It is 0 if the lease does not exist.
+    /// The TTL of each lease in seconds, in the request's order. It is 0 if the lease does not exist or is stale.
     #[prost(int64, repeated, tag = "2")]
     pub ttls: Vec<i64>,
 }

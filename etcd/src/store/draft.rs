@@ -5,12 +5,14 @@ use tonic::Code;
 
 use super::error::{Failure, StoreError};
 use super::index::Change;
+use super::leases::is_contender;
 use super::limits::{ANSWER_BYTES_MAX, KEPT_BYTES_MAX};
 use super::plan::{Operation, Plan};
 use super::rows::{Meta, Version, header};
 use super::state::State;
 use super::view::{Budget, View};
 use crate::placement::Placer;
+use crate::proto::request_op::Request;
 use crate::proto::response_op::Response;
 use crate::proto::{AlarmType, DeleteRangeRequest, DeleteRangeResponse};
 use crate::proto::{PutRequest, PutResponse, TxnRequest, TxnResponse};
@@ -33,7 +35,7 @@ impl<'a> Draft<'a> {
 
     pub(super) fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Failure> {
         self.check_alarm()?;
-        self.check_lease(request.lease)?;
+        self.check_lease(request)?;
         self.run_put(request, &mut Budget::new(ANSWER_BYTES_MAX))
     }
 
@@ -42,6 +44,9 @@ impl<'a> Draft<'a> {
     }
 
     pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Failure> {
+        if self.names_stale_lease(request) {
+            return Err(StoreError::LeaseNotFound.into());
+        }
         let budget = &mut Budget::new(ANSWER_BYTES_MAX);
         let before = self.view();
         let plan = Plan::choose(request, &before, budget)?;
@@ -51,7 +56,7 @@ impl<'a> Draft<'a> {
             if (put.ignore_value || put.ignore_lease) && before.get(&put.key).is_none() {
                 return Err(StoreError::KeyNotFound);
             }
-            self.check_lease(put.lease)
+            self.check_lease(put)
         })?;
         plan.check_revisions(&before)?;
         let response = plan.run(&mut |operation| {
@@ -129,11 +134,35 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    fn check_lease(&self, lease: i64) -> Result<(), StoreError> {
-        if lease != 0 && self.state.leases().get(lease).is_none() {
+    fn check_lease(&self, put: &PutRequest) -> Result<(), StoreError> {
+        if put.lease == 0 {
+            return Ok(());
+        }
+        let leases = self.state.leases();
+        if leases.get(put.lease).is_none_or(|lease| lease.lifetime.is_stale()) {
             return Err(StoreError::LeaseNotFound);
         }
-        Ok(())
+        match leases.last_stale_contender() {
+            Some((deadline, id)) if is_contender(&put.key, put.lease) => {
+                let seconds = deadline.saturating_sub(self.meta.now()).as_secs() + 1;
+                let message = format!(
+                    "a lease from before the restore may hold a lock that was lost: lease={id:x}; try again in \
+                     {seconds} s, or stop its holder and revoke it"
+                );
+                Err(StoreError::other(Code::Unavailable, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Also examines the branches that are not taken. A lock's transaction skips its put if it finds its own key, which
+    /// a lost write may have deleted.
+    fn names_stale_lease(&self, txn: &TxnRequest) -> bool {
+        txn.success.iter().chain(&txn.failure).any(|operation| match &operation.request {
+            Some(Request::RequestPut(put)) => put.lease != 0 && self.state.leases().is_stale(put.lease),
+            Some(Request::RequestTxn(nested)) => self.names_stale_lease(nested),
+            _ => false,
+        })
     }
 
     fn write_over(&mut self, previous: Option<Version>, key: &[u8], value: Bytes, lease: i64) {

@@ -15,6 +15,7 @@ use super::index::Change;
 use super::keyspace::Keyspace;
 use super::limits::{ALARMS_MAX, GRANT_PAUSE_MAX, LEASES_MAX, TTL_SECONDS_MIN};
 use super::rows::{LIBRARY, Lifetime, META, Meta, Record, header, nanoseconds};
+use crate::placement::keys::{Key, Subject};
 use crate::proto::alarm_request::AlarmAction;
 use crate::proto::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionResponse};
 use crate::proto::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse};
@@ -52,6 +53,24 @@ impl Machine {
             self.revoke(id);
         }
         self.keys.place();
+    }
+
+    /// Makes every lease stale, and ends the work that was placed on them.
+    ///
+    /// A restored assignment may have been replaced by one with a higher token, so no worker may ever see it as `run`.
+    pub(super) fn writes_lost(&mut self, index: u64) {
+        self.enter_epoch(index);
+        let mut leases = self.keys.state.leases_mut();
+        leases.make_stale();
+        self.changed_leases.extend(leases.by_deadline().map(|(_, id)| id));
+        let is_worker = |key: &&Bytes| matches!(Key::parse(key), Some(Key { subject: Subject::Worker(_), .. }));
+        let workers: Vec<_> = leases.keys().filter(is_worker).cloned().collect();
+        drop(leases);
+        self.keys.change(|draft| workers.iter().for_each(|key| draft.delete(key)));
+        self.keys.place();
+        while self.keys.meta.placing {
+            self.keys.place();
+        }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Duration> {

@@ -3,7 +3,7 @@
 //! | Key | Value |
 //! |---|---|
 //! | `h`, revision (8), ordinal (4) | creation revision (8), version (8), lease (8), key length (4), key, value |
-//! | `l`, lease ID (8) | TTL in seconds (8), deadline in nanoseconds of group time (8) |
+//! | `l`, lease ID (8) | TTL in seconds (8), deadline in nanoseconds of group time (8), [`Standing`] (1) unless it is live |
 //! | `m` | [`Meta`] |
 //! | `r`, a key of the library | the library's value |
 //!
@@ -120,18 +120,47 @@ impl<'a> Record<'a> {
     }
 }
 
+/// Whether a lease can still be used. A lease is *stale* if it is from a backup that may lack writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    Live,
+    /// It only keeps its keys until it ends.
+    Stale,
+    /// It is stale, and its holder may have taken a lock that the backup lacks.
+    StaleContender,
+}
+
+impl Standing {
+    fn encode(self) -> &'static [u8] {
+        match self {
+            Self::Live => &[],
+            Self::Stale => &[1],
+            Self::StaleContender => &[2],
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        [Self::Live, Self::Stale, Self::StaleContender].into_iter().find(|standing| standing.encode() == bytes)
+    }
+}
+
 /// How long a lease lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lifetime {
     pub(super) ttl_seconds: i64,
     pub(super) deadline: Duration,
+    pub(super) standing: Standing,
 }
 
 impl Lifetime {
     pub(super) fn starting(now: Duration, ttl_seconds: i64) -> Self {
         let deadline = now + Duration::from_secs(ttl_seconds.unsigned_abs());
         // Rounded as it is stored, so that a replica that restarts has the same deadline.
-        Self { ttl_seconds, deadline: Duration::from_nanos(nanoseconds(deadline)) }
+        Self { ttl_seconds, deadline: Duration::from_nanos(nanoseconds(deadline)), standing: Standing::Live }
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.standing != Standing::Live
     }
 
     pub(super) fn row_key(lease: i64) -> [u8; 9] {
@@ -141,16 +170,18 @@ impl Lifetime {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        [self.ttl_seconds.to_be_bytes(), nanoseconds(self.deadline).to_be_bytes()].concat()
+        [&self.ttl_seconds.to_be_bytes(), &nanoseconds(self.deadline).to_be_bytes(), self.standing.encode()].concat()
     }
 
     /// Returns the lease's ID and lifetime.
     pub(super) fn decode(row_key: &[u8], mut row: &[u8]) -> Result<(i64, Self), Fault> {
-        if row_key.len() == 9 && row.len() == 16 {
+        if row_key.len() == 9
+            && let Some(standing) = row.get(16..).and_then(Standing::decode)
+        {
             let lease = (&row_key[1..]).get_i64();
             let ttl_seconds = row.get_i64();
             if lease != 0 && (TTL_SECONDS_MIN..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
-                return Ok((lease, Self { ttl_seconds, deadline: Duration::from_nanos(row.get_u64()) }));
+                return Ok((lease, Self { ttl_seconds, deadline: Duration::from_nanos(row.get_u64()), standing }));
             }
         }
         Err(Fault::corrupt("malformed lease row"))

@@ -16,7 +16,7 @@ use prost::Message;
 use ring::digest::{Context, SHA256};
 
 pub(crate) use self::stream::StreamWriter;
-use super::chunk::ChunkWriter;
+use super::chunk::{ChunkWriter, FORMAT};
 use super::limits::{LEASES_MAX, TTL_SECONDS_MAX, TTL_SECONDS_MIN, VERSION_OVERHEAD_BYTES};
 use super::rows::{Lifetime, META, Meta, Position, Record, Version};
 use crate::proto::KeyValue;
@@ -110,7 +110,7 @@ impl SavedState {
         file: &mut (impl Read + Seek),
         sink: &mut dyn FnMut(Bytes) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut chunks = ChunkWriter::new(sink);
+        let mut chunks = ChunkWriter::new(FORMAT, sink);
         let mut row = Vec::new();
         for keys in self.keys.chunk_by(|a, b| a.revision == b.revision) {
             for (ordinal, located) in (0..).zip(keys) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::chunk::ChunkWriter;
+use super::chunk::{ChunkWriter, FORMAT, STALE_FORMAT};
 use super::database::Caching;
 use super::error::Fault;
 use super::published::Reading;
@@ -46,7 +46,8 @@ impl Snapshot {
     /// # Errors
     /// If the database cannot be read, or `sink` fails.
     pub fn write_to<E: From<Fault>>(self, sink: &mut dyn FnMut(Bytes) -> Result<(), E>) -> Result<(), E> {
-        let mut chunks = ChunkWriter::new(sink);
+        let has_stale_lease = self.leases.iter().any(|(_, lifetime)| lifetime.is_stale());
+        let mut chunks = ChunkWriter::new(if has_stale_lease { STALE_FORMAT } else { FORMAT }, sink);
         self.scan(|key, row| chunks.add(key, row))?;
         chunks.finish()
     }

@@ -105,6 +105,35 @@ fn a_snapshot_and_a_directory_of_format_1_hold_the_state_of_that_log() {
     }
 }
 
+fn with_stale_leases() -> Replica {
+    let mut replica = Replica::new(LIMIT);
+    for command in [grant(1, 100), put_leased("data", 1), grant(2, 200), put_leased("lock/2", 2)] {
+        replica.run(command);
+    }
+    replica.lose_writes(1);
+    replica
+}
+
+#[test]
+fn a_snapshot_of_format_2_holds_stale_leases() {
+    let bytes = fs::read(path("store-snapshot-2.bin")).expect("the fixture");
+    let chunks = Fixture::decode(&bytes[..]).expect("a fixture").chunks;
+    assert_eq!(with_stale_leases().chunks(), chunks);
+    let mut restored = Replica::new(LIMIT);
+    restored.restore(&chunks, 1 << 52).expect("a valid snapshot");
+    assert_eq!(restored.chunks(), chunks);
+    assert!(chunks.iter().all(|chunk| chunk[0] == 2));
+}
+
+#[test]
+#[ignore = "writes the fixture, unless it exists"]
+fn write_fixture_of_format_2() {
+    if !path("store-snapshot-2.bin").exists() {
+        let fixture = Fixture { entries: Vec::new(), chunks: with_stale_leases().chunks() };
+        fs::write(path("store-snapshot-2.bin"), fixture.encode_to_vec()).expect("written");
+    }
+}
+
 #[test]
 #[ignore = "writes the fixtures, unless they exist"]
 fn write_fixture() {

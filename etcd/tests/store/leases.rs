@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use bequest_etcd::proto::LeaseTimeToLiveRequest;
-use bequest_etcd::store::{Answer, StoreError};
+use bequest_etcd::proto::request_op::Request;
+use bequest_etcd::proto::{LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest, TxnRequest};
+use bequest_etcd::store::{Answer, Command, StoreError};
 use tonic::Code;
 
-use super::replica::{AMPLE, Replica, assert_refused, grant, put, put_leased, renew};
+use super::replica::{AMPLE, Replica, assert_refused, grant, put, put_leased, put_request, renew, txn_request};
 
 const SECOND: Duration = Duration::from_secs(1);
 const INSTANT: Duration = Duration::from_nanos(1);
@@ -96,4 +97,109 @@ fn a_restored_backup_raises_the_revision_restarts_leases_and_pauses_grants() {
 
     restored.restore(&restored.chunks(), 4 << 52).expect("a valid snapshot");
     assert_eq!(restored.store.next_deadline(), Some((39 + 60) * SECOND), "the pause is capped");
+}
+
+/// Returns the replica after a restart, and one that has restored its snapshot.
+fn restarted_and_restored(replica: Replica) -> [Replica; 2] {
+    let now = replica.now;
+    let mut restored = Replica::new(AMPLE);
+    restored.restore(&replica.chunks(), replica.index).expect("a valid snapshot");
+    [Replica::open(replica.close(), AMPLE), restored].map(|replica| Replica { now, ..replica })
+}
+
+fn renewed(replica: &mut Replica, ids: &[i64]) -> Vec<i64> {
+    let Answer::LeaseRenew(renewed) = replica.run(renew(ids)) else { panic!("another answer") };
+    renewed.ttls
+}
+
+#[test]
+fn after_lost_writes_a_lease_keeps_its_keys_for_one_ttl_and_cannot_be_used() {
+    let mut replica = Replica::new(AMPLE);
+    replica.run(grant(1, 20));
+    replica.run(put_leased("lock/1", 1));
+    replica.tick(19 * SECOND);
+    replica.lose_writes(1);
+    for mut replica in restarted_and_restored(replica) {
+        replica.tick(39 * SECOND - INSTANT);
+        assert_eq!(renewed(&mut replica, &[1]), [0]);
+        assert_eq!(replica.try_run(put_leased("other", 1)), Err(StoreError::LeaseNotFound));
+        let skipped = txn_request([Request::RequestPut(PutRequest { lease: 1, ..put_request("lock/1", "") })]);
+        let relock = TxnRequest { failure: txn_request([Request::RequestTxn(skipped)]).success, ..Default::default() };
+        assert_eq!(replica.try_run(Command::Txn(relock)), Err(StoreError::LeaseNotFound));
+        assert_eq!(replica.names(), ["lock/1"]);
+
+        replica.tick(39 * SECOND);
+        assert!(replica.names().is_empty());
+        assert_eq!(replica.chunks()[0][0], 1, "release 0.1.8 can read the snapshot again");
+        replica.run(grant(1, 5));
+        replica.run(put_leased("lock/1", 1));
+        assert_eq!(renewed(&mut replica, &[1]), [5]);
+    }
+}
+
+#[test]
+fn a_later_restore_with_every_write_keeps_live_leases_and_revives_no_stale_one() {
+    let mut replica = Replica::new(AMPLE);
+    replica.run(grant(1, 100));
+    replica.lose_writes(1);
+    replica.tick(60 * SECOND);
+    replica.run(grant(2, 100));
+    replica.index = (2 << 52) - 1;
+    replica.tick(60 * SECOND);
+    assert_eq!(renewed(&mut replica, &[1, 2]), [0, 100]);
+    replica.tick(100 * SECOND);
+    assert_eq!(replica.reader.lease_count(), 1);
+    replica.lose_writes(3);
+    assert_eq!(renewed(&mut replica, &[2]), [0]);
+}
+
+#[test]
+fn locks_wait_for_stale_leases_that_may_hold_one_and_not_for_those_of_data() {
+    const WORKER: &str = "/bequest/placement/pool/workers/new";
+    let mut replica = Replica::new(AMPLE);
+    for command in [grant(1, 100), grant(2, 200), put_leased("a/2", 2), grant(3, 3_600), put_leased("event", 3)] {
+        replica.run(command);
+    }
+    replica.lose_writes(1);
+    for mut replica in restarted_and_restored(replica) {
+        replica.tick(60 * SECOND);
+        replica.run(grant(0xab, 600));
+        replica.run(put_leased("data", 0xab));
+        for key in ["b/ab", WORKER] {
+            assert_refused(replica.try_run(put_leased(key, 0xab)), Code::Unavailable, "lease=2; try again in 141 s");
+        }
+        replica.run(Command::LeaseRevoke(LeaseRevokeRequest { id: 2 }));
+        replica.tick(100 * SECOND - INSTANT);
+        assert_refused(replica.try_run(put_leased("b/ab", 0xab)), Code::Unavailable, "lease=1; try again in 1 s");
+        replica.tick(100 * SECOND);
+        replica.run(put_leased("b/ab", 0xab));
+        replica.run(put_leased(WORKER, 0xab));
+    }
+}
+
+#[test]
+fn after_lost_writes_every_assignment_stops_and_returns_only_with_a_higher_token() {
+    /// More than the placer writes in one turn.
+    const TASKS: usize = 1_100;
+    let key = |name: &str| format!("/bequest/placement/pool/{name}");
+    let assignments = |replica: &Replica| {
+        let keys = replica.keys_at(0).expect("readable").into_iter();
+        Vec::from_iter(keys.filter(|kv| kv.key.starts_with(key("assignments/").as_bytes())))
+    };
+    let mut replica = Replica::new(AMPLE);
+    replica.run(grant(1, 5));
+    replica.run(put_leased(&key("workers/a"), 1));
+    for task in 0..TASKS {
+        replica.apply(&put(&key(&format!("tasks/{task}")), "")).expect("accepted");
+    }
+    replica.commit();
+    replica.lose_writes(1);
+    assert_eq!(assignments(&replica).iter().filter(|kv| kv.value == "stop").count(), TASKS);
+
+    replica.tick(5 * SECOND);
+    replica.run(grant(2, 5));
+    replica.run(put_leased(&key("workers/a"), 2));
+    replica.tick(5 * SECOND);
+    let is_new = |kv: &&bequest_etcd::proto::KeyValue| kv.value == "run" && kv.create_revision > 1 << 40;
+    assert_eq!(assignments(&replica).iter().filter(is_new).count(), TASKS);
 }

@@ -92,6 +92,13 @@ impl Replica {
         self.commit();
     }
 
+    /// Continues in `epoch`, as after the restore of a backup that lacks writes.
+    pub(crate) fn lose_writes(&mut self, epoch: u64) {
+        self.index = epoch << 52;
+        self.store.writes_lost(self.index).expect("the store works");
+        self.commit();
+    }
+
     pub(crate) fn chunks(&self) -> Vec<Bytes> {
         chunks_of(self.store.snapshot().expect("the store works"))
     }

@@ -16,7 +16,7 @@ use crate::format::replay::{ReplayChunk, ReplayHeader};
 pub(super) struct Layout<'a, R> {
     expected: &'a FileSummary,
     tail: &'a Tail,
-    resume_at: u64,
+    header: ReplayHeader,
     stage: Stage<R>,
 }
 
@@ -28,21 +28,33 @@ enum Stage<R> {
 }
 
 impl<'a, R: Read + Seek> Layout<'a, R> {
-    /// `tail` is one of the file's, and may have been given an earlier end.
-    pub(super) fn new(input: R, expected: &'a FileSummary, tail: &'a Tail, resume_at: u64) -> Result<Self, FileError> {
-        Ok(Self { expected, tail, resume_at, stage: Stage::Header(FileReader::new(input)?) })
+    /// `tail` is one of the file's, and may have been given an earlier end. `has_every_write` describes the whole file.
+    pub(super) fn new(
+        input: R,
+        expected: &'a FileSummary,
+        tail: &'a Tail,
+        resume_at: u64,
+        has_every_write: bool,
+    ) -> Result<Self, FileError> {
+        let is_cut = tail.last < expected.last;
+        let header = ReplayHeader {
+            after: tail.after,
+            last: tail.last,
+            resume_at,
+            chunks: tail.snapshot_frames.len() as u64,
+            may_lack_writes: is_cut || !has_every_write,
+            is_cut,
+        };
+        Ok(Self { expected, tail, header, stage: Stage::Header(FileReader::new(input)?) })
     }
 
     /// Returns the next chunk. None may be published before this has returned `None`.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, FileError> {
         let &Tail { after, last, ref snapshot_frames, .. } = self.tail;
-        let resume_at = self.resume_at;
+        let resume_at = self.header.resume_at;
         loop {
             let (stage, chunk) = match std::mem::replace(&mut self.stage, Stage::Done) {
-                Stage::Header(file) => {
-                    let header = ReplayHeader { after, last, resume_at, chunks: snapshot_frames.len() as u64 };
-                    (Stage::Snapshot(file), Some(header.seal()))
-                }
+                Stage::Header(file) => (Stage::Snapshot(file), Some(self.header.seal())),
                 Stage::Snapshot(mut file) => match (snapshot_frames.contains(&file.frames_read()), file.read()?) {
                     (true, Item::Chunk(chunk)) => (Stage::Snapshot(file), Some(chunk)),
                     (_, Item::Chunk(_) | Item::Entries(_)) => (Stage::Snapshot(file), None),

@@ -384,7 +384,9 @@ impl Plan {
     ) -> Result<Bytes, Stop> {
         let end = self.base(view);
         let voters = self.members.clone();
-        let layout = Layout::new(input, &self.file, &self.tail, end.index).map_err(Stop::File)?;
+        // A state that belonged to no group has no later writes.
+        let has_every_write = view.configuration().has_every_write || !self.state.is_empty();
+        let layout = Layout::new(input, &self.file, &self.tail, end.index, has_every_write).map_err(Stop::File)?;
         if let Some(url) = &self.store {
             let upload = UploadId { term: end.term, nonce, number: 0 };
             let to = Destination { store, url, pack_bytes: self.pack_bytes };

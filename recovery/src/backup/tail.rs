@@ -42,7 +42,7 @@ impl Nesting {
         }
         let next = frame + 1;
         let tail = match ReplayPart::open(chunk).ok()? {
-            Some(ReplayPart::Header(ReplayHeader { after, last, resume_at, chunks })) => {
+            Some(ReplayPart::Header(ReplayHeader { after, last, resume_at, chunks, .. })) => {
                 let split = next.checked_add(chunks.try_into().ok()?).filter(|split| *split <= end)?;
                 Tail { after, last, resume_at: Some(resume_at), entry_frames: split..end, snapshot_frames: next..split }
             }

@@ -23,6 +23,8 @@ use super::record::{COUNT_MAX, RecordError};
 const MAGIC: &[u8] = b"bqreplay";
 const ENTRIES_FORMAT: u8 = 1;
 const HEADER_FORMAT: u8 = 2;
+/// The format of a header that reports lost writes. A release that would ignore them refuses it.
+const LOSSY_HEADER_FORMAT: u8 = 3;
 const KIND: &str = "replay chunk";
 
 /// Announces a backup's snapshot, and the entries that follow it.
@@ -40,12 +42,22 @@ pub struct ReplayHeader {
     /// The number of chunks in the backup's snapshot.
     #[prost(uint64, tag = "4")]
     pub chunks: u64,
+    /// The source may have acknowledged writes after `last`.
+    #[prost(bool, tag = "5")]
+    pub may_lack_writes: bool,
+    /// The backup had entries after `last`, so the state must not have any of them.
+    #[prost(bool, tag = "6")]
+    pub is_cut: bool,
 }
 
 impl ReplayHeader {
     /// Encodes the header with its checksum.
     pub fn seal(&self) -> Bytes {
-        seal(HEADER_FORMAT, self)
+        seal(self.format(), self)
+    }
+
+    fn format(&self) -> u8 {
+        if self.may_lack_writes || self.is_cut { LOSSY_HEADER_FORMAT } else { HEADER_FORMAT }
     }
 }
 
@@ -97,16 +109,20 @@ impl ReplayPart {
             return Err(RecordError::Crc { kind: KIND, found, computed });
         }
         let message = chunk.slice(MAGIC.len() + 1..body.len());
-        let decoded = match body[MAGIC.len()] {
+        let format = body[MAGIC.len()];
+        let decoded = match format {
             ENTRIES_FORMAT => Message::decode(message).map(Self::Entries),
-            HEADER_FORMAT => Message::decode(message).map(Self::Header),
+            HEADER_FORMAT | LOSSY_HEADER_FORMAT => Message::decode(message).map(Self::Header),
             found => {
                 let found = found.into();
-                let max = HEADER_FORMAT.into();
+                let max = LOSSY_HEADER_FORMAT.into();
                 return Err(RecordError::UnsupportedFormat { kind: KIND, found, max });
             }
         };
         match decoded {
+            Ok(Self::Header(header)) if header.format() != format => {
+                Err(RecordError::Field { kind: KIND, field: "format" })
+            }
             Ok(part) if part.is_valid() => Ok(Some(part)),
             Ok(_) => Err(RecordError::Field { kind: KIND, field: "index" }),
             Err(_) => Err(RecordError::Field { kind: KIND, field: "protobuf" }),
@@ -116,7 +132,7 @@ impl ReplayPart {
     fn is_valid(&self) -> bool {
         let resumes_after = |last, resume_at| last < resume_at && resume_at <= COUNT_MAX;
         match *self {
-            Self::Header(ReplayHeader { after, last, resume_at, chunks }) => {
+            Self::Header(ReplayHeader { after, last, resume_at, chunks, .. }) => {
                 let has_snapshot = after != 0;
                 let has_chunks = chunks != 0;
                 after <= last && has_snapshot == has_chunks && resumes_after(last, resume_at)

@@ -471,7 +471,8 @@ fn an_abandoned_replay_serves_nothing_until_a_restore_finishes() {
     let source = Bench::joined();
     drop(source.apply(1, b"inherited"));
     let snapshot = source.snapshot();
-    let header = ReplayHeader { after: 1, last: 2, resume_at: 9, chunks: snapshot.len() as u64 };
+    let header =
+        ReplayHeader { after: 1, last: 2, resume_at: 9, chunks: snapshot.len() as u64, ..ReplayHeader::default() };
     let tail = ReplayChunk { after: 1, entries: vec![entry(2, b"replayed").entry], resume_at: 9 };
     let chunks = [vec![header.seal()], snapshot, vec![tail.seal()]].concat();
     let feed = |bench: &Bench, restore| {

@@ -294,6 +294,11 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
         self.machine().next_deadline()
     }
 
+    fn writes_lost(&mut self, index: u64) -> Result<(), MachineError> {
+        self.check_usable()?;
+        self.machine().writes_lost(index).map_err(machine_error)
+    }
+
     fn ready_to_lead(&self) -> bool {
         !self.is_indeterminate && self.machine().ready_to_lead()
     }

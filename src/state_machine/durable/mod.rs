@@ -239,6 +239,15 @@ pub trait DurableStateMachine: Sized + Send + 'static {
         None
     }
 
+    /// Reports a restore from a backup that may lack writes. See [`StateMachine::writes_lost`].
+    ///
+    /// # Errors
+    /// As [`apply`](Self::apply).
+    fn writes_lost(&mut self, index: u64) -> Result<()> {
+        let _ = index;
+        Ok(())
+    }
+
     /// Returns whether this node may become leader. See [`StateMachine::ready_to_lead`].
     fn ready_to_lead(&self) -> bool {
         true

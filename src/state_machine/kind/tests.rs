@@ -70,7 +70,7 @@ fn key_value_snapshot(value_bytes: Option<usize>) -> Vec<Bytes> {
 
 #[test]
 fn a_snapshot_proves_its_kind_also_inside_a_restored_one() {
-    let replay = ReplayHeader { after: 1, last: 1, resume_at: 9, chunks: 2 }.seal();
+    let replay = ReplayHeader { after: 1, last: 1, resume_at: 9, chunks: 2, ..ReplayHeader::default() }.seal();
     let own = [preamble(), vec![Bytes::from_static(b"\x01\x01 and no checksum")]].concat();
     let key_value = [None, Some(1), Some(VALUE_BYTES_MAX)].map(|bytes| (key_value_snapshot(bytes), KeyValue));
     for (chunks, kind) in key_value.into_iter().chain([(own, Application), (preamble(), Application)]) {

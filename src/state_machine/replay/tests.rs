@@ -34,6 +34,11 @@ impl StateMachine for Indexes {
         Bytes::new()
     }
 
+    fn writes_lost(&mut self, index: u64) -> Result<(), MachineError> {
+        self.state.indexes += &format!(" lost@{index:x}");
+        Ok(())
+    }
+
     fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
         self.state.applied = applied;
         for (key, value) in rows.iter().cloned() {
@@ -110,7 +115,13 @@ const LAYOUTS: [Layout; 2] = [Layout::Buffered, Layout::Streamed];
 fn restored(layout: Layout, after: u64, snapshot: Vec<Bytes>, log: &[Entry], resume_at: u64) -> Vec<Bytes> {
     let part = |entry: &Entry| ReplayChunk { after: entry.index - 1, entries: vec![entry.clone()], resume_at }.seal();
     let tail: Vec<_> = log.iter().map(part).collect();
-    let header = ReplayHeader { after, last: after + log.len() as u64, resume_at, chunks: snapshot.len() as u64 };
+    let header = ReplayHeader {
+        after,
+        last: after + log.len() as u64,
+        resume_at,
+        chunks: snapshot.len() as u64,
+        ..ReplayHeader::default()
+    };
     match layout {
         Layout::Buffered if log.is_empty() => {
             [vec![ReplayChunk { after, entries: Vec::new(), resume_at }.seal()], snapshot].concat()
@@ -177,6 +188,36 @@ fn nested_tails_keep_their_indexes_and_sessions_after_a_crash_at_any_commit() {
             let mut applier = recover(Indexes { state, ..Indexes::default() });
             feed(&mut applier, &chunks, finish).expect(&case);
             assert_restored_twice(&mut applier, &case);
+        }
+    }
+}
+
+#[test]
+fn lost_writes_are_reported_once_for_each_restore_that_has_them_after_a_crash_at_any_commit() {
+    let mark = |mut chunks: Vec<Bytes>, may_lack_writes| {
+        let Ok(Some(ReplayPart::Header(header))) = ReplayPart::open(&chunks[0]) else { panic!("no header") };
+        chunks[0] = ReplayHeader { may_lack_writes, ..header }.seal();
+        chunks
+    };
+    let log = [entry(first_index(1) + 1, Command::Plain("c".into()))];
+    for (inner, outer, expected) in [
+        (true, false, " 2 3 5 lost@10000000000000 10000000000001"),
+        (false, true, " 2 3 5 10000000000001 lost@30000000000000"),
+        (true, true, " 2 3 5 lost@10000000000000 10000000000001 lost@30000000000000"),
+    ] {
+        for base in 0..=5 {
+            let first = mark(restored_once(Layout::Streamed, base), inner);
+            let chunks = mark(restored(Layout::Streamed, first_index(1), first, &log, first_index(3)), outer);
+            let history = Arc::<Mutex<Vec<Stored>>>::default();
+            let finish = Some(first_index(3));
+            let mut applier = recover(Indexes { history: history.clone(), ..Indexes::default() });
+            feed(&mut applier, &chunks, finish).expect("loads");
+            let crashes = std::mem::take(&mut *history.lock().expect("not poisoned"));
+            for state in crashes.into_iter().chain([Stored::default()]) {
+                let mut applier = recover(Indexes { state, ..Indexes::default() });
+                feed(&mut applier, &chunks, finish).expect("loads");
+                assert_eq!(applier.query(b""), Ok(expected.into()), "base={base}");
+            }
         }
     }
 }
@@ -273,6 +314,16 @@ fn format_1_is_stable() {
 fn format_2_is_stable() {
     let fixture =
         Bytes::from_static(b"bqreplay\x02\x08\x07\x10\x0a\x18\x80\x80\x80\x80\x80\x80\x80\x08\x20\x06\xcc\x9f\xe3\xca");
-    let header = ReplayHeader { after: 7, last: 10, resume_at: 1 << 52, chunks: 6 };
+    let header = ReplayHeader { after: 7, last: 10, resume_at: 1 << 52, chunks: 6, ..ReplayHeader::default() };
+    assert_eq!((header.seal(), ReplayPart::open(&fixture)), (fixture, Ok(Some(ReplayPart::Header(header)))));
+}
+
+#[test]
+fn format_3_is_stable() {
+    let fixture = Bytes::from_static(
+        b"bqreplay\x03\x08\x07\x10\x0a\x18\x80\x80\x80\x80\x80\x80\x80\x08\x20\x06\x28\x01\x30\x01\xdb\x25\xb2\x6d",
+    );
+    let header =
+        ReplayHeader { after: 7, last: 10, resume_at: 1 << 52, chunks: 6, may_lack_writes: true, is_cut: true };
     assert_eq!((header.seal(), ReplayPart::open(&fixture)), (fixture, Ok(Some(ReplayPart::Header(header)))));
 }

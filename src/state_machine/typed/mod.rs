@@ -108,6 +108,11 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
     fn next_deadline(&self) -> Option<Duration> {
         None
     }
+
+    /// Reports a restore from a backup that may lack writes. See [`StateMachine::writes_lost`].
+    fn writes_lost(&mut self, index: u64) {
+        let _ = index;
+    }
 }
 
 /// Adapts a [`TypedStateMachine`] to [`StateMachine`].
@@ -206,6 +211,11 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
 
     fn next_deadline(&self) -> Option<Duration> {
         self.0.next_deadline()
+    }
+
+    fn writes_lost(&mut self, index: u64) -> Result<(), MachineError> {
+        self.0.writes_lost(index);
+        Ok(())
     }
 
     fn has_typed_commands(&self) -> bool {

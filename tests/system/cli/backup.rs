@@ -2,6 +2,7 @@
 
 mod entries;
 mod import;
+mod leases;
 mod pipes;
 mod rescue;
 mod store;

@@ -15,7 +15,8 @@ use bequest_recovery::entry::Entry;
 use bequest_recovery::epoch::{EPOCH_MAX, first_index};
 use bequest_recovery::export::{ObjectStore, StoreError};
 use bequest_recovery::genesis::DEFAULT_LIMITS;
-use bequest_recovery::keeper::{Outcome, Reply, Request};
+use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
+use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Ballot, Limits, Uuid};
 use bequest_recovery::replay::{ReplayChunk, ReplayHeader};
 use bequest_recovery::store::{self, Location};
@@ -259,7 +260,8 @@ impl Target {
         assert!(self.objects.0.borrow().keys().all(|name| name.upload.term == first_index(epoch)));
         let (first, view, last) = (first_index(epoch), summary.view, self.index.unwrap_or(10));
         let tail = ReplayChunk { after: 7, entries: entries(8, last - 7, 3), resume_at: first };
-        let header = ReplayHeader { after: 7, last, resume_at: first, chunks: 6 };
+        let header =
+            ReplayHeader { after: 7, last, resume_at: first, chunks: 6, may_lack_writes: true, is_cut: last < 10 };
         assert_eq!(found.chunks, [vec![header.seal()], fixture_chunks(), vec![tail.seal()]].concat());
         assert_eq!(
             (found.base.index, found.base.term, summary.end.index, view.ballot.term),
@@ -275,6 +277,29 @@ impl Target {
 
 fn crash() -> AdminError {
     AdminError::NoAnswer { address: String::new(), last: String::new() }
+}
+
+#[test]
+fn a_claim_with_every_write_reports_no_lost_writes_unless_the_backup_is_cut() {
+    for index in [None, Some(9)] {
+        let target = Target::new(false).up_to(index);
+        let until_claimed = |request| if target.view().is_ok() { Err(crash()) } else { Ok(target.execute(&request)) };
+        target.restore_via(2, until_claimed).expect_err("a crash");
+        let view = target.view().expect("a claim");
+        let mut config = view.ballot.config.clone().expect("a configuration");
+        config.has_every_write = true;
+        let data = record::seal(&view.ballot.clone().configured(config));
+        let path = GroupPaths::new("g").ballot();
+        target.execute(&Request::Multi(vec![Op::Set { path, data, version: view.version }]));
+        target.restore(2).expect("repeated");
+
+        let found = collect_from(&via(|request| Ok(target.execute(&request))), &target.objects, None);
+        let is_cut = index.is_some();
+        let last = index.unwrap_or(10);
+        let header =
+            ReplayHeader { after: 7, last, resume_at: first_index(2), chunks: 6, may_lack_writes: is_cut, is_cut };
+        assert_eq!(found.expect("a readable group").0.chunks[0], header.seal());
+    }
 }
 
 #[test]

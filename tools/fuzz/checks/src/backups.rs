@@ -62,7 +62,7 @@ fn list(file: &[u8], summary: &FileSummary) -> Result<Vec<u64>, FileError> {
 /// A backup, whole and truncated, both kinds of replay chunk, and a backup whose snapshot has them.
 pub fn backup_seeds() -> Vec<Vec<u8>> {
     let chunk = ReplayChunk { after: 1, entries: vec![Entry { index: 2, ..Entry::default() }], resume_at: 9 }.seal();
-    let header = ReplayHeader { after: 1, last: 2, resume_at: 9, chunks: 1 }.seal();
+    let header = ReplayHeader { after: 1, last: 2, resume_at: 9, chunks: 1, ..ReplayHeader::default() }.seal();
     let mut writer = FileWriter::new(Vec::new(), 9).expect("memory");
     [&header[..], b"state", &chunk].into_iter().for_each(|chunk| writer.chunk(chunk).expect("memory"));
     let nested = writer.finish(&verify(FIXTURE).expect("intact").metadata).expect("memory");

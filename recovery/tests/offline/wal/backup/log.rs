@@ -22,7 +22,13 @@ impl Epoch {
         let Self { after, snapshot, log } = self;
         let seal = |after, entries: &[Entry]| ReplayChunk { after, entries: entries.to_vec(), resume_at }.seal();
         let parts: Vec<_> = log.chunks(2).map(|entries| seal(entries[0].index - 1, entries)).collect();
-        let header = ReplayHeader { after: *after, last: self.last(), resume_at, chunks: snapshot.len() as u64 };
+        let header = ReplayHeader {
+            after: *after,
+            last: self.last(),
+            resume_at,
+            chunks: snapshot.len() as u64,
+            ..ReplayHeader::default()
+        };
         match is_streamed {
             true => [vec![header.seal()], snapshot.clone(), parts].concat(),
             false if parts.is_empty() => [vec![seal(*after, &[])], snapshot.clone()].concat(),
@@ -33,7 +39,7 @@ impl Epoch {
 
 fn random_history(random: &mut StdRng) -> Vec<Epoch> {
     // Only the first chunk of a snapshot is examined, so the state machine's may look like a header.
-    let lookalike = ReplayHeader { after: 0, last: 1, resume_at: 7, chunks: 0 }.seal();
+    let lookalike = ReplayHeader { after: 0, last: 1, resume_at: 7, chunks: 0, ..ReplayHeader::default() }.seal();
     let (mut after, mut snapshot) = if random.random() { (7, vec!["rows".into(), lookalike]) } else { (0, vec![]) };
     let mut epochs = Vec::new();
     for next in 1..=random.random_range(1..5) {
@@ -78,8 +84,14 @@ fn every_index_of_a_random_history_is_listed_and_can_be_restored() {
                 let found = collect_from(&via(|request| Ok(target.execute(&request))), &target.objects, None);
                 let chunks = found.expect("a readable group").0.chunks;
                 let (front, back) = chunks.split_at(1 + snapshot.len());
-                let header =
-                    ReplayHeader { after: *after, last, resume_at: first_index(9), chunks: snapshot.len() as u64 };
+                let header = ReplayHeader {
+                    after: *after,
+                    last,
+                    resume_at: first_index(9),
+                    chunks: snapshot.len() as u64,
+                    may_lack_writes: true,
+                    is_cut: last < newest.last(),
+                };
                 assert_eq!(front, [vec![header.seal()], snapshot.clone()].concat());
                 assert_eq!(Vec::from_iter(back.iter().flat_map(replayed)), log[..(last - after) as usize]);
             }
