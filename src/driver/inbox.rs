@@ -15,6 +15,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::error::NodeError;
 use crate::replica::{GroupNumber, Input, MachineEvent, NodeId};
+use crate::state_machine::late_copy::LateCopy;
 
 /// A report to the event loop.
 pub(crate) enum Delivery {
@@ -24,6 +25,8 @@ pub(crate) enum Delivery {
     Message { peer: NodeId, message: bytes::Bytes, permit: OwnedSemaphorePermit },
     /// A state machine has applied the first entry of a term that this node led.
     CaughtUp { group: GroupNumber, term: u64, first_index: u64 },
+    /// A snapshot has a late copy, which the log should record.
+    LateCopy { group: GroupNumber, late: LateCopy },
     /// A failure outside the core that stops the node.
     Fatal(NodeError),
 }

@@ -18,6 +18,8 @@ pub(crate) mod join_context;
 pub(crate) mod kind;
 #[cfg(feature = "node")]
 pub(crate) mod kv;
+#[cfg(feature = "node-lite")]
+pub(crate) mod late_copy;
 mod limit;
 pub(crate) mod preamble;
 pub(crate) mod replay;

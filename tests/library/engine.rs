@@ -10,7 +10,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bequest::backup::{BackupJob, RestoreJob};
+use bequest::backup::{BackupError, BackupJob, Entries, RestoreJob};
 use bequest::durable::{
     self, CopyJob, CopyKind, CouldNotCheck, Durable, DurableClient, DurableStateMachine, FlushJob, Received,
 };
@@ -20,6 +20,7 @@ use bequest::unstable::apply::Applier;
 use bequest::unstable::command::Command;
 use bequest::unstable::replica::Apply;
 use bequest::{Bytes, Limits, ReasonCode, RowChange, Stamp, StateMachine};
+use bequest_recovery::backup::{FileReader, FileWriter, Item, verify};
 use bequest_recovery::entry::Entry;
 use serde::{Deserialize, Serialize};
 
@@ -322,7 +323,13 @@ async fn a_backup_with_a_late_copy_is_restored_unless_it_is_cut_before_that_copy
     let admin = cluster.admin();
     let name = cluster.group_name().to_owned();
     let indexes = publish_late_copy(&cluster, &host).await;
-    let mut uuid = BackupJob::new(&name, &file).run(&admin).await?.uuid;
+    let copy = indexes[indexes.len() - 1];
+    let first_restorable = async || {
+        BackupJob::new(&name, &file).run(&admin).await.expect("a backup");
+        *Entries::open(&file, 0..=0).await.expect("a backup").restorable()[0].start()
+    };
+    eventually("the copy's entry", async || require(first_restorable().await, |first| *first == copy)).await;
+    let uuid = admin.group(&name).await?.uuid;
 
     wipe_all(&mut cluster).await?;
     admin.delete_group(&name, uuid).await?;
@@ -332,14 +339,51 @@ async fn a_backup_with_a_late_copy_is_restored_unless_it_is_cut_before_that_copy
         assert_eq!(client(&cluster, 1).await.read(()).await?, (indexes.len() as u64, 1));
     }
 
-    uuid = BackupJob::new(&name, dir.path().join("second")).run(&admin).await?.uuid;
-    wipe_all(&mut cluster).await?;
-    admin.delete_group(&name, uuid).await?;
-    let cut = indexes[indexes.len() - 1] - 1;
-    RestoreJob::new(&file, 2).up_to(cut).run(&admin).await?;
-    let error = fail_to_restart(&mut cluster, 1).await;
-    assert!(error.contains("ends before its snapshot's copy"), "cut={cut}: {error}");
+    // The second backup has the first one's log inside its snapshot.
+    let second = dir.path().join("second");
+    BackupJob::new(&name, &second).run(&admin).await?;
+    let destroy = async |cluster: &mut Cluster<Machine>| {
+        wipe_all(cluster).await?;
+        admin.delete_group(&name, admin.group(&name).await?.uuid).await?;
+        TestResult::Ok(())
+    };
+    destroy(&mut cluster).await?;
+    let snapshot = verify(fs::File::open(&file)?)?.base;
+    for (input, cut) in [(&file, snapshot), (&file, copy - 1), (&second, snapshot)] {
+        let refused = RestoreJob::new(input, 2).up_to(cut).run(&admin).await;
+        assert!(
+            matches!(&refused, Err(BackupError::Index(error)) if *error.available[0].start() == copy),
+            "{refused:?}"
+        );
+    }
+    RestoreJob::new(&file, 2).up_to(copy).run(&admin).await?;
+    cluster.restart(1).await?;
+    assert_eq!(client(&cluster, 1).await.read(()).await?.0, indexes.len() as u64);
+
+    end_log_at(&file, copy)?;
+    for (epoch, cut) in [(3, snapshot), (4, copy - 1)] {
+        destroy(&mut cluster).await?;
+        RestoreJob::new(&file, epoch).up_to(cut).run(&admin).await?;
+        let error = fail_to_restart(&mut cluster, 1).await;
+        assert!(error.contains("ends before its snapshot's copy"), "cut={cut}: {error}");
+    }
     Ok(())
+}
+
+/// Drops a backup's entries after `last`. Like one of release 0.1.8, it then does not show how late its copy is.
+fn end_log_at(file: &Path, last: u64) -> TestResult {
+    let bytes = fs::read(file)?;
+    let mut reader = FileReader::new(&bytes[..])?;
+    let mut writer = FileWriter::new(Vec::new(), verify(&bytes[..])?.base)?;
+    loop {
+        match reader.read()? {
+            Item::Entries(entries) => {
+                entries.into_iter().filter(|entry| entry.index <= last).try_for_each(|entry| writer.entry(entry))?;
+            }
+            Item::Chunk(chunk) => writer.chunk(&chunk)?,
+            Item::End(summary) => return Ok(fs::write(file, writer.finish(&summary.metadata)?)?),
+        }
+    }
 }
 
 /// Writes until a snapshot fails with `cause`, and then checks that a rebirth has every write.

@@ -72,7 +72,7 @@ pub struct FileSummary {
 
 impl FileSummary {
     /// Returns the indexes that a restore can end at, with one range for each epoch. The first index of a range is that
-    /// of a snapshot, or 0, and the others are those of entries.
+    /// of a snapshot, or 0, and the others are those of entries. Only the entries show whether a late copy excludes some.
     pub fn restorable(&self) -> Vec<RangeInclusive<u64>> {
         self.tails.iter().map(|tail| tail.after..=tail.last).collect()
     }

@@ -25,8 +25,9 @@ pub(crate) use flow::Flow;
 #[cfg(feature = "etcd")]
 pub(crate) use flow::Lane;
 pub(crate) use load::Load;
+pub(crate) use policy::DEFAULT_TIMEOUT;
+pub(super) use policy::Request;
 use policy::{Arrival, Policy, Turn};
-pub(super) use policy::{DEFAULT_TIMEOUT, Request};
 use queue::Place;
 
 /// Why a call has not started, as far as admission can tell.

@@ -8,9 +8,10 @@ use std::time::Duration;
 use bequest_recovery::compression::{Chunk, compress};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use crate::driver::inbox::Inbox;
+use crate::driver::inbox::{Delivery, Inbox};
 use crate::replica::{GroupNumber, MachineEvent};
 use crate::state_machine::applier::SnapshotStream;
+use crate::state_machine::late_copy::LateCopy;
 use crate::state_machine::traits::{MachineError, ProgressProbe};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,11 +34,17 @@ impl ChunkSender {
         thread::Builder::new().name("snapshot".into()).spawn(move || {
             // The watcher ends when this is dropped.
             let _watching = stream.progress().map(|probe| self.watch(probe));
+            let snapshot = stream.applied();
             let written = self.send_chunks(stream);
             // The core may answer the report with its next request.
             drop(copying);
             match written {
-                Some(Ok(())) => self.report(MachineEvent::SnapshotEnd { upload: self.upload }),
+                Some(Ok(copy)) => {
+                    if copy > snapshot {
+                        self.inbox.put(Delivery::LateCopy { group: self.group, late: LateCopy { snapshot, copy } });
+                    }
+                    self.report(MachineEvent::SnapshotEnd { upload: self.upload });
+                }
                 Some(Err(error)) => report_failure(&self.inbox, self.group, self.upload, &error),
                 None => {}
             }
@@ -67,11 +74,11 @@ impl ChunkSender {
         watching
     }
 
-    /// Returns `None` if the snapshot was abandoned.
-    fn send_chunks(&self, stream: SnapshotStream) -> Option<Result<(), MachineError>> {
+    /// Returns the index that the state has reached, or `None` if the snapshot was abandoned.
+    fn send_chunks(&self, stream: SnapshotStream) -> Option<Result<u64, MachineError>> {
         let mut credit = 0u64;
         let mut is_abandoned = false;
-        let written = stream.write_to(&mut |chunk| {
+        let written = stream.write_and_locate(&mut |chunk| {
             // Compress before the wait for credit, so that the work overlaps with the upload of earlier chunks.
             let compressed = if self.compresses { compress(&chunk, None) } else { None };
             while credit == 0 {

@@ -21,6 +21,8 @@ use super::groups::Groups;
 use super::inputs::{Inputs, Received};
 use super::state::NodeState;
 use crate::busy::Busy;
+use crate::client::admission::DEFAULT_TIMEOUT;
+use crate::driver::apply::ProposeAnswer;
 use crate::driver::disk::{Disk, DiskJob};
 use crate::driver::inbox::Delivery;
 use crate::driver::monitor::log_relay;
@@ -258,6 +260,12 @@ impl EventLoop<'_> {
                 self.inputs.push(Input::Link(peer, LinkEvent::Message(message)));
             }
             Delivery::CaughtUp { group, term, first_index } => self.groups.caught_up(group, term, first_index),
+            Delivery::LateCopy { group, late } => {
+                // Nobody waits for the outcome. Without the entry, the nodes still refuse a restore below the copy.
+                let (answer, _) = ProposeAnswer::channel();
+                let deadline = Instant::now() + DEFAULT_TIMEOUT;
+                return self.take_call(Call::Submit { group, data: late.to_entry_data(), deadline, answer });
+            }
             Delivery::Fatal(error) => return Some(NodeState::Failed(error)),
         }
         None

@@ -1,9 +1,10 @@
 //! Lists the log of a backup file.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, Read, Seek};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bequest_recovery::backup::{FileError, FileSummary, IndexError, LogReader};
 use bequest_recovery::entry::Entry;
@@ -13,6 +14,7 @@ use super::error::BackupError;
 use super::info::Dropped;
 use super::input::Input;
 use super::log_entry::{Decoder, EntryKind, LogEntry};
+use crate::state_machine::late_copy::LateCopy;
 
 /// The entries of a backup, oldest first.
 ///
@@ -33,7 +35,7 @@ use super::log_entry::{Decoder, EntryKind, LogEntry};
 #[derive(Debug)]
 pub struct Entries {
     path: PathBuf,
-    summary: FileSummary,
+    restorable: Vec<RangeInclusive<u64>>,
     /// `None` after the end or an error.
     scan: Option<Scan<BufReader<File>>>,
 }
@@ -47,16 +49,19 @@ impl Entries {
         let path = input.into();
         background::run(Observer::default(), move |mut reporter| {
             let Input { file, summary, .. } = Input::open(&path, &mut reporter)?;
-            let scan = Scan::new(BufReader::new(file), &summary, indexes);
-            Ok(Self { scan: Some(scan.map_err(|cause| BackupError::read(&path, cause))?), path, summary })
+            let unreadable = |cause| BackupError::read(&path, cause);
+            let input = reporter.watch(Stage::Verifying, &file, summary.bytes);
+            let restorable = restorable(input, &summary).map_err(unreadable)?;
+            let scan = Scan::new(BufReader::new(file), &summary, indexes).map_err(unreadable)?;
+            Ok(Self { path, restorable, scan: Some(scan) })
         })
         .await
     }
 
     /// Returns the indexes that [`RestoreJob::up_to`](super::RestoreJob::up_to) accepts, with one range for each epoch.
-    /// The first index of a range is that of a snapshot, or 0, and the others are those of entries.
+    /// The first index of a range is that of a snapshot's state, or 0, and the others are those of entries.
     pub fn restorable(&self) -> Vec<RangeInclusive<u64>> {
-        self.summary.restorable()
+        self.restorable.clone()
     }
 }
 
@@ -106,6 +111,34 @@ fn first_completed(mut scan: Scan<impl Read + Seek>) -> Result<LogEntry, FileErr
         }
     }
     Ok(first)
+}
+
+/// Fails unless the file, which is at `path`, has the state of `index`. Leaves `input` at its start.
+pub(super) fn require_restorable(
+    index: u64,
+    input: impl Read + Seek,
+    summary: &FileSummary,
+    path: &Path,
+) -> Result<(), BackupError> {
+    let available = restorable(input, summary).map_err(|cause| BackupError::read(path, cause))?;
+    if !available.iter().any(|range| range.contains(&index)) {
+        return Err(IndexError::new(index, available, summary).into());
+    }
+    Ok(())
+}
+
+/// Returns the file's indexes, without those that a late copy has passed. Leaves `input` at its start.
+fn restorable(mut input: impl Read + Seek, summary: &FileSummary) -> Result<Vec<RangeInclusive<u64>>, FileError> {
+    let ranges = summary.restorable();
+    let mut starts = BTreeMap::from_iter(ranges.iter().map(|range| (*range.start(), *range.start())));
+    let mut log = LogReader::new(BufReader::new(&mut input), summary, &(0..=u64::MAX))?;
+    while let Some(entries) = log.read()? {
+        for late in entries.iter().filter_map(|entry| LateCopy::from_entry_data(&entry.data)) {
+            starts.entry(late.snapshot).and_modify(|start| *start = late.copy.max(*start));
+        }
+    }
+    input.rewind()?;
+    Ok(ranges.iter().map(|range| starts[range.start()]..=*range.end()).collect())
 }
 
 /// Counts what follows `index`.

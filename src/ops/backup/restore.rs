@@ -159,6 +159,8 @@ impl RestoreJob {
             let mut plan =
                 Plan::new(summary.clone(), name, members, epoch, store.as_ref()).map_err(BackupError::Restore)?;
             if let Some(index) = up_to {
+                let input = reporter.watch(Stage::Verifying, &file, summary.bytes);
+                entries::require_restorable(index, input, &summary, &path)?;
                 plan = plan.up_to(index)?;
                 let input = reporter.watch(Stage::Verifying, &file, summary.bytes);
                 let dropped = entries::after(index, BufReader::new(input), &summary);

@@ -104,15 +104,16 @@ pub(super) fn read_preamble(preamble: &mut Preamble, chunk: &[u8], own: &GroupVe
     own.require(header.version, header.applied).map_err(machine_error)
 }
 
-/// Fails if [`Restoring::finish`] would refuse a snapshot with this preamble and this copy.
+/// Returns the index that a snapshot with this preamble and this copy has reached. Fails if [`Restoring::finish`] would
+/// refuse it.
 pub(super) fn check_restorable(
     preamble: Preamble,
     applied: u64,
     copy: CopyIndex,
     own: &GroupVersion,
-) -> Result<(), MachineError> {
+) -> Result<u64, MachineError> {
     let (header, rows) = complete(preamble, applied)?;
-    LibraryState::choose(header, rows, copy, own).map(drop)
+    Ok(LibraryState::choose(header, rows, copy, own)?.applied)
 }
 
 /// Returns the header and the session rows of the snapshot at `applied`.

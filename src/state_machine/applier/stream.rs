@@ -43,6 +43,11 @@ impl SnapshotStream {
     /// If `chunk` fails, or the state machine fails, panics or produces a chunk of an invalid size. Also if a restore
     /// would refuse the snapshot, which may show only after the last chunk.
     pub fn write_to(self, chunk: &mut Sink<'_>) -> Result<(), MachineError> {
+        self.write_and_locate(chunk).map(drop)
+    }
+
+    /// As [`write_to`](Self::write_to). Returns the index that the state has reached, which is later for a late copy.
+    pub(crate) fn write_and_locate(self, chunk: &mut Sink<'_>) -> Result<u64, MachineError> {
         let Self { header, rows, mut machine, version } = self;
         let mut preamble = Preamble::Header;
         write_preamble(header, &rows, &mut |bytes| {
