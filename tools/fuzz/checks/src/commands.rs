@@ -46,7 +46,7 @@ pub fn rows(data: &[u8]) -> bool {
     assert_eq!(again, table);
     let mut index = applied;
     while !source.is_empty() {
-        let Some(next) = index.checked_add(1) else { break };
+        let Some(next) = next_index(index) else { break };
         index = next;
         if source.pick(4) == 0 {
             table.open(index);
@@ -66,6 +66,11 @@ pub fn rows(data: &[u8]) -> bool {
         }
     }
     true
+}
+
+/// No log reaches the range of random session IDs.
+fn next_index(index: u64) -> Option<u64> {
+    index.checked_add(1).filter(|next| next >> 51 != 1)
 }
 
 /// A state machine that only recovers the given rows.
@@ -176,7 +181,7 @@ pub fn snapshots(data: &[u8]) -> bool {
     }
     let mut index = applied;
     while !source.is_empty() {
-        let Some(next) = index.checked_add(1) else { break };
+        let Some(next) = next_index(index) else { break };
         index = next;
         let data = match source.pick(3) {
             0 => Command::OpenSession.encode(),
