@@ -353,7 +353,7 @@ impl Plan {
     ) -> Result<Restored, RestoreError> {
         let was_complete = !claimed.ballot.is_restoring();
         if !was_complete {
-            match self.upload(zk, store, claimed, input, nonce).await {
+            match self.upload(zk, store, claimed, input, nonce, relation).await {
                 Ok(manifest) => self.publish(zk, claimed, manifest, relation).await?,
                 Err(Stop::Fenced) => {}
                 Err(Stop::File(error)) => return Err(error.into()),
@@ -465,10 +465,13 @@ impl Plan {
         view: &GroupView,
         input: impl Read + Seek,
         nonce: u64,
+        relation: Relation,
     ) -> Result<Bytes, Stop> {
         let end = self.base(view);
         let voters = self.members.clone();
-        let layout = Layout::new(input, &self.file, &self.tail, end.index).map_err(Stop::File)?;
+        // A state that belonged to no group has no later writes.
+        let has_every_write = relation == Relation::Continuation || !self.state.is_empty();
+        let layout = Layout::new(input, &self.file, &self.tail, end.index, has_every_write).map_err(Stop::File)?;
         if let Some(url) = &self.store {
             let upload = UploadId { term: end.term, nonce, number: 0 };
             let to = Destination { store, url, pack_bytes: self.pack_bytes };

@@ -225,6 +225,8 @@ impl RestoreJob {
             plan = plan.without_origin();
         }
         if let Some(index) = self.up_to {
+            let file = reporter.watch(Stage::Verifying, &input.file, input.summary.bytes);
+            entries::require_restorable(index, file, &input.summary, &self.input)?;
             plan = plan.up_to(index)?;
             let file = reporter.watch(Stage::Verifying, &input.file, input.summary.bytes);
             let dropped = entries::after(index, BufReader::new(file), &input.summary);

@@ -7,7 +7,7 @@ use std::io::{self, Cursor, Read, Seek, SeekFrom};
 
 use bequest_recovery::admin::{self, AdminError, Change, GroupView};
 use bequest_recovery::backup::{
-    FileError, FileReader, FileWriter, Item, Metadata, Plan, Random, RestoreError, Restored, Survivor, verify,
+    FileError, FileReader, FileWriter, Item, Metadata, Plan, Random, Relation, RestoreError, Restored, Survivor, verify,
 };
 use bequest_recovery::ballot::seal;
 use bequest_recovery::configuration::STATE_BYTES_MAX;
@@ -15,7 +15,8 @@ use bequest_recovery::entry::Entry;
 use bequest_recovery::epoch::{EPOCH_MAX, first_index};
 use bequest_recovery::export::{ObjectStore, StoreError};
 use bequest_recovery::genesis::DEFAULT_LIMITS;
-use bequest_recovery::keeper::{Outcome, Reply, Request};
+use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
+use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Ballot, Limits, Uuid};
 use bequest_recovery::replay::{ReplayChunk, ReplayHeader};
 use bequest_recovery::store::{self, Location};
@@ -258,7 +259,8 @@ impl Target {
         assert!(self.objects.0.borrow().keys().all(|name| name.upload.term == first_index(epoch)));
         let (first, view, last) = (first_index(epoch), summary.view, self.index.unwrap_or(10));
         let tail = ReplayChunk { after: 7, entries: entries(8, last - 7, 3), resume_at: first };
-        let header = ReplayHeader { after: 7, last, resume_at: first, chunks: 6 };
+        let header =
+            ReplayHeader { after: 7, last, resume_at: first, chunks: 6, may_lack_writes: true, is_cut: last < 10 };
         assert_eq!(found.chunks, [vec![header.seal()], fixture_chunks(), vec![tail.seal()]].concat());
         assert_eq!(
             (found.base.index, found.base.term, summary.end.index, view.ballot.term),
@@ -266,7 +268,12 @@ impl Target {
         );
         assert_eq!(
             Metadata { name: "source".into(), uuid: UUID.to_bytes(), ..Metadata::of(&view, 3) },
-            Metadata { survivor: None, snapshot_store: self.store.as_ref().map(Location::to_string), ..metadata() }
+            Metadata {
+                origin_uuid: UUID.to_bytes(),
+                survivor: None,
+                snapshot_store: self.store.as_ref().map(Location::to_string),
+                ..metadata()
+            }
         );
         assert!(view.uuid != UUID && view.ballot.vacant && !view.is_recreated);
     }
@@ -274,6 +281,26 @@ impl Target {
 
 fn crash() -> AdminError {
     AdminError::NoAnswer { address: String::new(), last: String::new() }
+}
+
+#[test]
+fn a_continuation_reports_no_lost_writes_unless_the_backup_is_cut() {
+    for index in [None, Some(9)] {
+        let target = Target::new(false);
+        let zk = via(|request| Ok(target.execute(&request)));
+        let plan = Plan::new(verify(FIXTURE).expect("intact"), "g", &[1, 2], 2, None).expect("a plan");
+        let plan = plan.up_to(index.unwrap_or(10)).expect("restorable");
+        let claimed = ready(plan.claim(&zk, Uuid([1; 16]))).expect("a claim");
+        let restore = plan.complete(&zk, &target.objects, Cursor::new(FIXTURE), &claimed, 1, Relation::Continuation);
+        ready(restore).expect("a restore");
+
+        let found = collect_from(&via(|request| Ok(target.execute(&request))), &target.objects, None);
+        let is_cut = index.is_some();
+        let last = index.unwrap_or(10);
+        let header =
+            ReplayHeader { after: 7, last, resume_at: first_index(2), chunks: 6, may_lack_writes: is_cut, is_cut };
+        assert_eq!(found.expect("a readable group").0.chunks[0], header.seal());
+    }
 }
 
 #[test]
