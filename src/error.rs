@@ -389,8 +389,10 @@ pub enum NodeError {
         /// The UUID in ZooKeeper.
         found: Uuid,
     },
-    /// A running process is already registered with this node's ID.
-    #[error("node already running: id={id} address={address}; stop it first, or choose another --node")]
+    /// A running process is already registered with this node's ID. It has answered at its address or through ZooKeeper.
+    #[error(
+        "node already running: id={id} address={address}; stop it first, or choose another --node. If this host is a clone of that one, it needs its own zookeeper path and an empty data directory"
+    )]
     NodeAlreadyRunning {
         /// The node's ID.
         id: u64,

@@ -178,6 +178,8 @@ mod chosen {
         OutageReplacesObjects: "a leader replaces objects because the store does not answer",
         AnyFollowerHasTheStore: "a leader transfers its leadership to a follower that cannot write to the store",
         LiveOutlivesOtherSessions: "a node never checks that its `live` znode still exists",
+        PredecessorNotAsked: "a starting process replaces one that it cannot reach, although that answers through ZooKeeper",
+        HostLocksIgnored: "a restart on the same host waits for the old session to expire",
         OddGroupIsSpread: "a node that leads one group more than its peer transfers it",
         SpreadCountsHeartbeats: "a node counts only the ballots in a peer's heartbeats, and gives it too many groups",
         LoadCountsAsDistance: "a busy leader forgets its fastest transaction",

@@ -15,6 +15,7 @@
 pub(crate) mod apply;
 pub(crate) mod disk;
 pub(crate) mod event_loop;
+pub(crate) mod host_locks;
 pub(crate) mod inbox;
 pub(crate) mod monitor;
 pub(crate) mod net;

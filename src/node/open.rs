@@ -26,6 +26,7 @@ use crate::driver::event_loop::inputs::{Calls, channels};
 use crate::driver::event_loop::raft::{CloseSession, Driver};
 use crate::driver::event_loop::state::NodeState;
 use crate::driver::event_loop::thread::RaftThread;
+use crate::driver::host_locks::HostLocks;
 use crate::driver::inbox::{Delivery, Inbox};
 use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::watchdog::Watchdog;
@@ -115,12 +116,14 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     let data_disk = DataDisk::new(settings.data_dir.clone());
     let monitor =
         Monitor::new(settings.id, &address, statistics.clone(), counters.clone(), store_statistics.clone(), data_disk);
+    let host_locks = host_locks(settings, &address);
     let driver = Driver {
         config: Config {
             addresses: Addresses { peer: peer_address.clone(), client: settings.client_address.clone() },
             nonce,
             peer_key,
             is_exposed: is_anonymous_on_network || settings.exposed_port.is_some(),
+            host_locks: host_locks.names.clone(),
             seed: rand::random(),
             cluster,
             ..core_config(settings, &address, disk.sync)
@@ -139,6 +142,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
         close_session,
         runtime,
         lifeline,
+        host_locks,
     };
     let mut threads = Threads { pool: Some(pool), ..Threads::default() };
     handle.spawn(crate::ops::monitor::reports::publish(settings.id, monitor.clone(), requester.clone(), state.clone()));
@@ -209,6 +213,13 @@ impl Drop for StopNodeOnPanic {
             let message = "the zookeeper client panicked, see standard error".to_owned();
             self.0.put(Delivery::Fatal(NodeError::Internal { message }));
         }
+    }
+}
+
+fn host_locks(settings: &Settings, address: &Address) -> HostLocks {
+    match settings.sandbox {
+        Some(_) => HostLocks::of_sandbox(),
+        None => HostLocks::take(&settings.data_dir, &address.to_string(), settings.id),
     }
 }
 

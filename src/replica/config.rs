@@ -30,6 +30,8 @@ pub struct Config {
     pub peer_key: Bytes,
     /// Whether the registration is to say that strangers can use this process.
     pub is_exposed: bool,
+    /// The locks that this process holds on its host. No running process can hold one of them too.
+    pub host_locks: Vec<u64>,
     /// The seed of the core's pseudo-random numbers, which it uses for the nonces of seals and for back-off.
     pub seed: u64,
     /// The cluster that the data directory belongs to, if it was used before.
@@ -108,6 +110,7 @@ impl Config {
             nonce: 0,
             peer_key: Bytes::new(),
             is_exposed: false,
+            host_locks: Vec::new(),
             seed: 0,
             cluster: None,
             beat: Duration::from_millis(30),

@@ -284,6 +284,8 @@ pub struct SafekeepingFacts {
 /// A change in the node's life cycle.
 #[derive(Clone, Debug)]
 pub enum NodeEffect {
+    /// The registered process of this node has a ZooKeeper session, so this one waits for its answer or its end.
+    AwaitsPredecessor,
     /// The node is registered, so it may link to peers under this incarnation.
     Registered {
         /// The cluster.

@@ -51,3 +51,16 @@ impl Registration {
         String::from_utf8(self.release.to_vec()).ok()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::record;
+
+    #[test]
+    fn a_stored_registration_has_its_host_locks() {
+        let stored = Bytes::from_static(include_bytes!("fixtures/registration-1-locks.bin"));
+        let found: Registration = record::open(&stored, Some(Uuid([7; 16]))).expect("it is valid");
+        assert_eq!((found.incarnation, found.host_locks), (2, vec![5, 6]));
+    }
+}

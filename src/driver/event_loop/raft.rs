@@ -22,6 +22,7 @@ use super::inputs::{Inputs, Received};
 use super::state::NodeState;
 use crate::busy::Busy;
 use crate::driver::disk::{Disk, DiskJob};
+use crate::driver::host_locks::HostLocks;
 use crate::driver::inbox::Delivery;
 use crate::driver::monitor::log_relay;
 use crate::driver::monitor::watchdog::{RESET_INTERVAL, Watchdog};
@@ -59,6 +60,7 @@ pub(crate) struct Driver {
     pub(crate) runtime: IoRuntime,
     /// Signals a crash to peers. Dropped after the peer port, because peers infer from it that the port is closed.
     pub(crate) lifeline: Option<Lifeline>,
+    pub(crate) host_locks: HostLocks,
     /// Ends the ZooKeeper session of a node that shuts down cleanly.
     pub(crate) close_session: CloseSession,
 }
@@ -83,6 +85,7 @@ pub(super) async fn run(driver: Driver) {
         state,
         runtime,
         lifeline,
+        host_locks,
         close_session,
     } = driver;
     let node = config.node;
@@ -120,6 +123,7 @@ pub(super) async fn run(driver: Driver) {
     // This closes the peer port and all links, which the other nodes notice at once.
     drop(runtime);
     drop(lifeline);
+    drop(host_locks);
     log_relay::flush();
     if matches!(end, NodeState::Failed(_)) {
         // Publish before the final writes, so that a hung disk cannot keep the process from exiting.
@@ -367,6 +371,10 @@ impl EventLoop<'_> {
                     self.peers.identify(identity);
                     self.state.send_replace(NodeState::Registered(identity));
                 }
+                Effect::Node(NodeEffect::AwaitsPredecessor) => tracing::info!(
+                    "another process of this node cannot be reached, but has a zookeeper session; waiting until it \
+                     answers there or the session expires"
+                ),
                 Effect::Node(NodeEffect::Stop(error)) => return Some(NodeState::Failed(error)),
                 Effect::Node(NodeEffect::ShutDown) => return Some(NodeState::ShutDown),
             }

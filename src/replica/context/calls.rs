@@ -49,6 +49,8 @@ pub(crate) enum RegistryCall {
     Exists,
     Cluster,
     Read,
+    /// Finds out whether the registered process still runs.
+    Predecessor,
     Register,
     Watch,
     Live,

@@ -1,10 +1,10 @@
 //! Registers this node's incarnation in ZooKeeper, and watches the registrations of its peers.
 //!
-//! A starting process takes the next incarnation by compare-and-set, unless the registered process still answers. It
-//! recognizes its own registration by a random nonce, even if the response to that write was lost. It stops once
-//! another process has registered after it.
+//! A starting process takes the next incarnation by compare-and-set, unless the registered process still answers, at
+//! its address or through ZooKeeper. It recognizes its own registration by a random nonce, even if the response to that
+//! write was lost. It stops once another process has registered after it.
 //!
-//! Safety does not depend on the probe. Every seal checks the version of the candidate's registration, so a superseded
+//! Safety does not depend on the probes. Every seal checks the version of the candidate's registration, so a superseded
 //! process cannot take a ballot.
 
 use std::collections::BTreeSet;
@@ -14,6 +14,7 @@ use bequest_recovery::record::{self, Cluster, Registration, Uuid};
 use bequest_recovery::{path, planted};
 use bytes::Bytes;
 
+use super::challenge::{Fate, Predecessor};
 use crate::error::NodeError;
 use crate::replica::context::{Context, Owner, RETRY, RegistryCall as Call};
 use crate::replica::{DiskEffect, Effect, Incarnation, NodeId, Now, PeerEffect};
@@ -31,6 +32,12 @@ enum Phase {
     Probing {
         found: Registration,
         version: i32,
+    },
+    /// The registered process has not answered at its address, and is being asked through ZooKeeper.
+    Inquiring {
+        found: Registration,
+        version: i32,
+        predecessor: Predecessor,
     },
     /// A request has failed, or its outcome is unknown. Start over at this time.
     Retry(Now),
@@ -59,6 +66,8 @@ pub(super) struct Registry {
     cluster: Option<Uuid>,
     /// The registration that this process has written or is writing, and its version.
     record: Option<(Registration, i32)>,
+    /// The session on which the last attempt to register began with a transaction.
+    synced_on: SessionNumber,
     /// The session on which this process has created its `live` znode.
     live_on: Option<SessionNumber>,
     /// The peers whose registrations are watched.
@@ -72,6 +81,7 @@ impl Registry {
             phase: Phase::Idle,
             cluster: None,
             record: None,
+            synced_on: SessionNumber(0),
             live_on: None,
             peers: BTreeSet::new(),
             polled: Now::default(),
@@ -87,7 +97,7 @@ impl Registry {
         match self.phase {
             Phase::Idle | Phase::Retry(_) => self.begin(cx),
             Phase::Registered => self.refresh(cx),
-            Phase::Asking | Phase::Probing { .. } => {}
+            Phase::Asking | Phase::Probing { .. } | Phase::Inquiring { .. } => {}
         }
     }
 
@@ -175,6 +185,7 @@ impl Registry {
         match self.phase {
             Phase::Retry(at) if cx.now >= at => self.begin(cx),
             Phase::Registered if cx.now.since(self.polled) >= cx.config.poll => self.refresh(cx),
+            Phase::Inquiring { ref mut predecessor, .. } => predecessor.tick(cx),
             _ => {}
         }
     }
@@ -183,6 +194,7 @@ impl Registry {
         match self.phase {
             Phase::Retry(at) => Some(at),
             Phase::Registered => Some(self.polled + poll),
+            Phase::Inquiring { ref predecessor, .. } => predecessor.wake_at(),
             _ => None,
         }
     }
@@ -193,10 +205,29 @@ impl Registry {
         let found = found.clone();
         let version = *version;
         if nonce == Some(found.nonce) {
-            let address = found.addresses.unwrap_or_default().peer;
-            return Some(News::Stop(NodeError::NodeAlreadyRunning { id: cx.config.node.0, address }));
+            return Some(already_running(cx, &found));
         }
-        self.register(cx, found.incarnation + 1, Some(version));
+        // Silence at the address proves nothing, because this process may be in another network.
+        let has_ended = found.host_locks.iter().any(|lock| cx.config.host_locks.contains(lock));
+        if (has_ended && !planted!(HostLocksIgnored)) || planted!(PredecessorNotAsked) {
+            self.register(cx, found.incarnation + 1, Some(version));
+        } else {
+            let predecessor = Predecessor::new(cx, found.incarnation, self.synced_on);
+            self.phase = Phase::Inquiring { found, version, predecessor };
+        }
+        None
+    }
+
+    /// Handles an outcome of the inquiry through ZooKeeper.
+    fn inquired(&mut self, cx: &mut Context<'_>, session: SessionNumber, outcome: Outcome) -> Option<News> {
+        let Phase::Inquiring { found, version, predecessor } = &mut self.phase else { return None };
+        let incarnation = found.incarnation + 1;
+        let version = *version;
+        match predecessor.outcome(cx, session, outcome)? {
+            Fate::Running => return Some(already_running(cx, found)),
+            Fate::Gone => self.register(cx, incarnation, Some(version)),
+            Fate::Unknown => self.retry(cx),
+        }
         None
     }
 
@@ -213,6 +244,7 @@ impl Registry {
             addresses: Some(cx.config.addresses.clone()),
             peer_key: cx.config.peer_key.clone(),
             is_exposed: cx.config.is_exposed,
+            host_locks: cx.config.host_locks.clone(),
             ..Registration::new(cluster, cx.config.has_store_client)
         };
         let data = record::seal(&registration);
@@ -256,6 +288,7 @@ impl Registry {
             },
             // The znode exists even if someone has changed its version.
             (Call::Exists, Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion, .. })) => {
+                self.synced_on = session;
                 Self::call(cx, Call::Cluster, Request::Get { path: "/".to_owned(), watch: false });
                 None
             }
@@ -264,6 +297,7 @@ impl Registry {
             }
             (Call::Cluster, Outcome::Ok(Reply::Data(Some((bytes, _))))) => self.cluster(cx, &bytes),
             (Call::Read, Outcome::Ok(Reply::Data(data))) => self.read(cx, data),
+            (Call::Predecessor, outcome) => self.inquired(cx, session, outcome),
             (Call::Register, Outcome::Ok(_)) => {
                 let version = self.record.as_ref().map_or(0, |(_, version)| *version);
                 self.registered(cx, version)
@@ -375,4 +409,9 @@ impl Registry {
         let found: Registration = record::open(&bytes, self.cluster).ok().filter(Registration::has_started)?;
         Some(News::Peer { peer, registration: found })
     }
+}
+
+fn already_running(cx: &Context<'_>, found: &Registration) -> News {
+    let address = found.addresses.clone().unwrap_or_default().peer;
+    News::Stop(NodeError::NodeAlreadyRunning { id: cx.config.node.0, address })
 }

@@ -227,6 +227,7 @@ impl World {
             addresses: Addresses { peer: place.address(), client: format!("http://node{}", place.node) },
             nonce: rng.random(),
             seed: rng.random(),
+            host_locks: vec![place.host.into()],
             cluster,
             fast_timeout: mix.fast_timeout.map(Duration::from_micros),
             poll: Duration::from_millis(1_000),
@@ -465,6 +466,7 @@ impl World {
                 process.incarnation = Some(incarnation);
                 self.note(("registered", pid.0, incarnation.0), || format!("{pid:?} registered as {incarnation:?}"));
             }
+            Effect::Node(NodeEffect::AwaitsPredecessor) => self.counts.one("predecessor asked through zookeeper"),
             Effect::Node(NodeEffect::ShutDown) => {
                 assert!(process.shutting_down, "{pid:?} shuts down unasked");
                 self.counts.one("shut down cleanly");

@@ -19,6 +19,7 @@
 mod answering;
 mod asking;
 mod epoch;
+mod predecessor;
 mod wait;
 
 use std::time::Duration;
@@ -32,6 +33,7 @@ use answering::Answering;
 pub(super) use answering::Question;
 use asking::Asking;
 pub(super) use epoch::of_mark as epoch_of_mark;
+pub(super) use predecessor::{Fate, Predecessor};
 
 /// A group, a version of its ballot, and the verdict on that ballot's holder.
 type Judged = (GroupNumber, i32, Verdict);

@@ -297,6 +297,7 @@ impl Transcript {
             Effect::Node(NodeEffect::Registered { incarnation, .. }) => {
                 format!("is registered as incarnation {}", incarnation.0)
             }
+            Effect::Node(NodeEffect::AwaitsPredecessor) => "awaits its predecessor".to_owned(),
             Effect::Node(NodeEffect::ShutDown) => "ends".to_owned(),
             // Requests to ZooKeeper have their own form, and the other phases are not shown.
             _ => return None,
