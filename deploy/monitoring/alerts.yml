@@ -142,6 +142,14 @@ groups:
           summary: "{{ $labels.instance }} cannot use the snapshot store of group {{ $labels.group }}."
           description: Read store.problem in /status. If no node can write to it, writes stop when the WAL is full.
 
+      - alert: BequestStoreShared
+        expr: bequest_reason{code="store_shared"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A clone of group {{ $labels.group }} has written to its snapshot store, so no objects are deleted."
+          description: Stop one of the two copies for good, then run `bequest group store --reclaim` on the other.
+
       # The second half covers a restore that meets the object before the node's first scrape.
       - alert: BequestStoreObjectCorrupt
         expr: |

@@ -8,6 +8,7 @@
 //! so the simulator can poll them. Dropping a future is equivalent to a crash.
 
 mod access;
+mod claims;
 mod deletion;
 mod error;
 mod kind;
@@ -21,6 +22,7 @@ mod usage;
 mod view;
 
 pub use access::{access, exposed_nodes, seen_access, set_access};
+pub use claims::StoredClaims;
 pub(crate) use deletion::delete_if_unchanged;
 pub use deletion::{release_store, reuse_name};
 pub use error::{AdminError, limit_remedy};

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod catalog;
+pub mod claims;
 pub mod compression;
 pub mod configuration;
 pub mod entry;

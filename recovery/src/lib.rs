@@ -34,7 +34,7 @@
 //! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
 //! | `store/` | [`store`] | Access to an object store |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
-//! | `format/` | [`path`], [`record`], [`configuration`], [`kind`], [`segment`], [`entry`], [`compression`], [`catalog`], [`pack`], [`replicas`], [`notes`] | Names and contents of znodes and objects |
+//! | `format/` | [`path`], [`record`], [`configuration`], [`kind`], [`segment`], [`entry`], [`compression`], [`catalog`], [`pack`], [`claims`], [`replicas`], [`notes`] | Names and contents of znodes and objects |
 //! | top level | [`backoff`] | Retry delays |
 //!
 //! # Features
@@ -56,8 +56,8 @@ mod wal;
 mod zk;
 
 pub use format::{
-    access, catalog, compression, configuration, entry, epoch, kind, notes, pack, path, record, replay, replicas,
-    segment,
+    access, catalog, claims, compression, configuration, entry, epoch, kind, notes, pack, path, record, replay,
+    replicas, segment,
 };
 pub use snapshot::archive;
 pub use wal::{reader, writer};

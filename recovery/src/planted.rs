@@ -155,6 +155,8 @@ mod chosen {
         CollectsThePrevious: "a collection deletes objects that only the previous manifest names",
         CollectsUploadsInDoubt: "a collection deletes the objects of a manifest that may still be published",
         CollectionUnconfirmed: "objects are deleted without a check of the ballot and the pointer",
+        ForeignObjectsIgnored: "a collection goes on although a clone has written to the store",
+        ClaimsOncePerTerm: "a leader makes no claim after it has published a manifest",
         PinsIgnored: "a collection deletes what a reader has pinned",
         OutageIsDamage: "an object counts as corrupt because the store does not answer",
         RestoreIdOmitsTheIndex: "the restore of a backup continues one that ends at another index",

@@ -233,6 +233,20 @@ impl Admin {
         self.grow(name, change).await
     }
 
+    /// Declares that a clone of the group is gone for good, so that the group deletes objects from its store again.
+    ///
+    /// A leader that finds a clone's objects reports [`StoreShared`](crate::ReasonCode::StoreShared). This call deletes
+    /// them, and **destroys the other copy's snapshots**. Returns `false` if there is no sign of a clone.
+    ///
+    /// # Errors
+    /// If the group cannot be read, the store fails, or the clone keeps writing to it.
+    pub async fn reclaim_store(&self, name: &str) -> Result<bool, AdminError> {
+        let view = admin::read(&self.connection.operation(), name).await?;
+        let Some(url) = view.snapshot_store() else { return Ok(false) };
+        let failed = |cause| AdminError::NotReclaimed { name: name.to_owned(), cause };
+        Box::pin(store_admin::reclaim(&self.connection, url, name, view.uuid)).await.map_err(failed)
+    }
+
     /// Returns whether a group's snapshots have reached its store, or `None` if it has no store.
     ///
     /// # Errors
@@ -334,6 +348,7 @@ impl Admin {
     /// [directory](crate::JoinContext::dir) is yours to delete.
     ///
     /// The group's objects in its snapshot store are deleted last. Its name cannot be reused before that has succeeded.
+    /// They all remain if a [clone](Self::reclaim_store) has written to the store.
     ///
     /// # Errors
     /// If the group has another UUID. After [`AdminError::ObjectsRemain`] the group is deleted: repeat
@@ -350,14 +365,15 @@ impl Admin {
             runtime::sleep(store_admin::UPLOAD_GRACE).await;
         }
         let remain = |cause| AdminError::ObjectsRemain { name: name.to_owned(), url: url.to_owned(), uuid, cause };
-        Box::pin(store_admin::remove_objects(url, self.connection.credentials(), uuid)).await.map_err(remain)?;
+        Box::pin(store_admin::remove_objects(&self.connection, url, name, uuid)).await.map_err(remain)?;
         admin::release_store(&self.connection.operation(), name, uuid).await?;
         Ok(is_changed)
     }
 
     /// Like [`delete_group`](Self::delete_group), without contacting the snapshot store. Use it if the store is gone.
     ///
-    /// Whatever is below `<store>/<uuid>` is yours to delete. It cannot be restored from.
+    /// Whatever is below `<store>/<uuid>` is yours to delete, unless a clone of the group uses it. It cannot be
+    /// restored from.
     ///
     /// # Errors
     /// If the group has another UUID.

@@ -4,7 +4,8 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use bequest_recovery::admin::{self, AdminError};
+use bequest_recovery::admin::{self, AdminError, StoredClaims};
+use bequest_recovery::pack::ObjectName;
 use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{DELETE_NAMES_MAX, Location, Reply, Request};
 
@@ -63,24 +64,71 @@ async fn group_using(zk: &Connection, location: &Location) -> Result<Option<Stri
     Ok(None)
 }
 
-/// Deletes a deleted group's objects until a listing shows none.
-pub(super) async fn remove_objects(url: &str, credentials: &Credentials, group: Uuid) -> Result<(), String> {
-    let client = open(&Location::parse(url).map_err(|error| error.to_string())?, credentials, RETRY_TIME)?;
+/// Deletes a deleted group's objects until a listing shows none. Deletes nothing once it has found a clone (I23).
+pub(super) async fn remove_objects(zk: &Connection, url: &str, name: &str, group: Uuid) -> Result<(), String> {
+    let client = open_url(zk, url)?;
     for _ in 0..LISTINGS_MAX {
-        let names = match client.execute(Request::List(group)).await {
-            Reply::Names(names) if names.is_empty() => return Ok(()),
-            Reply::Names(names) => names,
-            other => return Err(format!("cannot list them: {}", cause(other))),
-        };
-        for (done, batch) in names.chunks(DELETE_NAMES_MAX).enumerate() {
-            let reply = client.execute(Request::Delete(batch.to_vec())).await;
-            if reply != Reply::Done {
-                let left = names.len() - done * DELETE_NAMES_MAX;
-                return Err(format!("cannot delete the last {left} of {}: {}", names.len(), cause(reply)));
-            }
+        let names = list(&client, group).await?;
+        if names.is_empty() {
+            return Ok(());
         }
+        let claims = match StoredClaims::read(&zk.operation(), name, group).await {
+            // Another call has finished the deletion, and the name has been reused.
+            Err(AdminError::OtherGroup { .. }) => return Ok(()),
+            claims => claims.map_err(|error| error.to_string())?,
+        };
+        if let Some(foreign) = claims.evidence(&names) {
+            return Err(format!(
+                "a clone of the group may need them, because {url}/{foreign} is unknown to this zookeeper. If the other \
+                 copy is in use, add --keep-objects and leave them alone. If it is gone for good, first run \
+                 `bequest group store --group {name} --reclaim`"
+            ));
+        }
+        delete(&client, &names).await?;
     }
     Err("new objects keep appearing; stop the group's nodes".to_owned())
+}
+
+/// Deletes the objects that show a clone, and then lets the group delete objects again. Returns whether there was any
+/// sign of a clone. The leader collects the clone's other objects.
+pub(super) async fn reclaim(zk: &Connection, url: &str, name: &str, group: Uuid) -> Result<bool, String> {
+    let client = open_url(zk, url)?;
+    for listing in 0..LISTINGS_MAX {
+        let mut foreign = list(&client, group).await?;
+        let claims = StoredClaims::read(&zk.operation(), name, group).await.map_err(|error| error.to_string())?;
+        foreign.retain(|object| claims.is_foreign(object));
+        if claims.evidence(&foreign).is_none() {
+            return Ok(listing > 0);
+        }
+        if foreign.is_empty() {
+            claims.forget_evidence(&zk.operation()).await.map_err(|error| error.to_string())?;
+        } else {
+            delete(&client, &foreign).await?;
+        }
+    }
+    Err("the clone keeps writing objects; stop its nodes for good".to_owned())
+}
+
+fn open_url(zk: &Connection, url: &str) -> Result<Client, String> {
+    open(&Location::parse(url).map_err(|error| error.to_string())?, zk.credentials(), RETRY_TIME)
+}
+
+async fn list(client: &Client, group: Uuid) -> Result<Vec<ObjectName>, String> {
+    match client.execute(Request::List(group)).await {
+        Reply::Names(names) => Ok(names),
+        other => Err(format!("cannot list the objects: {}", cause(other))),
+    }
+}
+
+async fn delete(client: &Client, names: &[ObjectName]) -> Result<(), String> {
+    for (done, batch) in names.chunks(DELETE_NAMES_MAX).enumerate() {
+        let reply = client.execute(Request::Delete(batch.to_vec())).await;
+        if reply != Reply::Done {
+            let left = names.len() - done * DELETE_NAMES_MAX;
+            return Err(format!("cannot delete the last {left} of {} objects: {}", names.len(), cause(reply)));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(feature = "object-store")]

@@ -112,6 +112,14 @@ pub enum AdminError {
         /// What failed, and the remedy.
         cause: String,
     },
+    /// The objects of a clone could not be deleted from the snapshot store. It is safe to repeat the call.
+    #[error("snapshot store was not reclaimed: name={name}: {cause}")]
+    NotReclaimed {
+        /// The name.
+        name: String,
+        /// What failed, and the remedy.
+        cause: String,
+    },
     /// The group already has a different snapshot store.
     #[error(
         "group has another snapshot store: name={name} found={found}; a store cannot be changed or removed, so copy \

@@ -160,6 +160,11 @@ impl GroupPaths {
         format!("{}/snapshots", self.root)
     }
 
+    /// The record of the group's [claims](crate::claims), which is the content of the manifests' parent.
+    pub fn claims(&self) -> String {
+        self.manifests()
+    }
+
     /// A manifest.
     pub fn manifest(&self, index: u64, term: u64) -> String {
         format!("{}/snapshots/{index:020}-{term:020}", self.root)

@@ -199,7 +199,9 @@ async fn delete(Delete { name, cluster, confirm, keep_objects }: Delete, keys: &
     };
     print(&if is_changed { format!("deleted group {name}") } else { format!("group {name} is already deleted") });
     match objects {
-        Some(objects) if keep_objects => print(&format!("Its objects were not removed. Delete {objects} yourself.")),
+        Some(objects) if keep_objects => {
+            print(&format!("Its objects were not removed. Delete {objects} yourself, unless a clone uses them."));
+        }
         Some(objects) => print(&format!("No objects remain in {objects}.")),
         None => {}
     }

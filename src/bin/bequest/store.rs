@@ -1,4 +1,4 @@
-//! `bequest group store`: moves a group to a snapshot store, and shows how far the move is.
+//! `bequest group store`: moves a group to a snapshot store, shows how far the move is, and reclaims a store.
 
 use std::time::Duration;
 
@@ -15,8 +15,17 @@ const POLL: Duration = Duration::from_millis(250);
 /// Polls between two log lines: 30 s.
 const POLLS_PER_REMINDER: u64 = 120;
 
-pub(crate) async fn store(Store { url, wait, place: Place { cluster, group } }: Store, keys: &Keys) -> Result<()> {
+pub(crate) async fn store(options: Store, keys: &Keys) -> Result<()> {
+    let Store { url, wait, reclaim, place: Place { cluster, group } } = options;
     let admin = keys.admin(&cluster.zk).await?;
+    if reclaim {
+        print(&if admin.reclaim_store(&group).await? {
+            format!("group {group} has reclaimed its snapshot store, and deletes objects again")
+        } else {
+            format!("group {group} shares no snapshot store with a clone; nothing changed")
+        });
+        return Ok(());
+    }
     let is_moved = match &url {
         Some(url) => admin.move_to_store(&group, url).await?,
         None => false,

@@ -248,6 +248,7 @@ fn degradation(status: &Status) -> Option<&str> {
         | ReasonCode::Lagging
         | ReasonCode::LeaderUnreachable
         | ReasonCode::RateCapped
+        | ReasonCode::StoreShared
         | ReasonCode::StoreUnavailable => Some(&status.reason),
         _ => None,
     }

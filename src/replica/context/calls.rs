@@ -37,7 +37,7 @@ impl Owner {
         match call {
             RoleCall::Append(_, lane) => lane,
             RoleCall::ReadFence(_) => Lane::Checks,
-            RoleCall::Archive(_) | RoleCall::Collect => Lane::Snapshots,
+            RoleCall::Archive(_) | RoleCall::Collect | RoleCall::Claim => Lane::Snapshots,
             _ => Lane::Urgent,
         }
     }
@@ -161,6 +161,8 @@ pub(crate) enum RoleCall {
     Archive(u64),
     /// Confirms the pointer before objects are deleted from the snapshot store.
     Collect,
+    /// Reads or writes the record of the claims in the snapshot store.
+    Claim,
     Vacate,
     /// Looks for the group's tombstone, in a transaction and then a read.
     Tombstone,

@@ -23,6 +23,8 @@ pub(crate) enum StorePurpose {
     Get(usize),
     List,
     Delete,
+    /// Stores a claim.
+    Claim,
     /// Tests whether a store that refuses uploads still accepts a deletion.
     TestDelete,
     /// Tests whether a follower can read a published object.

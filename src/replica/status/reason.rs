@@ -54,6 +54,8 @@ pub enum ReasonCode {
     Overloaded,
     /// A leader is serving, but this follower's messages do not reach it in time, or its messages do not return.
     LeaderUnreachable,
+    /// This node leads, and deletes nothing from the snapshot store, because a clone of the group has written to it.
+    StoreShared,
 }
 
 impl ReasonCode {
@@ -82,6 +84,7 @@ impl ReasonCode {
             Self::PeerNotReady => "peer_not_ready",
             Self::Overloaded => "overloaded",
             Self::LeaderUnreachable => "leader_unreachable",
+            Self::StoreShared => "store_shared",
         }
     }
 
@@ -105,6 +108,7 @@ impl ReasonCode {
             | Self::PeerNotReady
             | Self::SnapshotFailing
             | Self::StoreUnavailable
+            | Self::StoreShared
             | Self::SnapshotCorrupt
             | Self::StateNearlyFull => true,
             Self::Starting

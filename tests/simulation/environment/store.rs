@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bequest::unstable::replica::{Input, StoreCall};
 use bequest_recovery::catalog::Catalog;
+use bequest_recovery::claims::Claim;
 use bequest_recovery::pack::{ObjectName, Pack};
 use bequest_recovery::store::{Location, Reply, Request};
 use rand::RngExt;
@@ -194,7 +195,7 @@ impl World {
         if self.draw_fault(rng, "request-lost", lost) {
             return Reply::Failed("connection refused".to_owned());
         }
-        if is_probe(request) {
+        if is_probe(request) && !has_claim(request) {
             self.counts.add("store: probe", u64::from(matches!(request, Request::Put(..))));
             return Reply::Done;
         }
@@ -206,6 +207,7 @@ impl World {
         let is_stale = *term < self.groups[*group].mirror.ballot.0.term;
         let reply = self.store.execute_for(place.node, request);
         self.counts.one(match (&*request, &reply) {
+            _ if is_probe(request) => "store: claim written or deleted",
             (Request::Put(..), _) if is_stale => "store: put after a failover",
             (Request::Delete(_), _) if is_stale => "store: delete after a failover",
             (Request::List(_), _) if is_stale => "store: list after a failover",
@@ -234,12 +236,20 @@ impl World {
     }
 }
 
-/// Whether the request writes or deletes a node's scratch object, which the bucket does not keep.
+/// Whether the request writes or deletes only claims, or a node's scratch object, which the bucket does not keep.
 pub fn is_probe(request: &Request) -> bool {
     let is_scratch = |name: &ObjectName| name.upload.term == u64::MAX;
     match request {
         Request::Put(name, _) => is_scratch(name),
         Request::Delete(names) => names.iter().all(is_scratch),
+        _ => false,
+    }
+}
+
+fn has_claim(request: &Request) -> bool {
+    match request {
+        Request::Put(name, _) => Claim::of_object(name).is_some(),
+        Request::Delete(names) => names.iter().any(|name| Claim::of_object(name).is_some()),
         _ => false,
     }
 }

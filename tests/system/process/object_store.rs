@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use bequest_harness::gateway::{self, Gateway};
 use bequest_harness::{StoreKind, TestStore};
 use bequest_recovery::catalog::{Catalog, Extent};
+use bequest_recovery::claims::Claim;
 use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::path::number;
 use bequest_recovery::record::{Manifest, Pointer, Uuid, open};
@@ -117,8 +118,10 @@ impl Stage {
         .await;
     }
 
+    /// The names of all objects but the claims.
     async fn names(&self) -> BTreeSet<String> {
-        self.store.objects().await.expect("a listing").into_iter().map(|object| object.name).collect()
+        let names = self.store.objects().await.expect("a listing").into_iter().map(|object| object.name);
+        names.filter(|name| ObjectName::parse(name).is_none_or(|name| Claim::of_object(&name).is_none())).collect()
     }
 
     /// Flips a bit in each object, which a second call repairs.

@@ -194,6 +194,10 @@ pub(crate) struct Store {
     /// Wait until the leader has put a snapshot in the store.
     #[arg(long)]
     pub(crate) wait: bool,
+    /// Delete a clone's objects from the store, and let this group delete objects again. It destroys the other copy's
+    /// snapshots, so stop that copy for good first.
+    #[arg(long, conflicts_with_all = ["url", "wait"])]
+    pub(crate) reclaim: bool,
     #[command(flatten)]
     pub(crate) place: Place,
 }
@@ -208,7 +212,7 @@ pub(crate) struct Delete {
     /// The group's UUID. Without it, the command only prints the UUID.
     #[arg(long, value_name = "UUID", value_parser = values::text)]
     pub(crate) confirm: Option<String>,
-    /// Leave the group's objects in its snapshot store. Use it if the store no longer exists.
+    /// Leave the group's objects in its snapshot store. Use it if the store no longer exists, or in a clone.
     #[arg(long)]
     pub(crate) keep_objects: bool,
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use bequest_recovery::admin::{self, AdminError, GroupView};
+use bequest_recovery::admin::{self, AdminError, GroupView, StoredClaims};
 use bequest_recovery::catalog::{Catalog, Extent, total_bytes};
 use bequest_recovery::export::{Defect, ExportError, Part, Route, StoreError, export, fetch};
 use bequest_recovery::pack::{ObjectName, UploadId};
@@ -21,6 +21,8 @@ use crate::ops::store_admin::RETRY_TIME;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const ACCESS: &str =
     "run this with the nodes' credentials and mounts; if it has them, the nodes cannot offload their WAL";
+const RECLAIM: &str = "stop one of the two copies for good, then run `bequest group store --reclaim` on the other. Until \
+    then no objects are deleted, and the store fills up";
 const READ_MORE: &str = "to read them all, raise --store-read-bytes above the size of both snapshots and the log";
 const REPLACE: &str = "keep the nodes running: the leader finds the object and replaces it with a new snapshot. If no \
     node runs, keep their data directories and start them";
@@ -75,6 +77,7 @@ impl Examination<'_> {
             Err(error) => self.check("store").warning(format!("can be listed, but: {error}"), ACCESS),
         });
         findings.extend(self.owner().await?);
+        findings.extend(self.clone_in(&listed).await?);
         let Some(catalog) = catalog else {
             findings.push(self.check("objects").ok("no manifest names an object yet"));
             return Ok(());
@@ -109,6 +112,15 @@ impl Examination<'_> {
             Reply::Failed(cause) => Err(StoreError::new(self.url, cause)),
             other => Err(StoreError::new(self.url, format!("unexpected reply: {other:?}"))),
         }
+    }
+
+    async fn clone_in(&self, listed: &BTreeSet<ObjectName>) -> Result<Option<Finding>, AdminError> {
+        let claims = StoredClaims::read(&self.server.connection.operation(), &self.view.name, self.view.uuid).await?;
+        Ok(claims.evidence(listed).map(|name| {
+            let message =
+                format!("a clone of the group has written {}/{name}, which this ZooKeeper never knew", self.url);
+            self.check("store").error(message, RECLAIM)
+        }))
     }
 
     async fn owner(&self) -> Result<Option<Finding>, AdminError> {

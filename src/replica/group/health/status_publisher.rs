@@ -242,6 +242,9 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
     if let Some(Obstacle::Stalled(stall)) = observed.obstacle {
         health.reason = format!("{}; {stall}", health.reason).into();
     }
+    if let Some(warning) = observed.role.store_sharing {
+        health.add(ReasonCode::StoreShared, warning);
+    }
     if let Some(problem) = observed.role.corruption {
         health.add(ReasonCode::SnapshotCorrupt, problem);
     }

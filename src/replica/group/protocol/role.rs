@@ -101,6 +101,8 @@ pub(crate) struct RoleStatus<'a> {
     pub(crate) wal_segments: u64,
     pub(crate) snapshot_problem: Option<&'a str>,
     pub(crate) store_problem: Option<&'a str>,
+    /// The evidence that a clone uses the snapshot store, and the remedy.
+    pub(crate) store_sharing: Option<&'a str>,
     /// A published object that this follower cannot read.
     pub(crate) unreadable_object: Option<ObjectName>,
     /// The stored data that the leader is replacing.
@@ -116,6 +118,7 @@ impl RoleStatus<'_> {
             wal_segments: 0,
             snapshot_problem: None,
             store_problem: None,
+            store_sharing: None,
             unreadable_object: None,
             corruption: None,
             bottleneck: None,

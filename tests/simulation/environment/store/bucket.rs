@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bequest_recovery::claims::Claim;
 use bequest_recovery::pack::{self, ObjectName, Pack};
 use bequest_recovery::store::{Reply, Request};
 use bytes::Bytes;
@@ -59,7 +60,9 @@ impl Bucket {
                     .map_or_else(|error| Reply::Corrupt(error.to_string()), Reply::Pack),
                 None => Reply::Missing,
             },
-            Request::List(group) => Reply::Names(self.names().filter(|name| name.group == *group).collect()),
+            Request::List(group) => {
+                Reply::Names(self.objects.keys().filter(|name| name.group == *group).copied().collect())
+            }
             Request::Delete(names) => {
                 for name in names {
                     self.objects.remove(name);
@@ -69,8 +72,13 @@ impl Bucket {
         }
     }
 
+    /// The packs of snapshots and of the log.
     pub fn names(&self) -> impl Iterator<Item = ObjectName> + '_ {
-        self.objects.keys().copied()
+        self.objects.keys().copied().filter(|name| Claim::of_object(name).is_none())
+    }
+
+    pub fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
+        self.objects.keys().filter_map(Claim::of_object)
     }
 
     /// The size of the stored objects.

@@ -46,6 +46,7 @@ tests:
       - {series: 'bequest_zookeeper_request_duration_seconds_bucket{operation="write",le="+Inf"}', values: 0+9x20}
       - {series: 'bequest_reason{job="bequest",group="kv",code="snapshot_failing"}', values: 1x20}
       - {series: 'bequest_reason{job="bequest",group="full",code="snapshot_corrupt"}', values: 1x20}
+      - {series: 'bequest_reason{job="bequest",group="cloned",code="store_shared"}', values: 1x20}
       - {series: 'bequest_leader{job="bequest",group="full"}', values: 1x20}
       - {series: 'bequest_wal_segments{job="bequest",group="full"}', values: 90x20}
       - {series: 'bequest_wal_limit_segments{job="bequest",group="full"}', values: 100x20}
@@ -75,6 +76,7 @@ tests:
           - {labels: '{alertname="BequestZooKeeperSlow"}', value: 1}
           - {labels: '{alertname="BequestSnapshotsFailing"}', value: 1}
           - {labels: '{alertname="BequestStoreUnavailable"}', value: 1}
+          - {labels: '{alertname="BequestStoreShared"}', value: 1}
           - {labels: '{alertname="BequestStoreObjectCorrupt"}', value: 2}
           - {labels: '{alertname="BequestRepairPending"}', value: 1}
           - {labels: '{alertname="BequestWalNearlyFull"}', value: 1}

@@ -1,6 +1,7 @@
 //! Everything that lies in ZooKeeper: records, segments, names, and the address where it is.
 
 use bequest_recovery::address::{Address, AddressError, Members, Server};
+use bequest_recovery::claims::Claims;
 use bequest_recovery::configuration::Configuration;
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::genesis::cluster_record;
@@ -41,7 +42,7 @@ pub fn records(data: &[u8]) -> bool {
         7 => opens::<Segment>(&sealed, &body) && decodes(&sealed),
         8 => opens::<Manifest>(&sealed, &body),
         9 => opens::<Pointer>(&sealed, &body),
-        10 => opens::<Pin>(&sealed, &body) | notes_decode(&sealed) | kind_decodes(&sealed),
+        10 => opens::<Pin>(&sealed, &body) | notes_decode(&sealed) | kind_decodes(&sealed) | claims_decode(&sealed),
         _ => opens::<Cluster>(&body, &sealed),
     }
 }
@@ -71,6 +72,12 @@ fn kind_decodes(sealed: &Bytes) -> bool {
     let Ok(record) = KindRecord::decode_for(sealed, UUID) else { return false };
     assert_eq!(KindRecord::decode_for(&record.encode_for(UUID), UUID), Ok(record));
     true
+}
+
+fn claims_decode(sealed: &Bytes) -> bool {
+    let claims = Claims::decode_for(sealed, UUID).unwrap_or_default();
+    assert_eq!(Claims::decode_for(&claims.encode_for(UUID), UUID).as_ref(), Ok(&claims));
+    claims != Claims::default()
 }
 
 fn opens<R: Record + PartialEq + std::fmt::Debug>(sealed: &Bytes, raw: &Bytes) -> bool {
@@ -212,6 +219,7 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
         (9, record::seal(&Pointer { format, uuid: uuid.clone(), newest: name(20), previous: name(10) })),
         (10, record::seal(&Pin { format, uuid, snapshot: name(10), incarnation: 7 })),
         (10, Bytes::from_static(include_bytes!("../../../../recovery/src/format/fixtures/notes-1.bin"))),
+        (10, Bytes::from_static(include_bytes!("../../../../recovery/src/format/fixtures/claims-1.bin"))),
     ];
     let unsealed = records.iter().map(|(kind, bytes)| [&[*kind][..], &bytes[..bytes.len() - 5]].concat());
     let whole = [&[11][..], &cluster_record(UUID)].concat();

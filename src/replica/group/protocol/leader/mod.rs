@@ -354,6 +354,7 @@ impl RoleState for Leader {
             wal_segments,
             snapshot_problem,
             store_problem,
+            store_sharing: self.snapshotter.store_sharing(),
             corruption,
             bottleneck,
             ..RoleStatus::new(self.kind())
@@ -616,6 +617,10 @@ impl Leader {
             }
             RoleCall::Collect => {
                 self.snapshotter.collection_outcome(&shared.protocol, cx, &outcome);
+                Ok(())
+            }
+            RoleCall::Claim => {
+                self.snapshotter.claim_outcome(&shared.protocol, cx, outcome);
                 Ok(())
             }
             RoleCall::RepairRequest(_) => {

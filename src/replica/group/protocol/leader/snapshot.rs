@@ -153,6 +153,11 @@ impl Snapshotter {
         self.offloader.as_ref()?.store_problem()
     }
 
+    /// A text for the status if a clone has written to the store.
+    pub(super) fn store_sharing(&self) -> Option<&str> {
+        self.offloader.as_ref()?.sharing()
+    }
+
     /// Describes the unreadable data that is being replaced.
     pub(super) fn corruption(&self) -> Option<&str> {
         self.offloader.as_ref().and_then(|offloader| offloader.corruption()).or(self.znode_repair.cause())
@@ -556,6 +561,12 @@ impl Snapshotter {
     pub(super) fn collection_outcome(&mut self, protocol: &Protocol, cx: &mut Context<'_>, outcome: &Outcome) {
         if let Some(offloader) = &mut self.offloader {
             offloader.collection_outcome(protocol, cx, outcome);
+        }
+    }
+
+    pub(super) fn claim_outcome(&mut self, protocol: &Protocol, cx: &mut Context<'_>, outcome: Outcome) {
+        if let Some(offloader) = &mut self.offloader {
+            offloader.claim_outcome(protocol, cx, outcome);
         }
     }
 

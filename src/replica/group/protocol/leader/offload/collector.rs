@@ -3,6 +3,8 @@
 //! A store has no fence, so a deletion may take effect at any later time, also under another leader. That is harmless,
 //! because names are never reused, and a manifest names only its leader's own uploads and those of its predecessor in
 //! the pointer. An upload that is closed and in no such manifest is therefore garbage for good.
+//!
+//! That holds within one history. A clone shares the older objects, so nothing is deleted once one has been found (I23).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,11 +12,14 @@ use std::time::Duration;
 use bequest_recovery::archive::Archive;
 use bequest_recovery::backoff::Backoff;
 use bequest_recovery::catalog::Extent;
+use bequest_recovery::claims::Claim;
 use bequest_recovery::keeper::{Outcome, Urgency};
 use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::planted;
+use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{DELETE_NAMES_MAX, Reply, Request};
 
+use super::claimant::Claimant;
 use crate::replica::Now;
 use crate::replica::context::{Context, RoleCall, StorePurpose};
 use crate::replica::group::protocol::state::Protocol;
@@ -27,6 +32,8 @@ const FULL_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delay grows while deletions fail, because each retry lists all objects.
 const DELETE_RETRY: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(60));
+/// A listing is not atomic, so a clone could miss both a new claim and the last one if that were deleted at once.
+const CLAIMS_KEPT: usize = 2;
 
 /// What a leader knows at one moment about the uploads that it must keep.
 #[derive(Debug)]
@@ -38,11 +45,13 @@ pub(super) struct Keep {
     pub(super) needed: BTreeMap<UploadId, u32>,
     /// The extents of the newest manifest.
     pub(super) published: Vec<Extent>,
+    /// A clone is known, so nothing is garbage. Nor is anything evidence, because the store may be reclaimed meanwhile.
+    pub(super) is_shared: bool,
 }
 
 impl Keep {
-    /// Records the published objects that the listing lacks, and returns the garbage in it.
-    fn examine(&self, protocol: &mut Protocol, names: &BTreeSet<ObjectName>) -> Vec<ObjectName> {
+    /// Records the published objects that the listing lacks.
+    fn find_missing(&self, protocol: &mut Protocol, names: &BTreeSet<ObjectName>) {
         let group = protocol.info.uuid();
         // The published objects were stored before the listing began, so the listing must have them.
         for extent in &self.published {
@@ -50,7 +59,13 @@ impl Keep {
                 protocol.snapshots.mark_bad(BadObject { name, what: "object missing".to_owned() });
             }
         }
-        names.iter().filter(|name| name.group == group && self.is_garbage(name)).copied().collect()
+    }
+
+    fn garbage(&self, group: Uuid, names: &BTreeSet<ObjectName>) -> Vec<ObjectName> {
+        let own = names.iter().filter(|name| name.group == group);
+        let claims: BTreeSet<_> = own.clone().filter_map(Claim::of_object).collect();
+        let old_claims = claims.into_iter().rev().skip(CLAIMS_KEPT).map(|claim| claim.object(group));
+        own.filter(|name| self.is_garbage(name)).copied().chain(old_claims).collect()
     }
 
     /// Whether an object is not needed, and its upload is closed. An upload of a higher term never counts as garbage: it belongs to a
@@ -138,11 +153,24 @@ impl Collector {
         self.has_garbage = false;
     }
 
-    pub(super) fn reply(&mut self, protocol: &mut Protocol, cx: &mut Context<'_>, archive: &Archive, reply: Reply) {
+    pub(super) fn reply(
+        &mut self,
+        protocol: &mut Protocol,
+        cx: &mut Context<'_>,
+        archive: &Archive,
+        claimant: &mut Claimant,
+        reply: Reply,
+    ) {
         let state = std::mem::replace(&mut self.state, State::Waiting(cx.now + INTERVAL));
         match (state, reply) {
             (State::Listing(keep), Reply::Names(names)) => {
-                let garbage = keep.examine(protocol, &names.into_iter().collect());
+                let names = BTreeSet::from_iter(names);
+                keep.find_missing(protocol, &names);
+                if !keep.is_shared {
+                    claimant.examine(cx.now, &names);
+                }
+                let may_delete = !keep.is_shared && claimant.allows_deletion();
+                let garbage = if may_delete { keep.garbage(protocol.info.uuid(), &names) } else { Vec::new() };
                 if garbage.is_empty() || planted!(CollectionUnconfirmed) {
                     self.delete(protocol, cx, garbage);
                 } else {

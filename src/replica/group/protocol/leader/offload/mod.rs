@@ -41,6 +41,7 @@
 //! | `skips_log` | The store has had no room for the log. | The next manifest extends no catalog. The status reports it. |
 //! | `has_made_room` | This leader has found the store full. | While the catalog has no fallback, the log waits for a smaller snapshot. |
 
+mod claimant;
 mod collector;
 mod full_store;
 mod held_log;
@@ -72,6 +73,7 @@ use crate::replica::group::protocol::stored::snapshots::BadObject;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::{Notice, Relief, SnapshotCause, first_cause};
 use crate::replica::{Effect, GroupEffect, MachineEffect, MachineEvent, Now};
+use claimant::Claimant;
 use collector::{Collector, Keep};
 use full_store::{FullStore, Shortage};
 use held_log::{HeldLog, held_extents};
@@ -119,6 +121,7 @@ pub(super) struct Offloader {
     /// The highest index of such a manifest. A late request could replace another manifest of the same index.
     attempted: u64,
     held_log: HeldLog,
+    claimant: Claimant,
     collector: Collector,
     verifier: Verifier,
     /// Describes an unreadable object that the newest or the previous manifest names.
@@ -159,6 +162,7 @@ impl Offloader {
             maybe_published: BTreeSet::new(),
             attempted: 0,
             held_log: HeldLog::default(),
+            claimant: Claimant::new(ballot),
             collector: Collector::new(),
             verifier: Verifier::new(now, ballot.nonce),
             corruption: None,
@@ -303,11 +307,16 @@ impl Offloader {
         if let Some(catalog) = archive.catalog() {
             self.verifier.advance(&mut shared.protocol, cx, catalog);
         }
-        if archive.idle() && self.collector.is_due(cx.now) {
+        if archive.idle() {
+            self.claimant.advance(&shared.protocol, cx);
+        }
+        if archive.idle() && self.claimant.is_ready() && self.collector.is_due(cx.now) {
             let published = archive.catalog().into_iter().flat_map(Catalog::extents).copied().collect();
             match self.needed(archive) {
                 Some(needed) => {
-                    self.collector.list(&shared.protocol, cx, Keep { next: self.next_upload, needed, published });
+                    let is_shared = !self.claimant.allows_deletion();
+                    let keep = Keep { next: self.next_upload, needed, published, is_shared };
+                    self.collector.list(&shared.protocol, cx, keep);
                 }
                 None => self.collector.skip(cx.now),
             }
@@ -349,6 +358,10 @@ impl Offloader {
         // A refused pack waits for a successful probe.
         let refused_at = pack_failed_at.map(|at| at.max(shared.health.store_probe().failed_at().unwrap_or(at)));
         if !self.full_store.judge(shared, cx, refused_at) || self.is_stale || !self.collector.is_done() {
+            return None;
+        }
+        // Giving something up makes no room unless its objects are deleted.
+        if !self.claimant.allows_deletion() {
             return None;
         }
         self.collector.expedite(cx.now);
@@ -458,6 +471,7 @@ impl Offloader {
         self.log = None;
         self.skips_log = None;
         self.needs = Needs::default();
+        self.claimant.published();
         self.pointer_written();
     }
 
@@ -532,6 +546,10 @@ impl Offloader {
             }
             return false;
         }
+        if purpose == StorePurpose::Claim {
+            self.claimant.reply(cx.now, &reply);
+            return false;
+        }
         if purpose == StorePurpose::TestDelete {
             self.full_store.reply(cx.now, &reply);
             return false;
@@ -541,7 +559,7 @@ impl Offloader {
             self.expedite(cx.now);
         }
         let StorePurpose::Put { upload, pack } = purpose else {
-            self.collector.reply(&mut shared.protocol, cx, archive, reply);
+            self.collector.reply(&mut shared.protocol, cx, archive, &mut self.claimant, reply);
             if purpose == StorePurpose::List {
                 self.is_stale = true;
             }
@@ -565,11 +583,25 @@ impl Offloader {
 
     pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
         let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.wake_at(now));
-        [self.verifier.due_at(), self.due_at, snapshot].into_iter().flatten().filter(|at| *at > now).min()
+        let timers = [self.verifier.due_at(), self.claimant.wake_at(), self.due_at, snapshot];
+        timers.into_iter().flatten().filter(|at| *at > now).min()
     }
 
     pub(super) fn collection_outcome(&mut self, protocol: &Protocol, cx: &mut Context<'_>, outcome: &Outcome) {
         self.collector.confirmation(protocol, cx, outcome);
+    }
+
+    pub(super) fn claim_outcome(&mut self, protocol: &Protocol, cx: &mut Context<'_>, outcome: Outcome) {
+        let was_shared = self.sharing().is_some();
+        self.claimant.outcome(protocol, cx, outcome);
+        if was_shared && self.sharing().is_none() {
+            self.collector.packs_abandoned();
+        }
+    }
+
+    /// A text for the status if a clone has written to the store.
+    pub(super) fn sharing(&self) -> Option<&str> {
+        self.claimant.warning()
     }
 
     /// Whether nothing needs a timer. An idle leader still ticks when it polls the ballot.
@@ -579,7 +611,7 @@ impl Offloader {
 
     /// Why requests to the store fail.
     pub(super) fn store_problem(&self) -> Option<&str> {
-        self.upload_problem().or(self.collector.problem()).or(self.skips_log.as_deref())
+        self.upload_problem().or(self.collector.problem()).or(self.claimant.problem()).or(self.skips_log.as_deref())
     }
 
     fn upload_problem(&self) -> Option<&str> {
