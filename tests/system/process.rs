@@ -7,6 +7,7 @@ mod append_failures;
 mod audit;
 mod backwards;
 mod callers;
+mod clones;
 mod disk;
 mod ensemble;
 mod forwarding;

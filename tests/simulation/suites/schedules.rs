@@ -10,6 +10,7 @@ mod backup;
 mod balancer;
 mod busy;
 mod cap;
+mod clones;
 mod copies;
 mod elections;
 mod engines;
@@ -73,6 +74,11 @@ schedules! {
     incarnations::a_heartbeat_due_as_a_new_incarnation_links_commits_nothing,
     incarnations::a_term_without_a_ballot_is_ignored,
     incarnations::a_leader_repeats_only_what_may_be_lost,
+    clones::a_process_that_answers_through_zookeeper_keeps_its_id,
+    clones::a_restart_on_the_same_host_waits_for_no_session,
+    clones::a_replacement_on_another_host_starts_once_the_session_has_ended,
+    clones::a_clone_deletes_no_object_of_the_original,
+    clones::claims_do_not_pile_up,
     reads::a_read_sees_what_was_replayed,
     reads::a_read_is_not_confirmed_by_an_earlier_request,
     reads::a_deposed_leader_answers_nothing_as_done,
