@@ -50,8 +50,8 @@ impl StoredClaims {
         self.claims.foreign.or_else(|| listed.into_iter().copied().find(|name| self.is_foreign(name)))
     }
 
-    /// Forgets the object that a leader has found. Does nothing if the record has changed since it was read, so the
-    /// caller must read it again.
+    /// Forgets the object that a leader has found. Does nothing if the record or the ballot has changed since they were
+    /// read, so the caller must read them again.
     ///
     /// # Errors
     /// If ZooKeeper refuses or does not answer.
@@ -61,6 +61,6 @@ impl StoredClaims {
         }
         let data = self.claims.encode_for(self.view.uuid);
         let write = Op::Set { path: self.view.paths().claims(), data, version: self.version };
-        transact(zk, &[self.view.check_anchor(), write]).await.map(drop)
+        transact(zk, &[self.view.check_ballot(), write, self.view.check_anchor()]).await.map(drop)
     }
 }

@@ -621,7 +621,7 @@ impl World {
         }
         let status = &update.status;
         self.check_no_divergence(pid, status);
-        let has_one_history = self.rollback.is_none();
+        let has_one_history = self.rollback.is_none() && !self.store.has_clone;
         let finds_clone = status.reason.contains("a clone of this group");
         assert!(!(has_one_history && finds_clone), "I23: {pid:?} finds a clone that no fault made: {}", status.reason);
         let expects_damage = self.expects_stops;

@@ -45,6 +45,8 @@ pub struct Store {
     /// How often an outage has refused each pack.
     pub refusals: BTreeMap<ObjectName, u64>,
     pub setup: Misconfiguration,
+    /// A clone of the group has written to the store.
+    pub has_clone: bool,
     /// When damage last left the group without a complete set of objects.
     pub unrecoverable_at: Option<Micros>,
 }

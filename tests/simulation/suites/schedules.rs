@@ -269,6 +269,7 @@ schedules! {
     full_store::the_log_leaves_the_last_room_to_a_slower_snapshot,
     full_store::the_fallback_goes_only_when_writes_would_stop,
     full_store::a_store_that_refuses_uploads_for_another_reason_keeps_the_fallback,
+    full_store::no_room_is_made_in_a_shared_store_until_it_is_reclaimed,
     full_store::room_is_made_whenever_the_leader_dies_or_loses_its_connection,
     full_store::a_replay_limit_holds_without_a_further_write,
     full_store::a_follower_reports_that_it_cannot_read_what_is_published,

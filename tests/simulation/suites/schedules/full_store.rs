@@ -2,12 +2,18 @@
 
 use bequest::ReasonCode;
 use bequest::unstable::replica::status::ReplicaRole;
+use bequest_recovery::admin::StoredClaims;
 use bequest_recovery::catalog::total_bytes;
+use bequest_recovery::claims::Claim;
+use bequest_recovery::pack::Pack;
+use bequest_recovery::record::Ballot;
 use bequest_recovery::store::Request;
 
 use super::store::STORED;
 use super::{Stage, stage};
+use crate::environment::admin::call::Call;
 use crate::environment::apply_thread::Job;
+use crate::environment::bootstrap;
 use crate::environment::store::Damage;
 use crate::environment::world::SimEvent;
 use crate::faults::misconfiguration::Mistake;
@@ -215,6 +221,36 @@ pub fn a_store_that_refuses_uploads_for_another_reason_keeps_the_fallback() {
         }
         stage.play("pass 60s");
         assert_eq!(stage.0.published_objects(0), published);
+        stage.must_be_reborn();
+    });
+}
+
+pub fn no_room_is_made_in_a_shared_store_until_it_is_reclaimed() {
+    stage(&ROOMY, |stage| {
+        stage.start_with_store();
+        let uuid = stage.0.groups[0].mirror.uuid;
+        let foreign = Claim::start(&Ballot { term: 9, ..Ballot::default() }).next(false).object(uuid);
+        stage.0.store.has_clone = true;
+        stage.0.store.bucket.execute(&Request::Put(foreign, Pack::Chunks(vec!["claim".into()])));
+        stage.write_until(1, "the clone is found", |stage| stage.reason_code(1) == Some(ReasonCode::StoreShared));
+        stage.play("pass 5s");
+        let published = stage.0.published_objects(0);
+        let deleted = stage.0.store.condemned.len();
+        stage.fill_store();
+        while stage.count("busy") == 0 {
+            stage.overwrite();
+        }
+        stage.play("pass 60s");
+        assert_eq!((stage.0.published_objects(0), stage.0.store.condemned.len()), (published, deleted), "I23");
+
+        stage.0.store.bucket.execute(&Request::Delete(vec![foreign]));
+        let reclaim = Call::new(async move |zk| {
+            StoredClaims::read(zk, &bootstrap::name(0), uuid).await?.forget_evidence(zk).await
+        });
+        reclaim.complete(&mut stage.0.zoo).expect("ZooKeeper serves");
+        stage.must_write(100);
+        assert_eq!(stage.term(), 1);
+        stage.0.store.setup.quota = None;
         stage.must_be_reborn();
     });
 }
