@@ -9,6 +9,7 @@
 
 mod access;
 mod challenge;
+mod claims;
 mod deletion;
 mod error;
 mod kind;
@@ -23,6 +24,7 @@ mod view;
 
 pub use access::{access, exposed_nodes, seen_access, set_access};
 pub use challenge::Challenge;
+pub use claims::StoredClaims;
 pub use deletion::{delete_if_unchanged, release_store, reuse_name};
 pub use error::{AdminError, limit_remedy};
 pub use kind::{StoredKind, replace_kind, stored_kind};

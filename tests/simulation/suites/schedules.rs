@@ -10,6 +10,7 @@ mod backup;
 mod balancer;
 mod busy;
 mod cap;
+mod clones;
 mod copies;
 mod elections;
 mod engines;
@@ -74,6 +75,11 @@ schedules! {
     incarnations::a_heartbeat_due_as_a_new_incarnation_links_commits_nothing,
     incarnations::a_term_without_a_ballot_is_ignored,
     incarnations::a_leader_repeats_only_what_may_be_lost,
+    clones::a_process_that_answers_through_zookeeper_keeps_its_id,
+    clones::a_restart_on_the_same_host_waits_for_no_session,
+    clones::a_replacement_on_another_host_starts_once_the_session_has_ended,
+    clones::a_clone_deletes_no_object_of_the_original,
+    clones::claims_do_not_pile_up,
     reads::a_read_sees_what_was_replayed,
     reads::a_read_is_not_confirmed_by_an_earlier_request,
     reads::a_deposed_leader_answers_nothing_as_done,
@@ -268,6 +274,7 @@ schedules! {
     full_store::the_log_leaves_the_last_room_to_a_slower_snapshot,
     full_store::the_fallback_goes_only_when_writes_would_stop,
     full_store::a_store_that_refuses_uploads_for_another_reason_keeps_the_fallback,
+    full_store::no_room_is_made_in_a_shared_store_until_it_is_reclaimed,
     full_store::room_is_made_whenever_the_leader_dies_or_loses_its_connection,
     full_store::a_replay_limit_holds_without_a_further_write,
     full_store::a_follower_reports_that_it_cannot_read_what_is_published,
