@@ -1,13 +1,10 @@
-//! An administrator's liveness probe, which tells a running node from a dead one whose session has yet to expire.
+//! An administrator's liveness probe, which distinguishes a running node from a dead one whose session has yet to expire.
 
 use super::error::AdminError;
 use super::transport::{Transport, get, transact};
-use crate::format::path;
+use crate::format::path::{self, OUTSIDER};
 use crate::format::record::{self, Answer, FORMAT, Uuid};
 use crate::zk::keeper::Op;
-
-/// The id under which an administrator asks. No node has it.
-const ASKER: u64 = 0;
 
 /// A probe that has been written below a node's registration.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +24,7 @@ impl Challenge {
         let uuid = Uuid([0; 16]).to_bytes();
         let data = record::seal(&record::Challenge { format: FORMAT, uuid, nonce, ..Default::default() });
         // A conflict leaves the probe without an answer, which proves nothing.
-        let _ = transact(zk, &[Op::Create { path: path::challenge(node, ASKER), data, ephemeral: true }]).await?;
+        let _ = transact(zk, &[Op::Create { path: path::challenge(node, OUTSIDER), data, ephemeral: true }]).await?;
         Ok(probe)
     }
 
@@ -36,7 +33,7 @@ impl Challenge {
     /// # Errors
     /// If ZooKeeper refuses or does not answer.
     pub async fn is_running(self, zk: &impl Transport) -> Result<Option<bool>, AdminError> {
-        let answer = get(zk, &path::answer(self.node, ASKER)).await?;
+        let answer = get(zk, &path::answer(self.node, OUTSIDER)).await?;
         let answer = answer.and_then(|(bytes, _)| record::open::<Answer>(&bytes, None).ok());
         if answer.is_some_and(|answer| answer.nonce == self.nonce) {
             return Ok(Some(true));
@@ -49,7 +46,7 @@ impl Challenge {
     /// # Errors
     /// If ZooKeeper refuses or does not answer.
     pub async fn remove(self, zk: &impl Transport) -> Result<(), AdminError> {
-        for path in [path::challenge(self.node, ASKER), path::answer(self.node, ASKER)] {
+        for path in [path::challenge(self.node, OUTSIDER), path::answer(self.node, OUTSIDER)] {
             let _ = transact(zk, &[Op::Delete { path, version: None }]).await?;
         }
         Ok(())

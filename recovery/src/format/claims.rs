@@ -1,4 +1,4 @@
-//! *Claims*, by which a group tells its own objects in a snapshot store from those of a clone.
+//! *Claims*, by which a group distinguishes its own objects in a snapshot store from those of a clone.
 //!
 //! A clone of ZooKeeper's data has the group's UUID and its store. Each leader therefore keeps storing small objects,
 //! its claims, and records each of them in ZooKeeper first. A claim that the record lacks was made with another

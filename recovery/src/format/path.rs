@@ -11,6 +11,8 @@ pub const BUCKET_SEGMENTS: u64 = 256;
 pub const NODES: &str = "/nodes";
 /// Parent of the groups.
 pub const GROUPS: &str = "/groups";
+/// The id under which an administrator or a starting process writes a liveness probe. No node has it.
+pub const OUTSIDER: u64 = 0;
 
 /// A node's registration.
 pub fn node(node: u64) -> String {

@@ -320,7 +320,7 @@ records! {
         /// Whether the process has a client port or a ZooKeeper session that a closed cluster does not allow.
         #[prost(bool, tag = "11")]
         is_exposed: bool,
-        /// The locks that the process holds on its host. Whoever holds one of them later knows that it has ended.
+        /// The locks that the process holds on its host. A process that holds one of them later knows that it has ended.
         #[prost(fixed64, repeated, tag = "12")]
         host_locks: Vec<u64>,
     }

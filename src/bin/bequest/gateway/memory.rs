@@ -1,6 +1,6 @@
 //! Keeps the gateway's group in a file, so that a restart does not make it serve whichever group answers first.
 //!
-//! The file is named after `--listen`, which tells the gateways of one host apart. It applies for as long as `--group`
+//! The file is named after `--listen`, which distinguishes the gateways of one host. It applies for as long as `--group`
 //! and at least one endpoint stay the same: replacing a node keeps it, and pointing the gateway elsewhere does not.
 
 use std::fs::{DirBuilder, File};
@@ -73,7 +73,7 @@ impl Memory {
                 memory.record = Some(record);
             }
             Some(record) => {
-                tracing::warn!(uuid = record.uuid, "forgetting a group: --group or all endpoints have changed")
+                tracing::warn!(uuid = record.uuid, "forgetting a group: --group or all endpoints have changed");
             }
             None => {}
         }

@@ -4,15 +4,13 @@
 //! the `live` znode is gone. One request is in flight at a time.
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Reply, Request, SessionNumber, Urgency};
-use bequest_recovery::path;
+use bequest_recovery::path::{self, OUTSIDER};
 use bequest_recovery::record::{self, Answer, Challenge, FORMAT, Uuid};
 use bytes::Bytes;
 
 use crate::replica::context::{Context, Owner, RegistryCall, hint};
 use crate::replica::{Effect, NodeEffect, Now};
 
-/// The ID under which a starting process asks. No node has it.
-const CHALLENGER: u64 = 0;
 /// A `live` znode that outlasts this many session timeouts without an answer is ignored. It is only a hint, and must
 /// not keep a node from starting for good.
 const SESSION_TIMEOUTS_MAX: u32 = 2;
@@ -62,7 +60,7 @@ impl Predecessor {
 
     pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
         if self.wake_at().is_some_and(|at| at <= cx.now) {
-            let path = path::answer(cx.config.node.0, CHALLENGER);
+            let path = path::answer(cx.config.node.0, OUTSIDER);
             self.send(cx, Step::ReadingAnswer, Request::Get { path, watch: false });
         }
     }
@@ -77,7 +75,7 @@ impl Predecessor {
             (Step::FindingSession, Outcome::Ok(Reply::Stat(Some(_)))) if !is_overdue => self.ask(cx, self.asked > 0),
             (Step::FindingSession, Outcome::Ok(_)) if self.asked == 0 => return Some(Fate::Gone),
             (Step::FindingSession, Outcome::Ok(_)) => {
-                self.clean_up(cx, Fate::Gone, [path::challenge(node, CHALLENGER)]);
+                self.clean_up(cx, Fate::Gone, [path::challenge(node, OUTSIDER)]);
             }
             (Step::Asking { .. }, Outcome::Ok(_)) => {
                 if self.asked == 0 {
@@ -91,7 +89,7 @@ impl Predecessor {
                 _ => self.wait(cx),
             },
             (Step::ReadingAnswer, Outcome::Ok(Reply::Data(Some((bytes, _))))) if self.is_answer(&bytes) => {
-                self.clean_up(cx, Fate::Running, [path::challenge(node, CHALLENGER), path::answer(node, CHALLENGER)]);
+                self.clean_up(cx, Fate::Running, [path::challenge(node, OUTSIDER), path::answer(node, OUTSIDER)]);
             }
             (Step::ReadingAnswer, Outcome::Ok(_)) => self.find_session(cx),
             _ => return Some(Fate::Unknown),
@@ -109,7 +107,7 @@ impl Predecessor {
         let nonce = self.first_nonce.wrapping_add(self.asked.into());
         let uuid = Uuid([0; 16]).to_bytes();
         let challenge = Challenge { format: FORMAT, uuid, nonce, incarnation: self.incarnation, doubts: Vec::new() };
-        let request = hint::put(path::challenge(cx.config.node.0, CHALLENGER), record::seal(&challenge), replace);
+        let request = hint::put(path::challenge(cx.config.node.0, OUTSIDER), record::seal(&challenge), replace);
         self.send(cx, Step::Asking { replace }, request);
     }
 
