@@ -25,7 +25,7 @@ mod view;
 pub use access::{access, exposed_nodes, seen_access, set_access};
 pub use challenge::Challenge;
 pub use claims::StoredClaims;
-pub use deletion::{delete_if_unchanged, release_store, reuse_name};
+pub use deletion::{change_if_unchanged, name_successor, release_store, reuse_name};
 pub use error::{AdminError, limit_remedy};
 pub use kind::{StoredKind, replace_kind, stored_kind};
 pub use migration::{MoveProgress, move_progress};

@@ -411,12 +411,12 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
                 Ok(Attempt::Snapshot(Defect::znode(path, index, what)))
             }
             End::Damaged { path, index, what, snapshot: false } => Ok(Attempt::Wal(Defect::znode(path, index, what))),
-            End::Behind { found } if self.read.as_ref().is_some_and(|read| read.end != read.wal_base) => {
+            End::Behind { found, .. } if self.read.as_ref().is_some_and(|read| read.end != read.wal_base) => {
                 rolled_back(found.index + 1)
             }
             // The snapshot is all that remains.
             End::Behind { .. } if self.lost_end.is_some() => Ok(Attempt::Complete),
-            End::Behind { found } => Ok(Attempt::Wal(in_wal(found.index + 1, "the WAL ends before the snapshot"))),
+            End::Behind { found, .. } => Ok(Attempt::Wal(in_wal(found.index + 1, "the WAL ends before the snapshot"))),
             End::Diverged { index } => rolled_back(index),
             End::Denied { path } => Err(AdminError::Refused { path, reason: Reason::NoAuth }.into()),
         }

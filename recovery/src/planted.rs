@@ -191,6 +191,7 @@ mod chosen {
         AnySnapshotIsFresh: "a rebuild accepts the leader's answer to an earlier request",
         RebuildKeepsTheState: "a rebuild takes the shortest route through the store, which keeps the state",
         RollbackIsKeptSecret: "a replica that finds ZooKeeper rolled back stops, and lets its peers serve on",
+        OneServerProvesARollback: "a replica retires its group because its own ZooKeeper server lacks a segment",
         RetiredGroupIsServed: "a replica takes the ballot of a retired group",
         RebuildSurvivesItsSeal: "a rebuild goes on although its node takes over",
         BacklogOutOfOrder: "proposals overtake each other while they wait for the rate cap",

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, AdminError, Change, GroupView, Transport};
+use bequest_recovery::history::{Cause, Rollback};
 use bequest_recovery::keeper::{Fault, Op, Outcome, Reason, Reply, Request};
 use bequest_recovery::path::{GroupPaths, NODES};
 use bequest_recovery::record::{self, Genesis, Uuid};
@@ -121,6 +122,19 @@ pub(super) fn check_membership(view: &GroupView, node: u64, stored: Option<Uuid>
         Some(local) if local == view.uuid => Err(GroupError::Removed { node, members }),
         Some(local) => Err(GroupError::OtherGroup { name: view.name.clone(), local, found: view.uuid }),
     }
+}
+
+/// Retires a group that a rollback has brought back in place of a later one. Returns the error to fail the join with.
+pub(super) async fn retire_rolled_back(requester: &Requester, view: &GroupView, evidence: Rollback) -> GroupError {
+    let error =
+        GroupError::WentBackwards { what: "restore", seen: evidence.seen.clone(), found: evidence.found.clone() };
+    let change = Change::Retire(view.uuid, Box::new(Cause::Rollback(evidence)));
+    if view.ballot.heeds_rollbacks()
+        && let Err(error) = Box::pin(admin::change(requester, &view.name, &change, rand::random())).await
+    {
+        tracing::error!(group = view.name, %error, "cannot retire a group that was rolled back");
+    }
+    error
 }
 
 /// Raises a group that is stored at level 1, before its replica starts. That fences the leader, which may run at level 1.

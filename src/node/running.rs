@@ -278,13 +278,23 @@ impl Node {
         let Some(view) = view else { return Ok((uuid, genesis)) };
         let stored = self.cleaner.stored(name);
         // Such a join fails later, with the more general mistake, and must change nothing.
-        if view.is_recreated || stored.is_some_and(|local| local != uuid) {
+        if view.is_recreated {
             return Ok((uuid, genesis));
         }
         let served = ServedFile::new(&self.settings.data_dir, name);
         let ballot = view.ballot.clone();
-        let admitted = runtime::spawn_blocking(move || served.admit(&ballot)).await;
-        admitted.map_err(|error| JoinError::Thread { message: error.to_string() })??;
+        let no_thread = |error: tokio::task::JoinError| JoinError::Thread { message: error.to_string() };
+        if let Some(local) = stored.filter(|local| *local != uuid) {
+            let node = self.id();
+            return match runtime::spawn_blocking(move || served.rollback(local, &ballot, node))
+                .await
+                .map_err(no_thread)?
+            {
+                Some(evidence) => Err(cluster::retire_rolled_back(&self.requester, &view, evidence).await.into()),
+                None => Ok((uuid, genesis)),
+            };
+        }
+        runtime::spawn_blocking(move || served.admit(&ballot)).await.map_err(no_thread)??;
         if let Some(kind) = runs.kind() {
             let joiner = Joiner { kind, is_typed: runs.is_typed(), has_log: stored.is_some() };
             kind::admit(&self.requester, &self.settings.credentials, &view, joiner).await?;

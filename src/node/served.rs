@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use bequest_recovery::history::{Conflict, Served};
+use bequest_recovery::history::{Conflict, Rollback, Served};
 use bequest_recovery::record::{self, Ballot, Uuid};
 use tempfile::NamedTempFile;
 
@@ -32,11 +32,23 @@ impl ServedFile {
         {
             return Err(self.refusal(conflict, served.epoch, joined.epoch));
         }
-        let is_newer = served.is_none_or(|served| served.uuid != joined.uuid && served.epoch <= joined.epoch);
+        let is_newer = served.is_none_or(|served| {
+            served.uuid != joined.uuid && (served.origin != joined.origin || served.epoch < joined.epoch)
+        });
         if is_newer && ballot.copied_origin().is_none() {
             self.write(&joined).map_err(|error| self.failed(&error))?;
         }
         Ok(())
+    }
+
+    /// Returns the evidence of a rollback, if the node's data is of the recorded group `stored` but its cluster shows an
+    /// earlier group with this ballot.
+    pub(super) fn rollback(&self, stored: Uuid, ballot: &Ballot, node: u64) -> Option<Rollback> {
+        let served = self.read().ok()??;
+        if served.uuid != stored.0[..] {
+            return None;
+        }
+        served.rollback(ballot, node)
     }
 
     /// Forgets a deleted group, unless it has used an epoch.
@@ -92,7 +104,7 @@ impl ServedFile {
             ),
             Conflict::Replaced => format!(
                 "this node has served the group that replaced it, in epoch {served}; check the ZooKeeper address, and run \
-                 `bequest group retire` at the old one"
+                 `bequest group retire` at the one that is not to serve"
             ),
         };
         GroupError::SecondHistory { name: self.name.clone(), cause, path: self.path() }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, Change, MoveProgress};
 pub(super) use bequest_recovery::admin::{AdminError, MemberInfo};
+use bequest_recovery::history::Cause;
 use bequest_recovery::kind::GroupKind;
 use bequest_recovery::record::{Limits, Uuid};
 use bequest_recovery::store::Location;
@@ -356,14 +357,14 @@ impl Admin {
     /// Keeps every node from serving a group, once this returns. Its data stays, and can still be backed up.
     ///
     /// Replicas stop with [`GroupError::Retired`](crate::GroupError::Retired) and keep their data, and joins fail with it.
-    /// A [restore](crate::backup::RestoreJob) or a [move](crate::backup::MoveJob) retires the group that it replaces, so call
-    /// this only if that group could not be reached then.
+    /// A [restore](crate::backup::RestoreJob) or a [move](crate::backup::MoveJob) retires the group that it replaces by
+    /// itself.
     ///
     /// # Errors
     /// If the group has been deleted.
     pub async fn retire(&self, name: &str) -> Result<bool, AdminError> {
         let GroupInfo { uuid, .. } = self.group(name).await?;
-        self.change(name, Change::Retire(uuid, None)).await
+        self.change(name, Change::Retire(uuid, Box::new(Cause::Operator))).await
     }
 
     /// Ends a group's [retirement](Self::retire), so that its nodes can join it again. A group that has replaced it is retired
@@ -377,6 +378,8 @@ impl Admin {
 
     /// Like [`reinstate`](Self::reinstate), although the group may lack acknowledged writes. **It then issues fencing tokens
     /// that are not above theirs.** A restore of its backup with a new epoch avoids that.
+    ///
+    /// After a rollback, a node with evidence of it needs an empty data directory, and no node retires the group again.
     ///
     /// # Errors
     /// If the group has been deleted, or the cluster of the group that replaced it refuses the retirement.

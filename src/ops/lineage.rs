@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use bequest_recovery::address::Address;
+use bequest_recovery::address::{self, Address};
 use bequest_recovery::admin::{self, AdminError, Change, GroupView};
-use bequest_recovery::history::Successor;
+use bequest_recovery::history::{Cause, Successor};
 use bequest_recovery::record::Uuid;
 
 use super::admin::Admin;
@@ -18,12 +18,30 @@ const GROUPS_MAX: usize = 64;
 /// Opens sessions with the clusters that a backup or a ballot names.
 pub(super) struct Dialler<'a> {
     /// Handles whose servers and credentials serve for every cluster on their ensembles.
-    pub(super) known: Vec<&'a Admin>,
+    known: Vec<&'a Admin>,
     /// The credentials for any other ensemble.
-    pub(super) credentials: Credentials,
+    credentials: Credentials,
+    login: Option<address::Credentials>,
 }
 
-impl Dialler<'_> {
+impl<'a> Dialler<'a> {
+    /// Returns a dialler for addresses from the cluster of `admin`, whose znodes are trusted. It lends them its passwords.
+    pub(super) fn trusting(admin: &'a Admin) -> Self {
+        let login = admin.address.as_ref().and_then(|address| address.credentials.clone());
+        Self { known: vec![admin], credentials: admin.connection.credentials().clone(), login }
+    }
+
+    /// Returns a dialler for addresses from a file. It sends passwords only to the ensemble of `admin`.
+    pub(super) fn wary(admin: &'a Admin) -> Self {
+        Self { known: vec![admin], credentials: admin.connection.credentials().without_passwords(), login: None }
+    }
+
+    /// Adds an ensemble that has its own credentials.
+    pub(super) fn knowing(mut self, admin: &'a Admin) -> Self {
+        self.known.push(admin);
+        self
+    }
+
     /// Returns `None` if `address` is none, as that of an in-process ZooKeeper.
     pub(super) fn dial(&self, address: &str) -> Option<Admin> {
         let address: Address = address.parse().ok()?;
@@ -34,7 +52,7 @@ impl Dialler<'_> {
                 return Some(Admin::open(address, admin.connection.credentials()));
             }
         }
-        Some(Admin::open(address, &self.credentials))
+        Some(Admin::open(Address { credentials: self.login.clone(), ..address }, &self.credentials))
     }
 }
 
@@ -43,12 +61,22 @@ pub(super) struct Found {
     pub(super) view: GroupView,
 }
 
+impl Found {
+    /// Returns whether a node could lead the group now.
+    pub(super) fn may_serve(&self) -> bool {
+        let ballot = &self.view.ballot;
+        !ballot.is_deleted() && !ballot.is_restoring() && ballot.retirement().is_none()
+    }
+}
+
 /// A group, followed by its successor, that group's successor, and so on.
 #[derive(Default)]
 pub(super) struct Lineage {
     pub(super) groups: Vec<Found>,
     /// The address of the next group, and the reason why it could not be read.
     pub(super) unread: Option<(String, AdminError)>,
+    /// [`retire`](Self::retire) has changed a group.
+    pub(super) is_changed: bool,
 }
 
 impl Lineage {
@@ -114,15 +142,31 @@ impl Lineage {
     pub(super) async fn retire(&mut self, start: usize, successor: &Successor) -> Result<(), AdminError> {
         for position in (start..self.groups.len()).rev() {
             let is_direct = self.is_latest(position, Uuid::from_slice(&successor.uuid));
+            let successor = Successor { is_direct, ..successor.clone() };
             let Found { admin, view } = &mut self.groups[position];
+            let zk = admin.connection.operation();
             if view.ballot.is_deleted() {
+                admin::name_successor(&zk, &view.name, view.uuid, &successor).await?;
                 continue;
             }
-            let successor = Box::new(Successor { is_direct, ..successor.clone() });
-            admin.change(&view.name, Change::Retire(view.uuid, Some(successor))).await?;
-            *view = admin::read(&admin.connection.operation(), &view.name).await?;
+            let change = Change::Retire(view.uuid, Box::new(Cause::Replacement(successor)));
+            self.is_changed |= admin.change(&view.name, change).await?;
+            *view = admin::read(&zk, &view.name).await?;
         }
         Ok(())
+    }
+
+    /// Retires each group unless its ballot has changed since it was read. Returns whether all are retired now.
+    pub(super) async fn retire_if_unchanged(&mut self) -> Result<bool, AdminError> {
+        for Found { admin, view } in self.groups.iter_mut().rev().filter(|found| found.may_serve()) {
+            let zk = admin.connection.operation();
+            admin::change_if_unchanged(&zk, view, &Change::Retire(view.uuid, Box::new(Cause::Operator))).await?;
+            *view = admin::read(&zk, &view.name).await?;
+            if view.ballot.retirement().is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 

@@ -28,8 +28,7 @@ pub(super) async fn reinstate(admin: &Admin, name: &str, later: LaterWrites) -> 
         refuse(cause.clone())?;
     }
     if view.ballot.replacement().is_some() {
-        // The successor's address is as trustworthy as the rest of this cluster's znodes.
-        let dialler = Dialler { known: vec![admin], credentials: admin.connection.credentials().clone() };
+        let dialler = Dialler::trusting(admin);
         let mut lineage = Lineage::read(admin.clone(), name, &dialler, None, |_, found| {
             found.ballot.origin() == view.ballot.origin()
         })

@@ -8,6 +8,10 @@ use bytes::Bytes;
 use super::rows::{Lifetime, Standing};
 use crate::placement::keys::{Key, Subject};
 
+/// A stale lease without keys may have taken a lock after the backup. A longer one is taken for the expiry time of data that
+/// has been rewritten, because it would block every lock for too long.
+const SESSION_TTL_SECONDS_MAX: i64 = 600;
+
 pub(super) struct Lease {
     pub(super) lifetime: Lifetime,
     pub(super) keys: BTreeSet<Bytes>,
@@ -63,7 +67,8 @@ impl Leases {
     /// Makes every lease stale. One that has other keys and no contender's is taken for an expiry time of data.
     pub(super) fn make_stale(&mut self) {
         for (id, Lease { lifetime, keys }) in self.by_id.iter_mut().filter(|(_, lease)| !lease.lifetime.is_stale()) {
-            if keys.is_empty() || keys.iter().any(|key| is_contender(key, *id)) {
+            let may_be_session = keys.is_empty() && lifetime.ttl_seconds <= SESSION_TTL_SECONDS_MAX;
+            if may_be_session || keys.iter().any(|key| is_contender(key, *id)) {
                 lifetime.standing = Standing::StaleContender;
                 self.stale_contenders.insert((lifetime.deadline, *id));
             } else {

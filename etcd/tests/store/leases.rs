@@ -160,6 +160,8 @@ fn locks_wait_for_stale_leases_that_may_hold_one_and_not_for_those_of_data() {
     for command in [grant(1, 100), grant(2, 200), put_leased("a/2", 2), grant(3, 3_600), put_leased("event", 3)] {
         replica.run(command);
     }
+    // Its keys have been rewritten with another lease.
+    replica.run(grant(4, 601));
     replica.lose_writes(1);
     for mut replica in restarted_and_restored(replica) {
         replica.tick(60 * SECOND);

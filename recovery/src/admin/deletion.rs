@@ -17,6 +17,7 @@ use super::transport::{Transport, children, get, refused_path, transact};
 use super::view::{ATTEMPTS_MAX, GroupView, read};
 use crate::format::configuration::Configuration;
 use crate::format::entry::Position;
+use crate::format::history::Successor;
 use crate::format::record::{self, Ballot, Uuid};
 use crate::genesis::{NewGroup, create_first_wal, create_pointer, first_ballot, first_term};
 use crate::planted;
@@ -95,13 +96,34 @@ fn create_empty(path: String) -> Op {
     Op::Create { path, data: Bytes::new(), ephemeral: false }
 }
 
-/// Writes the tombstone of a group without a leader, unless its ballot has changed since `view`. The caller must read
-/// the group again to learn the result.
+/// Makes a change, unless the ballot has changed since `view`. The caller must read the group again to learn the result.
 ///
 /// # Errors
-/// If the group has been deleted already, or ZooKeeper refuses or does not answer.
-pub async fn delete_if_unchanged(zk: &impl Transport, view: &GroupView) -> Result<(), AdminError> {
-    set_ballot(zk, view, &Change::Delete(view.uuid).apply(view, 0)?).await.map(drop)
+/// If the group does not allow the change, or ZooKeeper refuses or does not answer.
+pub async fn change_if_unchanged(zk: &impl Transport, view: &GroupView, change: &Change) -> Result<(), AdminError> {
+    set_ballot(zk, view, &change.apply(view, 0)?).await.map(drop)
+}
+
+/// Records the successor of the deleted group `uuid` in its tombstone, unless its name has been reused.
+///
+/// # Errors
+/// If the group has not been deleted, or ZooKeeper refuses or does not answer.
+pub async fn name_successor(
+    zk: &impl Transport,
+    name: &str,
+    uuid: Uuid,
+    successor: &Successor,
+) -> Result<(), AdminError> {
+    loop {
+        let view = read(zk, name).await?;
+        if view.uuid != uuid || view.ballot.successor() == Some(successor) {
+            return Ok(());
+        }
+        // The write below fences concurrent purges, which take that as proof that nothing is left.
+        purge(zk, &view).await?;
+        let config = Configuration { successor: Some(Box::new(successor.clone())), ..view.configuration() };
+        set_ballot(zk, &view, &view.ballot.clone().configured(config)).await?;
+    }
 }
 
 /// Replaces the ballot. Returns `false` if it has changed since `view`.

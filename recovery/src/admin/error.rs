@@ -73,13 +73,23 @@ pub enum AdminError {
     /// The group stays retired, because it may lack writes that clients have seen. Nothing was changed.
     #[error(
         "group stays retired: name={name}: {cause}; restore a backup with a new epoch instead. With --force it serves \
-         again without those writes, and repeats or lowers their fencing tokens"
+         again as it is, and may lack acknowledged writes and repeat their fencing tokens"
     )]
     LaterHistory {
         /// The name.
         name: String,
         /// The evidence of the later writes.
         cause: String,
+    },
+    /// A copy cannot replace its source, because it may have writes of its own, and its stale leases have run out.
+    #[error(
+        "the copy has served, and cannot replace its source: name={name}; restore to another path, or delete the copy with \
+         `bequest group delete` and restore with a higher epoch"
+    )]
+    #[non_exhaustive]
+    CopyHasServed {
+        /// The name.
+        name: String,
     },
     /// The group of this name is not the one that the call refers to.
     #[error(

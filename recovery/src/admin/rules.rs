@@ -3,7 +3,7 @@
 use super::error::AdminError;
 use super::view::GroupView;
 use crate::format::configuration::{MEMBERS_MAX, STATE_BYTES_MAX, is_node_id};
-use crate::format::history::{Retirement, Successor};
+use crate::format::history::Cause;
 use crate::format::record::{Ballot, Limits, Uuid};
 use crate::store::Location;
 
@@ -36,8 +36,8 @@ pub enum Change {
     Delete(Uuid),
     /// Lets the group compress its segments and chunks.
     Compress,
-    /// Keeps every node from serving the group, if it has this uuid. A restore also names the group's successor.
-    Retire(Uuid, Option<Box<Successor>>),
+    /// Keeps every node from serving the group, if it has this uuid.
+    Retire(Uuid, Box<Cause>),
     /// Ends the retirement of the group, if it has this uuid.
     Reinstate(Uuid),
     /// Records that the group with this uuid is no longer a copy, because its source has been retired.
@@ -67,8 +67,7 @@ impl Change {
         match self {
             Self::Delete(uuid) => view.ballot.has_tombstone(*uuid),
             _ if view.ballot.is_deleted() || self.uuid().is_some_and(|uuid| uuid != view.uuid) => false,
-            Self::Retire(_, None) => view.ballot.retirement().is_some(),
-            Self::Retire(_, Some(successor)) => view.ballot.replacement() == Some(successor),
+            Self::Retire(_, cause) => cause.is_recorded_in(&view.ballot),
             Self::Reinstate(_) => view.ballot.retirement().is_none(),
             Self::Promote(_) => view.ballot.copied_origin().is_none(),
             Self::Upgrade | Self::UpgradeToJoin => view.ballot.config.is_some(),
@@ -127,13 +126,12 @@ impl Change {
             }
             Self::MoveToStore(ref store) => config.snapshot_store = store.to_string(),
             Self::Compress => config.is_compressed = true,
-            Self::Retire(_, None) => config.retirement = Some(Box::default()),
-            Self::Retire(_, Some(ref successor)) => {
-                let rollback = config.retirement.and_then(|retirement| retirement.rollback);
-                config.retirement = Some(Box::new(Retirement { is_replaced: true, rollback }));
-                config.successor = Some(successor.clone());
+            Self::Retire(_, ref cause) => cause.record_in(&mut config),
+            Self::Reinstate(_) => {
+                config.has_accepted_rollback |= view.ballot.is_rolled_back();
+                config.retirement = None;
             }
-            Self::Reinstate(_) => config.retirement = None,
+            Self::Promote(_) if view.ballot.has_had_leader() => return Err(AdminError::CopyHasServed { name }),
             Self::Promote(_) => config.is_copy = false,
             Self::Delete(uuid) => {
                 // Nodes of every release must be able to read the tombstone.

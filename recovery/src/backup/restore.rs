@@ -23,7 +23,7 @@ use super::reader::{FileError, FileSummary};
 use super::tail::Tail;
 use super::upload::{self, Destination, Stop};
 use crate::admin::transport::{refused_path, transact};
-use crate::admin::{self, AdminError, GroupView, Transport};
+use crate::admin::{self, AdminError, Change, GroupView, Transport};
 use crate::export::{ObjectStore, StoreError};
 use crate::format::catalog::{Catalog, Extent};
 use crate::format::configuration::{Configuration, MEMBERS_MAX, STATE_BYTES_MAX, are_members};
@@ -85,6 +85,17 @@ pub enum RestoreError {
     Exists {
         /// The name.
         name: String,
+    },
+    /// The group that the restore is to replace denies access, or is not the backup's. Nothing was changed.
+    #[error(
+        "cannot retire the old group: address={address}: {cause}. If you have retired or deleted it yourself, pass \
+         --already-retired instead of --replaces"
+    )]
+    CannotRetire {
+        /// The address of its cluster.
+        address: String,
+        /// What is wrong, and the remedy.
+        cause: String,
     },
     /// A move would lose the writes that its group lacks. No node can serve the new group.
     #[error("group was not moved, because it may lack later writes: name={name}: {cause}")]
@@ -442,7 +453,7 @@ impl Plan {
                 }
                 _ if *id == group.config.restore_id[..ID_BYTES] => return Ok(view),
                 Some(found) if both_have_state_hash && found.is_restoring => {
-                    admin::delete_if_unchanged(zk, &view).await?;
+                    admin::change_if_unchanged(zk, &view, &Change::Delete(view.uuid)).await?;
                 }
                 _ if both_have_state_hash && state == self.state => return Ok(view),
                 _ => return Err(taken(view)),

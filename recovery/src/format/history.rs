@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::configuration::Configuration;
 use super::epoch::{EPOCH_MAX, epoch_of};
 use super::path::valid_group_name;
 use super::record::{Ballot, FORMAT, Record, Uuid};
@@ -16,6 +17,47 @@ pub struct Retirement {
     /// A node has found that ZooKeeper lacks a part of the group's history.
     #[prost(message, optional, tag = "2")]
     pub rollback: Option<Rollback>,
+    /// A move has retired the group, and has yet to name its successor.
+    #[prost(bool, tag = "3")]
+    pub is_moving: bool,
+}
+
+/// The occasion of a retirement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// An operator asks for it.
+    Operator,
+    /// A move begins.
+    Move,
+    /// A node has found ZooKeeper rolled back.
+    Rollback(Rollback),
+    /// A restore replaces the group.
+    Replacement(Successor),
+}
+
+impl Cause {
+    /// Returns whether the ballot needs no further change for this cause.
+    pub fn is_recorded_in(&self, ballot: &Ballot) -> bool {
+        match self {
+            Self::Operator | Self::Move => ballot.retirement().is_some(),
+            Self::Rollback(_) => ballot.is_rolled_back(),
+            Self::Replacement(successor) => ballot.replacement() == Some(successor),
+        }
+    }
+
+    /// Retires the group that has `config`. Earlier causes stay.
+    pub fn record_in(&self, config: &mut Configuration) {
+        let retirement = config.retirement.get_or_insert_default();
+        match self {
+            Self::Operator => {}
+            Self::Move => retirement.is_moving = true,
+            Self::Rollback(evidence) => retirement.rollback = Some(evidence.clone()),
+            Self::Replacement(successor) => {
+                retirement.is_replaced = true;
+                config.successor = Some(Box::new(successor.clone()));
+            }
+        }
+    }
 }
 
 /// A node's evidence that ZooKeeper went backwards.
@@ -69,15 +111,23 @@ impl Ballot {
         self.retirement().is_some_and(|retirement| retirement.rollback.is_some())
     }
 
+    /// Returns whether a node's evidence of a rollback is to retire the group. After an operator has accepted a loss, a node
+    /// cannot distinguish evidence of that loss from evidence of a later one.
+    pub fn heeds_rollbacks(&self) -> bool {
+        !self.is_deleted() && !self.config.as_ref().is_some_and(|config| config.has_accepted_rollback)
+    }
+
     /// Describes the [retirement](Self::retirement).
     pub fn retirement_cause(&self) -> Option<String> {
-        Some(match (self.replacement(), &self.retirement()?.rollback) {
+        let retirement = self.retirement()?;
+        Some(match (self.replacement(), &retirement.rollback) {
             (Some(Successor { address, name, epoch, .. }), _) => {
                 format!("the group {name} at {address} has replaced it, in epoch {epoch}")
             }
             (None, Some(Rollback { node, seen, found })) => {
                 format!("zookeeper went backwards: node {node} had seen {seen}, and found {found}")
             }
+            (None, None) if retirement.is_moving => "its move is unfinished".to_owned(),
             (None, None) => "an operator has retired it".to_owned(),
         })
     }
@@ -181,6 +231,19 @@ impl Served {
     pub fn of(name: &str, ballot: &Ballot) -> Self {
         let origin = ballot.origin().clone();
         Self { format: FORMAT, uuid: ballot.uuid.clone(), name: name.to_owned(), origin, epoch: epoch_of(ballot.term) }
+    }
+
+    /// Returns the evidence of `node` against the group with this ballot, which is in the cluster where the node has served
+    /// the recorded group. Only a rollback brings an earlier group of a history back there.
+    pub fn rollback(&self, ballot: &Ballot, node: u64) -> Option<Rollback> {
+        if *ballot.origin() != self.origin || ballot.epoch_max() >= self.epoch {
+            return None;
+        }
+        Some(Rollback {
+            node,
+            seen: format!("epoch {}", self.epoch),
+            found: format!("epoch {}", epoch_of(ballot.term)),
+        })
     }
 
     /// Returns why the node must not join the group with this ballot, if it must not.

@@ -54,6 +54,8 @@ pub struct BackupInfo {
     pub has_lost_end: bool,
     /// Set by the backup of a [retired](crate::Admin::retire) group, to the cause. Another group may have later writes.
     pub retirement: Option<String>,
+    /// The address of the group's cluster. Rescues, imports and backups of release 0.1.8 or earlier have none.
+    pub address: Option<String>,
     /// See [`Metadata::closed_term`].
     pub(super) closed_term: Option<u64>,
 }
@@ -104,6 +106,7 @@ impl BackupInfo {
     pub(super) fn new(metadata: Metadata, marks: Marks, index: u64, bytes: u64) -> Self {
         let kind = metadata.kind();
         let closed_term = metadata.closed_term;
+        let address = Some(metadata.address.clone()).filter(|address| !address.is_empty());
         let Metadata { name, uuid, api, members, limits, last_term: term, survivor, snapshot_store, .. } = metadata;
         let uuid = Uuid::from_slice(&uuid).expect("metadata is validated when it is read");
         let rescued = survivor.map(|survivor| Rescued { node: survivor.node, committed_index: survivor.committed });
@@ -130,6 +133,7 @@ impl BackupInfo {
             dropped: None,
             has_lost_end: false,
             retirement: None,
+            address,
             closed_term,
         }
     }

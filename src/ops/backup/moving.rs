@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use bequest_recovery::admin::{self, AdminError, GroupView};
+use bequest_recovery::admin::{self, AdminError, Change, GroupView};
 use bequest_recovery::backup::RestoreError;
+use bequest_recovery::history::Cause;
 use tempfile::TempDir;
 
 use super::error::BackupError;
@@ -73,8 +74,8 @@ impl MoveJob {
     /// Moves the group from the cluster of `from` to that of `to`, which is created if it does not exist.
     ///
     /// # Errors
-    /// As for [`BackupJob::run`] and [`RestoreJob::run`]. [`RestoreError::WouldLoseWrites`] if another group has replaced
-    /// this one, or if its ZooKeeper went backwards.
+    /// As for [`BackupJob::run`] and [`RestoreJob::run`]. [`RestoreError::WouldLoseWrites`] if anything but this move has
+    /// retired the group.
     pub async fn run(self, from: &Admin, to: &Admin) -> Result<Moved, BackupError> {
         let log = ProgressLog::new(&self.group, "moving the group");
         log.during(Box::pin(self.resume(from, to, &log))).await
@@ -89,6 +90,9 @@ impl MoveJob {
                 view => Some(view.map_err(admin_failed)?),
             };
             let (epoch, claimed) = match Stage::of(&source, target.as_ref()).map_err(BackupError::Restore)? {
+                Stage::Complete { epoch } if self.epoch.is_some_and(|wanted| wanted != epoch) => {
+                    return Err(BackupError::Restore(RestoreError::Exists { name: name.clone() }));
+                }
                 Stage::Complete { epoch } => {
                     return Ok(Moved { group: to.group(name).await.map_err(admin_failed)?, epoch, was_complete: true });
                 }
@@ -129,7 +133,7 @@ impl MoveJob {
         if source.ballot.retirement().is_none() {
             check_restore(restore(), to).await?;
             create_cluster(to).await?;
-            from.retire(&self.group).await.map_err(admin_failed)?;
+            from.change(&self.group, Change::Retire(source.uuid, Box::new(Cause::Move))).await.map_err(admin_failed)?;
         }
         let retired = admin::read(&from.connection.operation(), &self.group).await.map_err(admin_failed)?;
         if trial.closed_term != Some(retired.ballot.term) {
@@ -182,8 +186,11 @@ impl Stage {
         }
         let is_discarded =
             named.is_some_and(|(successor, target)| successor.is_direct && !target.ballot.has_had_leader());
-        if source.ballot.is_rolled_back() || (is_replaced && !is_discarded) {
+        let is_resumed =
+            source.ballot.retirement().is_none_or(|it| if is_replaced { is_discarded } else { it.is_moving });
+        if source.ballot.is_rolled_back() || !is_resumed {
             let cause = source.ballot.retirement_cause().unwrap_or_default();
+            let cause = format!("{cause}; move the group that serves in its place, or reinstate this one first");
             return Err(RestoreError::WouldLoseWrites { name, cause });
         }
         let mut used = source.ballot.epoch_max();
@@ -202,7 +209,7 @@ impl Stage {
 
 /// Deletes an unfinished group, unless a concurrent run has finished it.
 async fn discard(admin: &Admin, claimed: &GroupView) -> Result<(), AdminError> {
-    admin::delete_if_unchanged(&admin.connection.operation(), claimed).await?;
+    admin::change_if_unchanged(&admin.connection.operation(), claimed, &Change::Delete(claimed.uuid)).await?;
     let found = admin.group(&claimed.name).await?;
     if found.is_deleted {
         admin.delete_group(&found.name, found.uuid).await?;

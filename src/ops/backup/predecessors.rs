@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bequest_recovery::admin::{AdminError, Challenge, GroupView};
-use bequest_recovery::backup::{Metadata, Relation, Restored};
+use bequest_recovery::backup::{Metadata, Relation, RestoreError, Restored};
+use bequest_recovery::epoch::epoch_of;
 use bequest_recovery::record::Uuid;
 
 use crate::driver::runtime;
@@ -18,10 +19,73 @@ const ANSWER_POLL: Duration = Duration::from_millis(50);
 pub(super) enum Intent {
     /// Nothing. The group is replaced, unless it is in service.
     Unstated,
-    /// The group of the backup's name in this cluster is replaced.
+    /// The group is in this cluster, and is replaced.
     Replace(Admin),
+    /// The group is replaced, and the caller has seen to its retirement.
+    Succeed,
     /// Nothing is replaced.
     Rehearse,
+}
+
+impl Intent {
+    pub(super) fn is_replacement(&self) -> bool {
+        matches!(self, Self::Replace(_) | Self::Succeed)
+    }
+}
+
+/// What identifies the groups that a restore replaces.
+pub(super) struct Search<'a> {
+    pub(super) target: &'a Admin,
+    /// The new group's name.
+    pub(super) name: &'a str,
+    pub(super) backup: &'a Metadata,
+    /// The backup is of a group, and not of an import.
+    pub(super) has_group: bool,
+    /// The group that an earlier run of the restore has created.
+    pub(super) own: Option<Uuid>,
+}
+
+impl Search<'_> {
+    /// Starts at the address that the backup records.
+    async fn recorded(&self, dialler: &Dialler<'_>) -> Lineage {
+        let Some(source) = dialler.dial(&self.backup.address) else { return Lineage::default() };
+        let belongs = |_: &Lineage, view: &GroupView| self.backup.is_related_to(&view.ballot);
+        Lineage::read(source, &self.backup.name, dialler, self.own, belongs).await
+    }
+
+    /// Starts at the cluster that the caller has named.
+    async fn named(&self, source: &Admin) -> Result<Lineage, RestoreError> {
+        let dialler = Dialler::trusting(source).knowing(self.target);
+        let belongs =
+            |so_far: &Lineage, view: &GroupView| so_far.groups.is_empty() || self.backup.is_related_to(&view.ballot);
+        let mut lineage = Lineage::read(source.clone(), &self.backup.name, &dialler, self.own, belongs).await;
+        if let Some(found) = lineage.groups.first().filter(|found| found.may_serve() && self.is_stranger(&found.view)) {
+            let cause = format!(
+                "its group is of another history than the backup's: uuid={}; check the address",
+                found.view.uuid
+            );
+            return Err(RestoreError::CannotRetire { address: source.public_address(), cause });
+        }
+        // The caller may have mistyped the path.
+        if lineage.groups.is_empty() && lineage.unread.is_none() {
+            lineage = self.recorded(&Dialler::wary(self.target).knowing(source)).await;
+        }
+        match denial(&lineage) {
+            Some((address, error)) => {
+                Err(RestoreError::CannotRetire { address: address.clone(), cause: error.to_string() })
+            }
+            None => Ok(lineage),
+        }
+    }
+
+    /// Returns whether both the backup and the group know their origins, and these differ.
+    fn is_stranger(&self, view: &GroupView) -> bool {
+        let knows_origin = !self.backup.origin_uuid.is_empty() || epoch_of(self.backup.last_term) == 0;
+        self.has_group
+            && knows_origin
+            && view.ballot.known_origin().is_some()
+            && !self.backup.is_related_to(&view.ballot)
+    }
 }
 
 /// The groups whose place a restored group takes.
@@ -29,46 +93,30 @@ pub(super) enum Intent {
 pub(super) struct Predecessors {
     lineage: Lineage,
     is_copy: bool,
+    /// They are replaced only because no node runs them.
+    must_stay_idle: bool,
 }
 
 impl Predecessors {
-    /// Finds them for the group `name` in the cluster `target`, and changes no group. `own` is the group that an earlier run
-    /// of the restore has created.
-    pub(super) async fn find(
-        intent: &Intent,
-        target: &Admin,
-        name: &str,
-        backup: &Metadata,
-        own: Option<Uuid>,
-    ) -> Result<Self, AdminError> {
-        let copy = Self { is_copy: true, ..Self::default() };
+    /// Finds them, and changes no group.
+    pub(super) async fn find(intent: &Intent, search: &Search<'_>) -> Result<Self, RestoreError> {
         match intent {
-            Intent::Rehearse => Ok(copy),
-            Intent::Unstated if name != backup.name => Ok(copy),
+            Intent::Rehearse => Ok(Self::of_copy()),
+            Intent::Succeed => Ok(Self::default()),
+            Intent::Replace(source) => Ok(Self { lineage: search.named(source).await?, ..Self::default() }),
+            Intent::Unstated if search.name != search.backup.name => Ok(Self::of_copy()),
             Intent::Unstated => {
-                // The address is from a file, so no password may be sent there.
-                let credentials = target.connection.credentials().without_passwords();
-                let dialler = Dialler { known: vec![target], credentials };
-                let Some(source) = dialler.dial(&backup.address) else { return Ok(Self::default()) };
-                let belongs = |_: &Lineage, view: &GroupView| backup.is_related_to(&view.ballot);
-                let lineage = Lineage::read(source, &backup.name, &dialler, own, belongs).await;
+                let lineage = search.recorded(&Dialler::wary(search.target)).await;
                 if denial(&lineage).is_some() || is_any_in_service(&lineage).await {
-                    return Ok(copy);
+                    return Ok(Self::of_copy());
                 }
-                Ok(Self { lineage, is_copy: false })
-            }
-            Intent::Replace(source) => {
-                let dialler =
-                    Dialler { known: vec![source, target], credentials: source.connection.credentials().clone() };
-                let belongs =
-                    |so_far: &Lineage, view: &GroupView| so_far.groups.is_empty() || backup.is_related_to(&view.ballot);
-                let lineage = Lineage::read(source.clone(), &backup.name, &dialler, own, belongs).await;
-                match denial(&lineage) {
-                    Some(error) => Err(error.clone()),
-                    None => Ok(Self { lineage, is_copy: false }),
-                }
+                Ok(Self { lineage, is_copy: false, must_stay_idle: true })
             }
         }
+    }
+
+    fn of_copy() -> Self {
+        Self { is_copy: true, ..Self::default() }
     }
 
     /// Returns the highest epoch that they know to have been used, apart from that of the group `own`.
@@ -84,12 +132,15 @@ impl Predecessors {
         epoch: u64,
         backup: &Metadata,
     ) -> Result<Relation, AdminError> {
+        // A node that has started since it was asked has changed the ballot.
+        if self.must_stay_idle && !self.lineage.retire_if_unchanged().await? {
+            *self = Self::of_copy();
+        }
         if self.is_copy {
             return Ok(Relation::Copy);
         }
         self.lineage.retire(0, &successor(target, claimed, epoch)).await?;
         let Some(Found { view, .. }) = self.lineage.groups.first() else { return Ok(Relation::Replacement) };
-        // A deleted group records no successor, so an earlier restore may have served.
         let is_whole = !view.ballot.is_deleted() && !view.ballot.is_rolled_back();
         if is_whole && self.lineage.is_latest(0, Some(claimed.uuid)) && backup.has_every_write_of(&view.ballot) {
             return Ok(Relation::Continuation);
@@ -100,6 +151,7 @@ impl Predecessors {
     /// Adds them to the restore's result.
     pub(super) fn describe(self, restored: &mut Restored) {
         let retired = self.lineage.groups.iter().filter(|found| !found.view.ballot.is_deleted());
+        restored.was_complete &= !self.lineage.is_changed;
         restored.retired = retired.map(|found| found.admin.public_address()).collect();
         if let Some((address, error)) = self.lineage.unread {
             tracing::warn!(address, %error, "cannot read the group that the restore replaces");
@@ -108,18 +160,14 @@ impl Predecessors {
     }
 }
 
-/// Returns the error of a cluster that answers, and does not let this process see its group.
-fn denial(lineage: &Lineage) -> Option<&AdminError> {
-    let (_, error) = lineage.unread.as_ref()?;
-    matches!(error, AdminError::Refused { .. }).then_some(error)
+/// Returns the address and the error of a cluster that answers, and does not let this process see its group.
+fn denial(lineage: &Lineage) -> Option<&(String, AdminError)> {
+    lineage.unread.as_ref().filter(|(_, error)| matches!(error, AdminError::Refused { .. }))
 }
 
 /// Returns `false` only if ZooKeeper shows that no node runs any of the groups.
 async fn is_any_in_service(lineage: &Lineage) -> bool {
-    for Found { admin, view } in &lineage.groups {
-        if view.ballot.is_deleted() || view.ballot.is_restoring() || view.ballot.retirement().is_some() {
-            continue;
-        }
+    for Found { admin, view } in lineage.groups.iter().filter(|found| found.may_serve()) {
         if has_running_member(admin, &view.name).await.unwrap_or(true) {
             return true;
         }

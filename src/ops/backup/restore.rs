@@ -3,7 +3,7 @@
 use std::io::{BufReader, Seek};
 use std::path::PathBuf;
 
-use bequest_recovery::admin::{self, AdminError, Change};
+use bequest_recovery::admin::{self, AdminError, Change, GroupView};
 use bequest_recovery::backup::{Plan, Relation, RestoreError, Restored};
 use bequest_recovery::configuration::STATE_BYTES_MAX;
 use bequest_recovery::record::Uuid;
@@ -16,7 +16,7 @@ use super::error::BackupError;
 use super::info::BackupInfo;
 use super::input::Input;
 use super::paced::Paced;
-use super::predecessors::{Intent, Predecessors};
+use super::predecessors::{Intent, Predecessors, Search};
 use crate::node::settings::check_rate_cap;
 use crate::ops::admin::Admin;
 use crate::ops::bootstrap::BootstrapError;
@@ -100,15 +100,22 @@ impl RestoreJob {
 
     /// Retires the group of the backup's name in the cluster of `old`, even while it serves, and any group that has replaced it.
     ///
-    /// If an earlier run of this restore has made a copy, that becomes the replacement.
+    /// It also does so if an earlier run has finished this restore. If that run has made a copy which has not served, the copy
+    /// becomes the replacement.
     pub fn replaces(self, old: &Admin) -> Self {
         Self { intent: Intent::Replace(old.clone()), ..self }
+    }
+
+    /// Like [`replaces`](Self::replaces), without contacting the old group. Use it if you have retired or deleted that group
+    /// yourself, for example because its cluster has another secret.
+    pub fn already_retired(self) -> Self {
+        Self { intent: Intent::Succeed, ..self }
     }
 
     /// Makes a copy, for example to test a backup. The restore neither contacts nor retires the backup's group.
     ///
     /// A node that has served that group refuses a copy of the same name, so give the copy other data directories. Its epoch
-    /// does not count as used.
+    /// counts as used only in its own cluster.
     pub fn rehearsal(self) -> Self {
         Self { intent: Intent::Rehearse, ..self }
     }
@@ -238,18 +245,21 @@ impl RestoreJob {
             caller.block_on(probe(admin, &name, store))??;
         }
         let own = caller.block_on(plan.check(&admin.connection.operation()))?.map_err(BackupError::Restore)?;
-        let is_promotion = matches!(self.intent, Intent::Replace(_))
-            && own
-                .as_ref()
-                .is_some_and(|own| own.ballot.copied_origin().is_some() && own.ballot.retirement().is_none());
-        // A repetition must not retire what has taken the place of a finished or abandoned restore.
-        let has_ended = own.as_ref().is_some_and(|own| !own.ballot.is_restoring() || own.ballot.retirement().is_some());
-        if has_ended && !is_promotion {
-            return Ok(Prepared { input, plan, predecessors: Predecessors::default(), is_promotion });
+        // A repetition must not retire what has taken the place of an abandoned restore, nor retire anything unasked.
+        let has_ended = own.as_ref().is_some_and(|GroupView { ballot, .. }| {
+            ballot.retirement().is_some() || !(ballot.is_restoring() || self.intent.is_replacement())
+        });
+        if has_ended {
+            return Ok(Prepared { input, plan, predecessors: Predecessors::default(), is_promotion: false });
+        }
+        let mut is_promotion = false;
+        if let Some(own) = own.as_ref().filter(|own| !own.ballot.is_restoring()) {
+            is_promotion = Change::Promote(own.uuid).is_needed(own).map_err(admin_failed)?;
         }
         let own = own.map(|own| own.uuid);
-        let finding = Predecessors::find(&self.intent, admin, &name, &input.summary.metadata, own);
-        let predecessors = caller.block_on(finding)?.map_err(admin_failed)?;
+        let has_group = input.info.imported.is_none();
+        let search = Search { target: admin, name: &name, backup: &input.summary.metadata, has_group, own };
+        let predecessors = caller.block_on(Predecessors::find(&self.intent, &search))?.map_err(BackupError::Restore)?;
         plan.check_epoch_above(predecessors.epoch_max(own)).map_err(BackupError::Restore)?;
         Ok(Prepared { input, plan, predecessors, is_promotion })
     }

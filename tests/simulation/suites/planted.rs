@@ -178,6 +178,7 @@ fn by(bug: Bug) -> By {
         FirstRefusalIsDeath => By::Schedule("a_node_that_restarts_behind_a_rejecting_firewall_deposes_no_leader"),
         LinkSetupIsNotAwaited => By::Schedule("a_link_that_is_being_set_up_deposes_no_distant_leader"),
         RollbackIsKeptSecret => By::Schedule("a_node_that_knows_of_a_rollback_stops_a_leader_that_does_not"),
+        OneServerProvesARollback => By::Schedule("a_server_that_lacks_the_last_segment_retires_no_group"),
         RetiredGroupIsServed => By::Schedule("no_node_serves_a_group_between_its_retirement_and_its_reinstatement"),
         DeletionIsDamage => By::Schedule("a_starting_node_stops_when_the_name_is_reused"),
         ReturnedLeaderIsMissing => By::Schedule("an_election_of_zookeeper_deposes_no_working_leader"),

@@ -93,6 +93,8 @@ schedules! {
     retirement::no_node_serves_a_group_between_its_retirement_and_its_reinstatement,
     retirement::a_node_that_knows_of_a_rollback_stops_a_leader_that_does_not,
     retirement::a_leader_that_finds_a_rollback_lets_no_peer_take_over,
+    retirement::a_server_that_lacks_the_last_segment_retires_no_group,
+    retirement::an_accepted_rollback_stops_only_the_node_that_knows_of_it,
     retirement::a_rollback_is_recorded_despite_a_fault_at_any_step,
     paths::a_group_serves_again_once_its_anchor_is_replaced,
     anchors::a_delayed_vacate_does_not_change_a_recreated_group,

@@ -100,7 +100,8 @@ async fn a_group_with_both_forms_is_backed_up_rescued_restored_and_moved() {
     check(rescue.dir(&dir), 0, "rescued: ").await;
 
     let other = ZooKeeper::shared().await;
-    let restore = |epoch, option| run(&other.url(), &format!("restore --input whole --epoch {epoch}{option}"));
+    let restore =
+        |epoch, option| run(&other.url(), &format!("restore --rehearsal --input whole --epoch {epoch}{option}"));
     check(restore(1, ""), 0, "compressed=true").await;
     check(restore(1, " --compression=false"), 1, "restore with a higher epoch").await;
     let uuid = group(&other.url()).await["uuid"].as_str().expect("a UUID").to_owned();
@@ -109,7 +110,7 @@ async fn a_group_with_both_forms_is_backed_up_rescued_restored_and_moved() {
 
     for (input, option) in [("whole", ""), ("whole", " --compression=false"), ("rescued", "")] {
         let (mut copy, is_compressed) = (ProcessCluster::new(ZooKeeper::shared().await), option.is_empty());
-        let restore = run(&copy.zk, &format!("restore --input {input} --epoch 1 --voters 1,2{option}"));
+        let restore = run(&copy.zk, &format!("restore --rehearsal --input {input} --epoch 1 --voters 1,2{option}"));
         check(restore, 0, &format!("compressed={is_compressed}")).await;
         let [plain, compressed] = forms(&copy.operator().await, "/chunks").await;
         assert_eq!((plain > 0, compressed > 0), (!is_compressed, is_compressed), "{input}{option}");

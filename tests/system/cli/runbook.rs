@@ -73,7 +73,7 @@ impl Host {
             }
             _ => {
                 assert!(
-                    ["bequest ", "grep ", "mv ", "sed "].iter().any(|known| line.starts_with(known)),
+                    ["bequest ", "grep ", "sed ", "{ test "].iter().any(|known| line.starts_with(known)),
                     "unknown: {line}"
                 );
                 if epoch == 1 && line.contains("old-before-epoch-") {

@@ -188,7 +188,7 @@ async fn an_application_whose_commands_look_like_puts_keeps_its_group() -> TestR
     let file = cluster.scratch.path().join("backup");
     assert_eq!(BackupJob::new(GROUP, &file).run(&admin).await?.kind, None);
     let restored = Cluster::empty().await;
-    RestoreJob::new(&file, 1).run(&restored.admin().await?).await?;
+    RestoreJob::new(&file, 1).rehearsal().run(&restored.admin().await?).await?;
     let node = restored.open(1).await?;
     assert_eq!(Service::Bytes.join(&node).await?.read("").await?, "14");
 

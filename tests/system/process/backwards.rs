@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::process::disk::copy;
 use crate::support::processes::ProcessCluster;
-use crate::support::program::{bequest, check, command};
+use crate::support::program::{bequest, check, command, json_of};
 use crate::support::zookeeper::ZooKeeper;
 
 /// Stops ZooKeeper and copies its data aside.
@@ -37,8 +37,6 @@ async fn everything_is_back_on(cluster: &mut ProcessCluster, copy: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_after_a_rollback_keeps_the_earlier_file_even_once_the_group_has_passed_it() {
-    use crate::support::program::{check, command};
-
     let mut cluster = ProcessCluster::start_on(ZooKeeper::own().await, &[]).await;
     let backup = command(&cluster.zk, "backup --output file").dir(cluster.dir());
     cluster.kill_nodes().await;
@@ -184,4 +182,27 @@ async fn a_node_that_knows_of_a_rollback_keeps_a_node_without_evidence_from_serv
     }
     cluster.start_nodes().await;
     cluster.nothing_is_lost().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_to_the_group_before_a_restore_is_not_served() {
+    let mut cluster = ProcessCluster::start_on(ZooKeeper::own().await, &[]).await;
+    cluster.write(5, 10).await;
+    cluster.kill_nodes().await;
+    let older = stop_and_copy(&mut cluster, "older").await;
+    cluster.zookeeper.server_mut().restart().await.expect("it starts");
+    let zk = cluster.zk.clone();
+    let uuid = json_of(&zk, "group list").await["groups"][0]["uuid"].as_str().expect("a UUID").to_owned();
+    for line in ["backup --output file", &format!("group delete kv --confirm {uuid}"), "restore --input file --epoch 1"]
+    {
+        check(command(&zk, line).dir(cluster.dir()), 0, "").await;
+    }
+    cluster.nodes[0].start();
+    cluster.put("later").await;
+    cluster.nodes[0].kill().await;
+    let newer = stop_and_copy(&mut cluster, "newer").await;
+    start_on(&mut cluster, &older).await;
+    assert!(cluster.nodes[0].refused().await.contains("zookeeper went backwards: restore seen=epoch 1 found=epoch 0"));
+    assert!(cluster.nodes[1].refused().await.contains("(by node 1)"));
+    everything_is_back_on(&mut cluster, &newer).await;
 }

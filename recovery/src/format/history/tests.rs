@@ -1,5 +1,4 @@
 use super::*;
-use crate::format::configuration::Configuration;
 use crate::format::epoch::first_index;
 use crate::format::record::{self, RecordError};
 use crate::genesis::{DEFAULT_LIMITS, first_ballot};
@@ -61,14 +60,25 @@ fn only_the_nodes_of_its_source_refuse_a_copy() {
     assert_eq!(conflict(&created(9), &restored(2, 1, true)), None);
 }
 
+#[test]
+fn only_an_earlier_group_of_the_served_history_shows_a_rollback() {
+    let served = Served::of("kv", &restored(3, 2, false));
+    let found = |ballot| served.rollback(&ballot, 1).map(|evidence| evidence.found);
+    assert_eq!(found(created(1)).as_deref(), Some("epoch 0"));
+    assert_eq!(found(restored(2, 1, false)).as_deref(), Some("epoch 1"));
+    assert_eq!(found(restored(4, 3, false)), None);
+    assert_eq!(found(created(9)), None);
+}
+
 fn retired() -> Ballot {
     let rollback = Rollback { node: 2, seen: "wal index 9".to_owned(), found: "index 4".to_owned() };
     let config = Configuration {
-        retirement: Some(Box::new(Retirement { is_replaced: true, rollback: Some(rollback) })),
+        retirement: Some(Box::new(Retirement { is_replaced: true, rollback: Some(rollback), is_moving: true })),
         successor: Some(successor(3)),
         earlier_epoch: 1,
         origin: uuid(1),
         is_copy: true,
+        has_accepted_rollback: true,
         is_compressed: true,
         ..config()
     };

@@ -33,6 +33,7 @@ impl Reader {
         }
         // This must be decided first: it depends on the snapshot, which moves into the tail below.
         let needs_closing_check = self.needs_closing_check();
+        let next = self.chain.next_place();
         let verdict = match self.verify_chain() {
             Ok(chain) => {
                 let tail = Box::new(self.tail(chain));
@@ -42,7 +43,7 @@ impl Reader {
                 }
                 End::Done(tail)
             }
-            Err(Break::Behind { found }) => End::Behind { found },
+            Err(Break::Behind { found }) => End::Behind { found, next },
             Err(Break::Diverged { index }) if self.snapshot.is_none() => End::Diverged { index },
             Err(Break::Diverged { index }) => End::Damaged {
                 path: self.pass.paths.manifest(self.base.index, self.base.term),

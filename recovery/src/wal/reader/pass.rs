@@ -82,6 +82,8 @@ pub enum End {
     Behind {
         /// Where they end.
         found: Position,
+        /// The place of the segment that would follow.
+        next: Place,
     },
     /// ZooKeeper's log differs from the committed local log. A closing check has confirmed it.
     Diverged {

@@ -88,6 +88,12 @@ impl ZooModel {
         }
     }
 
+    /// Gives one server the data of `backup`, as if it had lost the later transactions without noticing.
+    pub fn replace_data(&mut self, server: usize, backup: &Backup) {
+        self.catch_up(server);
+        self.servers[server].tree = backup.tree.clone();
+    }
+
     /// Deletes all of the ensemble's data.
     pub fn wipe(&mut self) {
         self.roll_back(&Backup { tree: Tree::default(), zxid: 0 });

@@ -518,7 +518,10 @@ fn a_restoring_ballot_matches_its_fixture() {
     let target = Target::new(false);
     let is_chunk = |request: &Request| matches!(request, Request::Get { path, .. } if path.contains("chunks"));
     drop(target.restore_via(1, |request| if is_chunk(&request) { Err(crash()) } else { Ok(target.execute(&request)) }));
-    let stored = record::seal(&target.view().expect("claimed").ballot);
+    let mut ballot = target.view().expect("claimed").ballot;
+    // The fixture is older than this field.
+    assert_eq!(std::mem::take(&mut ballot.config.as_mut().expect("a configuration").origin), UUID.to_bytes());
+    let stored = record::seal(&ballot);
     let hex = hex::encode(&stored);
     // This also fixes the restore's id, so that a later release can finish a restore that this one began.
     assert!(include_str!("../../golden/level2.txt").lines().any(|line| line == format!("restoring: {hex}")), "{hex}");

@@ -169,7 +169,7 @@ fn a_wal_that_ends_before_the_committed_index_went_backwards() {
     world.version = version;
     world.seal(2);
     let end = world.read(true, committed);
-    assert!(matches!(&end, End::Behind { found } if found.index == 2), "{end:?}");
+    assert!(matches!(&end, End::Behind { found, .. } if found.index == 2), "{end:?}");
 }
 
 #[test]

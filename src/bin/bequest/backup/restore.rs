@@ -125,6 +125,9 @@ fn restore_job(options: &Restore, old: Option<&Admin>, input: &Path, group: Opti
     if let Some(old) = old {
         job = job.replaces(old);
     }
+    if options.already_retired {
+        job = job.already_retired();
+    }
     if options.rehearsal {
         job = job.rehearsal();
     }
@@ -179,8 +182,15 @@ fn second_group_caveat(restored: &Restored, options: &Restore, info: &BackupInfo
     let name = &info.name;
     if let Some(address) = &restored.unreachable {
         return Some(format!(
-            "THE OLD GROUP IS NOT RETIRED, because it could not be read. If it returns, run `bequest group retire --zk \
-             {address} --group {name}` before any node can reach it."
+            "THE OLD GROUP IS NOT RETIRED, because it could not be read. If it returns, repeat this command with \
+             --replaces {address} before any node can reach it."
+        ));
+    }
+    let is_unknown = info.address.is_none() && info.imported.is_none() && !options.already_retired;
+    if !restored.is_copy && restored.retired.is_empty() && (is_unknown || options.replaces.is_some()) {
+        return Some(format!(
+            "No old group was retired. If the group {name} still exists anywhere, repeat this command with --replaces and its \
+             ZooKeeper address."
         ));
     }
     if !restored.is_copy || options.rehearsal || restored.name != *name {

@@ -189,8 +189,8 @@ pub(crate) enum Group {
     Reinstate {
         #[command(flatten)]
         place: Place,
-        /// Do so although that group has served, or ZooKeeper went backwards. Those writes are lost, and fencing tokens
-        /// fall.
+        /// Do so although that group has served, or ZooKeeper went backwards. Any later writes are lost, and fencing
+        /// tokens can fall.
         #[arg(long)]
         force: bool,
     },

@@ -80,6 +80,9 @@ pub(crate) struct Restore {
     /// ZooKeeper address of the old cluster. The backup's group there is retired, even while it serves.
     #[arg(long, value_name = "URL")]
     pub(crate) replaces: Option<String>,
+    /// Like --replaces, without contacting the old group. Use it if you have retired or deleted that group yourself.
+    #[arg(long, conflicts_with_all = ["replaces", "rehearsal"])]
+    pub(crate) already_retired: bool,
     /// Make a copy for a test, and retire nothing. Nodes that have served the backup's group refuse a copy of its name.
     #[arg(long, conflicts_with = "replaces")]
     pub(crate) rehearsal: bool,

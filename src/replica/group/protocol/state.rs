@@ -105,6 +105,12 @@ impl Protocol {
         &self.snapshots
     }
 
+    /// The path of the first segment that a read pass has missed, if it has missed one.
+    pub(crate) fn missed_segment(&self) -> Option<String> {
+        let place = self.hints.missed_segment()?;
+        Some(self.info.paths().segment(place.wal, place.ordinal, place.index))
+    }
+
     pub(crate) fn batch(&self) -> &ProposalBatch {
         &self.batch
     }

@@ -2,6 +2,7 @@
 
 use bequest::GroupError::WentBackwards;
 use bequest_recovery::admin::Change;
+use bequest_recovery::history::Cause;
 
 use super::{Stage, stage};
 use crate::environment::bootstrap;
@@ -38,7 +39,7 @@ pub fn no_node_serves_a_group_between_its_retirement_and_its_reinstatement() {
         stage(&CALM, |stage| {
             stage.write_segments(2);
             stage.play(&format!("propose n1; pass {}us", 1 + millis * 700));
-            stage.change(Change::Retire(bootstrap::uuid(0), None));
+            stage.change(Change::Retire(bootstrap::uuid(0), Box::new(Cause::Operator)));
             for node in [1, 2] {
                 stage.must_stop_with(node, "an operator has retired it");
             }
@@ -86,4 +87,33 @@ pub fn a_rollback_is_recorded_despite_a_fault_at_any_step() {
             });
         }
     }
+}
+
+pub fn a_server_that_lacks_the_last_segment_retires_no_group() {
+    stage(&CALM, |stage| {
+        stage.write_segments(2);
+        let backup = stage.0.zoo.backup();
+        stage.play("propose n1; until answered; pass 2s; kill n2; pause n1");
+        stage.0.zoo.replace_data(0, &backup);
+        stage.play("start n2");
+        stage.must_stop_with(2, "zookeeper went backwards");
+        let sound = stage.0.zoo.backup();
+        stage.0.zoo.replace_data(0, &sound);
+        assert_eq!(stage.view().ballot.retirement(), None, "I8: the quorum has every write");
+        stage.play("kill n2; continue n1");
+        stage.0.expects_stops = false;
+        stage.must_recover();
+    });
+}
+
+pub fn an_accepted_rollback_stops_only_the_node_that_knows_of_it() {
+    stage(&CALM, |stage| {
+        stage.roll_back_behind_a_paused_leader();
+        stage.play("kill n1; start n2; until n2 stops; kill n2");
+        stage.change(Change::Reinstate(bootstrap::uuid(0)));
+        stage.play("start n2; pass 1s");
+        stage.must_stop_with(2, "zookeeper went backwards");
+        assert_eq!(stage.view().ballot.retirement(), None);
+        stage.play("start n1; until n1 leads");
+    });
 }

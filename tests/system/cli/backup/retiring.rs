@@ -3,11 +3,13 @@
 use std::fs;
 
 use bequest_harness::ProcessBuilder;
+use bequest_recovery::path;
 use serde_json::json;
 
 use crate::support::http::get_until;
 use crate::support::processes::{Member, ProcessCluster, SMALL};
 use crate::support::program::{check, command, json_of, refused, run, run_until};
+use crate::support::wait::{eventually, require};
 use crate::support::zookeeper::ZooKeeper;
 
 /// Returns the command `bequest LINE --zk ZK`, in the cluster's directory.
@@ -40,6 +42,12 @@ async fn switch(cluster: &mut ProcessCluster, zk: &str) {
     cluster.nothing_is_lost().await;
 }
 
+async fn delete(zk: &str) {
+    let groups = json_of(zk, "group list").await;
+    let uuid = groups["groups"][0]["uuid"].as_str().expect("a UUID");
+    check(command(zk, &format!("group delete kv --confirm {uuid}")), 0, "deleted").await;
+}
+
 async fn is_retired(zk: &str) -> bool {
     json_of(zk, "group list").await["groups"][0]["retired"] == true
 }
@@ -70,6 +78,7 @@ async fn a_retired_pair_stops_and_serves_every_write_once_it_is_reinstated() {
     for node in &cluster.nodes {
         assert!(node.failed().await.contains("group is retired: name=kv: an operator has retired it"));
     }
+    check(command(&old, &format!("move --to {old}-new")), 1, "reinstate this one first").await;
     check(command(&old, "group reinstate"), 0, "reinstated group kv").await;
     cluster.kill_nodes().await;
     cluster.start_nodes().await;
@@ -116,7 +125,66 @@ async fn a_rehearsal_retires_nothing_and_uses_no_epoch() {
         cluster.written.is_served_by(&tester).await;
         tester.kill().await;
     }
+    check(
+        at(&cluster, &third, &format!("restore --input kv.backup --epoch 1 --replaces {old}")),
+        1,
+        "the copy has served",
+    )
+    .await;
     switch(&mut cluster, &old).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_takes_over_during_a_restore_makes_it_a_copy() {
+    let (mut cluster, [old, new, _]) = backed_up().await;
+    let process = cluster.nodes[1].process.take().expect("a started node");
+    process.terminate().expect("a signal");
+    process.wait().await;
+    // The restore waits for this node's answer, or for the end of its session.
+    cluster.nodes[0].process().pause().await.expect("a signal");
+    let restore = check(at(&cluster, &new, "restore --input kv.backup --epoch 1"), 0, "copy=");
+    let operator = cluster.operator().await;
+    let take_over = async {
+        let is_asked = async || {
+            let has_probe = operator.exists(&path::challenge(1, path::OUTSIDER)).await;
+            require(has_probe || is_retired(&old).await, |is_asked| *is_asked)
+        };
+        eventually("the restore's probe", is_asked).await;
+        cluster.nodes[1].start();
+        cluster.nodes[1]
+            .status_until("an outcome", |status| status["role"] == "leader" || !cluster.nodes[1].process().is_running())
+            .await
+    };
+    let (output, status) = tokio::join!(restore, take_over);
+    // On a slow machine the session can expire first, and the node is then refused.
+    let has_taken_over = status["role"] == "leader";
+    assert!(output.contains(&format!("copy={has_taken_over}")), "{output}");
+    assert_eq!(is_retired(&old).await, !has_taken_over);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_retires_the_backups_group_and_no_other() {
+    let (mut cluster, [old, second, third]) = backed_up().await;
+    let restore = |zk, options: &str| at(&cluster, zk, &format!("restore --input kv.backup {options}"));
+    let stranger = format!("{old}-stranger");
+    check(command(&stranger, "init --voters 1,2"), 0, "created").await;
+    check(restore(&second, &format!("--epoch 1 --replaces {stranger}")), 1, "of another history").await;
+    check(restore(&second, "--epoch 1 --already-retired"), 0, "copy=false retired=[]").await;
+    assert!(!is_retired(&old).await && !is_retired(&stranger).await);
+    // The restore has finished, and the path is mistyped.
+    check(restore(&second, &format!("--epoch 1 --replaces {old}-typo")), 0, &format!("retired=[\"{old}\"]")).await;
+    check(restore(&third, "--epoch 1"), 1, "bad epoch").await;
+    switch(&mut cluster, &second).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_group_leads_a_second_restore_to_the_first() {
+    let (cluster, [old, second, third]) = backed_up().await;
+    delete(&old).await;
+    let restore = |zk, epoch| at(&cluster, zk, &format!("restore --input kv.backup --epoch {epoch}"));
+    check(restore(&second, 1), 0, "copy=false").await;
+    check(restore(&third, 1), 1, "bad epoch").await;
+    check(restore(&third, 2), 0, &format!("retired=[\"{second}\"]")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,15 +220,10 @@ async fn a_second_restore_needs_a_higher_epoch_and_retires_the_first() {
 async fn a_cluster_remembers_an_epoch_across_a_new_group_of_that_name() {
     let (cluster, [_, new, _]) = backed_up().await;
     let restore = |epoch| at(&cluster, &new, &format!("restore --input kv.backup --epoch {epoch} --rehearsal"));
-    let delete = async || {
-        let groups = json_of(&new, "group list").await;
-        let uuid = groups["groups"][0]["uuid"].as_str().expect("a UUID");
-        check(command(&new, &format!("group delete kv --confirm {uuid}")), 0, "deleted").await;
-    };
     check(restore(3), 0, "restored").await;
-    delete().await;
+    delete(&new).await;
     check(command(&new, "init --voters 1,2"), 0, "created").await;
-    delete().await;
+    delete(&new).await;
     check(restore(3), 1, "bad epoch: epoch=3;").await;
     check(restore(9), 0, "restored").await;
 }
@@ -214,6 +277,7 @@ async fn a_move_under_load_keeps_every_write_and_can_be_repeated() {
     let (acknowledged, moved) = tokio::join!(load, json_of(&old, &line));
     assert_eq!((&moved["epoch"], &moved["changed"]), (&json!(1), &json!(true)));
     check(command(&old, &line), 0, "already moved").await;
+    check(command(&old, &format!("{line} --epoch 2")), 1, "group exists").await;
     check(command(&old, &format!("move --to {old}-other")), 1, "may lack later writes").await;
     switch(&mut cluster, &new).await;
     for number in 0..acknowledged {
@@ -222,8 +286,7 @@ async fn a_move_under_load_keeps_every_write_and_can_be_repeated() {
 
     let back = format!("move --all-groups --to {old}");
     check(command(&new, &back), 1, "group exists").await;
-    let uuid = json_of(&old, "group list").await["groups"][0]["uuid"].clone();
-    check(command(&old, &format!("group delete kv --confirm {}", uuid.as_str().expect("a UUID"))), 0, "deleted").await;
+    delete(&old).await;
     check(command(&new, &back), 0, "epoch=2").await;
     switch(&mut cluster, &old).await;
 }

@@ -52,7 +52,7 @@ async fn a_cluster_that_strangers_could_reach_is_created_only_with_an_identity_o
     let backup = cluster.dir().join("backup");
     check(command(&existing, "backup").arg("--output").arg(&backup), 0, "backed up").await;
     let secret = new_secret(cluster.dir(), "secret", &[]).await;
-    let restore = format!("restore --epoch 1 --input {}", backup.display());
+    let restore = format!("restore --rehearsal --epoch 1 --input {}", backup.display());
     for (name, line) in [("init", "init --voters 1,2"), ("restore", restore.as_str())] {
         let (open, closed) = (new(format!("{name}-open")), new(format!("{name}-closed")));
         let refusal = refused(command(&open, line)).await;

@@ -5,6 +5,7 @@ use bequest_recovery::claims::Claims;
 use bequest_recovery::configuration::Configuration;
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::genesis::cluster_record;
+use bequest_recovery::history::Served;
 use bequest_recovery::kind::KindRecord;
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::{self, WalName};
@@ -34,7 +35,7 @@ pub fn records(data: &[u8]) -> bool {
     match kind {
         0 => opens::<Cluster>(&sealed, &body),
         1 => opens::<Registration>(&sealed, &body) | report_decodes(&sealed),
-        2 => opens::<Challenge>(&sealed, &body),
+        2 => opens::<Challenge>(&sealed, &body) | opens::<Served>(&sealed, &body),
         3 => opens::<Answer>(&sealed, &body),
         4 => opens::<Genesis>(&sealed, &body),
         5 => opens::<Ballot>(&sealed, &body) && has_format_of_level(&sealed),

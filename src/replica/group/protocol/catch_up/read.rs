@@ -163,7 +163,10 @@ impl WalRead {
                     self.confirm = true;
                     self.start_pass(shared, cx, None);
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    shared.protocol.hints.set_missed_segment(tail.last);
+                    return Err(error);
+                }
             },
             End::Lost => {
                 shared.protocol.reread_ballot(cx);
@@ -184,7 +187,8 @@ impl WalRead {
                 }
                 self.retry_later(cx);
             }
-            End::Behind { found } => {
+            End::Behind { found, next } => {
+                shared.protocol.hints.set_missed_segment(next);
                 return Err(wal_rolled_back(shared.protocol.log.verified(), format!("index {}", found.index)));
             }
             End::Diverged { index } => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bequest_recovery::path::WalName;
+use bequest_recovery::planted;
 use bequest_recovery::reader::Place;
 
 use crate::replica::{Incarnation, NodeId};
@@ -24,6 +25,8 @@ pub(crate) struct RecoveryHints {
     caught_up_under: Option<i32>,
     /// An index at which the local log has another entry than the snapshot store.
     stale_entry: Option<u64>,
+    /// The place after the end of a WAL that was shorter than this node knew it to be.
+    missed_segment: Option<Place>,
 }
 
 impl RecoveryHints {
@@ -34,6 +37,16 @@ impl RecoveryHints {
 
     pub(crate) fn set_wal_end(&mut self, places: Vec<Place>) {
         self.wal_end = places;
+    }
+
+    pub(crate) fn missed_segment(&self) -> Option<Place> {
+        self.missed_segment
+    }
+
+    pub(crate) fn set_missed_segment(&mut self, place: Place) {
+        if !planted!(OneServerProvesARollback) {
+            self.missed_segment = Some(place);
+        }
     }
 
     /// Whether a read pass has timed out or lost its ballot since the last successful one.
