@@ -67,9 +67,10 @@ impl Host {
             }
             // A removed node exits by itself.
             "systemctl stop bequest" | "systemctl disable --now bequest" => {
-                let process = self.node.process.take().expect("a started node");
-                drop(process.terminate());
-                process.wait().await;
+                if let Some(process) = self.node.process.take() {
+                    drop(process.terminate());
+                    process.wait().await;
+                }
             }
             _ => {
                 assert!(
