@@ -24,6 +24,8 @@ pub enum BusyCause {
     /// The call's timeout passed before it could start, although the group was not busy with other calls. The timeout
     /// was very short, or the group was pausing. Retry, or allow more time.
     DeadlineExceeded,
+    /// This replica has [diverged](crate::Divergence) from the one that serves. Use another node.
+    Diverged,
 }
 
 impl BusyCause {
@@ -36,6 +38,7 @@ impl BusyCause {
         "transferring",
         "replica_lagging",
         "deadline_exceeded",
+        "diverged",
     ];
 
     /// Returns the stable name of the cause, in snake case.
@@ -86,10 +89,11 @@ pub(crate) enum Busy {
     WaitingCalls = 22,
     WaitingBytes = 23,
     OpenRequests = 24,
+    Diverged = 25,
 }
 
 /// The text and the cause of each [`Busy`], by its number.
-const TABLE: [(&str, BusyCause); 25] = [
+const TABLE: [(&str, BusyCause); 26] = [
     ("no room at the leader before the deadline", BusyCause::Overloaded),
     ("proposals in flight", BusyCause::Overloaded),
     ("proposal bytes in flight", BusyCause::Overloaded),
@@ -115,6 +119,10 @@ const TABLE: [(&str, BusyCause); 25] = [
     ("calls waiting for the raft thread", BusyCause::Overloaded),
     ("bytes waiting for the raft thread", BusyCause::Overloaded),
     ("open requests of the client session", BusyCause::Overloaded),
+    (
+        "this replica has diverged, and serves again once an operator has resolved that; use another node",
+        BusyCause::Diverged,
+    ),
 ];
 
 impl Busy {

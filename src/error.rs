@@ -323,6 +323,18 @@ pub enum GroupError {
         /// A description of the problem.
         what: String,
     },
+    /// The replica cannot catch up without a snapshot that may have a [reported fault](crate::Client::report_corruption).
+    /// It keeps its own state, which has less doubt, and may be the last sound one.
+    #[error(
+        "snapshot in doubt: index={index} applied={applied}; it may have the fault of a node that was reported as corrupt, so this replica keeps its older state. Start any sound member. If there is none, check the data of a running node. If that is right, run `bequest group accept ID` for that node, and restart this one. Otherwise see \"A state is corrupt\" in the runbook"
+    )]
+    #[non_exhaustive]
+    SnapshotInDoubt {
+        /// The snapshot's index.
+        index: u64,
+        /// The index of this replica's state.
+        applied: u64,
+    },
     /// A record's format is too new for this release.
     #[error("unsupported format: path={path} found={found} max={max}; run a newer release here")]
     UnsupportedFormat {

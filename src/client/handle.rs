@@ -229,7 +229,8 @@ impl Client {
         self.group.ended().await
     }
 
-    /// Replaces this node's state with a snapshot that another member takes now. This repairs a replica that has diverged.
+    /// Replaces this node's state with a snapshot that another member takes now. This repairs a replica that has
+    /// diverged: it chooses the state that differs from this one, and any further members are then rebuilt from that too.
     ///
     /// A leader first transfers its leadership. Calls on this node wait until the state is restored, and writes that it
     /// has in flight end as `Unknown`. Returns the snapshot's index once the replica follows again.
@@ -249,6 +250,9 @@ impl Client {
     /// The library does not check the report. The node fails `/readyz`, publishes no snapshot of this state, and is
     /// rebuilt as soon as a member without a report can lead, unless the group has diverged. Until then it still answers
     /// calls, and leads if no other node can. Writes stop when the WAL of such a leader is full.
+    ///
+    /// The report also concerns this node's earlier snapshots. A member that has restored one is in doubt, and goes on
+    /// serving. A sound member that would need one stops with [`GroupError::SnapshotInDoubt`].
     ///
     /// The report survives a restart, for which the first call blocks to sync a small file. Only a rebuild, a start with
     /// an empty state or [`Admin::accept_state`](crate::Admin::accept_state) ends it. So report only what a checksum or

@@ -148,6 +148,8 @@ fn urls(address: String) -> Vec<String> {
 fn of_proposal(error: ProposeError) -> ProposalError {
     let kind = match (error.busy_cause(), error) {
         (Some(BusyCause::DeadlineExceeded), _) => BackendError::TimedOut,
+        // Clients try another node after this error.
+        (Some(BusyCause::Diverged), _) => BackendError::Stopped,
         (Some(cause), _) => return ProposalError::busy(cause.as_str()),
         (_, ProposeError::NotLeader { .. }) => BackendError::NoLeader,
         (_, ProposeError::ProposalTooLarge { .. }) => BackendError::TooLarge,
@@ -161,6 +163,7 @@ fn of_proposal(error: ProposeError) -> ProposalError {
 fn of_read(error: ReadError) -> BackendError {
     match error {
         ReadError::NotLeader { .. } => BackendError::NoLeader,
+        _ if error.busy_cause() == Some(BusyCause::Diverged) => BackendError::Stopped,
         // The whole timeout has passed, usually because this replica lags. Clients retry a timeout on another node.
         ReadError::Busy { .. } => BackendError::Unknown,
         _ => BackendError::Stopped,

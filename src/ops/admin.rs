@@ -302,13 +302,16 @@ impl Admin {
     /// Declares that a member has the right state, during a [divergence](crate::Status::divergence).
     ///
     /// A [rebuild](crate::Client::rebuild) of the wrong replica usually says that. Use this call if that replica has been
-    /// removed, if snapshots have replaced the states, or after the restore of a diverged group's backup. It changes no
-    /// state: the divergence ends once the members that may have another one are rebuilt.
+    /// removed, if snapshots have replaced the states, or after the restore of a diverged group's backup. Only that
+    /// member serves from then on, so it should be running. The others save a copy of their states and are rebuilt from
+    /// it, which ends the divergence. The choice ends if the member loses its state before that.
     ///
-    /// It also ends that member's [corruption report](crate::Client::report_corruption), so its state is published again.
+    /// It also ends that member's [corruption report](crate::Client::report_corruption), so its state is published again,
+    /// and any doubt that the state has inherited.
     ///
     /// # Errors
-    /// If the node is no member, or the group has been deleted.
+    /// If the node is no member, the group has been deleted, or the member is just getting a new state
+    /// ([`AdminError::StateIsBeingReplaced`]).
     pub async fn accept_state(&self, name: &str, node: u64) -> Result<bool, AdminError> {
         admin::accept_state(&self.connection.operation(), name, node).await
     }

@@ -1,7 +1,7 @@
 //! Model checking. Stateright explores every state of a model within some bounds.
 //!
 //! `failover` is a model of the protocol, whose searches are in this file. `rules.rs` shows why each of its rules is
-//! needed. `corruption` runs the product's own rules of corruption reports.
+//! needed. `integrity` runs the product's own rules of divergences and corruption reports.
 //!
 //! The ordinary tests use small bounds. `cargo test --release --no-default-features --test model -- --ignored
 //! --nocapture` explores the large ones, as `scripts/nightly` does. `docs/internals/testing.md` has the numbers.
@@ -13,8 +13,8 @@
 #[cfg(planted)]
 extern crate bequest_planted as bequest;
 
-mod corruption;
 mod failover;
+mod integrity;
 mod rules;
 
 use std::fmt::Debug;

@@ -227,6 +227,15 @@ pub enum AdminError {
         /// The current members.
         members: Vec<u64>,
     },
+    /// The member is getting a new state, so an acceptance could cover another state than the operator has checked.
+    #[error(
+        "the state of node {node} is being replaced, so nothing was accepted; start that node if it is down, wait until it has caught up, and check its state again"
+    )]
+    #[non_exhaustive]
+    StateIsBeingReplaced {
+        /// The member.
+        node: u64,
+    },
     /// The group's API label names its state machine, so it has no kind to set.
     #[error("group has an API label, which cannot change: name={name} api={api}; check the group's name")]
     Labelled {

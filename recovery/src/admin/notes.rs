@@ -38,15 +38,18 @@ pub async fn hold_version(zk: &impl Transport, name: &str, hold: Option<u32>) ->
     .await
 }
 
-/// Chooses the state of a member as the right one of a divergence. Returns whether that changed anything.
+/// Chooses the state of a member in a divergence, and ends any doubt about it. Returns whether that changed anything.
 ///
 /// # Errors
-/// If the node is no member, the group or its notes cannot be read, or ZooKeeper refuses or does not answer.
+/// If the node is no member or is getting a new state, the group or its notes cannot be read, or ZooKeeper refuses or
+/// does not answer.
 pub async fn accept_state(zk: &impl Transport, name: &str, node: u64) -> Result<bool, AdminError> {
     update(zk, name, |view, notes| {
-        notes.accept(node);
         if !view.members().contains(&node) {
             return Err(AdminError::NotAMember { node, members: view.members().to_vec() });
+        }
+        if !notes.accept(node) {
+            return Err(AdminError::StateIsBeingReplaced { node });
         }
         Ok(())
     })

@@ -165,7 +165,7 @@ async fn compress(Place { cluster, group }: Place, all_groups: bool, keys: &Keys
 
 async fn accept(MemberChange { node, place: Place { cluster, group } }: MemberChange, keys: &Keys) -> Result<()> {
     print(&if keys.admin(&cluster.zk).await?.accept_state(&group, node).await? {
-        format!("accepted the state of node {node}; `bequest doctor` names any member that still needs a rebuild")
+        format!("accepted the state of node {node}; members with another state are now rebuilt from it")
     } else {
         format!("the state of node {node} is not in doubt; nothing changed")
     });

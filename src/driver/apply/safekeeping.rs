@@ -109,13 +109,6 @@ impl Safekeeping {
         // An operator who restores one node's copy has chosen that side.
         let mut marks = self.marks.unwrap_or_default();
         marks.divergence = None;
-        // A copy that is required without a divergence saves a state from a snapshot that is in doubt. The notes
-        // already record that doubt for this replica, but it belongs to the snapshot and not to the copy.
-        if let Occasion::Restore(Safeguard::Required(index)) = occasion
-            && self.diverged_at != Some(index)
-        {
-            marks.is_in_doubt = false;
-        }
         Some(Box::new(StateCopy { path, node: self.node, metadata, marks, occasion }))
     }
 }

@@ -84,6 +84,7 @@ impl Check {
             Self::Healthy => Err(code.as_str()),
             _ if unready == Some(Unready::Corrupt) => Err("corrupt"),
             Self::Intact => Ok(()),
+            _ if unready == Some(Unready::Diverged) => Err(ReasonCode::Diverged.as_str()),
             _ if replica.group.is_none() || sole.is_some_and(|sole| !sole.has_caught_up()) => {
                 Err(ReasonCode::Starting.as_str())
             }

@@ -5,8 +5,8 @@ pub(crate) const STOPPED_REMEDY: &str = "fix the cause, then restart the node or
      the node is retired, remove the member";
 
 /// What to do about diverged replicas.
-pub const DIVERGED_REMEDY: &str = "decide which replica is wrong, and rebuild that one with `bequest rebuild ID` or \
-    Client::rebuild before you restart the other. If the report stays, `bequest doctor` names the next step";
+pub const DIVERGED_REMEDY: &str = "only the state that led serves, so restart no node. Decide which replica is wrong, and \
+    rebuild that one with `bequest rebuild ID` or Client::rebuild. If the report stays, `bequest doctor` names the next step";
 
 /// What to do about a replica that runs, but could not serve.
 pub(crate) const UNREADY_REMEDY: &str =

@@ -80,6 +80,7 @@ impl Serialize for Status {
                 index: found.index.to_string(),
                 peer: found.peer.0,
                 of_state: found.of_state,
+                serves: found.serves,
                 remedy: DIVERGED_REMEDY,
             }),
         };

@@ -41,7 +41,7 @@ impl Shared {
         let role = state.status(cx);
         health.update_lag(protocol, cx, role.kind);
         let readiness = health.readiness(protocol, integrity, cx, role.kind);
-        integrity.update_notes(protocol, health, cx, &role, readiness);
+        integrity.update_notes(protocol, health, cx, &role, state.held_ballot(), readiness);
         health.report_to_peers(protocol, integrity, cx, &role, readiness);
         health.publish_status(protocol, integrity, cx, state, role);
     }

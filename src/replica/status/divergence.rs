@@ -4,8 +4,9 @@ use crate::node_id::NodeId;
 
 /// The first entry at which two replicas were seen to differ. It does not say which of them is wrong.
 ///
-/// Every member reports it until all of them, and the group's snapshots, have the state that an operator has chosen by a
-/// [rebuild](crate::Client::rebuild) or with [`accept_state`](crate::Admin::accept_state).
+/// Only the state that led goes on serving, until an operator chooses one by a [rebuild](crate::Client::rebuild) or with
+/// [`accept_state`](crate::Admin::accept_state). Every member reports the divergence until all of them, and the group's
+/// snapshots, have the chosen state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Divergence {
@@ -15,11 +16,14 @@ pub struct Divergence {
     pub peer: NodeId,
     /// Whether the [state digests](crate::StateMachine::state_digest) differ, rather than the answers.
     pub of_state: bool,
+    /// Whether this replica serves. If not, it applies the log and answers stale reads, but refuses all other calls with
+    /// [`BusyCause::Diverged`](crate::BusyCause::Diverged), and does not take over.
+    pub serves: bool,
 }
 
 impl std::fmt::Display for Divergence {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { index, peer, of_state } = self;
+        let Self { index, peer, of_state, .. } = self;
         let what = if *of_state { "state" } else { "answer" };
         write!(
             f,

@@ -18,7 +18,7 @@ pub enum Unready {
     Disconnected = 4,
     /// It has withdrawn its candidacy, is leaving the group, or is shutting down.
     Withdrawn = 5,
-    /// The group has diverged, and its state is not one that an operator has chosen.
+    /// The group has diverged, and its state is not of the side that serves.
     Diverged = 6,
     /// Its disk or its state machine hung while it led, and still does.
     Stalled = 7,
@@ -37,7 +37,7 @@ impl std::fmt::Display for Unready {
             Self::Disconnected => "has no connection to zookeeper",
             Self::Withdrawn => "has withdrawn its candidacy",
             Self::NoCandidate => "is configured not to lead",
-            Self::Diverged => "may hold a diverged state; resolve the divergence",
+            Self::Diverged => "has a diverged state, and does not serve; resolve the divergence",
             Self::Stalled => "has a disk or a state machine that hangs",
         })
     }
@@ -86,12 +86,12 @@ impl Readiness {
         let (time_max, tolerated): (_, &[_]) = match need {
             Need::Automatic => (Duration::ZERO, &[]),
             Need::Drill => (PLANNED, &[]),
-            Need::Transfer => (PLANNED, &[Diverged]),
+            Need::Transfer => (PLANNED, &[]),
             Need::Standby => (Duration::MAX, &[]),
             Need::Rebuild => (Duration::MAX, &[Diverged]),
             Need::RebuildLater => (Duration::MAX, &[Diverged, Lagging, Recovering]),
             Need::Pacing => (Duration::MAX, &[Diverged, Lagging]),
-            Need::LastResort => (Duration::MAX, &[Diverged, Lagging, Recovering, Corrupt, Disconnected, Stalled]),
+            Need::LastResort => (Duration::MAX, &[Lagging, Recovering, Corrupt, Disconnected, Stalled]),
             Need::Working => (Duration::MAX, &[Diverged, Declining, Withdrawn, NoCandidate]),
         };
         self.takeover_time <= time_max && self.unready.is_none_or(|cause| tolerated.contains(&cause))

@@ -36,11 +36,12 @@ pub enum ReasonCode {
     StoreUnavailable,
     /// The leader has learned of missing or corrupt stored data, and is replacing it with a new snapshot.
     SnapshotCorrupt,
-    /// This replica cannot recover until a leader replaces stored data that is missing or corrupt.
+    /// This replica cannot recover until a leader replaces stored data that is missing, corrupt or in doubt.
     AwaitingRepair,
     /// A leader is serving, but a connected peer's replica has stopped or was never joined, so it could not take over.
     PeerStopped,
-    /// A leader is serving, but two replicas have produced different answers or states.
+    /// A leader is serving, but two replicas have produced different answers or states. A replica that
+    /// [does not serve](crate::Divergence::serves) for that reason is not [healthy](crate::Status::is_healthy).
     Diverged,
     /// This node leads, and its cap on the bytes or transactions that it sends to ZooKeeper is delaying requests.
     RateCapped,

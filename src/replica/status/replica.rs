@@ -159,6 +159,7 @@ impl Status {
     pub fn is_healthy(&self) -> bool {
         matches!(self.role, ReplicaRole::Leader | ReplicaRole::Follower)
             && self.reason_code.serves(self.role == ReplicaRole::Leader)
+            && self.divergence.is_none_or(|divergence| divergence.serves)
     }
 
     /// Returns whether this replica is a working leader. This is a routing hint, not a lock.

@@ -130,7 +130,7 @@ pub(crate) enum Group {
         #[command(flatten)]
         format: Format,
     },
-    /// Declare that a node has the right state, if no rebuild can end a divergence or a corruption report. Safe to repeat.
+    /// Declare that a node has the right state. That ends its doubt, and diverged members are rebuilt from it. Safe to repeat.
     Accept(MemberChange),
     /// Change the given limits, if any, then print all limits and the heap that ZooKeeper needs for them.
     #[command(after_help = "SIZE is a number of bytes, or has a unit, as in 64MiB. A change causes one failover.")]

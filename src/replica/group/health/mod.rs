@@ -42,13 +42,13 @@ use bequest_recovery::keeper::Reason;
 use bequest_recovery::pack::ObjectName;
 use bequest_recovery::store;
 
-use super::integrity::Integrity;
+use super::integrity::{Integrity, Mismatch};
 use super::protocol::detector::Cause;
 use super::protocol::state::Protocol;
 use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::message::{EntryDigests, ReplicaReport, StoreCheck, TransferRequest};
-use crate::replica::status::{Divergence, Status};
+use crate::replica::status::Status;
 use crate::replica::{Digests, NodeId, Now};
 use append_failures::AppendFailures;
 use lag::Lag;
@@ -265,8 +265,13 @@ impl Health {
     }
 
     /// Returns a difference from a peer that has been found since the last call.
-    pub(crate) fn take_divergence(&mut self, protocol: &Protocol) -> Option<Divergence> {
-        self.reports_mut(protocol).take_divergence()
+    pub(crate) fn take_mismatch(&mut self, protocol: &Protocol) -> Option<(NodeId, Mismatch)> {
+        self.reports_mut(protocol).take_mismatch()
+    }
+
+    /// Whether a linked peer says that it leads and answers callers.
+    pub(crate) fn is_answering(&self, cx: &Context<'_>, peer: NodeId) -> bool {
+        self.reports.is_answering(cx.facts, peer) == Some(true)
     }
 
     pub(crate) fn has_reported(&self, cx: &Context<'_>, peer: NodeId) -> bool {

@@ -19,7 +19,7 @@ use crate::replica::group::integrity::Integrity;
 use crate::replica::group::integrity::{Comparison, Mismatch, Window};
 use crate::replica::group::protocol::stored::info::GroupInfo;
 use crate::replica::message::{Body, EntryDigests, ReplicaReport, Standing};
-use crate::replica::status::{Divergence, Need, Readiness, Unready};
+use crate::replica::status::{Need, Readiness, Unready};
 use crate::replica::{NodeId, Now};
 use crate::state_machine::digest::Digests;
 
@@ -146,13 +146,8 @@ impl PeerReports {
     }
 
     /// Returns a difference that has been found since the last call.
-    pub(crate) fn take_divergence(&mut self) -> Option<Divergence> {
-        for (&peer, Peer { comparison, .. }) in &mut self.peers {
-            if let Some(Mismatch { index, of_state }) = comparison.take_mismatch() {
-                return Some(Divergence { index, peer, of_state });
-            }
-        }
-        None
+    pub(crate) fn take_mismatch(&mut self) -> Option<(NodeId, Mismatch)> {
+        self.peers.iter_mut().find_map(|(node, peer)| Some((*node, peer.comparison.take_mismatch()?)))
     }
 
     /// The part of a report that is the same for all peers.

@@ -105,7 +105,7 @@ impl Health {
             version_max: *protocol.apply().supported_versions().end(),
             notes_version: integrity.notes_version(),
             wants_progress: role.kind == ReplicaRole::Leader && cx.config.takeover_bound.is_some(),
-            is_answering: role.kind == ReplicaRole::Leader && applied >= protocol.led_from(),
+            is_answering: integrity.leads_and_answers(protocol, role.kind),
             bottleneck: bottleneck.map(Into::into),
         };
         let own =

@@ -8,6 +8,7 @@
 //! | ReplicaRole | Evidence that its callers are not served | Noticed after |
 //! |---|---|---|
 //! | Any | A peer's heartbeat names a newer ballot than this node has been able to read. | One heartbeat |
+//! | Any | Its state is not of the side that serves during a divergence. | At once |
 //! | Any | It has no connection to ZooKeeper. | 2.4 s |
 //! | Leader | Three attempts to append in a row went unanswered. | Up to 7.5 s |
 //! | Leader | It applies nothing, although a standby has applied the same entries. | 5 s |
@@ -154,6 +155,9 @@ impl Evidence<'_> {
         };
         let lag_max = lag::SAMPLE.max(self.health.lag.takeover_time() / 2);
         let serves = |peer| {
+            if self.integrity.distrust(peer).is_some() {
+                return false;
+            }
             if !is_reachable(cx.facts, peer) {
                 return leader == Some(peer);
             }
@@ -169,7 +173,8 @@ impl Evidence<'_> {
     fn reports_no_service(&self, cx: &Context<'_>, peer: NodeId) -> bool {
         let has_reported = self.health.reports.takeover_time(cx.facts, peer).is_some();
         let readiness = self.health.reports.readiness(cx.facts, self.integrity, peer);
-        is_reachable(cx.facts, peer) && readiness.is_none_or(|it| has_reported && !it.meets(Need::Working))
+        let works = readiness.is_some_and(|it| !has_reported || it.meets(Need::Working));
+        is_reachable(cx.facts, peer) && (!works || self.integrity.distrust(peer).is_some())
     }
 
     /// Why this replica's callers are not served, or `None` if nothing shows that they are not.
@@ -181,6 +186,9 @@ impl Evidence<'_> {
             }
             _ => return Some(Obstacle::NoLeader),
         };
+        if !self.integrity.may_answer() {
+            return Some(Obstacle::Diverged);
+        }
         let stall = self.health.watchdog.stall(cx).map(Obstacle::Stalled);
         if planted!(ReadyByRole) {
             return stall;

@@ -24,6 +24,8 @@ pub(crate) enum Obstacle {
     LeaderUnreachable(NodeId),
     /// This follower is too far behind its leader.
     Lagging,
+    /// This replica's state is not of the side that serves during a divergence.
+    Diverged,
 }
 
 /// Follows how this replica serves, compared with its peers.

@@ -157,11 +157,16 @@ impl StatusPublisher {
         match observed.obstacle {
             Some(Obstacle::NoLeader) => {
                 let code = match (observed.role.kind, observed.protocol.condition()) {
-                    (ReplicaRole::Starting, Condition::AwaitingRepair(_)) => ReasonCode::AwaitingRepair,
+                    (ReplicaRole::Starting, Condition::AwaitingRepair(_) | Condition::AwaitingSoundSnapshot(_)) => {
+                        ReasonCode::AwaitingRepair
+                    }
                     (ReplicaRole::Starting, _) => ReasonCode::Starting,
                     _ => ReasonCode::NoLeader,
                 };
-                Health { mode, code, reason: observed.protocol.condition().to_string().into() }
+                let condition = observed.protocol.condition();
+                let reason =
+                    observed.divergence().map_or_else(|| condition.to_string(), |text| format!("{condition}; {text}"));
+                Health { mode, code, reason: reason.into() }
             }
             Some(Obstacle::OutdatedBallot(NodeId(node))) => {
                 let reason = format!("node {node} has taken over, but this node has not heard that from zookeeper yet");
@@ -232,12 +237,9 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
     {
         health.add(ReasonCode::PeerNotReady, &reason);
     }
-    if let Some(divergence) = observed.integrity.divergence() {
-        let members = Vec::from_iter(observed.protocol.info().voters().iter().map(|node| node.0));
-        let index = divergence.index;
-        let remedy = observed.integrity.divergence_remedy(&members);
+    if let Some(divergence) = observed.divergence() {
         health.code = ReasonCode::Diverged;
-        health.reason = format!("{}; replicas have diverged at index={index}: {remedy}", health.reason).into();
+        health.reason = format!("{}; {divergence}", health.reason).into();
     }
     if let Some(Obstacle::Stalled(stall)) = observed.obstacle {
         health.reason = format!("{}; {stall}", health.reason).into();
@@ -267,12 +269,20 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
         Some(Obstacle::Stalled(Stall::StateMachine)) => ReasonCode::StateMachineStalled,
         Some(Obstacle::LeaderUnreachable(_)) => ReasonCode::LeaderUnreachable,
         Some(Obstacle::Lagging) => ReasonCode::Lagging,
+        Some(Obstacle::Diverged) => ReasonCode::Diverged,
         Some(Obstacle::NoLeader | Obstacle::OutdatedBallot(_)) | None => health.code,
     };
     health
 }
 
 impl Observed<'_> {
+    /// Describes the group's divergence and its remedy.
+    fn divergence(&self) -> Option<String> {
+        let index = self.integrity.divergence()?.index;
+        let members = Vec::from_iter(self.protocol.info().known_voters().iter().map(|node| node.0));
+        Some(format!("replicas have diverged at index={index}: {}", self.integrity.divergence_remedy(&members)))
+    }
+
     fn leads(&self, node: NodeId) -> bool {
         self.protocol.ballot().holder().is_some_and(|holder| holder.node == node.0)
     }

@@ -1,4 +1,4 @@
-//! A replica that cannot recover because stored data is missing or corrupt reports that, and waits for a new snapshot.
+//! A replica that cannot recover because stored data is missing, corrupt or in doubt reports that, and waits for a new snapshot.
 //!
 //! It holds no ballot and does not seal, so a node that has the state can lead. It stops if no such node can exist.
 
@@ -41,14 +41,18 @@ impl AwaitingRepair {
 
     /// Starts a round of reads that finds out which peers cannot repair the data.
     ///
-    /// A peer that is down may return with the state. This replica waits for such a peer if an object is unreadable. If
-    /// a znode is, a peer without a `live` znode counts as unable.
-    fn ask_peers(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+    /// A peer that is down may return with the state. This replica waits for such a peer if an object is unreadable. In
+    /// the other cases, a peer without a `live` znode counts as unable.
+    fn ask_peers(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let Shared { protocol, integrity, .. } = shared;
         self.unable.clear();
         for peer in protocol.info().peers(cx.config.node) {
+            if matches!(self.error, GroupError::SnapshotInDoubt { .. }) && !integrity.could_replace_state(peer) {
+                self.unable.insert(peer);
+            }
             let read = RepairRequest::read_request(protocol.info(), peer);
             protocol.info().call(cx, Urgency::Normal, RoleCall::RepairRequest(peer), read);
-            if matches!(self.error, GroupError::Damaged { .. }) {
+            if !matches!(self.error, GroupError::ObjectUnreadable { .. }) {
                 let request = Request::Exists { path: path::live(peer.0), watch: false };
                 protocol.info().call(cx, Urgency::Normal, RoleCall::PeerLive(peer), request);
             }
@@ -78,10 +82,13 @@ impl RoleState for AwaitingRepair {
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         shared.integrity.repair_wait.get_or_insert(RepairWait::new(cx.now)).attempt_failed(cx.now);
-        shared.protocol.set_condition(Condition::AwaitingRepair(match &self.error {
-            GroupError::ObjectUnreadable { object, what } => format!("object={object} {what}"),
-            error => error.to_string(),
-        }));
+        shared.protocol.set_condition(match &self.error {
+            GroupError::SnapshotInDoubt { index, .. } => Condition::AwaitingSoundSnapshot(*index),
+            GroupError::ObjectUnreadable { object, what } => {
+                Condition::AwaitingRepair(format!("object={object} {what}"))
+            }
+            error => Condition::AwaitingRepair(error.to_string()),
+        });
         Self::report(shared, cx, true);
     }
 
@@ -125,7 +132,7 @@ impl AwaitingRepair {
             // The report precedes any stop, because the peers decide by it whether to stop too.
             (RoleCall::Pin { .. }, Outcome::Ok(_) | Outcome::Refused(_)) => {
                 self.is_reported = matches!(outcome, Outcome::Ok(_));
-                self.ask_peers(&shared.protocol, cx);
+                self.ask_peers(shared, cx);
             }
             (RoleCall::RepairRequest(peer), _) => {
                 // A later incarnation may have found its disk again.
@@ -156,7 +163,7 @@ impl AwaitingRepair {
             Self::report(shared, cx, true);
             return;
         }
-        self.ask_peers(&shared.protocol, cx);
+        self.ask_peers(shared, cx);
         let request = Request::Exists { path: shared.protocol.info().paths().pointer(), watch: false };
         shared.protocol.info().call(cx, Urgency::Normal, RoleCall::Pointer, request);
     }

@@ -42,7 +42,7 @@ impl Window {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Mismatch {
     pub(crate) index: u64,
     pub(crate) of_state: bool,

@@ -9,22 +9,20 @@
 //! | 2. Record | `reconcile` | The notes put the state and all of its node's snapshots in doubt. |
 //! | 3. Withhold | `withholds_snapshots` | A leader does not publish a reported state (I15). |
 //! | 4. Attribute | `snapshot_taken` | The notes name a snapshot's author before it is published. |
-//! | 5. Announce | `begin_restore` | A restore passes the snapshot's doubt on, and a sound state is saved first (I16). |
-//! | 6. Recheck | `may_install` | The notes are read again before the old state is given up (I16). |
+//! | 5. Begin | `begin_restore` | A snapshot never replaces a state that has less doubt (I16). |
+//! | 6. Announce | `may_install` | The notes allow the installation and pass the snapshot's doubt on, in one write (I16, I27). |
 //! | 7. Relieve | `restored` | A snapshot with less doubt ends the report (I17). |
 //!
-//! A report also ends with a start on an empty state, or when an operator accepts the state. If the replica has taken
-//! the fault over from a snapshot, only a snapshot without doubt ends its report. The same holds if a crash has undone
-//! a restore, because the report may concern the restored state and not the one that is back.
+//! A report also ends with a start on an empty state, or when an operator accepts the state.
 //!
-//! [`CorruptionReports`] knows no role, time or I/O, so `tests/model/corruption` checks this very type. `trust.rs`
+//! [`CorruptionReports`] knows no role, time or I/O, so `tests/model/integrity` checks this very type. `trust.rs`
 //! connects it to a replica, and [`Notes`](bequest_recovery::notes::Notes) is the stored form of its decisions.
 
-use bequest_recovery::notes::Doubt;
+use bequest_recovery::notes::{Doubt, Replacement, RestorePurpose};
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 
-use super::notes::{Change, NotesView, Replacement};
+use super::notes::{Change, NotesView};
 use crate::replica::group::health::CAUSE_CHARS_MAX;
 use crate::replica::group::protocol::catch_up::Verdict;
 use crate::replica::{NodeId, Safeguard};
@@ -40,21 +38,16 @@ pub struct LocalState {
     pub delivered: u64,
     /// The last index of the local log.
     pub log_end: u64,
-    /// The state was not empty at the join.
-    pub was_recovered: bool,
+    /// The index of the state at the join.
+    pub recovered: u64,
     /// A snapshot has replaced the state since the join.
     pub has_restored: bool,
 }
 
-/// Why a replica restores a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum RestorePurpose {
-    /// The WAL does not suffice to bring the state up to date.
-    CatchUp,
-    /// The replica has decided to replace its state.
-    AutomaticRebuild,
-    /// An operator has decided against the state.
-    RequestedRebuild,
+impl LocalState {
+    fn was_recovered(self) -> bool {
+        self.recovered > 0
+    }
 }
 
 /// What the replica must do because of the steps since it last asked.
@@ -80,10 +73,8 @@ enum UnnotedReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Restoring {
     replacement: Replacement,
-    /// The snapshot's doubt at that time.
-    doubt: Doubt,
     safeguard: Option<Safeguard>,
-    /// The snapshot is loaded, and the notes are being read once more.
+    /// The snapshot is loaded, and the notes have been asked once more.
     is_rechecked: bool,
 }
 
@@ -99,7 +90,7 @@ pub struct CorruptionReports {
     unnoted: Option<UnnotedReport>,
     /// The application has reported since the notes were last read. An acceptance in them may be older than that report.
     may_follow_acceptance: bool,
-    /// The last restore that this replica has announced. It remains after that restore has ended.
+    /// The last restore that this replica has begun. It remains after that restore has ended.
     restoring: Option<Restoring>,
     consequences: Consequences,
 }
@@ -110,7 +101,7 @@ impl CorruptionReports {
         // An operator may have accepted the state before this report, so the notes are read again. A repetition gets
         // no transaction before that read, or constant repetitions would keep all other requests from ZooKeeper.
         self.may_follow_acceptance = !planted!(AcceptanceOverrulesALaterReport);
-        if self.has_full_report(notes) {
+        if self.report.is_some() {
             notes.refresh();
         } else {
             notes.sync();
@@ -122,7 +113,7 @@ impl CorruptionReports {
     ///
     /// An empty state is not the reported one, but the snapshots of the reported one remain.
     pub fn find(&mut self, notes: &NotesView, state: LocalState, cause: &str) {
-        if state.was_recovered {
+        if state.was_recovered() {
             self.report_present_state(notes, cause);
         } else if !planted!(EmptyStartDropsTheReport) {
             self.has_had_report = true;
@@ -137,10 +128,6 @@ impl CorruptionReports {
         let of_lost_state = self.doubt_own_snapshots(notes, state);
         self.follow_acceptance(notes, state);
         let of_present_state = self.exchange_report(notes, state);
-        let has_state_from_disk = state.was_recovered && self.restoring.is_none();
-        if has_state_from_disk && self.report.is_some() {
-            self.note(notes, Change::Started { applied: state.reached });
-        }
         of_present_state.or(of_lost_state)
     }
 
@@ -161,78 +148,53 @@ impl CorruptionReports {
         }
     }
 
-    /// Step 5, **announce**: decides whether the restore of `snapshot` may begin, and chooses the
-    /// [copy](Self::safeguard) that precedes it.
-    ///
-    /// The notes must have the restore first, or a crash would leave the snapshot's state with the side and the doubt
-    /// of the old one.
-    pub fn begin_restore(
-        &mut self,
-        notes: &mut NotesView,
-        state: LocalState,
-        snapshot: SnapshotName,
-        purpose: RestorePurpose,
-        members: &[NodeId],
-    ) -> Verdict {
-        let doubt = notes.get().snapshot_doubt(snapshot);
-        if doubt.is_reported && purpose != RestorePurpose::CatchUp {
+    /// Step 5, **begin**: decides whether a restore may begin, and chooses the [copy](Self::safeguard) that precedes it.
+    pub fn begin_restore(&mut self, notes: &mut NotesView, replacement: Replacement, members: &[NodeId]) -> Verdict {
+        if !notes.get().may_replace(notes.own().0, replacement) {
             return Verdict::Abandon;
         }
-        let is_requested = purpose == RestorePurpose::RequestedRebuild;
-        let replacement = Replacement { snapshot, applied: state.reached, is_requested };
-        self.announce(notes, replacement);
-        let safeguard = self.choose_safeguard(notes, replacement, doubt, members);
-        self.restoring = Some(Restoring { replacement, doubt, safeguard, is_rechecked: false });
+        let safeguard = self.choose_safeguard(notes, replacement, members);
+        self.restoring = Some(Restoring { replacement, safeguard, is_rechecked: false });
         self.consequences.facts_changed = true;
+        // The restore of a backup fills an empty state before the installation, so its doubt must be stored by then.
+        if replacement.applied > 0 || notes.get().snapshot_doubt(replacement.snapshot) == Doubt::NONE {
+            return Verdict::Proceed;
+        }
+        self.announce(notes, replacement, members);
         once_stored(notes)
     }
 
-    /// Step 6, **recheck**: decides whether the state machine may install the snapshot that it has loaded.
+    /// Step 6, **announce**: decides whether the state machine may install the snapshot that it has loaded.
     ///
-    /// A restore can take hours, so the notes are read again before the old state is given up. If the snapshot's doubt
-    /// has grown, the restore starts over, because the state may now need a copy.
-    pub fn may_install(&mut self, notes: &mut NotesView) -> Verdict {
+    /// The notes must have the replacement before it happens, or a crash would leave the snapshot's state with the side
+    /// and the doubt of the old one. A restore can take hours, and that write also shows what has changed meanwhile.
+    pub fn may_install(&mut self, notes: &mut NotesView, members: &[NodeId]) -> Verdict {
         let Some(restoring) = &mut self.restoring else { return Verdict::Proceed };
-        if !restoring.is_rechecked {
-            restoring.is_rechecked = true;
+        let is_first_call = !std::mem::replace(&mut restoring.is_rechecked, true);
+        let replacement = restoring.replacement;
+        if !notes.get().may_replace(notes.own().0, replacement) {
+            return Verdict::Abandon;
+        }
+        let will_write = self.announce(notes, replacement, members);
+        if is_first_call && !will_write {
             notes.sync();
         }
-        let Restoring { replacement, doubt, .. } = *restoring;
-        if !notes.are_synced() {
-            return Verdict::Wait;
-        }
-        let replaces_a_state = replacement.applied > 0;
-        if replaces_a_state && notes.get().snapshot_doubt(replacement.snapshot) > doubt {
-            return Verdict::Abandon;
-        }
-        self.announce(notes, replacement);
-        // A crash can bring the old state back. The next start must then know that a report may concern the new one.
-        let is_known_corrupt = own_doubt(notes).is_reported && !has_taken_over(notes);
-        if replaces_a_state && !is_known_corrupt && !notes.are_corrupt() {
-            self.note(notes, Change::Installing { index: replacement.snapshot.index });
-        }
-        once_stored(notes)
+        if notes.are_synced() { once_stored(notes) } else { Verdict::Wait }
     }
 
-    /// Step 7, **relieve**: gives the state the side and the doubt of the snapshot that has replaced `old`.
-    pub fn restored(
-        &mut self,
-        notes: &mut NotesView,
-        old: LocalState,
-        snapshot: SnapshotName,
-        purpose: RestorePurpose,
-    ) {
-        let is_requested = purpose == RestorePurpose::RequestedRebuild;
-        self.note(notes, Change::Restored { snapshot, is_requested });
-        self.note(notes, Change::Installed(Replacement { snapshot, applied: old.applied, is_requested }));
-        if self.report.is_none() {
-            return;
+    /// Step 7, **relieve**: gives the state the side and the doubt of the snapshot that has been installed.
+    pub fn restored(&mut self, notes: &mut NotesView) {
+        let Some(Restoring { replacement, .. }) = self.restoring else { return };
+        self.note(notes, Change::Installed(replacement));
+        if self.report.is_some() && noted_report(notes).is_none() {
+            self.clear_report();
         }
-        // The notes say whether the report has ended, has become a warning, or remains.
-        match noted_report(notes) {
-            None => self.clear_report(),
-            Some(cause) if is_only_a_warning(notes) => self.raise(notes, &cause),
-            Some(_) => {}
+    }
+
+    /// Records that the replica has applied what its catch-up has read, so that an operator can accept its state again.
+    pub fn caught_up(notes: &mut NotesView) {
+        if notes.get().is_replacing(notes.own().0) {
+            notes.change(Change::CaughtUp);
         }
     }
 
@@ -274,16 +236,14 @@ impl CorruptionReports {
         self.defect.is_some() || own_doubt(notes) != Doubt::NONE
     }
 
-    /// The copy of the state that must precede the announced restore.
+    /// The copy of the state that must precede the restore.
     pub fn safeguard(&self) -> Option<Safeguard> {
         self.restoring?.safeguard
     }
 
     /// Whether a crash would lose a report or its consequences, if there were no file (I16).
     pub fn needs_file(&self, notes: &NotesView) -> bool {
-        // The file would turn a warning back into the application's report.
-        let is_open = self.report.as_ref().is_some_and(|cause| !is_the_warning(notes, cause));
-        is_open || self.unnoted.is_some() || !notes.are_stored()
+        self.report.is_some() || self.unnoted.is_some() || !notes.are_stored()
     }
 
     /// Whether a report or its end has yet to reach ZooKeeper. The peers learn of a report only there. Without its
@@ -296,7 +256,7 @@ impl CorruptionReports {
     ///
     /// That includes an empty state, because a replay of the log may give the side of a divergence that was not chosen.
     pub fn is_discarded(notes: &NotesView, state: LocalState) -> bool {
-        if !state.was_recovered && planted!(EmptyStateReplaysADivergence) {
+        if !state.was_recovered() && planted!(EmptyStateReplaysADivergence) {
             return false;
         }
         let floor = notes.get().state_floor(notes.own().0);
@@ -339,22 +299,16 @@ impl CorruptionReports {
         self.raise(notes, cause);
     }
 
-    /// Whether there is a report that is more than a warning.
-    fn has_full_report(&self, notes: &NotesView) -> bool {
-        self.report.is_some() && !is_only_a_warning(notes)
-    }
-
-    /// Opens a report, unless there is a full one.
+    /// Opens a report, unless there is one.
     fn raise(&mut self, notes: &NotesView, cause: &str) {
-        if self.has_full_report(notes) {
+        if self.report.is_some() {
             return;
         }
         let cause = printable(cause);
         let node = notes.own().0;
-        let withholds = if is_the_warning(notes, &cause) { "" } else { "takes no snapshots, and " };
         self.defect = Some(format!(
-            "the state is corrupt: {cause}; it {withholds}is rebuilt once a sound node can lead. If there is \
-             none, move this state away and restart, or keep it with `bequest group accept {node}`. If the replicas \
+            "the state is corrupt: {cause}; it takes no snapshots, and is rebuilt once a sound node can lead. If there \
+             is none, move this state away and restart, or keep it with `bequest group accept {node}`. If the replicas \
              have diverged, run `bequest rebuild {node}` instead"
         ));
         self.report = Some(cause);
@@ -399,21 +353,18 @@ impl CorruptionReports {
     fn exchange_report(&mut self, notes: &mut NotesView, state: LocalState) -> Option<String> {
         let noted = noted_report(notes);
         if let Some(cause) = self.report.clone() {
-            let is_missing = noted.is_none_or(|noted| noted != cause && is_only_a_warning(notes));
-            if !notes.are_known() || !is_missing {
+            if !notes.are_known() || noted.is_some() {
                 return None;
             }
             self.note(notes, Change::Reported { cause: cause.clone(), index: state.applied });
             return Some(cause);
         }
         let cause = noted?;
-        let has_started_empty = !state.was_recovered && self.restoring.is_none();
+        let has_started_empty = !state.was_recovered() && self.restoring.is_none();
         if has_started_empty {
             self.end_report(notes, state);
             return None;
         }
-        // A report that a restore causes is certain only once it is stored, because this replica's notes may be outdated.
-        notes.stored().report(notes.own().0)?;
         self.raise(notes, &cause);
         Some(cause)
     }
@@ -430,41 +381,33 @@ impl CorruptionReports {
         self.defect = None;
     }
 
-    fn announce(&mut self, notes: &mut NotesView, replacement: Replacement) {
-        if !planted!(RestoreIsNotAnnounced) {
-            self.note(notes, Change::Restoring(replacement));
+    /// Adds the replacement to the notes. Returns whether that changes them.
+    fn announce(&mut self, notes: &mut NotesView, replacement: Replacement, members: &[NodeId]) -> bool {
+        if notes.are_corrupt() || planted!(RestoreIsNotAnnounced) {
+            return false;
         }
+        let members = members.iter().map(|node| node.0).collect();
+        let is_changed = notes.change(Change::Installing { replacement, members });
+        self.consequences.facts_changed |= is_changed;
+        is_changed
     }
 
-    /// I16: the copy that must precede an announced restore. `incoming` is the doubt of its snapshot.
-    fn choose_safeguard(
-        &self,
-        notes: &NotesView,
-        replacement: Replacement,
-        incoming: Doubt,
-        members: &[NodeId],
-    ) -> Option<Safeguard> {
-        let own = own_doubt(notes);
-        if replacement.applied == 0 {
-            return None;
-        }
-        // An interrupted restore has given a sound state its snapshot's doubt, so less doubt is not always better.
-        let may_be_sound = notes.get().still_has_earlier_state(notes.own().0, replacement.applied)
-            && !planted!(InterruptedRestoreNeedsNoCopy);
-        if (has_taken_over(notes) && incoming >= own) || (may_be_sound && incoming != Doubt::NONE) {
-            return Some(Safeguard::Required(replacement.applied));
-        }
+    /// The copy that must precede a restore.
+    fn choose_safeguard(&self, notes: &NotesView, replacement: Replacement, members: &[NodeId]) -> Option<Safeguard> {
         // An operator who rebuilds a replica has decided against its state, which may be too corrupt to copy.
-        if replacement.is_requested {
+        if replacement.applied == 0 || replacement.purpose == RestorePurpose::RequestedRebuild {
             return None;
         }
-        if let Some(divergence) = notes.divergence() {
+        let may_be_right = self.defect.is_none() || replacement.purpose == RestorePurpose::CatchUp;
+        if let Some(divergence) = notes.divergence()
+            && may_be_right
+        {
             return Some(Safeguard::Required(divergence.index));
         }
-        if self.report.is_some() || incoming < own {
+        if self.report.is_some() || notes.get().snapshot_doubt(replacement.snapshot) < own_doubt(notes) {
             return Some(Safeguard::Discarded);
         }
-        // Members that have restored a snapshot before its author was reported, or whose state was accepted, count as sound.
+        // The snapshot may stem from a reported state that an operator has accepted.
         let reported_until = notes.get().reported_until();
         let has_reported_peer = members.iter().any(|node| *node != notes.own() && !Self::is_source(notes, *node));
         if replacement.applied <= reported_until || has_reported_peer {
@@ -487,22 +430,6 @@ fn own_doubt(notes: &NotesView) -> Doubt {
 /// The cause of the report that the notes have against this replica's state.
 fn noted_report(notes: &NotesView) -> Option<String> {
     notes.get().report(notes.own().0).map(str::to_owned)
-}
-
-/// Whether that report stems from a snapshot, and not from this node's application.
-fn has_taken_over(notes: &NotesView) -> bool {
-    notes.get().has_taken_over(notes.own().0)
-}
-
-/// Whether this replica has taken over a snapshot that was recovered, but not reported. Its state is then as good as its
-/// peers', so it is published. A report of its own application replaces that warning.
-fn is_only_a_warning(notes: &NotesView) -> bool {
-    has_taken_over(notes) && !own_doubt(notes).is_reported
-}
-
-/// Whether `cause` is the text of that warning, and not a new report.
-fn is_the_warning(notes: &NotesView, cause: &str) -> bool {
-    is_only_a_warning(notes) && notes.get().report(notes.own().0) == Some(cause)
 }
 
 fn once_stored(notes: &NotesView) -> Verdict {

@@ -1,63 +1,126 @@
-//! Tracks the sides of a divergence through replays and snapshots, and ends it. [`bequest_recovery::notes`] has the rules.
+//! A replica's part in a divergence (I11, I26). The notes' [`Side`](bequest_recovery::notes::Side) has the group's rules.
+//!
+//! [`SideTracker`] knows no role, time or I/O, so `tests/model/integrity` checks this very type. `upkeep.rs` connects it
+//! to a replica.
 
 use bequest_recovery::planted;
 
-use super::Integrity;
-use super::notes::Change;
-use super::trust::local_state;
-use crate::replica::context::Context;
-use crate::replica::group::protocol::state::Protocol;
+use super::comparison::Mismatch;
+use super::corruption::LocalState;
+use super::notes::{Change, NotesView};
+use crate::replica::NodeId;
 
-impl Integrity {
-    /// Keeps a divergence open while this replica's state precedes the differing entry, as after a restart. A replay can take
-    /// hours, and may not give the chosen side.
-    pub(super) fn await_differing_entry(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
-        let Some(first) = self.notes.get().divergence() else { return };
-        let state = local_state(protocol);
-        if state.applied >= first.index || planted!(DivergenceEndsDuringAReplay) {
-            return;
-        }
-        // A discarded state does not replay that entry, and the notes already have the side of the snapshot that it needs.
-        if self.notes.get().is_trusted(cx.config.node.0) && !self.is_discarded(protocol) {
-            self.note(protocol, cx, Change::SideLost);
-        }
-        if state.reached.max(state.delivered) >= first.index && !planted!(ReplayKeepsItsSide) {
-            self.note(protocol, cx, Change::Replayed);
-        }
+/// A leader's position, once it has committed in its term.
+#[derive(Clone, Copy, Debug)]
+pub struct Leadership<'a> {
+    /// The version of its ballot.
+    pub fence: i32,
+    /// The first index of its term.
+    pub first_index: u64,
+    /// The index of the oldest stored snapshot.
+    pub oldest_snapshot: u64,
+    /// The group's members.
+    pub members: &'a [NodeId],
+}
+
+/// What one replica knows about who has led, and with which state. Each step returns whether it has changed the notes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct SideTracker {
+    /// The state from before the join has been compared with the notes.
+    has_checked_start: bool,
+    /// The first term in which this replica has held the ballot with its present state.
+    first_term: Option<u64>,
+    /// The latest leader that is known to have answered calls, and its term.
+    last_leader: Option<(NodeId, u64)>,
+}
+
+impl SideTracker {
+    /// Records that this replica holds the ballot of `term`.
+    pub fn holds_ballot(&mut self, term: u64) {
+        self.first_term.get_or_insert(term);
     }
 
-    /// Takes the state machine's new applied index. A state that passes the divergence by itself is no copy of another.
-    pub(crate) fn applied(&mut self, protocol: &Protocol, cx: &mut Context<'_>, index: u64) {
-        let Some(first) = self.notes.get().divergence() else { return };
-        let before = protocol.apply().applied().max(protocol.apply().last_restored().index);
-        if before < first.index && first.index <= index && !planted!(ReplayKeepsItsSide) {
-            self.note(protocol, cx, Change::Replayed);
-        }
+    /// Records that `node` answers calls as the leader of `term`.
+    pub fn leader_answers(&mut self, node: NodeId, term: u64) {
+        self.last_leader = Some((node, term));
     }
 
-    /// A leader records the side of its snapshots. If that is the chosen one, it replaces the older snapshots and then ends
-    /// the divergence. `oldest` is the index of the oldest stored state.
+    /// Records that a snapshot has replaced the state.
+    pub fn restored(&mut self) {
+        self.first_term = None;
+    }
+
+    /// Records that this replica and `peer` have applied the entry at `index` with different results.
+    pub fn found(notes: &mut NotesView, peer: NodeId, index: u64, of_state: bool) -> bool {
+        notes.change(Change::Diverged { peer, mismatch: Mismatch { index, of_state } })
+    }
+
+    /// Records that an operator rebuilds this replica from `source`, which may choose the state of that node.
+    pub fn rebuild_requested(notes: &mut NotesView, source: NodeId) -> bool {
+        notes.change(Change::Rebuilding { source })
+    }
+
+    /// Makes the notes agree with what this replica knows. It follows every step, and every response about the notes.
     ///
-    /// Returns whether the leader may take a snapshot. A snapshot of an earlier term would be attributed to that term's leader.
-    pub(crate) fn may_take_snapshot(
-        &mut self,
-        protocol: &Protocol,
-        cx: &mut Context<'_>,
-        term: u64,
-        oldest: u64,
-    ) -> bool {
-        let Some(last) = self.notes.get().divergences.iter().map(|known| known.index).max() else { return true };
-        self.note(protocol, cx, Change::Led { term });
-        if self.notes.get().is_trusted(cx.config.node.0) {
-            let floor = last.max(protocol.led_from());
-            let members = protocol.info().voters().iter().map(|node| node.0).collect();
-            let is_clean = oldest >= floor || planted!(DivergenceIgnoresSnapshots);
-            if is_clean {
-                self.note(protocol, cx, Change::Resolve { members, term, floor });
-            } else {
-                self.note(protocol, cx, Change::ReplaceSnapshotsBelow(floor));
-            }
+    /// `sealed` is the node and the term of the ballot, even if that is vacant.
+    pub fn reconcile(&mut self, notes: &mut NotesView, state: LocalState, sealed: Option<(NodeId, u64)>) -> bool {
+        if !notes.are_known() {
+            return false;
         }
-        protocol.apply().applied() >= protocol.led_from()
+        let is_start = !std::mem::replace(&mut self.has_checked_start, true);
+        if notes.get().divergence().is_none() {
+            return false;
+        }
+        let names_leader = self.name_leader(notes, sealed);
+        let is_in_question = if is_start { !planted!(DivergenceEndsDuringAReplay) } else { self.is_mistaken(notes) };
+        let loses_state = is_in_question && !continues_state(notes, state) && notes.change(Change::StateLost);
+        names_leader || loses_state
     }
+
+    /// A leader names the snapshots of its side. Once that is chosen, it replaces the others and ends the divergence.
+    pub fn lead(notes: &mut NotesView, leadership: Leadership<'_>) -> bool {
+        let Leadership { fence, first_index, oldest_snapshot, members } = leadership;
+        let Some(side) = notes.get().side() else { return false };
+        // No former member has applied an entry of this term, so the floor discards its state too.
+        let floor = side.baseline.max(first_index).max(notes.get().last_difference());
+        if side.baseline == 0 {
+            return notes.change(Change::Baseline { index: floor, fence });
+        }
+        if !side.is_chosen || !notes.may_answer() {
+            return false;
+        }
+        if oldest_snapshot < floor && !planted!(DivergenceIgnoresSnapshots) {
+            return notes.change(Change::ReplaceSnapshotsBelow(floor));
+        }
+        let members = members.iter().map(|node| node.0).collect();
+        notes.change(Change::Resolve { members, floor, fence })
+    }
+
+    /// Gives the side to the latest leader.
+    ///
+    /// A peer may have answered under its ballot without this replica's knowledge, so a new side takes the ballot's word.
+    /// An existing side does not, because a node can seal and then learn that it may not lead.
+    fn name_leader(&self, notes: &mut NotesView, sealed: Option<(NodeId, u64)>) -> bool {
+        let is_plausible = |(node, _): &(NodeId, u64)| notes.get().side().is_none() && !notes.get().is_replaced(node.0);
+        let leader = match sealed.filter(is_plausible) {
+            Some(peer @ (node, _)) if node != notes.own() => Some(peer),
+            own => self.last_leader.or(own),
+        };
+        leader.is_some_and(|(node, term)| notes.change(Change::Led { node, term }))
+    }
+
+    /// Whether the side names this node for a term in which it did not hold the ballot with its present state. A peer
+    /// can store that after this replica has started.
+    fn is_mistaken(&self, notes: &NotesView) -> bool {
+        let Some(side) = notes.get().side() else { return false };
+        let rests_on_term = !side.is_chosen && side.baseline == 0 && side.nodes.contains(&notes.own().0);
+        rests_on_term && self.first_term.is_none_or(|first| first > side.term) && !planted!(ReplayKeepsItsSide)
+    }
+}
+
+/// Whether the state is that of the node's previous process, and had passed the differences before the join. A replay of
+/// a differing entry may give any result.
+fn continues_state(notes: &NotesView, state: LocalState) -> bool {
+    let notes_floor = notes.get().state_floor(notes.own().0);
+    !state.has_restored && state.recovered >= notes_floor.max(notes.get().last_difference())
 }

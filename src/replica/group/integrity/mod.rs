@@ -1,4 +1,4 @@
-//! Integrity: which states and stored copies can be trusted, and how the others are repaired (I6, I11, I15 to I18).
+//! Integrity: which states and stored copies can be trusted, and how the others are repaired (I6, I11, I15 to I18, I26, I27).
 //!
 //! These rules never decide what commits. They can postpone a restore or a snapshot, demand one, or have a leader yield.
 //! `docs/internals/integrity.md` has the invariants and the crash arguments.
@@ -7,7 +7,7 @@
 //! |---|---|
 //! | The notes, which record what must outlive every process | `notes`, `notes_calls`, `upkeep` |
 //! | An application's corruption reports | `corruption` has the rules, and `trust` connects them to the replica. |
-//! | Replicas that apply an entry with different results | `comparison` finds them, and `divergence` tracks their sides. |
+//! | Replicas that apply an entry with different results | `comparison` finds them, and `divergence` tracks the side that serves. |
 //! | Replacing this replica's state | `self_repair` and `replacement` decide, `rebuild` and the role `rebuilding` carry it out, and `snapshot_requests` is the leader's side. |
 //! | Replacing unreadable snapshots | `unreadable` collects the findings. The role `awaiting_repair` with `repair_request` and `repair_wait`; on the leader, `repair` and `verifier` |
 //! | Before a replica stops | The roles `checking_deletion`, `retiring` and `failing` |
@@ -50,7 +50,8 @@ pub(super) use {
 };
 // The parts of a leader's snapshots.
 pub(super) use comparison::{Comparison, Mismatch, Window};
-pub use corruption::{Consequences, CorruptionReports, LocalState, RestorePurpose};
+pub use corruption::{Consequences, CorruptionReports, LocalState};
+pub use divergence::{Leadership, SideTracker};
 use notes::Change;
 pub use notes::{NotesRequest, NotesView};
 use rebuild::Rebuild;
@@ -58,7 +59,7 @@ use repair::ReportReader;
 use repair_request::Findings;
 pub(crate) use repair_request::RepairRequest;
 use repair_wait::RepairWait;
-pub(super) use replacement::{rebuild_on_request, replace_corrupt_state};
+pub(super) use replacement::{rebuild_on_request, yield_to_better_state};
 pub(super) use {repair::ZnodeRepair, snapshot_requests::SnapshotRequests, verifier::Verifier};
 
 /// What a replica knows about the trust in its own state, and in its group's copies.
@@ -70,6 +71,8 @@ pub(crate) struct Integrity {
     notes: NotesView,
     /// What this replica knows against its own state (I15 to I17).
     corruption: CorruptionReports,
+    /// What this replica knows about the side that serves during a divergence (I11, I26).
+    side: SideTracker,
     /// The replica is stopping, and has added the cause to the notes.
     has_failed: bool,
     /// The stored data that this replica could not read, for its report to the leader.
@@ -89,6 +92,7 @@ impl Integrity {
         Self {
             notes: NotesView::new(node),
             corruption: CorruptionReports::default(),
+            side: SideTracker::default(),
             has_failed: false,
             findings: Findings::default(),
             refused_chunk: None,
@@ -105,6 +109,18 @@ impl Integrity {
         }
     }
 
+    // May this state serve?
+
+    /// I26: whether this replica may seal.
+    pub(crate) fn may_lead(&self) -> bool {
+        self.notes.may_lead()
+    }
+
+    /// I26: whether this replica may answer writes and linearizable reads.
+    pub(crate) fn may_answer(&self) -> bool {
+        self.notes.may_answer()
+    }
+
     // May this state be published?
 
     /// I15: whether the state has been reported as corrupt, so that no snapshot of it may be taken or continued.
@@ -112,9 +128,9 @@ impl Integrity {
         self.corruption.withholds_snapshots(&self.notes)
     }
 
-    /// I16: whether the stored notes name the author and the side of this leader's snapshots.
+    /// I11, I16: whether the stored notes name the author of this leader's snapshots, and let it lead.
     pub(crate) fn may_publish(&self) -> bool {
-        !self.notes.has_unstored_origins()
+        !self.notes.has_unstored_origins() && self.notes.may_lead()
     }
 
     // Is a snapshot due?
@@ -136,9 +152,9 @@ impl Integrity {
     // May this replica keep its state, and which snapshot may replace it?
 
     /// Whether the notes show a starting replica if it may continue from its state. A divergence could still end before
-    /// they have the loss of its side, and that end would discard the state.
+    /// they have the loss of its state, and that end would discard the present one.
     pub(crate) fn may_catch_up(&self) -> bool {
-        self.knows_notes() && !self.notes.has_unstored_loss_of_side()
+        self.knows_notes() && !self.notes.has_unstored_origins()
     }
 
     /// The index below which a snapshot may be of a side that was discarded.
@@ -198,13 +214,13 @@ impl Integrity {
     }
 
     /// This replica's difference from a peer, if the notes have one.
-    pub(crate) fn divergence_from(&self, peer: NodeId) -> Option<Divergence> {
-        self.notes.divergences().find(|found| found.peer == peer)
+    pub(crate) fn divergence_from(&self, peer: NodeId) -> Option<Mismatch> {
+        self.notes.mismatch_with(peer)
     }
 
     /// What an operator must do next to end the divergence.
     pub(crate) fn divergence_remedy(&self, members: &[u64]) -> String {
-        self.notes.get().next_step(members).to_string()
+        self.notes.get().next_step(members)
     }
 
     /// What the notes hold against a member as a standby.

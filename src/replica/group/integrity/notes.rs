@@ -5,55 +5,37 @@
 //! The view does no I/O: `notes_calls.rs` sends its requests.
 
 use bequest_recovery::backup::Marks;
-use bequest_recovery::notes::{Doubt, Failure, Notes};
+use bequest_recovery::notes::{Doubt, Failure, Notes, Replacement};
 use bequest_recovery::planted;
-use bequest_recovery::record::SnapshotName;
 
+use super::comparison::Mismatch;
 use crate::replica::NodeId;
 use crate::replica::status::{Divergence, Unready};
 use crate::state_machine::version::FIRST_VERSION;
-
-/// The report against a state that a more doubtful snapshot has replaced.
-const TAKEN_OVER: &str = "it may have a fault of the reported peer whose snapshot it restored";
-/// The report against a state that has returned in place of a reported one.
-const RETURNED: &str =
-    "it was reported, but a crash brought back an earlier state, which a restore saves in `diverged`";
-
-/// A snapshot that replaces this replica's state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Replacement {
-    pub(crate) snapshot: SnapshotName,
-    /// The index of the state that it replaces.
-    pub(crate) applied: u64,
-    /// An operator has asked for it.
-    pub(crate) is_requested: bool,
-}
 
 /// A change that a replica makes to the notes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Change {
     /// This replica and a peer have applied an entry with different results.
-    Diverged(Divergence),
-    /// This replica takes the snapshots of `term` during a divergence.
-    Led { term: u64 },
+    Diverged { peer: NodeId, mismatch: Mismatch },
+    /// The node has led in `term`.
+    Led { node: NodeId, term: u64 },
+    /// An operator rebuilds this replica from `source`.
+    Rebuilding { source: NodeId },
+    /// This replica's state is not the one that it had in the divergence.
+    StateLost,
+    /// This leader has taken all snapshots from `index` on. `fence` is the version of its ballot.
+    Baseline { index: u64, fence: i32 },
+    /// Both snapshots have reached `floor`, so the divergence ends if all `members` have the chosen state.
+    Resolve { members: Vec<u64>, floor: u64, fence: i32 },
     /// This replica has taken the snapshot at `index`. The last published one is at `newest`.
     Authored { term: u64, index: u64, newest: u64 },
-    /// A restore is about to begin.
-    Restoring(Replacement),
-    /// The snapshot at `index` is about to replace a state that is not known to be corrupt.
-    Installing { index: u64 },
-    /// The state now has the snapshot's doubt.
+    /// A snapshot is about to replace the state.
+    Installing { replacement: Replacement, members: Vec<u64> },
+    /// A snapshot has replaced the state.
     Installed(Replacement),
-    /// The replica has started with a report, and with a state at `applied`.
-    Started { applied: u64 },
-    /// The state now has the snapshot's side.
-    Restored { snapshot: SnapshotName, is_requested: bool },
-    /// The state precedes the first differing entry, so it is not of the chosen side.
-    SideLost,
-    /// The state applies the first differing entry again.
-    Replayed,
-    /// Both snapshots are of the chosen side, so the divergence ends if all `members` are too.
-    Resolve { members: Vec<u64>, term: u64, floor: u64 },
+    /// The replica follows or leads, and has applied what its catch-up has read.
+    CaughtUp,
     /// The leader must replace the snapshots below this index.
     ReplaceSnapshotsBelow(u64),
     /// The replica has failed.
@@ -71,29 +53,17 @@ pub(crate) enum Change {
 impl Change {
     fn apply(&self, own: NodeId, notes: &mut Notes) {
         match self {
-            Self::Diverged(found) => notes.diverged([own.0, found.peer.0], found.index, found.of_state),
-            Self::Led { term } => notes.led(own.0, *term),
+            Self::Diverged { peer, mismatch } => notes.diverged([own.0, peer.0], mismatch.index, mismatch.of_state),
+            Self::Led { node, term } => notes.led(node.0, *term),
+            Self::Rebuilding { source } if notes.is_chosen_by_rebuild(source.0, own.0) => notes.choose(source.0),
+            Self::Rebuilding { .. } => {}
+            Self::StateLost => notes.lose_state(own.0),
+            Self::Baseline { index, .. } => notes.set_baseline(own.0, *index),
+            Self::Resolve { members, floor, .. } => notes.resolve(members, *floor),
             Self::Authored { term, index, newest } => notes.add_author(own.0, *term, *index, *newest),
-            Self::Restoring(Replacement { snapshot, applied, is_requested }) => {
-                notes.restoring(own.0, snapshot.term, *is_requested);
-                let cause = format!("{TAKEN_OVER}; the former state is saved in `diverged`");
-                notes.take_over(own.0, *snapshot, *applied, &cause);
-            }
-            Self::Installing { index } => notes.add_installation(own.0, *index),
-            Self::Started { applied } => notes.started_at(own.0, *applied, RETURNED),
-            Self::Installed(Replacement { snapshot, applied, .. }) => {
-                // The snapshot's author may have been reported during the installation, too late for a copy.
-                notes.take_over(own.0, *snapshot, *applied, TAKEN_OVER);
-                // Only then can the next start tell the old state from the new one.
-                if snapshot.index > *applied {
-                    notes.relieve(own.0, *snapshot);
-                }
-            }
-            Self::Restored { .. } if planted!(AnyRestoreEndsDivergence) => notes.divergences.clear(),
-            Self::Restored { snapshot, is_requested } => notes.restored(own.0, *snapshot, *is_requested),
-            Self::SideLost => notes.forget_side(own.0),
-            Self::Replayed => notes.replayed(own.0),
-            Self::Resolve { members, term, floor } => notes.resolve(members, *term, *floor),
+            Self::Installing { replacement, members } => notes.begin_replacement(own.0, *replacement, members),
+            Self::Installed(replacement) => notes.complete_replacement(own.0, *replacement),
+            Self::CaughtUp => notes.end_replacement(own.0),
             Self::ReplaceSnapshotsBelow(index) => notes.snapshot_floor = notes.snapshot_floor.max(*index),
             Self::Failed(failure) => {
                 notes.failures.insert(own.0, failure.clone());
@@ -104,6 +74,15 @@ impl Change {
             Self::Recovered => {
                 notes.failures.remove(&own.0);
             }
+        }
+    }
+
+    /// The version of the ballot under which alone this change is true.
+    fn fence(&self) -> Option<i32> {
+        match self {
+            Self::Baseline { .. } if planted!(BaselineIsNotFenced) => None,
+            Self::Baseline { fence, .. } | Self::Resolve { fence, .. } => Some(*fence),
+            _ => None,
         }
     }
 }
@@ -123,7 +102,7 @@ pub enum NotesRequest {
     Sync,
     /// A read of the znode.
     Read,
-    /// A compare-and-set of [`NotesView::get`] against [`NotesView::version`].
+    /// A compare-and-set of [`NotesView::get`] against [`NotesView::version`], behind [`NotesView::fence`].
     Write,
 }
 
@@ -179,11 +158,6 @@ impl NotesView {
         &self.view
     }
 
-    /// The notes as last read, without this replica's pending changes.
-    pub(crate) fn stored(&self) -> &Notes {
-        &self.stored
-    }
-
     pub(crate) fn are_corrupt(&self) -> bool {
         self.is_corrupt
     }
@@ -209,18 +183,26 @@ impl NotesView {
         self.unstored.is_empty()
     }
 
-    /// Whether a change that may concern the side or the doubt of a state or a snapshot has yet to be stored.
-    pub fn has_unstored_origins(&self) -> bool {
-        let is_origin = |change: &Change| {
-            matches!(change, Change::Authored { .. } | Change::Restoring(_) | Change::Installing { .. })
-        };
-        self.unstored.iter().any(|change| is_origin(change) || self.view.divergence().is_some())
-            && !planted!(NotesStayInMemory)
+    /// The version of the ballot that the next write must check, if any.
+    pub fn fence(&self) -> Option<i32> {
+        self.unstored.iter().find_map(Change::fence)
     }
 
-    /// Whether the peers may still take this replica's state for one of the chosen side, although it is not.
-    pub(crate) fn has_unstored_loss_of_side(&self) -> bool {
-        self.unstored.contains(&Change::SideLost)
+    /// Whether a change has yet to be stored that must precede a new state or a publication.
+    pub fn has_unstored_origins(&self) -> bool {
+        let is_origin =
+            |change: &Change| matches!(change, Change::Authored { .. } | Change::Installing { .. } | Change::StateLost);
+        self.unstored.iter().any(is_origin) && !planted!(NotesStayInMemory)
+    }
+
+    /// Whether this replica may seal, and publish snapshots. It loses that right at once, and gains it when that is stored.
+    pub fn may_lead(&self) -> bool {
+        self.view.may_lead(self.own.0) && self.stored.may_lead(self.own.0)
+    }
+
+    /// Whether this replica may answer calls from its state.
+    pub fn may_answer(&self) -> bool {
+        self.view.serves(self.own.0) && self.may_lead()
     }
 
     /// The group's divergence. It counts from when it is found until its end is stored.
@@ -229,7 +211,7 @@ impl NotesView {
         let all = self.view.divergences.iter().chain(&self.stored.divergences);
         let first = all.min_by_key(|known| (known.index, known.peer_of(own).is_none()))?;
         let peer = NodeId(first.peer_of(own).unwrap_or(first.low));
-        Some(Divergence { index: first.index, peer, of_state: first.of_state })
+        Some(Divergence { index: first.index, peer, of_state: first.of_state, serves: self.may_answer() })
     }
 
     /// What a copy of this replica's state must carry, once the notes have been read.
@@ -241,17 +223,15 @@ impl NotesView {
         self.has_read.then_some(marks)
     }
 
-    /// Why `node` is not ready, if its state is of a side that an operator has not chosen.
+    /// Why `node` is not ready, if its state is not of the side that serves.
     pub(crate) fn distrust(&self, node: NodeId) -> Option<Unready> {
-        (!self.view.is_trusted(node.0)).then_some(Unready::Diverged)
+        (!self.view.may_lead(node.0)).then_some(Unready::Diverged)
     }
 
-    /// The differences between this replica and each of its peers.
-    pub(crate) fn divergences(&self) -> impl Iterator<Item = Divergence> + '_ {
-        self.view.divergences.iter().filter_map(|known| {
-            let peer = NodeId(known.peer_of(self.own.0)?);
-            Some(Divergence { index: known.index, peer, of_state: known.of_state })
-        })
+    /// The first difference between this replica and a peer.
+    pub(crate) fn mismatch_with(&self, peer: NodeId) -> Option<Mismatch> {
+        let known = self.view.divergences.iter().find(|known| known.peer_of(self.own.0) == Some(peer.0))?;
+        Some(Mismatch { index: known.index, of_state: known.of_state })
     }
 
     /// Applies a change to the view, and keeps it until it is stored. Returns whether it has altered the view.
@@ -343,6 +323,8 @@ impl NotesView {
     pub fn write_ended(&mut self) {
         self.in_flight = false;
         self.needs_read = true;
+        // A fence that has failed once would fail every later write. The leader repeats such a change while it leads.
+        self.unstored.retain(|change| change.fence().is_none());
     }
 
     /// Takes the success of the transaction that precedes a synced read.
@@ -369,7 +351,7 @@ impl NotesView {
     /// Applies the pending changes to newly read notes. Returns what [`read_ended`](Self::read_ended) returns.
     fn merge(&mut self, stored: Notes) -> bool {
         let before = std::mem::replace(&mut self.view, stored.clone());
-        // Each change is idempotent, but a sequence need not be: `SideLost` and then `Led` name a new side every time.
+        // Each change is idempotent, but a sequence need not be: a later change can undo the condition of an earlier one.
         if stored != before {
             for change in &self.unstored {
                 change.apply(self.own, &mut self.view);
@@ -387,27 +369,35 @@ impl NotesView {
 
 #[cfg(test)]
 mod tests {
+    use bequest_recovery::notes::RestorePurpose;
+    use bequest_recovery::record::SnapshotName;
+
     use super::*;
 
     #[test]
     fn any_two_changes_are_stored_by_one_write() {
         let snapshot = SnapshotName { index: 30, term: 6 };
+        let replacement = Replacement { snapshot, applied: 25, purpose: RestorePurpose::RequestedRebuild };
         let changes = [
-            Change::SideLost,
-            Change::Replayed,
-            Change::Led { term: 7 },
-            Change::Restoring(Replacement { snapshot, applied: 25, is_requested: true }),
-            Change::Restored { snapshot, is_requested: false },
+            Change::StateLost,
+            Change::Led { node: NodeId(2), term: 7 },
+            Change::Rebuilding { source: NodeId(1) },
+            Change::Baseline { index: 22, fence: 4 },
+            Change::Installing { replacement, members: vec![1, 2] },
+            Change::Installed(replacement),
+            Change::CaughtUp,
         ];
         let mut diverged = Notes::default();
         diverged.diverged([1, 2], 21, false);
-        diverged.accept(2);
+        diverged.led(2, 5);
         for first in &changes {
             for second in &changes {
                 let mut view = NotesView::new(NodeId(2));
                 view.read_ended(Some(0), Some(diverged.clone()));
-                view.change(first.clone());
-                view.change(second.clone());
+                let altered = [first, second].map(|change| view.change(change.clone()));
+                if altered == [false; 2] {
+                    continue;
+                }
                 assert_eq!(view.next_request(), Some(NotesRequest::Write));
                 let written = view.get().clone();
                 view.write_ended();

@@ -61,7 +61,8 @@ impl Integrity {
                     Some(version) => Op::Set { path, data, version },
                     None => Op::Create { path, data, ephemeral: false },
                 };
-                info.call_notes(cx, NotesCall::Write, Request::Multi(vec![write]));
+                let fence = notes.fence().map(|version| Op::Check { path: info.paths().ballot(), version });
+                info.call_notes(cx, NotesCall::Write, Request::Multi(fence.into_iter().chain([write]).collect()));
             }
         }
     }
@@ -96,6 +97,6 @@ impl Integrity {
             _ => notes.request_failed(),
         }
         self.note_report(protocol, health, cx);
-        self.await_differing_entry(protocol, cx);
+        self.track_side(protocol, cx);
     }
 }

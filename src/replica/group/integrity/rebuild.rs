@@ -11,8 +11,8 @@
 use std::time::Duration;
 
 use bequest_recovery::backoff::Backoff;
+use bequest_recovery::notes::RestorePurpose;
 
-use super::corruption::RestorePurpose;
 use super::repair_wait::RepairWait;
 use crate::error::RebuildError;
 use crate::replica::context::Context;
@@ -27,6 +27,7 @@ const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 struct Attempt {
     /// The operator's call that has begun the rebuild. An automatic rebuild has none.
     token: Option<Token>,
+    purpose: RestorePurpose,
     /// The index of the fresh snapshot, once it is published.
     snapshot: Option<u64>,
     gives_up_at: Now,
@@ -48,23 +49,26 @@ pub(crate) struct Rebuild {
 }
 
 impl Rebuild {
-    pub(crate) fn begin(&mut self, cx: &Context<'_>, token: Option<Token>) {
-        self.attempt = Some(Attempt { token, snapshot: None, gives_up_at: cx.now + TIMEOUT, has_evidence: false });
+    pub(crate) fn begin(&mut self, cx: &Context<'_>, purpose: RestorePurpose, token: Option<Token>) {
+        let gives_up_at = cx.now + TIMEOUT;
+        self.attempt = Some(Attempt { token, purpose, snapshot: None, gives_up_at, has_evidence: false });
     }
 
-    pub(crate) fn begin_automatic(&mut self, cx: &Context<'_>, term: u64) {
+    pub(crate) fn begin_automatic(&mut self, cx: &Context<'_>, purpose: RestorePurpose, term: u64) {
         self.automatic_term = term;
-        self.begin(cx, None);
+        self.begin(cx, purpose, None);
     }
 
     pub(crate) fn automatic_term(&self) -> u64 {
         self.automatic_term
     }
 
-    /// Records that the state has been found corrupt. A running attempt may then replace it.
-    pub(crate) fn add_evidence(&mut self) {
-        if let Some(attempt) = &mut self.attempt {
-            attempt.has_evidence = true;
+    /// Records that the state has been found corrupt. A running attempt may then replace it, for this purpose.
+    pub(crate) fn add_evidence(&mut self, purpose: RestorePurpose) {
+        let Some(attempt) = &mut self.attempt else { return };
+        attempt.has_evidence = true;
+        if attempt.token.is_none() {
+            attempt.purpose = purpose;
         }
     }
 
@@ -130,13 +134,7 @@ impl Rebuild {
 
     /// Why a restore that begins now is needed.
     pub(super) fn restore_purpose(&self) -> RestorePurpose {
-        if self.is_requested() {
-            RestorePurpose::RequestedRebuild
-        } else if self.is_running() {
-            RestorePurpose::AutomaticRebuild
-        } else {
-            RestorePurpose::CatchUp
-        }
+        self.attempt.as_ref().map_or(RestorePurpose::CatchUp, |attempt| attempt.purpose)
     }
 
     /// Delays the next automatic rebuild, because a corrupt state has just been replaced.

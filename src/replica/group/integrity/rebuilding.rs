@@ -3,7 +3,7 @@
 //! The replica takes no entries meanwhile. The snapshot is therefore ahead of its state, whose index never goes back (I5).
 //! The replica still watches the leader, and takes over with its old state if that fails.
 //!
-//! A state is discarded without an operator only if the leader's has less doubt, or if a copy of it fails verification
+//! A state is discarded without an operator only if the notes prefer the leader's, or if a copy of it fails verification
 //! now. An earlier fault of a copy may have passed.
 
 use std::ops::ControlFlow::Break;
@@ -44,7 +44,8 @@ impl Rebuilding {
     /// Like [`new`](Self::new), but keeps a state that is sound, unless an operator or a report speaks against it.
     pub(crate) fn checked(shared: &mut Shared, cx: &mut Context<'_>) -> Self {
         let Shared { protocol, integrity, .. } = shared;
-        let is_outranked = protocol.ballot().other_leader(cx).is_some_and(|leader| integrity.prevails(leader.node));
+        let is_outranked =
+            protocol.ballot().other_leader(cx).is_some_and(|leader| integrity.is_outranked_by(leader.node));
         let is_at_risk = protocol.apply().applied() > 0 && !integrity.rebuild.is_requested() && !is_outranked;
         if !is_at_risk || planted!(RebuildNeedsNoEvidence) {
             return Self::new(cx);

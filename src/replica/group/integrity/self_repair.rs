@@ -4,13 +4,13 @@
 //! cannot restore a snapshot.
 //!
 //! A failure that the state may have caused only has the state verified at the next start, because a full disk looks
-//! the same. A replica never rebuilds itself during a divergence, when its state may be the only right one.
+//! the same. During a divergence, its state may be the only right one, so only an operator's choice has it rebuilt.
 //!
 //! A failed verification is repeated just before the request for a snapshot, because the fault may have passed. The
 //! check at the start follows two failures in a row on the state from the disk, or one after a restore. That check and
 //! a failed restore lead to one attempt per term, so that a crash loop does not cause one snapshot after another.
 
-use bequest_recovery::notes::Failure;
+use bequest_recovery::notes::{Failure, RestorePurpose};
 use bequest_recovery::planted;
 
 use super::Integrity;
@@ -34,7 +34,10 @@ impl Integrity {
         let is_noted = is_local
             || matches!(
                 error,
-                GroupError::UnknownEntry { .. } | GroupError::Damaged { .. } | GroupError::ObjectUnreadable { .. }
+                GroupError::UnknownEntry { .. }
+                    | GroupError::Damaged { .. }
+                    | GroupError::ObjectUnreadable { .. }
+                    | GroupError::SnapshotInDoubt { .. }
             );
         if !is_noted || !self.knows_notes() || self.has_failed {
             return false;
@@ -45,7 +48,7 @@ impl Integrity {
         }
         // A first failure on its own state is more likely a full disk, which needs no check. Nor does a state that
         // this process has built from the log alone.
-        let fails_again = self.failure(cx).is_some() && protocol.apply().was_recovered();
+        let fails_again = self.failure(cx).is_some() && protocol.apply().recovered() > 0;
         let is_suspect = is_local && (protocol.apply().last_restored().index > 0 || fails_again);
         self.note_failure(protocol, cx, &error.to_string(), is_suspect);
         true
@@ -74,7 +77,7 @@ impl Integrity {
         let cause = format!("the state is corrupt: {cause:.CAUSE_CHARS_MAX$}");
         self.note_failure(protocol, cx, &cause, true);
         self.corruption.verification_failed(format!("{cause}; it is rebuilt once another node can lead"));
-        self.rebuild.add_evidence();
+        self.rebuild.add_evidence(RestorePurpose::Repair);
     }
 
     fn note_failure(&mut self, protocol: &Protocol, cx: &mut Context<'_>, cause: &str, is_suspect: bool) {
@@ -110,10 +113,14 @@ impl Integrity {
     pub(crate) fn begin_rebuild_once(&mut self, protocol: &Protocol, cx: &Context<'_>) -> bool {
         let term = protocol.ballot().current().term;
         let tried = self.failure(cx).map_or(0, |failure| failure.rebuild_term).max(self.rebuild.automatic_term());
-        let has_source = protocol.ballot().other_leader(cx).is_some() && !self.leader_is_reported(protocol, cx);
+        let leader = protocol.ballot().other_leader(cx);
+        let has_source = leader.is_some() && !self.leader_is_reported(protocol, cx);
         let begins = self.may_rebuild_itself() && tried < term && has_source;
         if begins {
-            self.rebuild.begin_automatic(cx, term);
+            // Unless the notes prefer the leader's state, or a check fails later, this is only a catch-up by other means.
+            let is_outranked = leader.is_some_and(|leader| self.is_outranked_by(leader.node));
+            let purpose = if is_outranked { RestorePurpose::AutomaticRebuild } else { RestorePurpose::CatchUp };
+            self.rebuild.begin_automatic(cx, purpose, term);
         }
         begins
     }

@@ -2,14 +2,16 @@
 //!
 //! This file also decides who leads while states are in doubt (I18), because that depends on the peers' readiness. A
 //! leader yields to a state with less doubt, a follower is rebuilt from it, and its snapshots replace the stored ones.
-//! A divergence changes one thing: no state is discarded without an operator, because any of them may be the only right one.
+//! During a divergence that holds only within the side that serves, and no state is discarded until an operator chooses.
 
+use bequest_recovery::notes::{Replacement, RestorePurpose};
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 
 use super::Integrity;
 use super::corruption::{CorruptionReports, LocalState};
 use super::notes::Change;
+use crate::error::GroupError;
 use crate::replica::NodeId;
 use crate::replica::context::Context;
 use crate::replica::context::Refresh;
@@ -25,7 +27,7 @@ pub(super) fn local_state(protocol: &Protocol) -> LocalState {
         reached: apply.applied().max(apply.baseline()),
         delivered: protocol.log().running().map_or(0, |engine| engine.delivered()),
         log_end: protocol.log().last_index(),
-        was_recovered: apply.was_recovered(),
+        recovered: apply.recovered(),
         has_restored: apply.last_restored().index > 0,
     }
 }
@@ -39,7 +41,7 @@ impl Integrity {
         }
         if consequences.report_began {
             self.rebuild.reset_retries();
-            self.rebuild.add_evidence();
+            self.rebuild.add_evidence(RestorePurpose::AutomaticRebuild);
         }
     }
 
@@ -102,37 +104,52 @@ impl Integrity {
         self.carry_out_consequences(protocol, cx);
     }
 
-    /// Announces a restore of `snapshot`, and returns whether it may begin now.
-    pub(crate) fn may_restore(&mut self, protocol: &Protocol, cx: &mut Context<'_>, snapshot: SnapshotName) -> bool {
-        let state = local_state(protocol);
+    /// Returns whether a restore of `snapshot` may begin now. A rebuild that may not use it ends.
+    ///
+    /// # Errors
+    /// If the replica cannot catch up without that snapshot, and its state has less doubt (I16).
+    pub(crate) fn may_restore(
+        &mut self,
+        protocol: &Protocol,
+        cx: &mut Context<'_>,
+        snapshot: SnapshotName,
+    ) -> Result<bool, GroupError> {
         let purpose = self.rebuild.restore_purpose();
-        let verdict =
-            self.corruption.begin_restore(&mut self.notes, state, snapshot, purpose, protocol.info().voters());
+        let replacement = Replacement { snapshot, applied: local_state(protocol).reached, purpose };
+        let verdict = self.corruption.begin_restore(&mut self.notes, replacement, protocol.info().voters());
         self.carry_out_consequences(protocol, cx);
-        if verdict == Verdict::Abandon {
-            self.rebuild.interrupt(cx, "the leader's state is corrupt");
+        if verdict != Verdict::Abandon {
+            return Ok(verdict == Verdict::Proceed);
         }
-        verdict == Verdict::Proceed
+        if !self.rebuild.is_running() {
+            return Err(GroupError::SnapshotInDoubt { index: snapshot.index, applied: replacement.applied });
+        }
+        let doubt = self.snapshot_doubt(snapshot);
+        let cause = if doubt.is_reported {
+            "the leader's state is corrupt"
+        } else {
+            "the leader's state has more doubt than this one; if its data is right, run `bequest group accept ID` for it"
+        };
+        self.rebuild.interrupt(cx, cause);
+        Ok(false)
     }
 
     /// Decides what to do with a snapshot that the state machine has loaded.
     pub(crate) fn may_install(&mut self, protocol: &Protocol, cx: &mut Context<'_>) -> Verdict {
-        let verdict = self.corruption.may_install(&mut self.notes);
+        let verdict = self.corruption.may_install(&mut self.notes, protocol.info().voters());
         self.carry_out_consequences(protocol, cx);
         verdict
     }
 
-    /// The state machine has installed a snapshot, so the state has that snapshot's side and doubt. Call this before the
-    /// applied index moves there, because the rules need the state that the snapshot has replaced.
+    /// The state machine has installed a snapshot, so the state has that snapshot's side and doubt.
     pub(crate) fn restored(&mut self, protocol: &Protocol, cx: &mut Context<'_>, snapshot: SnapshotName) {
-        let old = local_state(protocol);
-        let purpose = self.rebuild.restore_purpose();
         let was_requested_or_reported = self.rebuild.is_requested() || self.corruption.is_reported();
         if self.corruption.defect().is_some() {
             self.rebuild.pause(cx.now);
         }
         self.verification_passed();
-        self.corruption.restored(&mut self.notes, old, snapshot, purpose);
+        self.side.restored();
+        self.corruption.restored(&mut self.notes);
         self.carry_out_consequences(protocol, cx);
         let ends_rebuild = self.rebuild.restored(cx, snapshot.index);
         if ends_rebuild && !was_requested_or_reported {
@@ -161,6 +178,16 @@ impl Integrity {
         CorruptionReports::prevails(&self.notes, peer)
     }
 
+    /// Whether the notes say that this replica should be rebuilt from `leader`.
+    pub(super) fn is_outranked_by(&self, leader: NodeId) -> bool {
+        match self.notes.divergence() {
+            Some(_) if !planted!(DivergedStateIsRepaired) => {
+                self.notes.get().follows_choice(self.notes.own().0, leader.0)
+            }
+            _ => self.prevails(leader),
+        }
+    }
+
     /// Whether another node leads, and is no source.
     pub(super) fn leader_is_reported(&self, protocol: &Protocol, cx: &Context<'_>) -> bool {
         protocol.ballot().other_leader(cx).is_some_and(|leader| !self.is_source(leader.node))
@@ -175,18 +202,14 @@ impl Integrity {
         let own = cx.config.node.0;
         let is_reported = notes.state_doubt(own).is_reported;
         let is_suspect = self.corruption.defect().is_some() || self.rebuild.is_running() || is_reported;
-        let has_better_side = notes.may_reach_chosen_side(holder.0) || planted!(DivergedStateNeverOvertakes);
-        let is_worse = (!notes.is_trusted(own) && has_better_side) || self.prevails(holder);
-        !(is_suspect || is_worse) || planted!(ReportedStateOvertakes)
+        !(is_suspect || self.prevails(holder)) || planted!(ReportedStateOvertakes)
     }
 
     /// The follower to which this leader should yield. A corrupt leader yields to any source, because it may be unable to trim the WAL.
     pub(super) fn better_leader(&self, protocol: &Protocol, health: &Health, cx: &Context<'_>) -> Option<NodeId> {
-        if planted!(DivergedLeaderNeverYields) && self.notes.divergence().is_some() {
-            return None;
-        }
         let doubt = |peer: NodeId| self.notes.get().state_doubt(peer.0);
-        let sources = || health.peers_for(protocol, self, cx, Need::Rebuild).filter(|peer| self.is_source(*peer));
+        let may_follow = |peer: &NodeId| self.is_source(*peer) && self.distrust(*peer).is_none();
+        let sources = || health.peers_for(protocol, self, cx, Need::Rebuild).filter(may_follow);
         let least = sources().map(doubt).min()?;
         let (peer, sent) = protocol.log().engine().most_caught_up(sources().filter(|peer| doubt(*peer) == least))?;
         // A follower that has just recovered its state has announced newer notes.

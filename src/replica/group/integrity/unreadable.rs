@@ -8,6 +8,7 @@ use super::Integrity;
 use super::repair::ReportReader;
 use super::repair_request::ReaderState;
 use crate::error::GroupError;
+use crate::replica::NodeId;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::state::Protocol;
 
@@ -16,10 +17,18 @@ impl Integrity {
     pub(crate) fn can_be_repaired(&mut self, protocol: &Protocol, error: &GroupError) -> bool {
         let is_replaceable = match error {
             GroupError::ObjectUnreadable { .. } => true,
+            GroupError::SnapshotInDoubt { .. } => {
+                protocol.info().peers(self.notes.own()).any(|peer| self.could_replace_state(peer))
+            }
             GroupError::Damaged { path, index, .. } => self.report_znode(protocol, path, *index),
             _ => false,
         };
         is_replaceable && protocol.info().voters().len() > 1
+    }
+
+    /// Whether `peer` may lead, and could then publish a snapshot that may replace this replica's state.
+    pub(super) fn could_replace_state(&self, peer: NodeId) -> bool {
+        self.distrust(peer).is_none() && self.state_doubt(peer) <= self.state_doubt(self.notes.own())
     }
 
     /// Adds an unreadable znode to this node's report, if new snapshots would replace it. Returns whether they would.

@@ -1,11 +1,16 @@
 //! Writes into the notes what a step has shown about this replica.
 
 use super::Integrity;
+use super::corruption::CorruptionReports;
+use super::divergence::{Leadership, SideTracker};
 use super::notes::Change;
-use crate::replica::context::Context;
+use super::trust::local_state;
+use crate::replica::NodeId;
+use crate::replica::context::{Context, Refresh};
 use crate::replica::group::health::Health;
 use crate::replica::group::protocol::role::RoleStatus;
 use crate::replica::group::protocol::state::Protocol;
+use crate::replica::group::protocol::stored::ballot::VersionedBallot;
 use crate::replica::status::{Need, Readiness, ReplicaRole};
 
 impl Integrity {
@@ -16,6 +21,7 @@ impl Integrity {
         health: &mut Health,
         cx: &mut Context<'_>,
         role: &RoleStatus<'_>,
+        held: Option<&VersionedBallot>,
         readiness: Readiness,
     ) {
         let works = readiness.meets(Need::Working) && !protocol.apply().is_replaying();
@@ -23,15 +29,30 @@ impl Integrity {
         if works && has_noted_failure && role.kind != ReplicaRole::Candidate {
             self.note(protocol, cx, Change::Recovered);
         }
-        while let Some(found) = health.take_divergence(protocol) {
-            self.note(protocol, cx, Change::Diverged(found));
+        if let Some(held) = held {
+            self.side.holds_ballot(held.term);
         }
-        // The restore may have ended before this replica learned of the divergence.
-        let snapshot = protocol.apply().last_restored();
-        if self.notes.get().divergence().is_some_and(|first| first.index <= snapshot.index) {
-            self.note(protocol, cx, Change::Restored { snapshot, is_requested: false });
+        // A leader that is about to answer for the first time does not count for a difference that it has just found.
+        while let Some((peer, mismatch)) = health.take_mismatch(protocol) {
+            let is_changed = SideTracker::found(&mut self.notes, peer, mismatch.index, mismatch.of_state);
+            refresh_if(is_changed, protocol, cx);
+            self.track_side(protocol, cx);
         }
-        self.await_differing_entry(protocol, cx);
+        if let Some(holder) = protocol.ballot().holder() {
+            let node = NodeId(holder.node);
+            let answers = if node == cx.config.node {
+                self.leads_and_answers(protocol, role.kind)
+            } else {
+                health.is_answering(cx, node)
+            };
+            if answers {
+                self.side.leader_answers(node, holder.term);
+            }
+        }
+        self.track_side(protocol, cx);
+        if matches!(role.kind, ReplicaRole::Follower | ReplicaRole::Leader) && !protocol.is_replaying(cx.facts) {
+            CorruptionReports::caught_up(&mut self.notes);
+        }
         // Under release 0.1.1, the version may have risen without a snapshot.
         let lacks_old_versions =
             (2..=protocol.apply().version()).contains(protocol.apply().supported_versions().start());
@@ -42,5 +63,39 @@ impl Integrity {
         if role.error.is_none() || !self.notes.are_stored() {
             self.advance_notes(protocol, cx);
         }
+    }
+
+    /// Whether this replica leads, may do so, and has applied the first entry of its term.
+    pub(crate) fn leads_and_answers(&self, protocol: &Protocol, role: ReplicaRole) -> bool {
+        role == ReplicaRole::Leader && protocol.apply().applied() >= protocol.led_from() && self.notes.may_lead()
+    }
+
+    pub(super) fn track_side(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+        let is_member = |node: &(NodeId, u64)| protocol.info().known_voters().contains(&node.0);
+        let sealed = protocol.ballot().get().map(|ballot| (NodeId(ballot.node), ballot.term)).filter(is_member);
+        let is_changed = self.side.reconcile(&mut self.notes, local_state(protocol), sealed);
+        refresh_if(is_changed, protocol, cx);
+    }
+
+    /// Does a leader's part in a divergence. `oldest_snapshot` is the index of the oldest stored state. Returns whether
+    /// the notes have changed.
+    pub(crate) fn lead_side(
+        &mut self,
+        protocol: &Protocol,
+        cx: &mut Context<'_>,
+        fence: i32,
+        oldest_snapshot: u64,
+    ) -> bool {
+        let members = protocol.info().voters();
+        let leadership = Leadership { fence, first_index: protocol.led_from(), oldest_snapshot, members };
+        let is_changed = SideTracker::lead(&mut self.notes, leadership);
+        refresh_if(is_changed, protocol, cx);
+        is_changed
+    }
+}
+
+pub(super) fn refresh_if(is_changed: bool, protocol: &Protocol, cx: &mut Context<'_>) {
+    if is_changed {
+        cx.refresh(protocol.info().number(), Refresh::Status);
     }
 }

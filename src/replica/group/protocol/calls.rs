@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::role::{RoleEvent, RoleState, STAY, Step};
 use super::state::Protocol;
 use super::writes::forward::Tag;
+use crate::busy::Busy;
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::context::Context;
 use crate::replica::group::shared::Shared;
@@ -83,7 +84,7 @@ pub(crate) fn message(
     peer: NodeId,
     body: ForwardBody,
 ) -> Step {
-    let Shared { protocol, .. } = shared;
+    let Shared { protocol, integrity, .. } = shared;
     let is_member = protocol.info.voters().contains(&peer);
     let event = match body {
         ForwardBody::Refused(refused) => {
@@ -98,6 +99,8 @@ pub(crate) fn message(
         _ if !is_member => return STAY,
         ForwardBody::SnapshotRequest(nonce) => RoleEvent::SnapshotRequest { peer, nonce },
         ForwardBody::SnapshotReply(reply) => RoleEvent::SnapshotReply(peer, reply),
+        // I26: the peer would answer from its own state. It may not know of the divergence yet, or run release 0.1.8.
+        _ if integrity.distrust(peer).is_some() => return STAY,
         ForwardBody::Attempts(attempts) => RoleEvent::Attempts(peer, attempts),
         ForwardBody::Fragment(fragment) => RoleEvent::Fragment(peer, fragment),
         ForwardBody::ReadRequest(ReadIndex { origin, number, .. }) => {
@@ -105,6 +108,14 @@ pub(crate) fn message(
         }
     };
     role.handle(shared, cx, event)
+}
+
+/// I26: refuses the calls that have not begun, if this replica's state is not of the side that serves.
+pub(crate) fn refuse_if_diverged(shared: &mut Shared, cx: &mut Context<'_>) {
+    if !shared.integrity.may_answer() {
+        shared.protocol.forwarder.writes.reject_unsent(cx, &Busy::Diverged.into());
+        shared.protocol.forwarder.reads.reject_all(cx, &Busy::Diverged.into());
+    }
 }
 
 /// Ends the calls that cannot go on, and has the role pass the others to the leader.

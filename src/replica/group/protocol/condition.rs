@@ -38,6 +38,8 @@ pub(crate) enum Condition {
         "waiting for a leader to replace unreadable data: {0}; if no node has the state, put the data back or restore a backup"
     )]
     AwaitingRepair(String),
+    #[error("waiting for a sound member to lead and to replace a snapshot in doubt: index={0}")]
+    AwaitingSoundSnapshot(u64),
     #[error("rebuilding the state from a snapshot of the leader")]
     Rebuilding,
     #[error("stopping, and checking whether the group was deleted")]

@@ -47,7 +47,7 @@ impl Failover {
             return Decision::Wait;
         }
         let Some(own) = cx.facts.incarnation() else { return Decision::Wait };
-        let may_seal = || protocol.may_lead(cx) && health.may_seal(protocol, integrity, cx);
+        let may_seal = || protocol.may_lead(cx) && integrity.may_lead() && health.may_seal(protocol, integrity, cx);
         match protocol.detector.decide(cx, protocol.ballot.current(), own) {
             Decision::Seal(_) if !may_seal() => Decision::Wait,
             Decision::Wait | Decision::Challenge(_) if overtakes_holder(shared, cx) && may_seal() => {

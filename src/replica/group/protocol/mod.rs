@@ -66,12 +66,13 @@
 //! | Question | Answered by | What the answer can do |
 //! |---|---|---|
 //! | May this proposal enter the log now? | `BacklogPace::delay`, `Health::appends_are_failing` | Delay it, or refuse it before it is in any log. |
-//! | May this node seal? | `Health::may_seal`, `Integrity::{may_go_first, may_overtake}` | Delay the seal. |
-//! | Should this leader go on leading, and who should follow it? | `Health::{stall_to_yield_for, take_yield, peers_for}`, `integrity::replace_corrupt_state` | Make it resign or transfer, and choose the target. |
+//! | May this node seal? | `Health::may_seal`, `Integrity::{may_lead, may_go_first, may_overtake}` | Delay the seal. |
+//! | May this replica answer calls? | `Integrity::may_answer` | Refuse a call before it has begun. |
+//! | Should this leader go on leading, and who should follow it? | `Health::{stall_to_yield_for, take_yield, peers_for}`, `integrity::yield_to_better_state` | Make it resign or transfer, and choose the target. |
 //! | Is the leader's disk late? | `Health::is_disk_late` | Make the leader wait for a follower's disk instead of its own. |
 //! | Is a snapshot due, and how fast may it run? | `Schedule`, `Trigger`, `BackgroundRate`, `SnapshotSize`, `Integrity::snapshot_floor`, `ZnodeRepair`, `SnapshotRequests` | Ask for a snapshot, delay it, or refuse one that is too large. |
-//! | May this state be published? | `Integrity::{may_take_snapshot, withholds_snapshots, may_publish}` | Delay or abandon the snapshot, and with it the trim. |
-//! | May this replica keep its state, and which snapshot may replace it? | `Integrity::{may_catch_up, must_restore, snapshot_doubt, may_restore, may_install}` | Ask for a restore, choose its snapshot, delay it or restart it. |
+//! | May this state be published? | `Integrity::{withholds_snapshots, may_publish}` | Delay or abandon the snapshot, and with it the trim. |
+//! | May this replica keep its state, and which snapshot may replace it? | `Integrity::{may_catch_up, must_restore, snapshot_doubt, may_restore, may_install}` | Ask for a restore, choose its snapshot, delay it, or stop the replica instead. |
 //! | May an observer read now? | `Throttle::release` | Delay the read pass. |
 //! | Can an error be repaired, and what caused it? | `Integrity::{can_be_repaired, begin_rebuild_once, note_stop}`, `CheckingDeletion::suspected_group` | Wait for a repair or rebuild instead of stopping, or delay the stop. |
 //! | May the version rise? | `Health::version_allowed`, `Integrity::version_hold` | Delay the entry that raises it. |
@@ -83,7 +84,7 @@
 //! **No answer can commit or acknowledge a write that ZooKeeper does not have.** Every quorum needs witnesses, and
 //! those folders cannot reach raft-rs to make one vote or acknowledge. Nothing in them appends to the WAL, or passes an
 //! entry to the state machine. A wrong answer can cost availability (I8). One of `integrity` can also keep or spread a
-//! corrupt or diverged state, which I6, I11 and I15 to I18 forbid.
+//! corrupt or diverged state, which I6, I11, I15 to I18, I26 and I27 forbid.
 //!
 //! These files do more than answer, so a complete audit includes them:
 //!

@@ -19,13 +19,14 @@ use super::transitions::CurrentRole;
 use super::writes::backlog::Proposal;
 use super::writes::batch::Caller;
 use super::{calls, invariants, leaving, peers};
+use crate::busy::Busy;
 use crate::error::{GroupError, ProposeError};
 use crate::replica::context::plan::Plan;
 use crate::replica::context::{
     BallotCall, Context, GroupCall, NotesCall, Purpose, Refresh, StoreOwner, StorePurpose, Usage,
 };
 use crate::replica::group::health::Fitness;
-use crate::replica::group::integrity::{rebuild_on_request, replace_corrupt_state};
+use crate::replica::group::integrity::{rebuild_on_request, yield_to_better_state};
 use crate::replica::group::shared::Shared;
 use crate::replica::liveness::{Claim, RESTORE_PROGRESS_MIN, SuspicionChange, Verdict};
 use crate::replica::message::{
@@ -86,10 +87,13 @@ impl Replica {
     }
 
     fn check_proposal(&mut self, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
-        let Shared { protocol, .. } = &mut self.shared;
+        let Shared { protocol, integrity, .. } = &mut self.shared;
         calls::check_proposal(&*self.role, protocol, cx, size)?;
         if !self.role.accepts_proposals(protocol, cx) {
             return Err(ProposeError::NotLeader { leader: protocol.ballot.other_leader(cx) });
+        }
+        if !integrity.may_answer() {
+            return Err(Busy::Diverged.into());
         }
         protocol.check_wal_capacity(size, 0)?;
         Ok(self.role.check_capacity(&self.shared, cx, size)?)
@@ -102,8 +106,15 @@ impl Replica {
     /// Handles a call. Returns whether that leaves work for the end of the step.
     pub(crate) fn input(&mut self, cx: &mut Context<'_>, input: GroupInput) -> bool {
         let Self { role, shared } = self;
+        let has_diverged = !shared.integrity.may_answer() && role.error().is_none();
         match input {
             GroupInput::Propose { token, data } => return self.propose(cx, token, data),
+            GroupInput::Read(token) if has_diverged && role.leads() => {
+                cx.answer(token, Answer::ReadFailed(Busy::Diverged.into()));
+            }
+            GroupInput::Query { token, .. } if has_diverged => {
+                cx.answer(token, Answer::ReadFailed(Busy::Diverged.into()))
+            }
             GroupInput::Read(token) => {
                 if let Err(error) = role.read(&mut shared.protocol, cx, token) {
                     cx.answer(token, Answer::ReadFailed(error));
@@ -184,6 +195,7 @@ impl Replica {
     /// so the role hears of them through its handlers for the ballot.
     fn notes_outcome(&mut self, cx: &mut Context<'_>, call: NotesCall, outcome: Outcome) {
         let was_waiting = !self.shared.integrity.may_catch_up();
+        let could_lead = self.shared.integrity.may_lead();
         let is_refused = matches!(outcome, Outcome::Refused(_));
         self.shared.integrity.notes_outcome(&self.shared.protocol, &self.shared.health, cx, call, outcome);
         self.run(cx, |role, shared, cx| {
@@ -194,6 +206,8 @@ impl Replica {
                 role.handle(shared, cx, RoleEvent::BallotUnreadable { denied: false })
             } else if was_waiting && shared.integrity.may_catch_up() && shared.protocol.ballot.get().is_some() {
                 role.handle(shared, cx, RoleEvent::BallotChanged)
+            } else if !could_lead && shared.integrity.may_lead() {
+                role.handle(shared, cx, RoleEvent::CheckLeader)
             } else {
                 STAY
             }
@@ -294,7 +308,6 @@ impl Replica {
     fn machine_progressed(&mut self, cx: &mut Context<'_>, event: &MachineEvent) {
         match *event {
             MachineEvent::Applied { index, ready_to_lead } => {
-                self.shared.integrity.applied(&self.shared.protocol, cx, index);
                 if self.shared.protocol.apply.update(index, ready_to_lead) {
                     self.deliver(cx, RoleEvent::BecameEligible);
                 }
@@ -493,11 +506,12 @@ impl Replica {
     /// Does the work that is batched over all events of a step.
     pub(crate) fn finish_step(&mut self, cx: &mut Context<'_>) {
         if !self.shared.protocol.forwarder.is_idle() {
+            calls::refuse_if_diverged(&mut self.shared, cx);
             // Newly committed entries decide which attempts are retried.
             self.run(cx, RoleState::process_ready);
             calls::dispatch(&mut *self.role, &mut self.shared, cx);
         }
-        self.run(cx, replace_corrupt_state);
+        self.run(cx, yield_to_better_state);
         self.role.prepare(&mut self.shared, cx);
         if !self.role.accepts_proposals(&self.shared.protocol, cx) {
             self.shared.protocol.reject_batch(cx);

@@ -92,6 +92,8 @@ impl CurrentRole {
                 if !planted!(RebuildSurvivesItsSeal) {
                     shared.integrity.interrupt_rebuild(cx, "no other member leads, so this node takes over");
                 }
+                // I26: the old leader may have stored a divergence just before it failed.
+                shared.integrity.refresh_notes();
                 or_fail(shared.protocol.drain_before_pass(cx))?;
                 self.leave(shared, cx);
                 self.enter(Candidate::new(shared, cx, cause), shared, cx);

@@ -7,7 +7,7 @@ use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::genesis::cluster_record;
 use bequest_recovery::history::Served;
 use bequest_recovery::kind::KindRecord;
-use bequest_recovery::notes::Notes;
+use bequest_recovery::notes::{Notes, Replacement, RestorePurpose};
 use bequest_recovery::path::{self, WalName};
 use bequest_recovery::record::{
     self, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, FORMAT, Genesis, Limits, Manifest, Pin, Pointer,
@@ -62,9 +62,14 @@ fn notes_decode(sealed: &Bytes) -> bool {
     let Ok(mut notes) = Notes::decode_for(sealed, UUID) else { return false };
     notes.diverged([1, 2], 5, false);
     notes.led(1, 3);
-    notes.restored(2, SnapshotName { index: 9, term: 3 }, true);
-    notes.accept(3);
-    notes.resolve(&[1, 2], 3, 9);
+    notes.set_baseline(1, 8);
+    let snapshot = SnapshotName { index: 9, term: 3 };
+    let replacement = Replacement { snapshot, applied: 7, purpose: RestorePurpose::RequestedRebuild };
+    notes.begin_replacement(2, replacement, &[1, 2]);
+    notes.complete_replacement(2, replacement);
+    notes.add_report(1, "bad page", 9);
+    assert_eq!(notes.accept(1), !notes.is_replacing(1));
+    notes.resolve(&[1, 2], 9);
     assert_eq!(Notes::decode_for(&notes.encode_for(UUID), UUID), Ok(notes));
     true
 }

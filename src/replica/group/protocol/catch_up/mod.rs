@@ -44,7 +44,7 @@ pub enum Verdict {
     Wait,
     /// It begins the restore, or installs the snapshot.
     Proceed,
-    /// It abandons the restore, because the snapshot has more doubt than the replica had assumed.
+    /// It abandons the restore, because the notes do not let this snapshot replace the state.
     Abandon,
 }
 
@@ -124,7 +124,7 @@ impl CatchUp {
         if let Some(catalog) = catalog {
             return self.restore_from_store(shared, cx, tail, &catalog);
         }
-        if shared.integrity.may_restore(&shared.protocol, cx, snapshot_at(tail.base)) {
+        if shared.integrity.may_restore(&shared.protocol, cx, snapshot_at(tail.base))? {
             self.restore = Some(ActiveRestore::ZooKeeper(Restore::start(shared, cx, tail)));
         } else {
             self.read.retry_later(cx);
@@ -153,7 +153,7 @@ impl CatchUp {
             Ok(route) if route.is_empty() => return Ok(Some(tail)),
             Ok(route) => {
                 let is_allowed = match route.snapshot() {
-                    Some(snapshot) => shared.integrity.may_restore(&shared.protocol, cx, snapshot_at(snapshot.end)),
+                    Some(snapshot) => shared.integrity.may_restore(&shared.protocol, cx, snapshot_at(snapshot.end))?,
                     None => true,
                 };
                 if is_allowed {

@@ -139,9 +139,12 @@ impl Leader {
         self.snapshotter.count_segments(&shared.protocol, &mut self.appender);
         self.snapshotter.withhold_reported_state(shared, cx)?;
         // I1: nothing is trimmed before the first append has proved that this leader read the whole WAL.
-        let term = self.failover.ballot().term;
-        let oldest = self.snapshotter.oldest_state(&shared.protocol);
-        if self.serving && cx.facts.usable() && shared.integrity.may_take_snapshot(&shared.protocol, cx, term, oldest) {
+        if self.serving && cx.facts.usable() {
+            let oldest = self.snapshotter.oldest_state(&shared.protocol);
+            if shared.integrity.lead_side(&shared.protocol, cx, self.failover.ballot().version, oldest) {
+                // After a crash, a state keeps its side only if it has passed the differing entry.
+                shared.protocol.log.request_flush(cx);
+            }
             self.snapshotter.advance(shared, cx, self.proposals.snapshot_index(&shared.protocol))?;
             let unwritable = self.snapshotter.unwritable_bytes(shared, cx.now);
             shared.health.compare_stores(&shared.protocol, cx, unwritable);
@@ -713,7 +716,7 @@ impl Leader {
     }
 
     fn snapshot_request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
-        // The peer must find the side of this snapshot in the notes. A request that is ignored here is repeated.
+        // A request that is ignored here is repeated.
         if self.transfer.is_none() && shared.integrity.may_publish() {
             self.snapshotter.request(&mut shared.protocol, cx, peer, nonce);
         }

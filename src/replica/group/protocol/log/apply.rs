@@ -24,8 +24,8 @@ pub(crate) struct ApplyProgress {
     last_restored: SnapshotName,
     /// The last restored snapshot replaced another one from the store, before the replica had caught up from that one.
     was_restore_repeated: bool,
-    /// The state was not empty at the join.
-    was_recovered: bool,
+    /// The index of the state at the join.
+    recovered: u64,
     /// The end of the log that the last catch-up has read.
     replay_end: u64,
     /// The time that a replay since the last snapshot would take, beyond that of ordinary entries.
@@ -53,7 +53,7 @@ impl ApplyProgress {
             version: FIRST_VERSION,
             last_restored: SnapshotName::default(),
             was_restore_repeated: false,
-            was_recovered: recovered > 0,
+            recovered,
             replay_end: 0,
             work: Duration::ZERO,
             state_bytes: None,
@@ -156,9 +156,9 @@ impl ApplyProgress {
         self.state_bytes
     }
 
-    /// Whether the state machine already had a state when the replica joined.
-    pub(crate) fn was_recovered(&self) -> bool {
-        self.was_recovered
+    /// The index that the state machine had reached when the replica joined.
+    pub(crate) fn recovered(&self) -> u64 {
+        self.recovered
     }
 
     pub(crate) fn last_restored(&self) -> SnapshotName {

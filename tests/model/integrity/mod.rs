@@ -1,22 +1,25 @@
-//! A model of corruption reports, with two nodes and ZooKeeper. It checks I15 to I17.
+//! A model of divergences and corruption reports, with two nodes and ZooKeeper. It checks I11, I15 to I17, and I26 to I28.
 //!
-//! The rules are not modelled. Each node runs the product's own `CorruptionReports`, `NotesView` and `ReportCustody`,
-//! on the real `Notes`. The model supplies their surroundings: states, snapshots, files, crashes and an operator.
+//! The rules are not modelled. Each node runs the product's own `SideTracker`, `CorruptionReports`, `NotesView` and
+//! `ReportCustody`, on the real `Notes`. The model supplies their surroundings: states, snapshots, files, crashes and an
+//! operator.
 //!
-//! It takes the failover protocol as proven, so the log is only a commit index. It omits divergences, snapshots
-//! without a recorded author, restores of a snapshot that is not ahead of the state, and a log that becomes readable
-//! again after a replica has needed a snapshot.
+//! It takes the failover protocol as proven, so the log is only a commit index. At most one entry is nondeterministic,
+//! and gives a new result whenever it is applied. The model omits changes of the members, release 0.1.8, snapshots without
+//! a recorded author, restores of a snapshot that is not ahead of the state, and a log that becomes readable again after
+//! a replica has needed a snapshot.
 //!
 //! | File | Contents |
 //! |---|---|
 //! | `state.rs` | Nodes, ZooKeeper and the bounds |
 //! | `action.rs`, `step.rs` | What can happen next, and its effect |
-//! | `observer.rs` | The checks, with every exception that they make |
+//! | `observer.rs`, `sides.rs` | The checks of reports and of divergences, with every exception that they make |
 //! | `coverage.rs` | The situations that the searches must reach |
 
 mod action;
 mod coverage;
 mod observer;
+mod sides;
 mod state;
 mod step;
 mod tests;
@@ -28,13 +31,13 @@ use observer::Invariant;
 use state::{Bounds, World};
 
 #[derive(Clone, Debug)]
-struct CorruptionModel {
+struct IntegrityModel {
     bounds: Bounds,
     #[cfg(planted)]
     bug: Option<bequest_recovery::planted::Bug>,
 }
 
-impl CorruptionModel {
+impl IntegrityModel {
     fn new(bounds: Bounds) -> Self {
         Self {
             bounds,
@@ -52,7 +55,7 @@ impl CorruptionModel {
     }
 }
 
-impl Model for CorruptionModel {
+impl Model for IntegrityModel {
     type State = World;
     type Action = Action;
 
@@ -74,10 +77,13 @@ impl Model for CorruptionModel {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = vec![
+            Property::always("I11", |_, world: &World| world.violation != Some(Invariant::Resolution)),
             Property::always("I15", |_, world: &World| world.violation != Some(Invariant::Publication)),
-            Property::always("I16, the copy", |_, world: &World| world.violation != Some(Invariant::Copy)),
-            Property::always("I16, the warning", |_, world: &World| world.violation != Some(Invariant::Warning)),
+            Property::always("I16", |_, world: &World| world.violation != Some(Invariant::Replacement)),
             Property::always("I17", |_, world: &World| world.violation != Some(Invariant::Soundness)),
+            Property::always("I26", |_, world: &World| world.violation != Some(Invariant::Service)),
+            Property::always("I27", |_, world: &World| world.violation != Some(Invariant::Descent)),
+            Property::always("I28", |_, world: &World| world.violation != Some(Invariant::Acceptance)),
         ];
         properties.extend(coverage::situations());
         properties

@@ -1,23 +1,30 @@
-//! Knows where every state and snapshot comes from, and checks I15 to I17.
+//! Knows where every state and snapshot comes from, and checks I15 to I17, I27 and I28.
 //!
 //! The observer applies none of the product's rules. It watches the reports, the files, the publications, the
 //! installations, and what each replica says about its state.
 
 use bequest::unstable::CorruptionReports;
+use bequest_recovery::notes::RestorePurpose;
 
 use super::action::Crash;
-use super::state::{MEMBERS, Node, Process, Restore, Snapshot, World};
+use super::state::{MEMBERS, Node, Phase, Process, Restore, Snapshot, World};
 use super::step::CAUSE;
 
 /// The ways in which an invariant can break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Invariant {
+    /// I11: a divergence has ended, and a state or a snapshot is not of the chosen side.
+    Resolution,
+    /// I26: a replica that knows of a divergence would answer from another side than the one that serves.
+    Service,
     /// I15: a reported state is published, or could be.
     Publication,
-    /// I16: a snapshot with a reported fault replaces a sound state without a saved copy.
-    Copy,
-    /// I16: the replica that has taken the fault over does not say so.
-    Warning,
+    /// I16: a snapshot with a known fault replaces a sound state.
+    Replacement,
+    /// I27: a state that descends from a reported snapshot counts as sound.
+    Descent,
+    /// I28: an automatic rebuild replaces an accepted state.
+    Acceptance,
     /// I17: a replica is in doubt, although no report concerns its state.
     Soundness,
 }
@@ -40,20 +47,22 @@ pub struct SnapshotFacts {
     pub fault: Fault,
     /// A report concerns it in any way, so I17 demands nothing.
     pub is_concerned: bool,
+    /// It descends from a snapshot of its author's peer, which no report has concerned yet.
+    pub descends_from_peer: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct StateFacts {
-    /// It has not been reported, and descends from no snapshot that a report concerned. I16 protects it.
-    pub is_sound: bool,
+    /// It descends from a snapshot of its node's peer, which no report has concerned yet.
+    pub descends_from_peer: bool,
+    /// An operator has accepted it, and nothing has spoken against it since. I28 protects it.
+    pub is_accepted: bool,
     /// Its application has reported it, and no operator has accepted it. I15 forbids its publication.
     pub is_reported: bool,
-    /// It descends from a snapshot whose report its node could know.
+    /// It descends from a snapshot whose report is known, so I27 demands that it is in doubt.
     pub has_inherited_fault: bool,
-    /// That fault has replaced a sound state, so I16 demands that the replica says so.
-    pub owes_warning: bool,
-    /// Its node has been reported, or has announced the restore of a snapshot that a report concerns. Unless that is
-    /// so, I17 demands that the replica counts as sound.
+    /// Its node has been reported, or has begun to install a snapshot that a report concerns. Unless that is so, I16
+    /// protects it, and I17 demands that the replica counts as sound.
     pub is_concerned: bool,
     /// It has replaced a state that a report concerned, and the notes or the disk do not have the end of that report
     /// yet. After a crash, the report counts against this state.
@@ -62,10 +71,10 @@ pub struct StateFacts {
 
 impl StateFacts {
     pub const SOUND: Self = Self {
-        is_sound: true,
+        descends_from_peer: false,
+        is_accepted: false,
         is_reported: false,
         has_inherited_fault: false,
-        owes_warning: false,
         is_concerned: false,
         awaits_end_of_report: false,
     };
@@ -77,7 +86,7 @@ impl StateFacts {
 
     pub fn of_snapshot(self) -> SnapshotFacts {
         let fault = if self.has_inherited_fault { Fault::Inherited } else { Fault::None };
-        SnapshotFacts { fault, is_concerned: self.is_concerned }
+        SnapshotFacts { fault, is_concerned: self.is_concerned, descends_from_peer: self.descends_from_peer }
     }
 }
 
@@ -85,6 +94,7 @@ impl Node {
     fn mark_concerned(&mut self) {
         for state in self.states_mut() {
             state.facts.is_concerned = true;
+            state.facts.is_accepted = false;
         }
     }
 
@@ -92,13 +102,12 @@ impl Node {
     fn renew_unended_report(&mut self) {
         for state in self.states_mut().filter(|state| state.facts.awaits_end_of_report) {
             state.facts.is_concerned = true;
-            state.facts.is_sound = false;
         }
     }
 }
 
 impl World {
-    fn violate(&mut self, invariant: Invariant) {
+    pub fn violate(&mut self, invariant: Invariant) {
         self.violation.get_or_insert(invariant);
     }
 
@@ -118,9 +127,7 @@ impl World {
     /// Nobody knows when the fault began, so a report concerns every snapshot that its node has taken.
     pub fn observe_report(&mut self, node: usize) {
         self.change_faults(node, Fault::None, Fault::Filed);
-        self.nodes[node].state.facts.is_sound = false;
-        // The application's report takes the place of a warning.
-        self.nodes[node].state.facts.owes_warning = false;
+        self.nodes[node].has_unknown_report = true;
         // A server that lags can hide an earlier acceptance from a replica that is already marked corrupt.
         let process = &self.nodes[node].process;
         let is_repetition = process.reports.defect().is_some();
@@ -137,17 +144,16 @@ impl World {
 
     /// Records that a report concerns the node's states and snapshots.
     fn concern(&mut self, node: usize) {
+        self.nodes[node].has_fresh_report = true;
         for snapshot in self.snapshots_mut().filter(|snapshot| snapshot.author == node) {
             snapshot.facts.is_concerned = true;
         }
         self.nodes[node].mark_concerned();
-        // The peer's restore is concurrent with the report until the notes have its end.
-        let peer = &mut self.nodes[1 - node];
-        let is_restoring = peer.process.restore.is_some() || !peer.process.notes.are_stored();
-        if is_restoring && self.published.iter().any(|snapshot| snapshot.author == node) {
-            peer.mark_concerned();
-            if peer.state.author == Some(node) {
-                peer.state.facts.is_sound = false;
+        let peer = 1 - node;
+        if self.nodes[peer].may_descend {
+            self.nodes[peer].mark_concerned();
+            for snapshot in self.snapshots_mut() {
+                snapshot.facts.is_concerned = true;
             }
         }
     }
@@ -162,23 +168,56 @@ impl World {
 
     /// ZooKeeper has the report, or its file is gone, so that the group will never know more of it than it does now.
     pub fn observe_report_is_known(&mut self, node: usize) {
+        let is_new = self.nodes[node].has_unknown_report;
+        self.nodes[node].has_unknown_report = false;
         self.change_faults(node, Fault::Filed, Fault::Reported);
+        if is_new {
+            self.pass_fault_to_descendants(node);
+        }
+    }
+
+    fn pass_fault_to_descendants(&mut self, author: usize) {
+        let peer = 1 - author;
+        for snapshot in self.snapshots_mut().filter(|it| it.author == peer && it.facts.descends_from_peer) {
+            snapshot.facts.descends_from_peer = false;
+            if snapshot.facts.fault == Fault::None {
+                snapshot.facts.fault = Fault::Inherited;
+            }
+        }
+        for state in self.nodes[peer].states_mut().filter(|state| state.facts.descends_from_peer) {
+            state.facts.descends_from_peer = false;
+            state.facts.has_inherited_fault = true;
+        }
+        if let Some(restore @ Restore { phase: Phase::Loaded | Phase::Installing, .. }) =
+            &mut self.nodes[peer].process.restore
+        {
+            restore.brings_fault |= self.published[restore.snapshot].facts.fault != Fault::None
+                && self.published[restore.snapshot].facts.fault != Fault::Filed;
+        }
     }
 
     /// An operator accepts a state, and with it the fault that states and snapshots have inherited.
     pub fn observe_acceptance(&mut self, node: usize) {
+        // The report against a lost state changes the notes without appearing in them, so it may have come first.
+        if self.nodes[1 - node].has_unknown_report {
+            self.pass_fault_to_descendants(1 - node);
+        }
         for author in 0..MEMBERS.len() {
             self.change_faults(author, Fault::Inherited, Fault::None);
             let replica = &mut self.nodes[author];
             for state in replica.states_mut() {
                 state.facts.has_inherited_fault = false;
-                state.facts.owes_warning = false;
+                state.facts.is_accepted = false;
                 state.facts.is_reported &= author != node;
             }
             if let Some(restore) = &mut replica.process.restore {
                 restore.could_know = false;
+                restore.brings_fault = false;
             }
         }
+        // A report that has yet to arrive counts as later than the acceptance.
+        let awaits_report = self.nodes.iter().any(|replica| replica.has_fresh_report);
+        self.nodes[node].state.facts.is_accepted = !awaits_report;
     }
 
     pub fn observe_publication(&mut self, node: usize) {
@@ -192,6 +231,7 @@ impl World {
         if self.published[snapshot].facts.is_concerned {
             self.nodes[node].mark_concerned();
         }
+        self.nodes[node].may_descend |= self.published[snapshot].author != node;
     }
 
     /// Only the reporting node can know a report that has not left its disk.
@@ -206,20 +246,21 @@ impl World {
 
     /// Checks the replacement of the node's state, and returns the facts of the new one.
     pub fn observe_installation(&mut self, node: usize, restore: Restore) -> StateFacts {
-        let snapshot = self.published[restore.snapshot].facts;
+        let Snapshot { author, facts: snapshot, .. } = self.published[restore.snapshot];
         let old = self.nodes[node].state;
-        let loses_sound_state = restore.could_know && old.applied > 0 && old.facts.is_sound;
-        let is_saved = self.nodes[node].copies.iter().any(|copy| copy.is_sound && copy.applied >= old.applied);
-        if loses_sound_state && !is_saved {
-            self.violate(Invariant::Copy);
+        let is_discarded = old.applied < self.znode.notes.state_floor(MEMBERS[node].0);
+        if restore.could_know && old.applied > 0 && !old.facts.is_concerned && !is_discarded {
+            self.violate(Invariant::Replacement);
         }
-        let is_concerned = snapshot.is_concerned || restore.has_late_report;
+        if restore.purpose == RestorePurpose::AutomaticRebuild && old.facts.is_accepted {
+            self.violate(Invariant::Acceptance);
+        }
         StateFacts {
-            is_sound: !is_concerned,
+            descends_from_peer: !restore.brings_fault && (author != node || snapshot.descends_from_peer),
+            is_accepted: false,
             is_reported: false,
-            has_inherited_fault: restore.could_know,
-            owes_warning: loses_sound_state || (restore.could_know && old.facts.owes_warning),
-            is_concerned,
+            has_inherited_fault: restore.brings_fault,
+            is_concerned: snapshot.is_concerned || restore.has_late_report,
             awaits_end_of_report: old.facts.is_concerned || old.facts.awaits_end_of_report,
         }
     }
@@ -245,6 +286,7 @@ impl World {
         }
         if crash == Crash::LoseDisk {
             self.change_faults(node, Fault::Filed, Fault::None);
+            self.nodes[node].has_unknown_report = false;
         } else if self.nodes[node].has_report_file {
             // The file does not say that its report has ended, so the next join repeats it.
             self.concern(node);
@@ -256,7 +298,9 @@ impl World {
     pub fn check_replicas(&mut self) {
         for node in 0..MEMBERS.len() {
             let has_late_write = self.late_write.as_ref().is_some_and(|(writer, _)| *writer == node);
+            let has_latest_notes = self.nodes[node].process.notes.version() == self.znode.version;
             let replica = &mut self.nodes[node];
+            replica.has_fresh_report &= replica.process.request.is_some();
             if !replica.process.knows_notes() || replica.process.restore.is_some() {
                 continue;
             }
@@ -273,8 +317,8 @@ impl World {
             // Such a replica could lead and publish at once, so the search need not spend its bounds on that.
             if facts.is_reported && !reports.withholds_snapshots(notes) {
                 self.violate(Invariant::Publication);
-            } else if facts.owes_warning && reports.defect().is_none() {
-                self.violate(Invariant::Warning);
+            } else if facts.has_inherited_fault && has_latest_notes && !reports.is_in_doubt(notes) {
+                self.violate(Invariant::Descent);
             } else if !facts.is_concerned && reports.is_in_doubt(notes) {
                 self.violate(Invariant::Soundness);
             }

@@ -1,14 +1,15 @@
 //! Carries out an action. This file stands for the rest of a replica and its driver: it calls the product's rules where
-//! `integrity/trust.rs` does, and decides nothing about reports itself.
+//! `integrity/trust.rs` and `upkeep.rs` do, and decides nothing about reports or divergences itself.
 
-use bequest::unstable::replica::{FiledReport, Safeguard};
-use bequest::unstable::{NotesRequest, RestorePurpose, RestoreVerdict};
-use bequest_recovery::notes::Notes;
+use bequest::unstable::replica::FiledReport;
+use bequest::unstable::{CorruptionReports, Leadership, NotesRequest, RestoreVerdict, SideTracker};
+use bequest_recovery::notes::{Notes, Replacement, RestorePurpose};
 use bequest_recovery::record::SnapshotName;
 
 use super::action::{Action, Crash, Job};
 use super::observer::StateFacts;
-use super::state::{MEMBERS, Phase, Process, Request, Restore, SavedCopy, Snapshot, State, Tenure, World, Znode};
+use super::sides::Side;
+use super::state::{MEMBERS, Phase, Process, Request, Restore, Snapshot, State, Tenure, World, Write, Znode};
 
 /// What the application reports. It is the same text each time, so that the rules cannot tell reports apart by it.
 pub const CAUSE: &str = "bad page";
@@ -22,6 +23,7 @@ impl World {
             next.delayed.retain(|job| jobs.contains(job));
         }
         next.check_replicas();
+        next.check_sides();
         next
     }
 
@@ -39,6 +41,9 @@ impl World {
             Action::EndLag(node) => self.nodes[node].process.stale = None,
             Action::Poll(node) => self.poll(node),
             Action::Report(node) => self.report(node),
+            Action::Diverge(node) => self.diverge(node),
+            Action::Compare(node) => self.compare(node),
+            Action::RequestRebuild(node) => self.request_rebuild(node),
             Action::Accept(node, lags) => self.accept(node, lags),
             Action::Lead(node) => self.lead(node),
             Action::Replay(node) => self.replay(node),
@@ -52,8 +57,10 @@ impl World {
             Action::Crash(node, crash, keeps_write) => self.crash(node, crash, keeps_write),
             Action::LateWriteArrives => {
                 let (node, write) = self.late_write.take().expect("it is in flight");
-                self.observe_late_write(node);
-                self.store(write.notes);
+                if self.accepts(&write) {
+                    self.observe_late_write(node);
+                    self.store(write.notes);
+                }
             }
         }
     }
@@ -77,10 +84,11 @@ impl World {
     }
 
     /// What `Replica::finish_step` does after every input, in its order.
-    fn finish_step(&mut self, node: usize) {
+    pub fn finish_step(&mut self, node: usize) {
+        self.track_side(node);
         let Process { reports, notes, custody, restore, tenure, request, removal, .. } = &mut self.nodes[node].process;
         if let Some(loaded @ Restore { phase: Phase::Loaded, .. }) = restore {
-            match reports.may_install(notes) {
+            match reports.may_install(notes, &MEMBERS) {
                 RestoreVerdict::Wait => {}
                 RestoreVerdict::Proceed => loaded.phase = Phase::Installing,
                 _ => *restore = None,
@@ -96,8 +104,8 @@ impl World {
             Some(NotesRequest::Sync) => *request = Some(Request::Sync),
             Some(NotesRequest::Read) => *request = Some(Request::Read),
             Some(_) => {
-                *request =
-                    Some(Request::Write(Box::new(Znode { notes: notes.get().clone(), version: notes.version() })));
+                let write = Write { notes: notes.get().clone(), version: notes.version(), fence: notes.fence() };
+                *request = Some(Request::Write(Box::new(write)));
             }
         }
         // The consequences only prompt a rebuild or the removal of the file, and the model tries both in every step.
@@ -111,6 +119,48 @@ impl World {
         let state = self.nodes[node].local_state();
         let process = &mut self.nodes[node].process;
         process.reports.reconcile(&mut process.notes, state);
+    }
+
+    // Divergences.
+
+    fn track_side(&mut self, node: usize) {
+        let state = self.nodes[node].local_state();
+        let oldest_snapshot = self.published.iter().rev().take(2).map(|it| it.name.index).min().unwrap_or(0);
+        let Process { tracker, notes, tenure, sealed, .. } = &mut self.nodes[node].process;
+        if let Some(tenure) = tenure {
+            tracker.holds_ballot(tenure.term);
+            if notes.may_lead() {
+                tracker.leader_answers(MEMBERS[node], tenure.term);
+            }
+        }
+        tracker.reconcile(notes, state, Some(*sealed));
+        let Some(Tenure { term, first_index, .. }) = *tenure else { return };
+        CorruptionReports::caught_up(notes);
+        // A deposed leader goes on until it has read the ballot, which a failed fence makes it do.
+        SideTracker::lead(notes, Leadership { fence: term as i32, first_index, oldest_snapshot, members: &MEMBERS });
+    }
+
+    fn diverge(&mut self, node: usize) {
+        self.left.divergences -= 1;
+        self.sides.entry = Some(self.commit.index + 1);
+        self.commit_entry(node);
+    }
+
+    fn compare(&mut self, node: usize) {
+        let process = &mut self.nodes[node].process;
+        process.has_mismatch = false;
+        SideTracker::found(&mut process.notes, MEMBERS[1 - node], self.sides.entry.expect("it was applied"), false);
+        self.finish_step(node);
+    }
+
+    fn request_rebuild(&mut self, node: usize) {
+        self.left.rebuilds -= 1;
+        let process = &mut self.nodes[node].process;
+        process.is_rebuild_requested = true;
+        if SideTracker::rebuild_requested(&mut process.notes, MEMBERS[1 - node]) {
+            self.observe_choice(1 - node, false);
+        }
+        self.finish_step(node);
     }
 
     // Reports.
@@ -142,9 +192,11 @@ impl World {
             self.begin_lag(node);
         }
         let mut notes = self.znode.notes.clone();
-        notes.accept(MEMBERS[node].0);
-        self.observe_acceptance(node);
-        self.store(notes);
+        if notes.accept(MEMBERS[node].0) {
+            self.observe_choice(node, true);
+            self.observe_acceptance(node);
+            self.store(notes);
+        }
     }
 
     // The notes.
@@ -169,7 +221,10 @@ impl World {
             Request::Write(write) => {
                 process.stale = None;
                 process.notes.write_ended();
-                if write.version == self.znode.version {
+                if write.fence.is_some_and(|fence| fence != self.term as i32) {
+                    process.tenure = None;
+                }
+                if self.accepts(&write) {
                     self.store(write.notes);
                 }
             }
@@ -188,6 +243,7 @@ impl World {
         // The late write compares an older version now.
         self.late_write = None;
         self.observe_stored_notes();
+        self.observe_stored_side();
     }
 
     // The log and snapshots.
@@ -195,19 +251,29 @@ impl World {
     fn lead(&mut self, node: usize) {
         self.left.failovers -= 1;
         self.term += 1;
+        self.holder = node;
         self.publishing = None;
-        self.replay(node);
+        self.commit_entry(node);
         let newest = self.published.last().map_or(0, |snapshot| snapshot.name.index);
         let process = &mut self.nodes[node].process;
-        process.tenure = Some(Tenure { term: self.term, newest, taken: None });
+        process.tenure = Some(Tenure { term: self.term, first_index: self.commit.index, newest, taken: None });
+        process.sealed = (MEMBERS[node], self.term);
         // The seal is a transaction.
         process.stale = None;
         self.finish_step(node);
     }
 
     fn replay(&mut self, node: usize) {
-        self.nodes[node].process.tenure = None;
+        let peer_answers = self.holds_ballot(1 - node) && self.nodes[1 - node].process.notes.may_lead();
+        let process = &mut self.nodes[node].process;
+        process.tenure = None;
+        process.sealed = (MEMBERS[self.holder], self.term);
+        if peer_answers {
+            process.tracker.leader_answers(MEMBERS[1 - node], self.term);
+        }
+        CorruptionReports::caught_up(&mut process.notes);
         self.apply_committed(node);
+        self.finish_step(node);
     }
 
     fn commit_entry(&mut self, node: usize) {
@@ -216,10 +282,23 @@ impl World {
     }
 
     fn apply_committed(&mut self, node: usize) {
+        if self.sides.entry.is_some_and(|entry| self.nodes[node].state.applied < entry) {
+            self.apply_nondeterministic_entry(node);
+        }
         let replica = &mut self.nodes[node];
         replica.state.applied = self.commit.index;
         replica.process.applied = self.commit.index;
         replica.log_end = self.commit.index;
+    }
+
+    fn apply_nondeterministic_entry(&mut self, node: usize) {
+        self.nodes[node].state.side = self.sides.new_side(node);
+        self.nodes[node].process.has_digest = true;
+        if self.nodes[1 - node].process.has_digest {
+            for replica in &mut self.nodes {
+                replica.process.has_mismatch = true;
+            }
+        }
     }
 
     fn take_snapshot(&mut self, node: usize) {
@@ -234,7 +313,8 @@ impl World {
         let tenure = tenure.as_mut().expect("it leads");
         reports.snapshot_taken(notes, tenure.term, state.applied, tenure.newest);
         if holds_ballot {
-            tenure.taken = Some(Snapshot { name: self.commit, author: node, facts: replica.state.facts.of_snapshot() });
+            let State { side, facts, .. } = replica.state;
+            tenure.taken = Some(Snapshot { name: self.commit, author: node, side, facts: facts.of_snapshot() });
         }
         self.finish_step(node);
     }
@@ -249,6 +329,7 @@ impl World {
         self.published.push(snapshot);
         if let Some(tenure) = &mut self.nodes[snapshot.author].process.tenure {
             tenure.newest = snapshot.name.index;
+            self.finish_step(snapshot.author);
         }
     }
 
@@ -256,46 +337,33 @@ impl World {
 
     fn announce_restore(&mut self, node: usize, snapshot: usize, purpose: RestorePurpose) {
         self.left.restores -= 1;
-        if purpose == RestorePurpose::RequestedRebuild {
-            self.left.rebuilds -= 1;
-        }
         let replica = &mut self.nodes[node];
         if purpose == RestorePurpose::CatchUp {
             replica.replays_from = replica.replays_from.max(replica.state.applied + 1);
         }
         let process = &mut replica.process;
         process.tenure = None;
+        process.is_rebuild_requested = false;
+        let phase = Phase::Announced;
         process.restore =
-            Some(Restore { snapshot, purpose, phase: Phase::Announced, could_know: false, has_late_report: false });
+            Some(Restore { snapshot, purpose, phase, could_know: false, brings_fault: false, has_late_report: false });
         self.begin_restore(node);
     }
 
     fn begin_restore(&mut self, node: usize) {
         let Restore { snapshot, purpose, .. } = *self.restore_mut(node);
-        self.observe_announcement(node, snapshot);
-        let state = self.nodes[node].local_state();
+        let applied = self.nodes[node].process.applied;
+        if applied == 0 {
+            self.observe_announcement(node, snapshot);
+        }
         let process = &mut self.nodes[node].process;
-        let name = self.published[snapshot].name;
-        match process.reports.begin_restore(&mut process.notes, state, name, purpose, &MEMBERS) {
+        let replacement = Replacement { snapshot: self.published[snapshot].name, applied, purpose };
+        match process.reports.begin_restore(&mut process.notes, replacement, &MEMBERS) {
             RestoreVerdict::Wait => {}
-            RestoreVerdict::Proceed => {
-                self.restore_mut(node).phase = Phase::Loading;
-                self.save_state(node);
-            }
+            RestoreVerdict::Proceed => self.restore_mut(node).phase = Phase::Loading,
             _ => process.restore = None,
         }
         self.finish_step(node);
-    }
-
-    fn save_state(&mut self, node: usize) {
-        let replica = &mut self.nodes[node];
-        // The driver never overwrites such a file.
-        if let Some(Safeguard::Required(name)) = replica.process.reports.safeguard()
-            && replica.copies.iter().all(|copy| copy.name != name)
-        {
-            let State { applied, facts, .. } = replica.state;
-            replica.copies.push(SavedCopy { name, applied, is_sound: facts.is_sound });
-        }
     }
 
     fn restore_mut(&mut self, node: usize) -> &mut Restore {
@@ -305,9 +373,13 @@ impl World {
     fn load(&mut self, node: usize) {
         let place = self.restore_mut(node).snapshot;
         let could_know = self.could_know_report(node, place);
+        if !could_know {
+            self.observe_announcement(node, place);
+        }
         let restore = self.restore_mut(node);
         restore.phase = Phase::Loaded;
         restore.could_know = could_know;
+        restore.brings_fault = could_know;
         self.finish_step(node);
     }
 
@@ -315,25 +387,30 @@ impl World {
         self.restore_mut(node).phase = Phase::Installed;
         let restore = *self.restore_mut(node);
         let facts = self.observe_installation(node, restore);
-        let Snapshot { name: SnapshotName { index, .. }, author, .. } = self.published[restore.snapshot];
+        let Snapshot { name: SnapshotName { index, .. }, side, .. } = self.published[restore.snapshot];
         let replica = &mut self.nodes[node];
         // The restore cuts the local log, and the second snapshot has had the start of the WAL trimmed.
         if self.published.len() > 1 {
             replica.replays_from = replica.replays_from.max(1);
         }
         replica.replaced = Some(replica.state);
-        replica.state = State { applied: index, synced: index, author: Some(author), facts };
+        replica.state = State { applied: index, synced: index, side, facts };
+        self.sides.observe_state(node, side);
     }
 
     fn restored(&mut self, node: usize) {
         let replica = &mut self.nodes[node];
-        let old = replica.local_state();
         let process = &mut replica.process;
         let restore = process.restore.take().expect("it restores");
         let name = self.published[restore.snapshot].name;
         process.applied = name.index;
         process.has_restored = true;
-        process.reports.restored(&mut process.notes, old, name, restore.purpose);
+        process.has_digest = false;
+        process.tracker.restored();
+        process.reports.restored(&mut process.notes);
+        if name.index == self.commit.index {
+            CorruptionReports::caught_up(&mut process.notes);
+        }
         replica.log_end = replica.log_end.max(name.index);
         self.finish_step(node);
     }
@@ -353,19 +430,23 @@ impl World {
             Crash::LoseEntries => replica.state.applied = replica.state.synced,
             Crash::UndoRestore => replica.state = replica.replaced.take().expect("it has restored"),
             Crash::StartEmpty | Crash::LoseDisk => {
-                replica.state = State { applied: 0, synced: 0, author: None, ..replica.state };
+                replica.state = State { applied: 0, synced: 0, ..replica.state };
                 replica.replaced = None;
             }
         }
         if replica.state.applied == 0 {
             replica.state.facts = StateFacts::of_empty_state_after(replica.state.facts);
         }
+        if self.sides.entry.is_some_and(|entry| replica.state.applied < entry) {
+            replica.state.side = Side::COMMON;
+            replica.state.facts.is_accepted = false;
+        }
         if crash == Crash::LoseDisk {
             replica.log_end = 0;
             replica.has_report_file = false;
-            replica.copies.clear();
         }
-        replica.process = Process::new(node, replica.state.applied);
+        replica.process = Process::new(node, replica.state.applied, (MEMBERS[self.holder], self.term));
+        self.sides.observe_state(node, replica.state.side);
         self.delayed.remove(&Job::Notes(node));
         if replica.has_report_file {
             let state = replica.local_state();

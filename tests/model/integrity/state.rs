@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bequest::unstable::replica::{NodeId, ReportCustody};
-use bequest::unstable::{CorruptionReports, LocalState, NotesView, RestorePurpose};
-use bequest_recovery::notes::Notes;
+use bequest::unstable::{CorruptionReports, LocalState, NotesView, SideTracker};
+use bequest_recovery::notes::{Notes, RestorePurpose};
 use bequest_recovery::record::SnapshotName;
 
 use super::action::Job;
 use super::observer::{Invariant, SnapshotFacts, StateFacts};
+use super::sides::{Side, Sides};
 
 pub const MEMBERS: [NodeId; 2] = [NodeId(1), NodeId(2)];
 
@@ -17,13 +18,15 @@ pub const MEMBERS: [NodeId; 2] = [NodeId(1), NodeId(2)];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
     pub reports: u8,
+    /// Nondeterministic entries: 0 or 1.
+    pub divergences: u8,
     pub snapshots: u8,
     /// Entries after which no snapshot is taken.
     pub writes: u8,
     pub failovers: u8,
     /// Restores that are announced, whether or not they complete.
     pub restores: u8,
-    /// How many of them an operator may request.
+    /// An operator's requests for a rebuild.
     pub rebuilds: u8,
     /// Restarts of any kind: after a kill or a power loss, with an empty state, or with a lost disk.
     pub crashes: u8,
@@ -56,6 +59,7 @@ impl Znode {
 pub struct Snapshot {
     pub name: SnapshotName,
     pub author: usize,
+    pub side: Side,
     pub facts: SnapshotFacts,
 }
 
@@ -65,26 +69,25 @@ pub struct State {
     pub applied: u64,
     /// A power loss can take the state back to this index.
     pub synced: u64,
-    /// The node from whose snapshot it was restored.
-    pub author: Option<usize>,
+    pub side: Side,
     pub facts: StateFacts,
-}
-
-/// A file that `Safeguard::Required` has demanded. The other copies may fail, so they count for nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct SavedCopy {
-    /// The index in the file's name.
-    pub name: u64,
-    pub applied: u64,
-    pub is_sound: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
     Sync,
     Read,
-    /// The new notes, with the version that they replace.
-    Write(Box<Znode>),
+    Write(Box<Write>),
+}
+
+/// A compare-and-set of the notes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Write {
+    pub notes: Notes,
+    /// The version that it replaces.
+    pub version: Option<i32>,
+    /// The ballot that it checks. The model uses its term as its version.
+    pub fence: Option<i32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -109,6 +112,8 @@ pub struct Restore {
     pub phase: Phase,
     /// For the observer: the node could know of a report against the snapshot when it had loaded the last chunk.
     pub could_know: bool,
+    /// For the observer: the snapshot has a known fault that no operator has accepted.
+    pub brings_fault: bool,
     /// For the observer: a dead process's report has reached the notes during this restore.
     pub has_late_report: bool,
 }
@@ -117,22 +122,33 @@ pub struct Restore {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Tenure {
     pub term: u64,
+    /// The index of its first entry.
+    pub first_index: u64,
     /// The index of the newest snapshot, as far as this leader knows.
     pub newest: u64,
     /// A snapshot that has been taken, and is not published yet.
     pub taken: Option<Snapshot>,
 }
 
-/// What a crash destroys. The first three fields are the product's own types.
+/// What a crash destroys. The first four fields are the product's own types.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Process {
     pub reports: CorruptionReports,
+    pub tracker: SideTracker,
     pub notes: NotesView,
     pub custody: ReportCustody,
     /// The state's index, as far as the core knows.
     pub applied: u64,
-    pub was_recovered: bool,
+    pub recovered: u64,
     pub has_restored: bool,
+    /// The node and the term of the ballot, as last read.
+    pub sealed: (NodeId, u64),
+    /// It has applied the nondeterministic entry with its present state.
+    pub has_digest: bool,
+    /// It has a digest of that entry from both nodes, and has not compared them yet.
+    pub has_mismatch: bool,
+    /// An operator has requested a rebuild, which has not begun its restore.
+    pub is_rebuild_requested: bool,
     /// The number of the latest report.
     pub serial: u64,
     /// The number of the report whose file the disk thread is about to remove.
@@ -145,16 +161,21 @@ pub struct Process {
 }
 
 impl Process {
-    pub fn new(node: usize, applied: u64) -> Self {
+    pub fn new(node: usize, applied: u64, sealed: (NodeId, u64)) -> Self {
         let mut notes = NotesView::new(MEMBERS[node]);
         notes.refresh();
         Self {
             reports: CorruptionReports::default(),
+            tracker: SideTracker::default(),
             notes,
             custody: ReportCustody::default(),
             applied,
-            was_recovered: applied > 0,
+            recovered: applied,
             has_restored: false,
+            sealed,
+            has_digest: false,
+            has_mismatch: false,
+            is_rebuild_requested: false,
             serial: 0,
             removal: None,
             request: None,
@@ -179,7 +200,12 @@ pub struct Node {
     /// The log and the snapshots below this index are gone, as far as this node's restores have shown.
     pub replays_from: u64,
     pub has_report_file: bool,
-    pub copies: Vec<SavedCopy>,
+    /// For the observer: it has begun to install a snapshot of its peer, so the notes may count it as a descendant.
+    pub may_descend: bool,
+    /// For the observer: its application has made a report that only its disk has.
+    pub has_unknown_report: bool,
+    /// For the observer: its replica has not finished with its last report, which may be a repetition.
+    pub has_fresh_report: bool,
 }
 
 impl Node {
@@ -189,7 +215,7 @@ impl Node {
             reached: self.process.applied,
             delivered: 0,
             log_end: self.log_end,
-            was_recovered: self.process.was_recovered,
+            recovered: self.process.recovered,
             has_restored: self.process.has_restored,
         }
     }
@@ -204,7 +230,8 @@ impl Node {
 pub struct World {
     pub nodes: [Node; 2],
     pub znode: Znode,
-    /// The ballot's term.
+    /// The ballot's node and term.
+    pub holder: usize,
     pub term: u64,
     /// The last committed entry.
     pub commit: SnapshotName,
@@ -213,7 +240,8 @@ pub struct World {
     /// A snapshot whose pointer is in flight. A seal fences it.
     pub publishing: Option<Snapshot>,
     /// A write of the notes whose process has died, with its node.
-    pub late_write: Option<(usize, Box<Znode>)>,
+    pub late_write: Option<(usize, Box<Write>)>,
+    pub sides: Sides,
     pub delayed: BTreeSet<Job>,
     pub left: Bounds,
     pub violation: Option<Invariant>,
@@ -223,12 +251,12 @@ impl World {
     /// Both nodes have applied one entry, and the first one leads. `was_recovered` says whether they have restarted since.
     pub fn new(bounds: Bounds, was_recovered: bool) -> Self {
         let mut nodes = [0, 1].map(|node| {
-            let mut process = Process::new(node, 1);
-            process.was_recovered = was_recovered;
+            let mut process = Process::new(node, 1, (MEMBERS[0], 1));
+            process.recovered = was_recovered.into();
             process.notes.next_request();
             process.notes.read_ended(None, Some(Notes::default()));
             process.notes.next_request();
-            let state = State { applied: 1, synced: 1, author: None, facts: StateFacts::SOUND };
+            let state = State { applied: 1, synced: 1, side: Side::COMMON, facts: StateFacts::SOUND };
             Node {
                 process,
                 state,
@@ -236,22 +264,34 @@ impl World {
                 log_end: 1,
                 replays_from: 0,
                 has_report_file: false,
-                copies: Vec::new(),
+                may_descend: false,
+                has_unknown_report: false,
+                has_fresh_report: false,
             }
         });
-        nodes[0].process.tenure = Some(Tenure { term: 1, newest: 0, taken: None });
-        Self {
+        nodes[0].process.tenure = Some(Tenure { term: 1, first_index: 1, newest: 0, taken: None });
+        let mut world = Self {
             nodes,
             znode: Znode::default(),
+            holder: 0,
             term: 1,
             commit: SnapshotName { index: 1, term: 1 },
             published: Vec::new(),
             publishing: None,
             late_write: None,
+            sides: Sides::default(),
             delayed: BTreeSet::new(),
             left: bounds,
             violation: None,
-        }
+        };
+        world.finish_step(0);
+        world.finish_step(1);
+        world
+    }
+
+    /// Whether a write of the notes would succeed now.
+    pub fn accepts(&self, write: &Write) -> bool {
+        write.version == self.znode.version && write.fence.is_none_or(|fence| fence == self.term as i32)
     }
 
     pub fn holds_ballot(&self, node: usize) -> bool {

@@ -3,8 +3,8 @@
 //! A replica may lead, apply entries or restore a stored snapshot whenever the rules under test let it. The product is
 //! more selective, so the model has more runs than the product.
 
-use bequest::unstable::{CorruptionReports, RestorePurpose};
-use bequest_recovery::notes::Doubt;
+use bequest::unstable::CorruptionReports;
+use bequest_recovery::notes::{Doubt, RestorePurpose};
 
 use super::state::{MEMBERS, Phase, Process, Request, World};
 
@@ -67,9 +67,15 @@ pub enum Action {
     Poll(usize),
     /// The application reports the present state.
     Report(usize),
+    /// The leader commits a nondeterministic entry.
+    Diverge(usize),
+    /// The node compares the digests of that entry.
+    Compare(usize),
+    /// An operator asks the node to rebuild itself from its peer.
+    RequestRebuild(usize),
     /// An operator accepts the node's state. With `true`, that node's server does not show the change yet.
     Accept(usize, bool),
-    /// The node seals, and replays the tail.
+    /// The node seals, replays the tail and commits a no-op.
     Lead(usize),
     /// The node follows, and applies everything that is committed.
     Replay(usize),
@@ -128,7 +134,7 @@ impl World {
             }
             let awaits_notes = process.notes.has_unstored_origins();
             let has_snapshot = process.tenure.is_some_and(|tenure| tenure.taken.is_some());
-            if has_snapshot && self.holds_ballot(node) && !awaits_notes {
+            if has_snapshot && self.holds_ballot(node) && !awaits_notes && process.notes.may_lead() {
                 jobs.push(Job::Publish(node));
             }
             match process.restore.map(|restore| restore.phase) {
@@ -152,10 +158,10 @@ impl World {
 
     /// Whether the node has a write of the notes in flight that would succeed now.
     fn is_changing_notes(&self, node: usize) -> bool {
-        matches!(&self.nodes[node].process.request, Some(Request::Write(write)) if write.version == self.znode.version)
+        matches!(&self.nodes[node].process.request, Some(Request::Write(write)) if self.accepts(write))
     }
 
-    fn has_read_latest_notes(&self, node: usize) -> bool {
+    pub fn has_read_latest_notes(&self, node: usize) -> bool {
         let process = &self.nodes[node].process;
         process.notes.version() == process.stale.as_deref().unwrap_or(&self.znode).version
     }
@@ -172,7 +178,11 @@ impl World {
         if process.stale.is_some() {
             actions.push(Action::EndLag(node));
         }
-        if self.left.acceptances > 0 && self.znode.notes.state_doubt(MEMBERS[node].0) != Doubt::NONE {
+        let has_reason = match self.znode.notes.divergence() {
+            Some(_) => self.sides.is_seen(node),
+            None => self.znode.notes.state_doubt(MEMBERS[node].0) != Doubt::NONE,
+        };
+        if self.left.acceptances > 0 && has_reason {
             actions.push(Action::Accept(node, false));
             if self.may_lag(node) {
                 actions.push(Action::Accept(node, true));
@@ -188,9 +198,17 @@ impl World {
         if self.left.reports > 0 && replica.state.applied > 0 && phase != Some(Phase::Installed) {
             actions.push(Action::Report(node));
         }
+        if process.has_mismatch {
+            actions.push(Action::Compare(node));
+        }
         match phase {
             Some(Phase::Announced | Phase::Loading | Phase::Loaded) => actions.push(Action::CancelRestore(node)),
             None if process.knows_notes() => {
+                let is_compared = self.znode.notes.divergence().is_some() && self.sides.is_seen(1 - node);
+                let is_known = process.notes.get().divergence().is_none() || is_compared;
+                if self.left.rebuilds > 0 && replica.state.applied > 0 && is_known {
+                    actions.push(Action::RequestRebuild(node));
+                }
                 self.ways_to_catch_up(node, actions);
                 self.actions_of_leader(node, actions);
             }
@@ -200,13 +218,14 @@ impl World {
 
     fn ways_to_catch_up(&self, node: usize, actions: &mut Vec<Action>) {
         let replica = &self.nodes[node];
-        if self.holds_ballot(node) {
+        let Process { reports, notes, .. } = &replica.process;
+        let awaits_notes = replica.process.tenure.is_none() && notes.has_unstored_origins();
+        if self.holds_ballot(node) || awaits_notes {
             return;
         }
-        let Process { reports, notes, .. } = &replica.process;
         let is_discarded = CorruptionReports::is_discarded(notes, replica.local_state());
         if !is_discarded && replica.state.applied >= replica.replays_from {
-            if self.left.failovers > 0 {
+            if self.left.failovers > 0 && notes.may_lead() {
                 actions.push(Action::Lead(node));
             }
             if replica.state.applied < self.commit.index {
@@ -219,10 +238,10 @@ impl World {
         for (place, snapshot) in self.published.iter().enumerate().rev().take(2) {
             if snapshot.name.index > replica.state.applied && snapshot.name.index >= replica.replays_from {
                 actions.push(Action::Restore(node, place, RestorePurpose::CatchUp));
-                if reports.is_in_doubt(notes) {
+                if reports.is_in_doubt(notes) || !notes.may_lead() {
                     actions.push(Action::Restore(node, place, RestorePurpose::AutomaticRebuild));
                 }
-                if self.left.rebuilds > 0 && replica.state.applied > 0 {
+                if replica.process.is_rebuild_requested {
                     actions.push(Action::Restore(node, place, RestorePurpose::RequestedRebuild));
                 }
             }
@@ -235,6 +254,9 @@ impl World {
         let holds_ballot = self.holds_ballot(node);
         if holds_ballot && self.left.writes > 0 {
             actions.push(Action::Write(node));
+        }
+        if holds_ballot && self.left.divergences > 0 {
+            actions.push(Action::Diverge(node));
         }
         let can_take = if holds_ballot { self.publishing.is_none() } else { process.applied > tenure.newest };
         if can_take && self.left.snapshots > 0 && !process.reports.withholds_snapshots(&process.notes) {
