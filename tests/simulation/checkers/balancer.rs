@@ -89,6 +89,7 @@ impl World {
         let is_current = |(replica, group): (&Replica, &Group)| {
             matches!(replica.role(), ReplicaRole::Leader | ReplicaRole::Follower)
                 && replica.reason_code().is_some_and(ReasonCode::can_serve)
+                && replica.divergence().is_none_or(|divergence| divergence.serves)
                 && replica.status().is_some_and(|status| status.term == group.mirror.ballot.0.term)
                 && replica.machine.applied() == group.mirror.end().index
         };

@@ -1,17 +1,16 @@
 //! Knows which states are really faulty, and checks what becomes of the sound ones (I16, I17).
 //!
 //! The checker applies none of the product's rules. It watches the state machines, the published snapshots, the reports
-//! and the replicas' statuses.
+//! and the replicas' statuses. Only whether a state descends from a reported one does it take from the notes, because
+//! the model checker verifies that exactly.
 //!
 //! A report counts from the moment that its call returns. The only excuse for ignoring it is that it has not left its
 //! node's disk yet, or was lost with that disk. That excuse never holds for the node itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use bequest::ReasonCode;
-use bequest::unstable::replica::Safeguard;
 use bequest::unstable::replica::status::ReplicaRole;
-use bequest_recovery::notes::Notes;
+use bequest_recovery::notes::{Doubt, Notes};
 use bequest_recovery::path::GroupPaths;
 
 use crate::checkers::coverage::Counts;
@@ -33,7 +32,6 @@ pub struct StateFacts {
 
 #[derive(Debug)]
 pub enum Fact {
-    Saved(Safeguard, StateFacts),
     TookChunk,
     Replaced { old: StateFacts, new: StateFacts },
 }
@@ -58,9 +56,9 @@ struct Member {
     standings: BTreeMap<u64, Standing>,
     /// While the state is empty: the standing of the lost one, whose last publication may still be in flight.
     lost: Option<Standing>,
-    /// The files in its data directory.
-    copies: Vec<(Safeguard, StateFacts)>,
     took_chunk_at: Micros,
+    /// The notes had a doubt about the state at that time.
+    was_in_doubt: bool,
     /// The application has made a report against the present state that ZooKeeper does not have yet.
     is_reporting: bool,
     /// The node's snapshots at the time of its last report, while the report's file exists.
@@ -69,8 +67,6 @@ struct Member {
     is_restored: bool,
     /// A restore has replaced a reported state, but ZooKeeper still has the report.
     has_outdated_report: bool,
-    /// The origins of the states that took a reported fault over.
-    taken_over: BTreeSet<u64>,
 }
 
 impl Member {
@@ -86,27 +82,12 @@ impl Member {
         self.standings.entry(self.origin).or_default()
     }
 
-    /// The driver never overwrites a copy that was required.
-    fn save(&mut self, safeguard: Safeguard, state: StateFacts) {
-        if safeguard == Safeguard::Discarded || self.copies.iter().all(|(name, _)| *name != safeguard) {
-            self.copies.push((safeguard, state));
-        }
-    }
-
-    fn replace(&mut self, node: u64, old: StateFacts, new: StateFacts, snapshot: Standing, counts: &mut Counts) {
+    fn replace(&mut self, node: u64, old: StateFacts, new: StateFacts, snapshot: Standing) {
         self.origin = old.origin;
-        let was_sound = old.applied > 0 && !old.is_faulty && self.standing() == Standing::Clean;
+        let was_sound = old.applied > 0 && !old.is_faulty && self.standing() == Standing::Clean && !self.was_in_doubt;
         // A report that arrives after the last chunk is concurrent with the installation.
         let is_known = new.is_faulty && matches!(snapshot, Standing::Reported(at) if at < self.took_chunk_at);
-        self.taken_over.remove(&new.origin);
-        if was_sound && is_known {
-            counts.one("sound state replaced by a faulty one");
-            // The driver goes on if any other kind of copy fails.
-            let mut required = self.copies.iter().filter(|(safeguard, _)| matches!(safeguard, Safeguard::Required(_)));
-            let is_saved = required.any(|(_, copy)| !copy.is_faulty && copy.applied >= old.applied);
-            assert!(is_saved, "I16: the sound state of n{node} was replaced without a copy: {old:?} by {new:?}");
-            self.taken_over.insert(new.origin);
-        }
+        assert!(!(was_sound && is_known), "I16: the sound state of n{node} was replaced: {old:?} by {new:?}");
         // The notes tell states apart by their index, so they cannot know that a reported state is gone if it does not advance.
         let may_stay_reported = new.origin <= old.applied && self.standing() != Standing::Clean;
         let is_clean = snapshot == Standing::Clean && !may_stay_reported;
@@ -117,7 +98,6 @@ impl Member {
 
     /// Checks what the replica says of its state.
     fn check_status(&mut self, node: u64, replica: &Replica, origin: Standing, counts: &mut Counts) {
-        use ReasonCode::{Diverged, Ok, PeerNotReady, PeerStopped, PeerUnreachable};
         let Some(status) = replica.status().filter(|it| matches!(it.role, ReplicaRole::Follower | ReplicaRole::Leader))
         else {
             return;
@@ -125,11 +105,6 @@ impl Member {
         // The status is older than the state until the core has learned of the restore.
         if status.applied_index < self.origin {
             return;
-        }
-        if self.taken_over.contains(&self.origin) && matches!(self.standing(), Standing::Reported(_)) {
-            let code = replica.reason_code();
-            let blames_others = matches!(code, Some(Ok | PeerUnreachable | PeerNotReady | PeerStopped | Diverged));
-            assert!(!blames_others, "I16: n{node} has taken a reported fault over, and says: {}", status.reason);
         }
         if std::mem::take(&mut self.is_restored) && self.standing() == Standing::Clean {
             if origin == Standing::Clean {
@@ -174,7 +149,7 @@ impl CorruptionChecker {
         self.members.entry(node).or_default().filed_against.clear();
     }
 
-    /// An operator accepts a state, and with it whatever that state has taken over.
+    /// An operator accepts a state, and with it the faults that it has inherited.
     pub fn accepted(&mut self) {
         let states = self.members.values_mut().flat_map(|member| member.standings.values_mut());
         for standing in states.chain(self.snapshots.values_mut().map(|(_, standing)| standing)) {
@@ -214,18 +189,17 @@ impl CorruptionChecker {
         }
     }
 
-    fn observe(&mut self, now: Micros, node: u64, replica: &mut Replica, counts: &mut Counts) {
+    fn observe(&mut self, now: Micros, node: u64, replica: &mut Replica, is_in_doubt: bool, counts: &mut Counts) {
         let mut member = self.members.remove(&node).unwrap_or_default();
         for fact in replica.machine.facts.drain(..) {
             match fact {
-                Fact::Saved(safeguard, state) => member.save(safeguard, state),
-                Fact::TookChunk => member.took_chunk_at = now,
+                Fact::TookChunk => (member.took_chunk_at, member.was_in_doubt) = (now, is_in_doubt),
                 Fact::Replaced { old, new } => {
                     let standing = match self.snapshot(new.origin) {
                         Standing::Unclear if member.filed_against.contains(&new.origin) => Standing::Reported(0),
                         standing => standing,
                     };
-                    member.replace(node, old, new, standing, counts);
+                    member.replace(node, old, new, standing);
                 }
             }
         }
@@ -233,7 +207,7 @@ impl CorruptionChecker {
         member.lost = (state.applied == 0).then(|| member.standing_of_publication());
         member.origin = state.origin;
         if state.applied == 0 {
-            (member.standings, member.taken_over, member.has_outdated_report) = Default::default();
+            (member.standings, member.has_outdated_report) = Default::default();
         }
         // A replica that has just started may not know yet that its last process replaced the reported state.
         if replica.update.is_none() && std::mem::take(&mut member.is_restored) && state.applied > 0 {
@@ -279,8 +253,12 @@ impl World {
         for (node, member) in corruption.members.iter_mut().filter(|(_, it)| it.has_outdated_report) {
             member.has_outdated_report = self.notes().report(*node).is_some();
         }
+        let has_facts = self.processes.values().any(|process| !process.replicas[0].machine.facts.is_empty());
+        let notes = if has_facts { self.notes() } else { Notes::default() };
         for process in self.processes.values_mut() {
-            corruption.observe(self.now, process.place.node, &mut process.replicas[0], &mut self.counts);
+            let node = process.place.node;
+            let is_in_doubt = notes.state_doubt(node) != Doubt::NONE;
+            corruption.observe(self.now, node, &mut process.replicas[0], is_in_doubt, &mut self.counts);
         }
         self.corruption = Some(corruption);
     }

@@ -81,6 +81,8 @@ pub struct ApplyThread {
     has_hung_copy: bool,
     /// What has happened to the state since [`crate::checkers::corruption`] last looked.
     pub facts: Vec<Fact>,
+    /// The copies that have preceded its restores.
+    pub saved: Vec<Safeguard>,
 }
 
 impl ApplyThread {
@@ -103,6 +105,7 @@ impl ApplyThread {
             snapshots_hang: false,
             has_hung_copy: false,
             facts: Vec::new(),
+            saved: Vec::new(),
         }
     }
 
@@ -273,7 +276,7 @@ impl ApplyThread {
             Job::Take { .. } if self.has_hung_copy => Vec::new(),
             Job::Take { upload, credit } => self.take(upload, credit),
             Job::Begin(restore, safeguard) => {
-                self.facts.extend(safeguard.map(|safeguard| Fact::Saved(safeguard, self.state())));
+                self.saved.extend(safeguard);
                 self.restore = Some((restore, Vec::new()));
                 Vec::new()
             }

@@ -458,7 +458,9 @@ impl World {
             Effect::Group(group, GroupEffect::Status(update)) => self.status(pid, group_of(group), update),
             Effect::Group(group, GroupEffect::Stop(bequest::GroupError::Left)) => self.left(pid, group_of(group)),
             Effect::Group(_, GroupEffect::Stop(error)) => {
-                assert!(self.expects_stops, "{pid:?} stops the group for no fault that justifies it: {error}");
+                let keeps_sound_state = matches!(error, bequest::GroupError::SnapshotInDoubt { .. });
+                let is_justified = self.expects_stops || (keeps_sound_state && self.corruption.is_some());
+                assert!(is_justified, "{pid:?} stops the group for no fault that justifies it: {error}");
                 self.stops.push((pid, error));
             }
             Effect::Node(NodeEffect::Stop(error)) => self.node_stops(pid, &error),

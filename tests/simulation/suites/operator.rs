@@ -1,7 +1,7 @@
 //! Random operator actions on groups of up to three members, between divergences, corrupt states, crashes and lost
 //! disks.
 //!
-//! I11 and I15 are checked after every step, and I12 is one of the actions. The operator knows which state is right,
+//! I11 and I15 are checked after every step, I26 whenever the members have settled, and I12 is one of the actions. The operator knows which state is right,
 //! and never rebuilds a member that has it. Each round ends with the runbook's remedy, which must lead to `ok`.
 //! [`latent`] adds faults that are reported only after they have spread.
 //!
@@ -10,13 +10,14 @@
 mod latent;
 mod replays;
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use bequest::ReasonCode;
-use bequest::unstable::replica::status::ReplicaRole;
+use bequest::unstable::replica::status::{ReplicaRole, Status};
 use bequest::unstable::replica::{GroupInput, NodeId};
-use bequest_recovery::admin::{Change, accept_state};
+use bequest::{GroupError, ReasonCode};
+use bequest_recovery::admin::{AdminError, Change, accept_state};
 use bequest_recovery::record::Pointer;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -35,9 +36,9 @@ use crate::faults::crash::Termination;
 use crate::faults::mix::{MILLI, Micros, OPERATED, SECOND};
 use crate::{panic_message, quietly, setting};
 #[cfg(planted)]
-pub use latent::{interrupted_first_restore, report_after_an_unread_acceptance};
+pub use latent::{descendant_of_a_reported_node, report_after_an_unread_acceptance, sound_node_behind_a_fault};
 #[cfg(planted)]
-pub use replays::{restart_after_a_resolved_divergence, restart_as_a_divergence_ends};
+pub use replays::restart_after_a_resolved_divergence;
 
 const SEEDS: u64 = 90;
 /// The last round begins with corrupt states, and most others with a divergence.
@@ -158,9 +159,9 @@ impl Operator {
     /// Does nothing if the action does not apply to the node. The pause after it may be too short for it to finish.
     fn act(&mut self, action: Action, node: u64) {
         let (is_member, pid) = (self.world.is_member(node), self.pid(node));
-        let has_joined = self.replica(node).is_some_and(|replica| replica.joined);
+        let has_joined = self.working().contains(&node);
         let applies = match action {
-            Action::Accept => self.has_chosen_side(node) && !self.is_corrupt(node) && self.has_caught_up(),
+            Action::Accept => self.has_chosen_side(node) && !self.is_corrupt(node),
             Action::Add => !is_member && pid.is_none(),
             Action::Remove => is_member && self.members().len() > 1,
             Action::Rebuild => has_joined && (self.is_resolved || !self.has_chosen_side(node)),
@@ -173,7 +174,7 @@ impl Operator {
         }
         self.log(&format!("{action:?}"), node);
         match action {
-            Action::Accept => self.accept(node),
+            Action::Accept => drop(self.try_accept(node)),
             Action::Add => self.change(Change::Add(node)),
             Action::Remove => self.change(Change::Remove(node)),
             Action::Withdraw => self.send_event(node, GroupInput::SetCandidate(false)),
@@ -194,7 +195,7 @@ impl Operator {
             }
             Action::Write => (0..self.pick(&[1, 10, 40])).for_each(|_| self.write(node)),
             Action::FailOver => {
-                self.pass(SETTLES_WITHIN);
+                self.settle();
                 self.until("the rebuilds end", |this| !this.is_rebuilding());
                 self.world.must_fail_over();
             }
@@ -208,11 +209,35 @@ impl Operator {
         self.pass(pause);
     }
 
-    fn accept(&mut self, node: u64) {
+    /// Returns `false` if the node's state is being replaced.
+    fn try_accept(&mut self, node: u64) -> bool {
         let call = Call::new(async move |zk| accept_state(zk, &bootstrap::name(0), node).await);
-        call.complete(&mut self.world.zoo).expect("it is a member");
-        self.corruption().accepted();
+        let result = call.complete(&mut self.world.zoo);
         self.world.deliver_responses();
+        if matches!(result, Err(AdminError::StateIsBeingReplaced { .. })) {
+            return false;
+        }
+        result.expect("it is a member");
+        self.corruption().accepted();
+        true
+    }
+
+    fn accept(&mut self, node: u64) {
+        let end = self.world.now + TIMEOUT;
+        while !self.try_accept(node) {
+            assert!(self.world.now < end, "I8: n{node} is never accepted: {}", self.world.describe());
+            self.pass(10 * MILLI);
+        }
+    }
+
+    /// Lets every member learn the notes. I26: those that then serve have states of one side.
+    fn settle(&mut self) {
+        let notes = self.world.notes();
+        self.pass(SETTLES_WITHIN);
+        let Some(index) = self.diverged_at.filter(|_| self.world.notes() == notes) else { return };
+        let serves = |it: &&Replica| it.status().is_some_and(Status::is_healthy) && it.machine.applied() >= index;
+        let sides = BTreeSet::from_iter(self.replicas().filter(serves).map(|replica| replica.machine.side()));
+        assert!(sides.len() <= 1, "I26: the sides {sides:?} serve: {}", self.world.describe());
     }
 
     fn corruption(&mut self) -> &mut CorruptionChecker {
@@ -280,7 +305,7 @@ impl Operator {
         self.world.report_corruption(self.pid(node).expect("it runs"), 0);
     }
 
-    /// Brings at least two members back, and resolves a divergence by accepting one and rebuilding the others.
+    /// Brings at least two members back, and resolves a divergence by accepting one, from which the others are rebuilt.
     fn recover(&mut self) {
         self.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
         if let [only] = self.members()[..] {
@@ -291,29 +316,15 @@ impl Operator {
             self.send_event(node, GroupInput::SetCandidate(true));
         }
         self.until("the members catch up", Self::has_caught_up);
-        self.pass(SETTLES_WITHIN);
-        if self.members().iter().all(|node| self.is_reported(*node)) {
+        self.settle();
+        if !self.reports_divergence() && self.members().iter().all(|node| self.is_reported(*node)) {
             self.log("NoSoundState", 0);
             self.act(Action::Wipe, self.members()[0]);
             self.until("the members catch up", Self::has_caught_up);
             // Leaving an odd side changes the digest, so the recovered state may reveal a divergence.
             self.pass(SETTLES_WITHIN);
         }
-        if self.reports_divergence() {
-            let members = self.members();
-            let source = members.iter().copied().find(|node| self.has_chosen_side(*node)).unwrap_or(members[0]);
-            self.log("Choose", source);
-            self.chosen = self.replica(source).expect("it runs").machine.side();
-            self.accept(source);
-            self.repeat("the transfer", |this| this.transfer(source), |this| this.world.leader() == this.pid(source));
-            for node in members.into_iter().filter(|node| *node != source) {
-                let pid = self.pid(node).expect("it runs");
-                self.world.replica_mut(pid, 0).lifecycle.rebuilt.clear();
-                let is_rebuilt =
-                    |this: &Self| this.replica(node).is_some_and(|it| it.lifecycle.rebuilt.iter().any(Result::is_ok));
-                self.repeat("the rebuild", |this| this.world.rebuild(pid, 0), is_rebuilt);
-            }
-        }
+        self.repeat("the choice", Self::choose, |this| !this.reports_divergence());
         latent::accept_what_no_member_can_repair(self);
         self.until("all members report ok", |this| this.replicas().all(is_ok));
         assert!(
@@ -322,6 +333,18 @@ impl Operator {
         );
         let side = self.replicas().next().expect("members run").machine.side();
         (self.chosen, self.accepts_any, self.is_resolved) = (side, false, true);
+    }
+
+    /// Accepts a state, unless one is chosen already. That choice does not outlive the state.
+    fn choose(&mut self) {
+        let (notes, working) = (self.world.notes(), self.working());
+        if !notes.side().is_some_and(|side| side.is_chosen && side.nodes.iter().any(|node| working.contains(node))) {
+            let source = working.iter().copied().find(|node| self.has_chosen_side(*node)).unwrap_or(working[0]);
+            self.log("Choose", source);
+            self.chosen = self.replica(source).expect("it runs").machine.side();
+            self.accept(source);
+        }
+        latent::accept_what_no_member_can_repair(self);
     }
 
     /// I11: while any member reports `ok`, the states in use and the stored snapshots are of the chosen side.
@@ -376,12 +399,20 @@ impl Operator {
 
     fn has_caught_up(&self) -> bool {
         let group = &self.world.groups[0];
+        let notes = self.world.notes();
+        let can_be_led = self.working().into_iter().any(|node| notes.may_lead(node));
+        let is_led = !group.mirror.ballot.0.vacant && self.world.leader().is_some();
         let is_current = |it: &Replica| {
             matches!(it.role(), ReplicaRole::Leader | ReplicaRole::Follower)
-                && it.machine.applied() == group.mirror.end().index
+                && (it.machine.applied() == group.mirror.end().index || !can_be_led)
         };
         let is_idle = group.clients.waiting() == 0 && !self.is_rebuilding();
-        is_idle && !group.mirror.ballot.0.vacant && self.world.leader().is_some() && self.replicas().all(is_current)
+        is_idle && is_led == can_be_led && self.replicas().filter(|it| !keeps_sound_state(it)).all(is_current)
+    }
+
+    /// The running members whose replica has not stopped before a snapshot in doubt.
+    fn working(&self) -> Vec<u64> {
+        (1..=3).filter(|node| self.replica(*node).is_some_and(|it| it.joined && !keeps_sound_state(it))).collect()
     }
 
     fn members(&self) -> Vec<u64> {
@@ -475,6 +506,10 @@ impl Operator {
         self.world.note(&line, || line.clone());
         self.actions.push(line);
     }
+}
+
+fn keeps_sound_state(replica: &Replica) -> bool {
+    replica.status().is_some_and(|status| matches!(status.stopped, Some(GroupError::SnapshotInDoubt { .. })))
 }
 
 fn is_ok(replica: &Replica) -> bool {

@@ -38,6 +38,8 @@ enum By {
     Schedule(&'static str),
     /// By this sequence of an operator's actions.
     Scenario(fn()),
+    /// By a search of `tests/model/integrity`, because it takes a race that is too narrow for a schedule.
+    Model,
     /// By this golden script, whose transcript changes.
     Script(&'static str),
     /// It is masked, for the given reason, by the rules that these other bugs remove. With all of them injected too, an
@@ -106,21 +108,20 @@ fn by(bug: Bug) -> By {
         VersionOfAnAbsentPeer => By::Schedule("the_report_of_a_dead_process_raises_no_version"),
         ReportsSentOnce => By::Schedule("a_stop_is_reported_although_messages_are_lost"),
         EarlyDigestsDropped => By::Schedule("a_slow_replica_finds_the_first_divergence"),
-        AnyRestoreEndsDivergence => By::Schedule("a_divergence_outlives_restores_restarts_and_wiped_disks"),
-        RestoreIsNotAnnounced => By::Schedule("a_state_whose_restore_was_interrupted_is_not_trusted"),
+        BothSidesServe => By::Schedule("only_the_side_that_led_serves"),
+        AnySnapshotIsOfTheSide => By::Schedule("a_replayed_state_is_not_taken_for_a_copy"),
+        AcceptanceIgnoresAReplacement => By::Schedule("a_state_that_is_being_replaced_is_not_accepted"),
+        BaselineIsNotFenced | ReplayKeepsItsSide | RebuildIgnoresAnAcceptance => By::Model,
+        RestoreIsNotAnnounced | AncestorsAreForgotten => By::Scenario(operator::descendant_of_a_reported_node),
         DiscardedStateReturns => By::Schedule("a_discarded_state_does_not_return_from_an_old_disk"),
         DivergenceIgnoresSnapshots => By::Schedule("a_rebuild_ends_a_divergence"),
         RebuildNeedsNoEvidence => By::Schedule("a_failure_is_stored_and_a_repeated_one_replaces_only_a_corrupt_state"),
-        EmptyStartDropsTheReport
-        | SnapshotsOutliveTheirDoubt
-        | AuthorIsGuessed
-        | RecoveryClearsTheDoubt
-        | DivergedLeaderNeverYields => By::LatentFaults,
-        InterruptedRestoreNeedsNoCopy | RecoveredSnapshotEndsTheWarning => {
-            By::Scenario(operator::interrupted_first_restore)
+        EmptyStartDropsTheReport | AuthorIsGuessed => By::LatentFaults,
+        SnapshotsOutliveTheirDoubt | RecoveryClearsTheDoubt | DoubtReplacesASoundState => {
+            By::Scenario(operator::sound_node_behind_a_fault)
         }
         EmptyStateReplaysADivergence => By::Scenario(operator::restart_after_a_resolved_divergence),
-        DivergenceEndsDuringAReplay => By::Scenario(operator::restart_as_a_divergence_ends),
+        DivergenceEndsDuringAReplay => By::Schedule("nobody_serves_once_the_state_that_led_is_lost"),
         AcceptanceOverrulesALaterReport => By::Scenario(operator::report_after_an_unread_acceptance),
         ReportedStateIsPublished => By::Schedule("a_reported_state_is_not_published_whenever_the_report_arrives"),
         NotesStayInMemory => By::Schedule("a_divergence_outlives_restores_restarts_and_wiped_disks"),
@@ -171,7 +172,6 @@ fn by(bug: Bug) -> By {
             By::Schedule("some_node_keeps_its_clients_whatever_befalls_the_replicas")
         }
         AnySnapshotIsFresh => By::Schedule("an_old_answer_completes_no_rebuild"),
-        ReplayKeepsItsSide => By::Schedule("a_replayed_state_is_not_taken_for_a_copy"),
         RebuildKeepsTheState => By::Schedule("a_rebuild_ends_a_divergence"),
         RebuildSurvivesItsSeal => By::Schedule("a_rebuild_makes_way_whenever_the_leader_dies"),
         RestoringHolderIsAwaited | RestartForgetsTheCatchUp => By::SlowCopies,
@@ -186,7 +186,6 @@ fn by(bug: Bug) -> By {
         ReportedStateOvertakes => By::Schedule("a_reported_state_waits_for_a_restoring_candidate"),
         CoveredStateNeedsNoProof => By::Schedule("an_interrupted_catch_up_is_not_continued_in_another_history"),
         PostponedSnapshotIsNoFault => By::Schedule("a_leader_whose_copy_has_hung_yields_every_time"),
-        DivergedStateNeverOvertakes => By::Schedule("a_diverged_state_overtakes_unless_another_side_is_chosen"),
         LateCopyIsAppliedAgain | LateCopyIsCommittedBack => By::Engines,
         FlushIsNotAwaited => By::Schedule("a_restart_needs_no_store_although_the_state_machine_has_no_log"),
         RestoreOutlivesItsLog | InstalledStateIsReplaced => {
@@ -263,6 +262,7 @@ fn searched(bug: Bug) -> (Option<&'static str>, u64) {
         | By::Script(_)
         | By::Schedule(_)
         | By::Scenario(_)
+        | By::Model
         | By::Masked(..)
         | By::Mask => (None, 0),
     }
@@ -322,7 +322,7 @@ fn every_planted_bug_is_found() {
             By::Scenario(play) => with(&[bug], play).err(),
             By::Script(name) => differing_script(&[bug], Some(name)),
             By::Masked(_, masks, name) => failing_schedule(&[&[bug], masks].concat(), Some(name)),
-            By::Mask => return None,
+            By::Model | By::Mask => return None,
         };
         let Some(found) = found else { return Some(format!("not found by {:?}", by(bug))) };
         println!("{bug:?} ({}): {:.200}", bug.words(), found.lines().next().unwrap_or_default());

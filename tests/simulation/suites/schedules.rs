@@ -12,6 +12,7 @@ mod busy;
 mod cap;
 mod clones;
 mod copies;
+mod divergence;
 mod elections;
 mod engines;
 mod forwarding;
@@ -123,10 +124,16 @@ schedules! {
     lifecycle::a_leaving_replica_completes_its_writes_and_hands_over,
     lifecycle::a_rejoined_replica_is_not_answered_for_its_predecessor,
     lifecycle::a_rejoined_replica_vacates_its_predecessors_ballot,
-    lifecycle::a_rebuild_ends_a_divergence,
-    lifecycle::a_discarded_state_does_not_return_from_an_old_disk,
-    lifecycle::a_state_whose_restore_was_interrupted_is_not_trusted,
-    lifecycle::a_replayed_state_is_not_taken_for_a_copy,
+    divergence::only_the_side_that_led_serves,
+    divergence::a_candidate_learns_of_a_divergence_before_it_answers,
+    divergence::a_candidate_that_finds_a_divergence_leaves_it_to_the_old_leader,
+    divergence::nobody_serves_once_the_state_that_led_is_lost,
+    divergence::an_acceptance_moves_the_leadership_and_rebuilds_the_others,
+    divergence::a_state_that_is_being_replaced_is_not_accepted,
+    divergence::a_replayed_state_is_not_taken_for_a_copy,
+    divergence::a_divergence_without_a_side_is_left_to_the_leader,
+    divergence::a_rebuild_ends_a_divergence,
+    divergence::a_discarded_state_does_not_return_from_an_old_disk,
     lifecycle::an_old_answer_completes_no_rebuild,
     lifecycle::a_rebuild_makes_way_whenever_the_leader_dies,
     lifecycle::a_rebuild_gives_up_without_a_peer_or_a_store,
@@ -263,7 +270,7 @@ schedules! {
     copies::offloads_that_failovers_cut_short_are_reported,
     copies::a_full_catalog_recovers,
     copies::a_state_that_has_shrunk_gets_a_snapshot,
-    copies::a_diverged_state_overtakes_unless_another_side_is_chosen,
+    copies::a_diverged_state_of_the_serving_side_overtakes,
     copies::a_sound_state_overtakes_although_its_replica_has_failed_before,
     engines::a_leader_whose_copy_has_hung_yields_every_time,
     engines::a_restart_needs_no_store_although_the_state_machine_has_no_log,

@@ -18,7 +18,7 @@ use bequest_recovery::record::SnapshotName;
 use bequest_recovery::store;
 use rand::RngExt;
 
-use super::{ACTIONS, Action, Operator, SETTLES_WITHIN, is_ok, play};
+use super::{ACTIONS, Action, Operator, SETTLES_WITHIN, is_ok, keeps_sound_state, play};
 use crate::checkers::corruption::CAUSE;
 use crate::environment::bootstrap;
 use crate::environment::world::Pid;
@@ -62,7 +62,7 @@ pub(super) fn run(operator: &mut Operator) {
 
 /// Corrupts a state while some members are down, and lets it write enough to publish snapshots.
 fn spread_fault(operator: &mut Operator) {
-    let running = running(operator);
+    let running = operator.working();
     if running.is_empty() {
         return;
     }
@@ -89,7 +89,7 @@ fn spread_fault(operator: &mut Operator) {
 
 /// The application checks its state, and reports it if it is faulty. It may then exit before ZooKeeper has the report.
 fn scan(operator: &mut Operator, node: u64) {
-    if !running(operator).contains(&node) || !operator.is_corrupt(node) || operator.is_reported(node) {
+    if !operator.working().contains(&node) || !operator.is_corrupt(node) || operator.is_reported(node) {
         return;
     }
     operator.log("Report", node);
@@ -107,11 +107,11 @@ fn scan(operator: &mut Operator, node: u64) {
 /// I18: while a sound, current member runs, writes resume without an operator.
 fn write_through_sound_member(operator: &mut Operator) {
     let end = operator.world.groups[0].mirror.end().index;
-    let Some(node) = running(operator).into_iter().find(|node| {
+    let Some(node) = operator.working().into_iter().find(|node| {
         let replica = operator.replica(*node).expect("it runs");
         let is_current =
             matches!(replica.role(), ReplicaRole::Follower | ReplicaRole::Leader) && replica.machine.applied() == end;
-        is_current && is_sound(operator, *node) && !operator.is_rebuilding()
+        is_current && is_sound(operator, *node) && !operator.is_rebuilding() && operator.world.notes().serves(*node)
     }) else {
         return;
     };
@@ -124,15 +124,15 @@ fn write_through_sound_member(operator: &mut Operator) {
 fn apply_a_remedy(operator: &mut Operator) {
     operator.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
     operator.pass(SETTLES_WITHIN);
-    let running = running(operator);
-    if running.is_empty() || !running.iter().all(|node| operator.is_reported(*node)) {
+    let running = operator.working();
+    if running.is_empty() || operator.reports_divergence() || !running.iter().all(|node| operator.is_reported(*node)) {
         return;
     }
     let mut node = operator.pick(&running);
     (0..FILL_ENTRIES / 2).for_each(|_| operator.write(node));
     let stranger = (1..=3).find(|node| !operator.world.is_member(*node));
     match (operator.random.random_range(0..3), stranger) {
-        (0, _) if !operator.reports_divergence() => {
+        (0, _) => {
             operator.log("WayOut: accept", node);
             operator.accept(node);
         }
@@ -151,30 +151,25 @@ fn apply_a_remedy(operator: &mut Operator) {
     fill(operator, node, "after the remedy");
 }
 
-/// A state that has taken a fault over stays reported until a sound member runs, or an operator accepts it.
+/// Follows the runbook if the leader's state is in doubt: accepts it, and restarts the members that have kept their own.
 pub(super) fn accept_what_no_member_can_repair(operator: &mut Operator) {
-    let members = operator.members();
-    let is_clean = |node: &u64| operator.world.corruption.as_ref().is_some_and(|corruption| corruption.is_clean(*node));
-    if !members.iter().any(|node| is_clean(node) && !operator.is_reported(*node))
-        && let Some(node) = members.into_iter().find(|node| operator.world.notes().has_taken_over(*node))
-    {
-        operator.log("AcceptTakenOver", node);
+    operator.pass(SETTLES_WITHIN);
+    operator.until("the members catch up", Operator::has_caught_up);
+    let leader = operator.working().into_iter().find(|node| operator.pid(*node) == operator.world.leader());
+    let notes = operator.world.notes();
+    let has_sounder_peer = |leader: u64| {
+        let is_sounder = |peer: &u64| notes.may_lead(*peer) && notes.state_doubt(*peer) < notes.state_doubt(leader);
+        operator.working().iter().any(is_sounder)
+    };
+    if let Some(node) = leader.filter(|node| notes.state_doubt(*node) != Doubt::NONE && !has_sounder_peer(*node)) {
+        operator.log("AcceptDoubted", node);
         operator.accept(node);
-        accept_again_after_a_rebuild(operator, node);
     }
-}
-
-/// A rebuild that the member has begun before it reads the acceptance still replaces its state. The acceptance does not
-/// cover the new state, so the member must warn again, and a second acceptance must end that.
-fn accept_again_after_a_rebuild(operator: &mut Operator, node: u64) {
-    let origin = |operator: &Operator| operator.replica(node).map(|replica| replica.machine.state().origin);
-    let accepted = origin(operator);
-    let warns_again = |operator: &Operator| origin(operator) != accepted && operator.world.notes().has_taken_over(node);
-    operator.until("the acceptance takes effect", |this| this.replicas().all(is_ok) || warns_again(this));
-    if warns_again(operator) {
-        operator.pass(SETTLES_WITHIN);
-        operator.log("AcceptAgain", node);
-        operator.accept(node);
+    for node in operator.members() {
+        if operator.replica(node).is_some_and(keeps_sound_state) {
+            operator.log("RestartSound", node);
+            operator.act(Action::Restart, node);
+        }
     }
 }
 
@@ -184,7 +179,7 @@ fn fill(operator: &mut Operator, node: u64, when: &str) {
     while entries(operator) < goal {
         assert!(operator.world.now < deadline, "I18: writes stay stopped {when}: {}", operator.world.describe());
         let before = entries(operator);
-        if running(operator).contains(&node) {
+        if operator.working().contains(&node) {
             operator.write(node);
         }
         if entries(operator) == before {
@@ -203,14 +198,15 @@ fn back_up(operator: &mut Operator) {
     operator.world.deliver_responses();
     operator.log("Backup", 0);
     let snapshot = SnapshotName { index: base.index, term: base.term };
-    let is_marked = operator.world.notes().snapshot_doubt(snapshot) != Doubt::NONE;
+    let doubt = operator.world.notes().snapshot_doubt(snapshot);
+    let is_marked = doubt != Doubt::NONE;
     let is_faulty = operator.stored().last().is_some_and(|newest| newest.is_faulty);
     let corruption = operator.corruption();
     assert!(
         is_marked || !(is_faulty && corruption.snapshot_is_reported(base.index)),
         "I16: a backup hides a reported fault"
     );
-    assert!(!is_marked || !corruption.snapshot_is_clean(base.index), "I17: the backup of a sound snapshot is in doubt");
+    assert!(!doubt.is_reported || !corruption.snapshot_is_clean(base.index), "I17: a sound snapshot is reported");
 }
 
 /// A connection to ZooKeeper without faults or delays.
@@ -250,148 +246,97 @@ impl ObjectStore for Direct<'_> {
     }
 }
 
-fn running(operator: &Operator) -> Vec<u64> {
-    (1..=3).filter(|node| operator.replica(*node).is_some_and(|replica| replica.joined)).collect()
-}
-
 fn is_sound(operator: &Operator, node: u64) -> bool {
     !operator.is_corrupt(node) && operator.world.corruption.as_ref().is_some_and(|corruption| corruption.is_clean(node))
 }
 
-/// While the sound node 2 is down, node 1 publishes snapshots of a fault, and then reports it.
-fn report_a_published_fault(operator: &mut Operator) {
-    operator.start();
-    operator.has_latent_fault = true;
-    operator.act(Action::Remove, 3);
-    operator.recover();
-    operator.act(Action::Kill, 2);
-    operator.until("node 1 leads", |this| this.world.leader() == this.pid(1));
-    operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
-    fill(operator, 1, "before the report");
-    operator.report(1);
-    operator.until("the report is stored", |this| this.is_reported(1));
-}
-
-/// The notes report node 2 before it restores a reported snapshot. It crashes in between, so its state is still sound
-/// when a recovered snapshot replaces it.
-pub fn interrupted_first_restore() {
-    let mut interrupted = 0;
-    for mut operator in (0..12).map(Operator::new).filter(|operator| operator.world.durable) {
-        report_a_published_fault(&mut operator);
-
-        operator.world.start_process(super::place(2));
-        let deadline = operator.world.now + RESUMES_WITHIN;
-        // It needs no snapshot if the log is still there.
-        while !operator.is_reported(2) && !operator.has_caught_up() {
-            assert!(operator.world.now < deadline, "node 2 does not catch up: {}", operator.world.describe());
-            operator.pass(SECOND / 10_000);
-        }
-        if !operator.is_reported(2) || operator.is_corrupt(2) {
-            continue;
-        }
-        operator.world.terminate(operator.pid(2).expect("it runs"), Termination::Process);
-        interrupted += 1;
-
-        operator.act(Action::Wipe, 1);
-        fill(&mut operator, 1, "after the remedy");
-        operator.act(Action::Start, 2);
-        operator.until("node 2 has the fault", |this| this.is_corrupt(2) && this.has_caught_up());
-        operator.pass(SETTLES_WITHIN);
-        let reason = &operator.replica(2).and_then(|it| it.status()).expect("it runs").reason;
-        assert!(reason.contains("the former state is saved") && !reason.contains("takes no snapshots"), "{reason}");
-        operator.recover();
-    }
-    assert!(interrupted > 0, "no restore was interrupted");
-}
-
-#[test]
-fn a_replica_says_that_it_took_a_fault_over_although_its_first_restore_was_interrupted() {
-    interrupted_first_restore();
-}
-
-/// Node 2 restores a faulty snapshot and reports it. A crash then brings its sound state back, before or after ZooKeeper
-/// has the report.
-#[test]
-fn a_replica_says_that_it_took_a_fault_over_although_a_crash_undid_the_restore_that_it_reported() {
-    for is_stored in [false, true] {
-        let mut undone = 0;
-        for mut operator in (0..24).map(Operator::new).filter(|operator| operator.world.durable) {
-            if !undo_a_reported_restore(&mut operator, is_stored) {
-                continue;
-            }
-            undone += 1;
-            operator.report(1);
-            operator.until("the report is stored", |this| this.is_reported(1));
-            operator.act(Action::Wipe, 1);
-            fill(&mut operator, 1, "after the remedy");
-            for action in [Action::Start, Action::Restart] {
-                operator.act(action, 2);
-                operator.until("node 2 has the fault", |this| this.is_corrupt(2) && this.has_caught_up());
-                operator.pass(SETTLES_WITHIN);
-                let reason = &operator.replica(2).and_then(|it| it.status()).expect("it runs").reason;
-                assert!(reason.contains("an earlier state") && !reason.contains("takes no snapshots"), "{reason}");
-            }
-            operator.recover();
-        }
-        assert!(undone > 0, "no restore was undone");
-    }
-}
-
-/// Returns whether the disk of node 2 has its sound state again.
-fn undo_a_reported_restore(operator: &mut Operator, is_stored: bool) -> bool {
+/// While the sound node 2 is down, node 1 publishes snapshots of a fault.
+fn publish_a_fault(operator: &mut Operator) {
     operator.start();
     operator.has_latent_fault = true;
     operator.act(Action::Remove, 3);
     operator.recover();
     operator.world.terminate(operator.pid(2).expect("it runs"), Termination::Exit);
-    let sound_disk = operator.world.disks[&super::place(2)].clone();
     operator.until("node 1 leads", |this| this.world.leader() == this.pid(1));
     operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
     fill(operator, 1, "before the report");
-    operator.act(Action::Start, 2);
-    operator.until("node 2 catches up", Operator::has_caught_up);
-    if !operator.is_corrupt(2) {
-        return false;
-    }
-    operator.report(2);
-    let deadline = operator.world.now + RESUMES_WITHIN;
-    while is_stored && !operator.is_reported(2) {
-        assert!(operator.world.now < deadline, "the report is not stored: {}", operator.world.describe());
-        operator.pass(SECOND / 10_000);
-    }
-    operator.world.terminate(operator.pid(2).expect("it runs"), Termination::Power);
-    // Only the report's file was synced.
-    let disk = operator.world.disks.get_mut(&super::place(2)).expect("it exists");
-    let lost = std::mem::replace(disk, sound_disk);
-    disk.reports = lost.reports;
-    true
 }
 
-/// Node 2 has a warning, which an operator accepts. Its application reports the state before node 2 has read that.
-pub fn report_after_an_unread_acceptance() {
-    let mut warned = 0;
+fn report_a_published_fault(operator: &mut Operator) {
+    publish_a_fault(operator);
+    operator.report(1);
+    operator.until("the report is stored", |this| this.is_reported(1));
+}
+
+/// Node 2 needs a reported snapshot, and then one that an empty node has recovered from it. It keeps its state until an
+/// operator accepts the other.
+pub fn sound_node_behind_a_fault() {
+    let mut stopped = 0;
     for mut operator in (0..12).map(Operator::new).filter(|operator| operator.world.durable) {
         report_a_published_fault(&mut operator);
-        operator.act(Action::Wipe, 1);
-        fill(&mut operator, 1, "after the remedy");
+        let is_sound = operator.world.notes().state_doubt(2) == Doubt::NONE;
         operator.act(Action::Start, 2);
-        operator.until("node 2 catches up", Operator::has_caught_up);
-        operator.pass(SETTLES_WITHIN);
-        // Node 2 needs no snapshot if the log is still there.
-        if !operator.is_reported(2) || !operator.is_corrupt(2) {
+        operator.until("node 2 catches up or stops", Operator::has_caught_up);
+        assert!(!operator.is_corrupt(2), "I16: node 2 has the fault");
+        // It needs no snapshot if the log is still there.
+        if operator.working().contains(&2) || !is_sound {
             continue;
         }
-        warned += 1;
+        stopped += 1;
 
-        // A peer would rebuild node 2, which ends the report.
-        operator.act(Action::Kill, 1);
-        operator.pass(SETTLES_WITHIN);
-        operator.accept(2);
-        operator.report(2);
-        operator.pass(SETTLES_WITHIN);
-        assert_eq!(operator.world.notes().report(2), Some(CAUSE), "I15: the acceptance has overruled a later report");
+        operator.act(Action::Wipe, 1);
+        fill(&mut operator, 1, "after the remedy");
+        operator.world.terminate(operator.pid(2).expect("it runs"), Termination::Exit);
+        operator.act(Action::Start, 2);
+        operator.until("node 2 stops", |this| this.replica(2).is_some_and(keeps_sound_state));
+        assert!(!operator.is_corrupt(2), "I16: node 2 has the fault");
+
+        operator.accept(1);
+        operator.act(Action::Restart, 2);
+        operator.until("all members report ok", |this| this.replicas().all(is_ok));
     }
-    assert!(warned > 0, "no replica had a warning");
+    assert!(stopped > 0, "no replica has stopped");
+}
+
+#[test]
+fn a_sound_replica_keeps_its_state_until_an_operator_accepts_the_snapshots() {
+    sound_node_behind_a_fault();
+}
+
+/// Node 2 restores a faulty snapshot before node 1 reports it.
+pub fn descendant_of_a_reported_node() {
+    for mut operator in (0..12).map(Operator::new) {
+        publish_a_fault(&mut operator);
+        operator.act(Action::Wipe, 2);
+        operator.until("node 2 has the fault", |this| this.is_corrupt(2) && this.has_caught_up());
+        operator.report(1);
+        operator.until("the report is stored", |this| this.is_reported(1));
+        operator.until("node 1 is rebuilt", |this| !this.is_reported(1) && this.replicas().all(is_ok));
+        fill(&mut operator, 2, "in doubt");
+        let are_in_doubt = |this: &Operator| [1, 2].map(|node| this.world.notes().state_doubt(node) != Doubt::NONE);
+        assert_eq!(are_in_doubt(&operator), [true; 2], "I27: the fault has returned without a warning");
+        operator.accept(2);
+        assert_eq!(are_in_doubt(&operator), [false; 2]);
+    }
+}
+
+#[test]
+fn a_replica_that_has_restored_a_snapshot_before_its_report_serves_in_doubt() {
+    descendant_of_a_reported_node();
+}
+
+/// An operator accepts the reported node 1. Its application reports the state again before the replica has read that.
+pub fn report_after_an_unread_acceptance() {
+    for mut operator in (0..12).map(Operator::new) {
+        report_a_published_fault(&mut operator);
+        operator.pass(SETTLES_WITHIN);
+        operator.accept(1);
+        // Its ZooKeeper server has the acceptance by then.
+        operator.pass(SECOND / 10);
+        operator.report(1);
+        operator.pass(SETTLES_WITHIN);
+        assert_eq!(operator.world.notes().report(1), Some(CAUSE), "I15: the acceptance has overruled a later report");
+    }
 }
 
 #[test]
@@ -474,7 +419,7 @@ fn a_replica_that_leaves_just_after_a_rebuild_is_sound_when_it_joins_again() {
 #[test]
 fn sound_states_outlive_faults_that_spread_before_their_report() {
     let outcomes = [
-        "sound state replaced by a faulty one",
+        "RestartSound",
         "sound member's snapshot restored",
         "ReportAndExit",
         "report found at a join",
@@ -482,7 +427,7 @@ fn sound_states_outlive_faults_that_spread_before_their_report() {
         "WayOut: accept",
         "WayOut: add",
         "WayOut: wipe",
-        "AcceptTakenOver",
+        "AcceptDoubted",
         "Backup",
         "Diverge",
     ];

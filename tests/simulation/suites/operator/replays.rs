@@ -30,15 +30,11 @@ fn end_hang(operator: &mut Operator, node: u64) {
     }
 }
 
-/// Lets `source` lead, and returns as soon as `node` has been rebuilt from it.
+/// Returns as soon as `node` has been rebuilt, which chooses the side of `source`.
 fn rebuild(operator: &mut Operator, node: u64, source: u64) {
     operator.chosen = operator.replica(source).expect("it runs").machine.side();
     for _ in 0..50 {
-        operator.transfer(source);
         operator.pass(200 * MILLI);
-        if operator.world.leader() != operator.pid(source) {
-            continue;
-        }
         let pid = operator.pid(node).expect("it runs");
         operator.world.replica_mut(pid, 0).lifecycle.rebuilt.clear();
         operator.world.rebuild(pid, 0);
@@ -84,7 +80,8 @@ fn a_state_in_memory_keeps_the_chosen_side_after_a_restart() {
 }
 
 /// The source of a rebuild restarts at various times around the end of the divergence, and its replay is slow.
-pub fn restart_as_a_divergence_ends() {
+#[test]
+fn a_restart_as_a_divergence_ends_keeps_the_chosen_side() {
     let mut kept_open = 0;
     for pause in [0, 5, 20, 100] {
         for mut operator in in_memory() {
@@ -106,11 +103,6 @@ pub fn restart_as_a_divergence_ends() {
     assert!(kept_open > 0, "I11: no replay has kept a divergence open");
 }
 
-#[test]
-fn a_divergence_does_not_end_while_a_chosen_state_is_being_replayed() {
-    restart_as_a_divergence_ends();
-}
-
 /// The standby has received entries beyond the new snapshots, so it must not restore one when it takes over.
 #[test]
 fn a_slow_standby_takes_over_after_a_resolved_divergence() {
@@ -123,9 +115,10 @@ fn a_slow_standby_takes_over_after_a_resolved_divergence() {
         operator.until("the divergence is detected", Operator::reports_divergence);
         operator.pass(SETTLES_WITHIN);
 
-        hang(&mut operator, slow);
         rebuild(&mut operator, wrong, source);
-        operator.until("the divergence ends", |this| this.world.notes().divergence().is_none());
+        operator.until("the divergence ends", |this| this.world.notes().divergence().is_none() && this.has_caught_up());
+        operator.repeat("the transfer", |this| this.transfer(source), |this| this.world.leader() == this.pid(source));
+        hang(&mut operator, slow);
         operator.write(source);
         operator.write(source);
         operator.pass(SETTLES_WITHIN);

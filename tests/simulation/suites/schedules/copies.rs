@@ -5,14 +5,11 @@ use std::time::Duration;
 use bequest::ReasonCode;
 use bequest::unstable::replica::MachineEvent;
 use bequest::unstable::replica::status::ReplicaRole;
-use bequest_recovery::admin::accept_state;
 use bequest_recovery::catalog::Catalog;
 use bequest_recovery::store::Request;
 
 use super::store::STORED;
 use super::{Stage, stage};
-use crate::environment::admin::call::Call;
-use crate::environment::bootstrap;
 use crate::environment::store::is_probe;
 use crate::faults::crash::Termination;
 use crate::faults::mix::{MILLI, Machines, Mix, delay};
@@ -28,6 +25,16 @@ impl Stage {
         self.play("start n1; until n1 leads; start n2; until n2 follows");
         self.publish(1, 4);
         self.play("pass 100ms");
+    }
+
+    /// Leaves n1 leading in a divergence, and n2 following with a copy of its state.
+    fn start_diverged_on_one_side(&mut self) {
+        self.start_with_snapshots();
+        self.diverge(2);
+        self.play("pass 100ms; kill n2; wipe n2");
+        self.publish(1, 40);
+        self.play("start n2; until n2 follows; pass 100ms");
+        assert!(self.replica(2).divergence().is_some_and(|divergence| divergence.serves), "{}", self.0.describe());
     }
 
     /// Leaves n2 paused, and so far behind that it needs a slow restore.
@@ -99,9 +106,13 @@ pub fn a_restoring_candidate_gives_way_to_a_node_with_the_state() {
 
 pub fn a_reported_state_waits_for_a_restoring_candidate() {
     stage(&SLOW, |stage| {
-        stage.leave_follower_behind();
+        // Only an empty state may be replaced by the reported node's snapshot.
+        stage.start_with_snapshots();
+        stage.0.copies.are_fast = false;
         stage.0.report_corruption(stage.pid(1), 0);
-        stage.stop_and_let_seal();
+        stage.play("kill n2; wipe n2; pass 100ms");
+        stage.0.terminate(stage.pid(1), Termination::Exit);
+        stage.play("start n2; until n2 succeeds; pass 1s");
         let term = stage.term();
         stage.play("start n1; pass 3s");
         assert_eq!(stage.term(), term, "a reported state has taken the ballot: {}", stage.0.describe());
@@ -109,42 +120,19 @@ pub fn a_reported_state_waits_for_a_restoring_candidate() {
     });
 }
 
-/// The candidate hangs in the restore of the other node's own snapshot.
-pub fn a_diverged_state_overtakes_unless_another_side_is_chosen() {
+/// Both states are of the side that serves. The candidate hangs in the restore of the other node's snapshot.
+pub fn a_diverged_state_of_the_serving_side_overtakes() {
     const RELEASES: Mix = Mix { has_releases: true, machines: Machines::Durable, ..SLOW };
     const RELEASES_WITHOUT_STORE: Mix = Mix { store: None, ..RELEASES };
     for mix in [&RELEASES, &RELEASES_WITHOUT_STORE] {
-        for (chosen, overtakes) in [(None, true), (Some(1), true), (Some(2), false)] {
-            stage(mix, |stage| {
-                stage.start_with_snapshots();
-                stage.diverge(2);
-                stage.until("both know it", |stage| stage.diverged_at().iter().all(Option::is_some));
-                let accept = |stage: &mut Stage, node| {
-                    let call = Call::new(async move |zk| accept_state(zk, &bootstrap::name(0), node).await);
-                    call.complete(&mut stage.0.zoo).expect("it is a member");
-                    stage.0.deliver_responses();
-                };
-                // The last snapshots are then those of the chosen side.
-                if chosen == Some(2) {
-                    stage.play("kill n1; until n2 leads; start n1; until n1 follows");
-                    accept(stage, 2);
-                    stage.play("pass 2s; hold n1 messages; kill n2; until n1 leads; start n2; until n2 follows");
-                    stage.0.held.clear();
-                } else if chosen == Some(1) {
-                    accept(stage, 1);
-                }
-                stage.pause_follower_for_long();
-                stage.play("hold n2 machine");
-                stage.stop_and_let_seal();
-                stage.play("start n1; pass 8s");
-                assert_eq!(
-                    stage.role(1) == ReplicaRole::Leader,
-                    overtakes,
-                    "I19: chosen={chosen:?} {}",
-                    stage.0.describe()
-                );
-            });
-        }
+        stage(mix, |stage| {
+            stage.start_diverged_on_one_side();
+            stage.pause_follower_for_long();
+            stage.play("hold n2 machine");
+            stage.stop_and_let_seal();
+            stage.play("start n1; pass 8s");
+            assert_eq!(stage.role(1), ReplicaRole::Leader, "I19: {}", stage.0.describe());
+        });
     }
 }
 
@@ -152,10 +140,9 @@ pub fn a_diverged_state_overtakes_unless_another_side_is_chosen() {
 pub fn a_sound_state_overtakes_although_its_replica_has_failed_before() {
     const DURABLE: Mix = Mix { has_releases: true, machines: Machines::Durable, ..SLOW };
     stage(&DURABLE, |stage| {
-        stage.start_with_snapshots();
         // No state is verified during a divergence, so only the notes speak against this one.
-        stage.diverge(2);
-        stage.play("pass 100ms; kill n1; wipe n1; until n2 leads; start n1; until n1 follows; pass 100ms");
+        stage.start_diverged_on_one_side();
+        stage.play("kill n1; wipe n1; until n2 leads; start n1; until n1 follows; pass 100ms");
         stage.play("kill n2; until n1 leads; start n2; until n2 follows");
         stage.pause_follower_for_long();
         stage.0.disks.get_mut(&Stage::place(1)).expect("it has run").flush_machines();

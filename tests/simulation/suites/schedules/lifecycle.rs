@@ -6,13 +6,14 @@ use bequest::unstable::replica::{GroupInput, RebuildError};
 
 use super::store::STORED;
 use super::{Stage, stage};
-use crate::faults::mix::{Machines, Mix};
+use crate::faults::mix::Mix;
 use crate::faults::store::Outage;
 use crate::suites::golden::stage::CALM;
 
-const PLAIN: Mix = Mix { has_releases: true, ..CALM };
-const WITH_STORE: Mix = Mix { has_releases: true, wal_segments: CALM.wal_segments, ..STORED };
-const START: &str = "start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; pass 100ms";
+pub(super) const PLAIN: Mix = Mix { has_releases: true, ..CALM };
+pub(super) const WITH_STORE: Mix = Mix { has_releases: true, wal_segments: CALM.wal_segments, ..STORED };
+pub(super) const START: &str =
+    "start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; pass 100ms";
 
 impl Stage {
     fn leave(&mut self, node: u64, how: GroupInput) {
@@ -25,11 +26,11 @@ impl Stage {
         self.until("the new replica runs", |stage| stage.role(node) == role);
     }
 
-    fn start_rebuild(&mut self, node: u64) {
+    pub(super) fn start_rebuild(&mut self, node: u64) {
         self.0.rebuild(self.pid(node), 0);
     }
 
-    fn await_rebuild(&mut self, node: u64) -> Result<u64, RebuildError> {
+    pub(super) fn await_rebuild(&mut self, node: u64) -> Result<u64, RebuildError> {
         self.until("the rebuild ends", |stage| !stage.process(node).replicas[0].lifecycle.rebuilt.is_empty());
         self.0.replica_mut(self.pid(node), 0).lifecycle.rebuilt.remove(0)
     }
@@ -83,27 +84,6 @@ pub fn a_rejoined_replica_vacates_its_predecessors_ballot() {
         assert_eq!(stage.term(), 2);
         stage.must_recover();
     });
-}
-
-pub fn a_rebuild_ends_a_divergence() {
-    for (mix, node) in [(&PLAIN, 1), (&PLAIN, 2), (&WITH_STORE, 1), (&WITH_STORE, 2)] {
-        stage(mix, |stage| {
-            stage.play(START);
-            let first = stage.diverge(node);
-            stage.play("pass 100ms");
-            assert_eq!(stage.diverged_at(), [Some(first); 2]);
-            let restores = stage.count("restore finished");
-            stage.start_rebuild(node);
-            stage.await_rebuild(node).expect("the peer works");
-            stage.until("the divergence ends", |stage| stage.diverged_at() == [None; 2]);
-            let fallback = stage.0.groups[0].mirror.pointer.previous;
-            assert!(fallback.is_some_and(|fallback| fallback.index >= first), "I11: {fallback:?} is still stored");
-            stage.play("pass 100ms");
-            assert_eq!((stage.role(node), stage.diverged_at()), (ReplicaRole::Follower, [None; 2]));
-            assert_eq!(stage.count("restore finished"), restores + 1);
-            stage.must_recover();
-        });
-    }
 }
 
 /// The answer to the first rebuild arrives again during the second.
@@ -175,66 +155,4 @@ pub fn a_leader_tells_a_peer_that_catches_up_from_a_missing_one() {
         stage.await_rebuild(1).expect("the peer has caught up");
         stage.must_recover();
     });
-}
-
-const DURABLE: Mix = Mix { machines: Machines::Durable, ..PLAIN };
-
-/// Node 3 is absent, so the divergence lasts.
-pub fn a_discarded_state_does_not_return_from_an_old_disk() {
-    stage(&Mix { nodes: 3, ..DURABLE }, |stage| {
-        stage.play(START);
-        stage.diverge(2);
-        stage.play("pass 100ms");
-        let mut old = stage.0.disks[&Stage::place(2)].clone();
-        old.flush_machines();
-        stage.start_rebuild(2);
-        // A second snapshot would trim the log that the old state needs.
-        stage.until("a snapshot is taken", |stage| !stage.process(1).replicas[0].lifecycle.taken.is_empty());
-        stage.play("hold n1 machine");
-        stage.await_rebuild(2).expect("the peer works");
-        stage.until("that is noted", |stage| stage.stored_notes().is_trusted(2));
-        stage.play("kill n2");
-        stage.0.disks.insert(Stage::place(2), old);
-        stage.play("kill n1; start n2; until n2 leads");
-        assert_eq!(stage.count("restore finished"), 2, "I11: the discarded state leads");
-    });
-}
-
-pub fn a_state_whose_restore_was_interrupted_is_not_trusted() {
-    stage(&Mix { wal_bytes: 4 << 10, ..DURABLE }, |stage| {
-        stage.play(START);
-        let first = stage.diverge(1);
-        stage.play("pass 100ms; kill n2; wipe n2");
-        while stage.0.groups[0].mirror.pointer.previous.is_none_or(|previous| previous.index < first) {
-            stage.play("propose n1; until answered; pass 10ms");
-        }
-        stage.play("start n2");
-        stage.until("node 2 restores", |stage| stage.process(2).replicas[0].machine.restoring());
-        assert!(!stage.stored_notes().is_repaired_by(1, 2), "I11: after a crash, node 2 would pass for its old side");
-    });
-}
-
-/// Node 2 restores a snapshot of node 1. One of them then applies the differing entry again, without the fault.
-pub fn a_replayed_state_is_not_taken_for_a_copy() {
-    for is_snapshot_older in [true, false] {
-        stage(&Mix { wal_bytes: 4 << 10, machines: Machines::Volatile, ..PLAIN }, |stage| {
-            stage.play(START);
-            if !is_snapshot_older {
-                stage.diverge(1);
-            }
-            stage.write_until(1, "a snapshot", |stage| stage.0.groups[0].mirror.pointer.newest.is_some());
-            stage.play("pass 100ms");
-            if is_snapshot_older {
-                stage.diverge(1);
-            }
-            stage.play("pass 100ms; kill n2; wipe n2; start n2; pass 1s");
-            if !is_snapshot_older {
-                stage.play("kill n1; start n1; pass 1s");
-            }
-            assert_eq!(stage.count("restore finished"), 1);
-            let mut notes = stage.stored_notes();
-            notes.accept(2);
-            assert!(!notes.is_trusted(1), "I11: two different states count as one side: {notes:?}");
-        });
-    }
 }
