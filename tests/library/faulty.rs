@@ -1,6 +1,7 @@
 //! A durable list of numbers, on hosts whose faults a test switches on and off.
 
 mod adoption;
+mod diverged;
 mod nemesis;
 mod overload;
 mod reported;
@@ -252,6 +253,11 @@ impl Pair {
         Ok(self.client(node).read(()).await?)
     }
 
+    /// Reads the node's own state, even if that does not serve.
+    async fn read_stale(&self, node: u64) -> Result<Option<Vec<u64>>> {
+        Ok(self.client(node).read_stale(()).await?.1)
+    }
+
     /// Makes one node drop a number, and waits until both know.
     async fn diverge(&self, wrong: u64, number: u64) -> Result<()> {
         self.read(wrong).await?;
@@ -269,8 +275,13 @@ impl Pair {
         self.cluster.wipe(2).await?;
         self.cluster.restart(1).await?;
         self.cluster.restart(2).await?;
-        assert_eq!(self.read(1).await?, self.read(2).await?);
-        self.read(1).await
+        let leader = self.cluster.leader().await?;
+        let state = self.read(leader).await?;
+        // A group that was restored with a divergence serves only on its leader.
+        if self.status(leader).divergence.is_none() {
+            assert_eq!(self.read(3 - leader).await?, state);
+        }
+        Ok(state)
     }
 
     async fn delete(&mut self) -> Result<()> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bequest::testkit::Cluster;
-use bequest::{Client, Limits, ReasonCode, Stamp, Status, Typed, TypedStateMachine};
+use bequest::{Client, Limits, ReasonCode, ReplicaRole, Stamp, Status, Typed, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 
 use crate::TestResult;
@@ -130,13 +130,15 @@ async fn a_divergence_is_reported_at_its_first_index_until_a_replica_is_rebuilt(
     let clients = [cluster.client(1)?, cluster.client(2)?];
     for (wrong, of_state, rebuilt) in [(Draw::Random, false, 1), (Draw::Secret, true, 0)] {
         draw(&clients[1], 3).await?;
-        let index = cluster.typed_client(1)?.propose(wrong).await?.index;
-        cluster.typed_client(1)?.propose(Draw::Random).await?;
+        let leader = cluster.typed_client(cluster.leader().await?)?;
+        let index = leader.propose(wrong).await?.index;
+        leader.propose(Draw::Random).await?;
         for client in &clients {
             let is_found = |status: &Status| status.reason_code == ReasonCode::Diverged;
             let status = status_when(client, "the divergence is found", is_found).await;
             assert_eq!(status.divergence.map(|found| (found.index, found.of_state)), Some((index, of_state)));
-            assert!(status.is_healthy() && status.reason.contains(&format!("index={index}")), "{status:?}");
+            assert!(status.reason.contains(&format!("index={index}")), "{status:?}");
+            assert_eq!(status.is_healthy(), status.role == ReplicaRole::Leader, "{status:?}");
         }
         clients[rebuilt].rebuild().await?;
         for client in &clients {

@@ -9,9 +9,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bequest::ReasonCode;
 use bequest::backup::BackupJob;
 use bequest::durable::Result;
+use bequest::{ReasonCode, ReplicaRole};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -82,15 +82,15 @@ impl Nemesis {
         self.pair.until("the group settles", has_settled).await;
         assert_eq!(codes(), [ReasonCode::Diverged; 2], "I11: the restore hides a divergence: is_right={is_right}");
         let leader = self.pair.cluster.leader().await?;
-        self.pair.cluster.admin().accept_state(self.pair.cluster.group_name(), leader).await?;
-        self.rebuild(3 - leader).await;
+        self.choose(leader).await;
         self.acknowledged.retain(|number| is_right || *number != dropped);
         Ok(())
     }
 
-    async fn rebuild(&self, node: u64) {
-        println!("node {node} is rebuilt");
-        self.pair.until("a rebuild", async || self.pair.client(node).client().rebuild().await.is_ok()).await;
+    async fn choose(&self, node: u64) {
+        println!("node {node} is accepted");
+        let (admin, name) = (self.pair.cluster.admin(), self.pair.cluster.group_name());
+        self.pair.until("an acceptance", async || admin.accept_state(name, node).await.is_ok()).await;
     }
 
     /// Injects some of these faults, in half of the calls after a divergence.
@@ -164,8 +164,10 @@ impl Nemesis {
         node == self.victim && self.is_corrupt && self.dropped.is_some()
     }
 
-    /// Returns whether all writes were acknowledged.
+    /// Writes through `node`, or through its peer if only that serves. Returns whether all writes were acknowledged.
     async fn write(&mut self, node: u64, count: usize) -> bool {
+        let is_refused = self.pair.status(node).divergence.is_some_and(|divergence| !divergence.serves);
+        let node = if is_refused && self.pair.cluster.client(3 - node).is_ok() { 3 - node } else { node };
         for _ in 0..count {
             self.sent += 1;
             if self.pair.client(node).with_timeout(2 * SECOND).propose((self.sent, "x".repeat(3000))).await.is_err() {
@@ -179,18 +181,21 @@ impl Nemesis {
     /// Follows the runbook after a divergence.
     async fn resolve(&mut self) -> Result<()> {
         let (Some(dropped), wrong, right) = (self.dropped, self.victim, 3 - self.victim) else { return Ok(()) };
-        if self.is_unsavable(wrong) && self.pair.read(wrong).await.is_err() {
+        if self.is_unsavable(wrong) && self.pair.read_stale(wrong).await.is_err() {
             self.restart(wrong).await?;
         }
         assert!([1, 2].iter().all(|node| self.pair.status(*node).divergence.is_some()), "the alarm has cleared");
-        if self.pair.read(right).await?.is_some_and(|numbers| numbers.contains(&dropped)) {
-            self.rebuild(wrong).await;
-            // A rebuild chooses no side if snapshots have replaced the states.
-            let asks = || self.pair.status(wrong).reason.contains("group accept");
-            self.pair.until("the next step", async || asks() || self.pair.status(wrong).divergence.is_none()).await;
-            if asks() {
-                self.pair.cluster.admin().accept_state(self.pair.cluster.group_name(), right).await?;
+        // A node that does not serve may still be catching up, and may need a snapshot for that.
+        let follows = async || matches!(self.pair.status(right).role, ReplicaRole::Leader | ReplicaRole::Follower);
+        self.pair.until("the right node has caught up", follows).await;
+        let has_applied = async || self.pair.status(right).applied_index >= self.pair.status(wrong).commit_index;
+        self.pair.until("it has applied the log", has_applied).await;
+        if self.pair.read_stale(right).await?.is_some_and(|numbers| numbers.contains(&dropped)) {
+            // A rebuild chooses no side if snapshots have replaced the states, so the operator accepts one too.
+            if self.random.random_bool(0.5) {
+                println!("node {wrong} is rebuilt: {:?}", self.pair.client(wrong).client().rebuild().await);
             }
+            self.choose(right).await;
             return Ok(());
         }
         println!("the backup of node {right} is restored");

@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
+use bequest::ReasonCode;
 use bequest::admin::RebuildError;
 use bequest::backup::{BackupJob, RescueJob, verify};
 use bequest::durable::Result;
 use bequest::monitor::SnapshotInfo;
-use bequest::{ReasonCode, ReplicaRole};
 
-use super::{List, Pair, SECOND};
+use super::{Contents, List, Pair, SECOND};
 
 /// Marks the snapshots of the sound node. A snapshot's term does not show its author: it is that of the last entry, and
 /// a new leader may take a snapshot before it has applied an entry of its own term.
@@ -145,7 +145,8 @@ async fn a_restored_backup_keeps_its_doubt_until_an_operator_accepts_the_state()
     pair.fill(1).await?;
     pair.rebirth().await?;
     assert!(is_in_doubt(&pair).await?, "the new snapshots descend from the restored one");
-    assert!(pair.cluster.admin().accept_state("test", 1).await?);
+    let accept = async || pair.cluster.admin().accept_state("test", 1).await.is_ok_and(|is_changed| is_changed);
+    pair.until("it is accepted", accept).await;
     pair.fill(2).await?;
     pair.until("the doubt ends", async || is_in_doubt(&pair).await.is_ok_and(|is_in_doubt| !is_in_doubt)).await;
     Ok(())
@@ -197,23 +198,31 @@ async fn faulty_snapshots() -> Result<Pair> {
     Ok(pair)
 }
 
-/// Starts node 2, which must restore a faulty snapshot. Returns the copy of its sound state.
-async fn overtake(pair: &mut Pair) -> Result<PathBuf> {
-    pair.cluster.restart(2).await?;
-    pair.until("it is in doubt", async || pair.status(2).reason.contains("the former state is saved")).await;
-    assert_eq!(pair.read(2).await?, Some(vec![0]));
-    Ok(saved(pair, 2, ".replaced.backup").ok_or("no copy")?)
+/// Starts node 2, which needs a faulty snapshot and must stop instead.
+async fn sound_node_stops(pair: &mut Pair) {
+    let error = match pair.cluster.restart(2).await {
+        Ok(()) => pair.client(2).client().ended().await.expect("it stops").to_string(),
+        Err(error) => error.to_string(),
+    };
+    assert!(error.contains("snapshot in doubt") && error.contains("bequest group accept"), "{error}");
+    assert_eq!(Contents::read(&pair.host(2).dir.join("list")).expect("it is kept").numbers, [7]);
 }
 
 #[tokio::test]
-async fn the_sound_state_is_saved_before_a_snapshot_from_before_the_report_replaces_it() -> Result<()> {
+async fn a_sound_state_that_needs_a_reported_snapshot_is_kept_and_can_be_rescued() -> Result<()> {
     let mut pair = faulty_snapshots().await?;
     let backup = pair.host(1).dir.join("../group.backup");
     assert!(BackupJob::new("test", &backup).run(&pair.cluster.admin()).await?.is_in_doubt);
     assert!(verify(&backup).await?.is_in_doubt);
-    let copy = overtake(&mut pair).await?;
-    assert!(!verify(&copy).await?.is_in_doubt);
-    assert_eq!(pair.restore(&copy).await?, Some(vec![7]));
+    sound_node_stops(&mut pair).await;
+    assert!(pair.stored().await?.failures.iter().any(|(node, cause)| *node == 2 && cause.contains("in doubt")));
+
+    pair.cluster.kill(2).await;
+    let dir = pair.host(2).dir.clone();
+    let rescued = dir.with_file_name("rescued.backup");
+    let job = RescueJob::open(dir.with_file_name("node"), "test", &rescued).await?;
+    assert!(!job.run(move |_| Ok(List::open(&dir, &Default::default()))).await?.is_in_doubt);
+    assert_eq!(pair.restore(&rescued).await?, Some(vec![7]));
     Ok(())
 }
 
@@ -223,51 +232,56 @@ async fn the_doubt_of_a_snapshot_outlives_the_membership_of_its_author() -> Resu
     pair.cluster.kill(1).await;
     pair.cluster.admin().add_member("test", 3).await?;
     pair.cluster.admin().remove_member("test", 1).await?;
-    overtake(&mut pair).await?;
+    sound_node_stops(&mut pair).await;
     Ok(())
 }
 
 #[tokio::test]
-async fn a_new_member_lets_writes_resume_and_does_not_pass_for_the_sound_one() -> Result<()> {
-    let mut pair = faulty_snapshots().await?;
-    pair.cluster.admin().add_member("test", 3).await?;
-    pair.cluster.restart(3).await?;
-    pair.fill(3).await?;
-    pair.until("node 1 is rebuilt", async || !pair.status(1).reason.contains("bad checksum")).await;
-    overtake(&mut pair).await?;
-    pair.fill(2).await?;
-    assert!(pair.status(2).reason.contains("the former state is saved"), "a copy of the same fault is no repair");
-    // It is as good a standby as the others.
-    pair.cluster.kill(1).await;
-    pair.cluster.kill(3).await;
-    pair.fill(2).await?;
-    pair.cluster.restart(1).await?;
-    pair.cluster.restart(3).await?;
-    assert!(pair.cluster.admin().accept_state("test", 2).await?);
-    pair.codes_become([ReasonCode::Ok; 2]).await;
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_rebuild_from_a_recovered_state_keeps_pointing_to_the_copy_until_a_state_is_accepted() -> Result<()> {
-    for accepted in [1, 2] {
+async fn a_sound_state_is_replaced_only_once_a_running_node_is_accepted() -> Result<()> {
+    // The running node is the reported one, or has recovered from its snapshot as an empty node or a new member.
+    for (accepted, is_wiped) in [(1, false), (1, true), (3, false)] {
         let mut pair = faulty_snapshots().await?;
-        overtake(&mut pair).await?;
-        pair.cluster.wipe(1).await?;
-        pair.cluster.restart(1).await?;
-        pair.fill(1).await?;
-        let warns = |reason: &str| reason.contains("the former state is saved") && !reason.contains("no snapshots");
-        pair.until("node 2 is rebuilt, and still warns", async || warns(&pair.status(2).reason)).await;
-        assert_eq!(pair.stored().await?.in_doubt, [1, 2]);
+        if is_wiped {
+            pair.cluster.wipe(1).await?;
+        } else if accepted == 3 {
+            pair.cluster.admin().add_member("test", 3).await?;
+        }
+        if is_wiped || accepted == 3 {
+            pair.cluster.restart(accepted).await?;
+            pair.fill(accepted).await?;
+        }
+        sound_node_stops(&mut pair).await;
         assert!(pair.cluster.admin().accept_state("test", accepted).await?);
-        pair.codes_become([ReasonCode::Ok; 2]).await;
+        pair.cluster.restart(2).await?;
+        both_hold(&pair, 0).await;
         pair.until("no doubt is left", async || pair.stored().await.is_ok_and(|found| found.in_doubt.is_empty())).await;
+        assert!(!verify(saved(&pair, 2, ".earlier.backup").ok_or("no copy")?).await?.is_in_doubt);
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_state_that_was_recovered_from_its_own_faulty_snapshot_is_rebuilt_from_the_sound_member() -> Result<()> {
+async fn a_state_that_was_restored_before_the_report_serves_in_doubt_until_it_is_accepted() -> Result<()> {
+    let mut pair = garbled(&[1]).await?;
+    pair.cluster.kill(2).await;
+    pair.fill(1).await?;
+    pair.cluster.restart(2).await?;
+    assert_eq!(pair.read(2).await?, Some(vec![0]));
+    pair.cluster.restart(2).await?;
+    report(&pair, 1);
+    pair.until("node 1 is rebuilt", async || saved(&pair, 1, ".report").is_none()).await;
+    both_hold(&pair, 0).await;
+    pair.fill(2).await?;
+    assert_eq!(pair.stored().await?.in_doubt, [1, 2]);
+    let backup = pair.host(1).dir.join("../group.backup");
+    assert!(BackupJob::new("test", &backup).run(&pair.cluster.admin()).await?.is_in_doubt);
+    pair.until("it is accepted", async || pair.cluster.admin().accept_state("test", 2).await.is_ok()).await;
+    assert_eq!(pair.stored().await?.in_doubt, [0; 0]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_state_that_was_recovered_from_its_own_faulty_snapshot_never_replaces_the_sound_one() -> Result<()> {
     let mut pair = published_beside_a_sound_follower().await?;
     pair.cluster.kill(2).await;
     report(&pair, 1);
@@ -275,12 +289,14 @@ async fn a_state_that_was_recovered_from_its_own_faulty_snapshot_is_rebuilt_from
     pair.cluster.wipe(1).await?;
     pair.cluster.restart(1).await?;
     assert_eq!(pair.read(1).await?, Some(vec![0]));
-    pair.cluster.restart(2).await?;
     // Node 2 may have fallen behind the snapshots that replace the reported ones.
-    let is_kept = async || {
-        saved(&pair, 2, ".replaced.backup").is_some() || pair.read(1).await.is_ok_and(|state| state == Some(vec![7]))
-    };
-    pair.until("the sound state prevails or is saved", is_kept).await;
+    if pair.cluster.restart(2).await.is_ok() {
+        let has_settled =
+            async || pair.status(2).stopped.is_some() || pair.read(1).await.is_ok_and(|state| state == Some(vec![7]));
+        pair.until("the sound state prevails or stops", has_settled).await;
+    }
+    pair.cluster.kill(2).await;
+    assert_eq!(Contents::read(&pair.host(2).dir.join("list"))?.numbers, [7]);
     Ok(())
 }
 
@@ -297,13 +313,12 @@ async fn a_report_after_a_restart_has_both_snapshots_replaced() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_reported_leader_yields_during_a_divergence_and_keeps_its_state() -> Result<()> {
+async fn a_reported_leader_serves_during_a_divergence_until_it_is_rebuilt() -> Result<()> {
     let pair = Pair::start().await?;
     pair.diverge(1, 7).await?;
     report(&pair, 1);
-    pair.until("node 2 leads", async || pair.status(2).role == ReplicaRole::Leader).await;
+    is_reported(&pair, 1).await;
     assert_eq!(pair.read(1).await?, Some(vec![]));
-    pair.fill(2).await?;
     pair.client(1).client().rebuild().await?;
     both_hold(&pair, 7).await;
     Ok(())

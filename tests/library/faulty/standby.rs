@@ -48,7 +48,9 @@ async fn a_withdrawn_or_diverged_standby_is_not_counted_and_gets_no_drill() -> R
     pair.codes_become([ReasonCode::Ok; 2]).await;
     pair.diverge(1, 7).await?;
     assert!(is_refused("diverged").await);
-    Ok(group.client().election().transfer_to(2).await?)
+    let refusal = group.client().election().transfer_to(2).await.expect_err("it does not serve").to_string();
+    assert!(refusal.contains("diverged"), "{refusal}");
+    Ok(())
 }
 
 #[tokio::test]

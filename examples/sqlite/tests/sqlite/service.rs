@@ -199,7 +199,7 @@ async fn a_rebuild_repairs_a_divergence(deployment: &Deployment) {
     edit_file(deployment, follower, "UPDATE t SET v = 'edited'");
     assert_eq!(api.query(follower, select, json!([])).await, json!([["edited"]]));
     until("a divergence", || async {
-        api.execute(follower, select).await.unwrap();
+        api.execute(1 - follower, select).await.unwrap();
         let status = api.status(follower).await;
         status["divergence"]["index"].is_string().then_some(()).ok_or(status)
     })

@@ -289,6 +289,13 @@ async fn a_divergence_is_shown_with_its_index_until_the_wrong_replica_is_rebuilt
     let found = &status["divergence"];
     assert_eq!((&found["index"], &found["peer"]), (&json!(index.to_string()), &json!(id)), "{status}");
     assert!(found["remedy"].as_str().is_some_and(|remedy| remedy.contains("bequest rebuild")), "{status}");
+    assert_eq!(found["serves"], true, "{status}");
+    get_until(wrong, "/status", |response| response.json()["divergence"]["serves"] == false).await;
+    for (method, path) in [("GET", "/kv/x"), ("PUT", "/kv/y"), ("GET", "/readyz"), ("GET", "/health")] {
+        let refusal = send(wrong, method, path, &[], b"").await;
+        assert!(refusal.status == 503 && refusal.text().contains("diverged"), "{path}: {}", refusal.text());
+    }
+    assert_eq!(send(right, "GET", "/readyz", &[], b"").await.status, 200);
     let scrape = scrape_until(right, r#"diverged{group="kv"}"#, |diverged| diverged == 1.0).await;
     assert_eq!(value(&scrape, r#"divergence_index{group="kv"}"#), Some(index as f64), "{scrape}");
     let page = send(right, "GET", "/ui", &[], b"").await.text();
