@@ -283,7 +283,12 @@ mod tests {
                 taken: vec![9, 8],
                 ..ReplicaReport::default()
             }),
-            Body::Digests(EntryDigests { group: group.clone(), first: u64::MAX, digests: vec![0, 1 << 32 | 2] }),
+            Body::Digests(EntryDigests {
+                group: group.clone(),
+                first: u64::MAX,
+                digests: vec![0, 1 << 32 | 2],
+                answers: vec![2],
+            }),
             forward(ForwardBody::SnapshotRequest(9)),
             forward(ForwardBody::SnapshotReply(FreshSnapshot {
                 nonce: 9,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::replica::Incarnation;
+use crate::state_machine::digest::EntryDigest;
 
 /// The feature bits of every supported release: forwarding, peer reports, and substitutes behind a load balancer.
 pub(crate) const FEATURES: u64 = 1 | 2 | 4;
@@ -135,8 +136,24 @@ pub(crate) struct EntryDigests {
     /// The index of the first of the consecutive entries.
     #[prost(uint64, tag = "2")]
     pub(crate) first: u64,
+    /// For each entry, the digest of the state in the high half, and that of an untyped answer in the low half.
     #[prost(fixed64, repeated, tag = "3")]
     pub(crate) digests: Vec<u64>,
+    /// For each entry, the digest of the answer. Release 0.1.8 omits them, and puts typed answers into the low half too.
+    #[prost(fixed32, repeated, tag = "4")]
+    pub(crate) answers: Vec<u32>,
+}
+
+impl EntryDigests {
+    pub(crate) fn new(group: Bytes, first: u64, entries: &[EntryDigest]) -> Self {
+        let (digests, answers) = entries.iter().map(|entry| entry.to_wire()).unzip();
+        Self { group, first, digests, answers }
+    }
+
+    pub(crate) fn entries(&self) -> Vec<EntryDigest> {
+        let answers = self.answers.iter().copied().chain(std::iter::repeat(0));
+        self.digests.iter().zip(answers).map(|(digest, answer)| EntryDigest::from_wire(*digest, answer)).collect()
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

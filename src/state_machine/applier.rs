@@ -27,6 +27,8 @@ use super::sessions::{Admission, SessionTable};
 use super::stamp::Stamp;
 use super::time::{GroupTime, TIME_ROW};
 use super::traits::{FlushJob, MachineError, StateMachine};
+#[cfg(feature = "node-lite")]
+use super::typed::{codec, fingerprint};
 use super::version::{FIRST_VERSION, GroupVersion};
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::{GroupError, ProposeError, ReadError};
@@ -313,12 +315,13 @@ impl Applier {
     fn record_digest(&mut self, index: u64, answer: &Answer) -> Result<(), GroupError> {
         let Some(digests) = &mut self.digests else { return Ok(()) };
         let state = guard_with(|| format!("state_digest: index={index}"), || self.machine.state_digest(index))?;
-        let answer = if let Answer::Machine(answer) = answer { Some(&answer[..]) } else { None };
-        #[cfg(feature = "node-lite")]
-        let typed = answer.and_then(super::typed::fingerprint::fingerprint);
-        #[cfg(feature = "node-lite")]
-        let answer = typed.as_ref().map(|hash| &hash[..]).or(answer);
-        digests.push(index, EntryDigest::new(answer, state));
+        let digest = match answer {
+            #[cfg(feature = "node-lite")]
+            Answer::Machine(answer) if codec::is_marked(answer) => EntryDigest::typed(fingerprint::take(answer), state),
+            Answer::Machine(answer) => EntryDigest::new(Some(answer), state),
+            _ => EntryDigest::new(None, state),
+        };
+        digests.push(index, digest);
         Ok(())
     }
 

@@ -2,25 +2,50 @@
 
 use twox_hash::XxHash3_128;
 
-/// The digests of an entry's answer (low half) and of the state after it (high half). A half of zero means none.
+/// The digests of an entry's answer and of the state after it. Zero means none, and differs from nothing.
 ///
 /// Peers exchange these, so the hash must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EntryDigest(pub(crate) u64);
+pub(crate) struct EntryDigest {
+    answer: u32,
+    state: u32,
+    /// The digest of an answer that is not typed. Release 0.1.8 has another hash of typed answers, so it compares only
+    /// this one. Remove it together with the support for that release, and send zero.
+    answer_for_0_1_8: u32,
+}
 
 impl EntryDigest {
+    /// For an entry without an answer, or with one that is compared byte for byte.
     pub(crate) fn new(answer: Option<&[u8]>, state: Option<u64>) -> Self {
-        let half = |bytes: &[u8]| u64::from((XxHash3_128::oneshot(bytes) as u32).max(1));
-        Self(answer.map_or(0, half) | state.map_or(0, |state| half(&state.to_le_bytes())) << 32)
+        let answer = answer.map_or(0, hash);
+        Self { answer, state: state.map_or(0, |state| hash(&state.to_le_bytes())), answer_for_0_1_8: answer }
+    }
+
+    /// For an entry with a typed answer, which is compared only by its fingerprint.
+    pub(crate) fn typed(fingerprint: Option<u64>, state: Option<u64>) -> Self {
+        Self { answer: fingerprint.map_or(0, |fingerprint| (fingerprint as u32).max(1)), ..Self::new(None, state) }
+    }
+
+    /// The entry's elements of the two lists in a peer message.
+    pub(crate) fn to_wire(self) -> (u64, u32) {
+        (u64::from(self.state) << 32 | u64::from(self.answer_for_0_1_8), self.answer)
+    }
+
+    pub(crate) fn from_wire(digest: u64, answer: u32) -> Self {
+        Self { answer, state: (digest >> 32) as u32, answer_for_0_1_8: digest as u32 }
     }
 
     pub(crate) fn answer_differs(self, other: Self) -> bool {
-        differ(self.0 as u32, other.0 as u32)
+        differ(self.answer, other.answer) || differ(self.answer_for_0_1_8, other.answer_for_0_1_8)
     }
 
     pub(crate) fn state_differs(self, other: Self) -> bool {
-        differ((self.0 >> 32) as u32, (other.0 >> 32) as u32)
+        differ(self.state, other.state)
     }
+}
+
+fn hash(bytes: &[u8]) -> u32 {
+    (XxHash3_128::oneshot(bytes) as u32).max(1)
 }
 
 fn differ(one: u32, other: u32) -> bool {
@@ -31,7 +56,7 @@ fn differ(one: u32, other: u32) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Digests {
     pub(crate) first: u64,
-    pub(crate) digests: Vec<u64>,
+    pub(crate) digests: Vec<EntryDigest>,
 }
 
 impl Digests {
@@ -41,6 +66,6 @@ impl Digests {
             self.first = index;
             self.digests.clear();
         }
-        self.digests.push(digest.0);
+        self.digests.push(digest);
     }
 }

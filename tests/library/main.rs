@@ -4,6 +4,7 @@ mod backup;
 mod barrier;
 mod cluster;
 mod conformance;
+mod digests;
 mod durable;
 mod engine;
 mod executors;

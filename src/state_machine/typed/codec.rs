@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::shape;
+use super::{fingerprint, shape};
 use crate::MachineError;
 use crate::ops::monitor::printable::Printable;
 
@@ -43,7 +43,7 @@ pub(crate) fn encode_command<T: Serialize + DeserializeOwned>(command: &T) -> Re
     decode::<T>(&bytes).map(|_| bytes)
 }
 
-/// Decodes the committed command at `index`, passes it to `apply`, and encodes the answer.
+/// Decodes the committed command at `index`, passes it to `apply`, and encodes and fingerprints the answer.
 pub(crate) fn apply<C: DeserializeOwned, A: Serialize>(
     index: u64,
     command: &[u8],
@@ -55,7 +55,9 @@ pub(crate) fn apply<C: DeserializeOwned, A: Serialize>(
     }
     let command = decode(command)
         .map_err(|error| MachineError::new(format!("{error}; run a version of the service that knows this command")))?;
-    Ok(encode(&apply(command)?).unwrap_or_else(|error| {
+    let answer = apply(command)?;
+    let encoded = encode(&answer).inspect(|encoded| fingerprint::record(&answer, encoded));
+    Ok(encoded.unwrap_or_else(|error| {
         tracing::warn!(index, error = %Printable(&error), "command was applied, but its answer cannot be encoded");
         // Sessions store answers, so this text must not vary between replicas.
         Bytes::from_static(b"answer cannot be encoded; see the log")

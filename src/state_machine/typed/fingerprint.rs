@@ -1,148 +1,275 @@
 //! A hash of a typed answer that depends on its value, and not on how a replica happens to encode it.
 //!
-//! It ignores the order of a map's entries, so a `HashMap` raises no alarm. It also ignores fields whose value is
-//! empty, zero, `false` or `None`, so a field that a newer release has added does not either. Peers compare these
-//! hashes, so they must not change.
+//! A false alarm takes a replica out of service, so the hash leaves out whatever may differ between equal replicas:
+//!
+//! - The order of every collection that is not known to be a list.
+//! - Fields whose value is empty, zero, `false` or `None`, because a newer build may have added them.
+//! - The width of a number, the sign of zero, and the bits of a NaN.
+//!
+//! It is taken from the value, because MessagePack encodes a set like a list, and a map like a struct. Peers compare
+//! these hashes, so they must not change.
 
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use std::any::type_name;
+use std::cell::Cell;
+use std::collections::{LinkedList, VecDeque};
+use std::fmt::Error;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use serde::ser::{self, Serialize, Serializer};
 use twox_hash::XxHash3_128;
 
-use super::codec;
-
-/// Returns `None` unless the bytes are a typed value.
-pub(crate) fn fingerprint(answer: &[u8]) -> Option<[u8; 8]> {
-    if !codec::is_marked(answer) {
-        return None;
-    }
-    let Hash { value, .. } = codec::decode(answer).ok()?;
-    Some(value.to_le_bytes())
+thread_local! {
+    /// The last answer that this thread has encoded, and its hash. A method of `StateMachine` could not pass the hash
+    /// on, because a user's wrapper around a typed state machine would not forward it.
+    static LAST: Cell<Option<(Bytes, u64)>> = const { Cell::new(None) };
 }
 
-#[derive(Clone, Copy, Default)]
-struct Hash {
-    value: u64,
-    is_default: bool,
-    /// The value is a text that could name a field. A variant, such as `Ok`, is also a key, but begins with a capital.
-    is_field: bool,
+/// Keeps the hash of `answer` for [`take`]. That it has been `encoded` bounds its depth.
+pub(super) fn record(answer: &impl Serialize, encoded: &Bytes) {
+    let hash = answer.serialize(Hasher).ok();
+    LAST.set(hash.map(|hash| (encoded.clone(), hash.value)));
 }
 
-impl Hash {
-    /// `kind` keeps equal bytes of different types apart.
-    fn of<E>(kind: u8, bytes: &[u8], is_default: bool) -> Result<Self, E> {
-        Ok(Self { value: chain(kind.into(), bytes), is_default, is_field: false })
-    }
+/// Returns the hash of an answer that this thread has just encoded. The stored answer to a retry has none.
+pub(crate) fn take(answer: &[u8]) -> Option<u64> {
+    let (encoded, hash) = LAST.take()?;
+    (encoded == answer).then_some(hash)
+}
+
+/// Whether the order of the collection `I` is known to be part of its value. serde does not say, so the name decides.
+fn is_list<I: IntoIterator>() -> bool {
+    // Compilers may spell a name differently, and replicas that they have built must still agree.
+    static PREFIXES: LazyLock<[&str; 4]> = LazyLock::new(|| {
+        [type_name::<&Vec<()>>(), type_name::<&[()]>(), type_name::<&VecDeque<()>>(), type_name::<&LinkedList<()>>()]
+            .map(|name| name.split("()").next().unwrap_or(name))
+    });
+    PREFIXES.iter().any(|prefix| type_name::<I>().starts_with(prefix)) && !is_untyped::<I::Item>()
+}
+
+/// Whether `T` may stand for a value of any type, so that its list may be a set, and its map a struct. That holds for
+/// `serde_json::Value` and its like, and for the `Content` in which serde buffers a flattened enum.
+fn is_untyped<T: ?Sized>() -> bool {
+    let name = type_name::<T>();
+    (name.ends_with("::Value") || name.ends_with("::Content")) && name.trim_start_matches('&').starts_with("serde")
 }
 
 fn chain(seed: u64, bytes: &[u8]) -> u64 {
     XxHash3_128::oneshot_with_seed(seed, bytes) as u64
 }
 
-impl<'de> Deserialize<'de> for Hash {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Self::default())
+#[derive(Clone, Copy, PartialEq)]
+struct Hash {
+    value: u64,
+    is_default: bool,
+}
+
+impl Hash {
+    const NULL: Self = Self { value: u64::from_le_bytes(*b"no value"), is_default: true };
+
+    /// `kind` keeps equal bytes of different types apart.
+    fn of(kind: u8, bytes: &[u8], is_default: bool) -> Self {
+        Self { value: chain(kind.into(), bytes), is_default }
+    }
+
+    fn text(text: &str) -> Self {
+        Self::of(b's', text.as_bytes(), text.is_empty())
+    }
+
+    /// The hash of a key or a variant together with its content.
+    fn with(self, content: Self) -> Self {
+        Self { value: chain(self.value, &content.value.to_le_bytes()), is_default: false }
     }
 }
 
-impl<'de> Visitor<'de> for Hash {
-    type Value = Self;
+#[derive(Clone, Copy, PartialEq)]
+enum Layout {
+    List,
+    /// A list of a fixed length, whose default has default elements.
+    Tuple,
+    Unordered,
+}
 
-    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("any value")
+/// The hash of a container, up to its current part.
+struct Parts {
+    layout: Layout,
+    variant: Option<Name>,
+    hash: Hash,
+    /// The key whose value comes next.
+    key: Hash,
+    /// That key may name a field.
+    is_field: bool,
+}
+
+impl Parts {
+    fn new(layout: Layout, variant: Option<Name>) -> Self {
+        Self { layout, variant, hash: Hash::NULL, key: Hash::NULL, is_field: false }
     }
 
-    fn visit_unit<E>(self) -> Result<Self, E> {
-        Self::of(b'n', &[], true)
+    fn add(&mut self, part: Hash) {
+        self.hash.value = match self.layout {
+            Layout::List | Layout::Tuple => self.hash.with(part).value,
+            Layout::Unordered => self.hash.value.wrapping_add(part.value),
+        };
+        self.hash.is_default &= self.layout == Layout::Tuple && part.is_default;
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<Self, E> {
-        Self::of(b'b', &[value.into()], !value)
+    fn finish(self) -> Hash {
+        let hash = Hash::of(b'c', &self.hash.value.to_le_bytes(), self.hash.is_default);
+        self.variant.map_or(hash, |variant| Hash::text(variant).with(hash))
     }
+}
 
-    fn visit_i64<E>(self, value: i64) -> Result<Self, E> {
-        Self::of(b'i', &value.to_le_bytes(), value == 0)
-    }
+struct Hasher;
 
-    fn visit_u64<E>(self, value: u64) -> Result<Self, E> {
-        Self::of(b'u', &value.to_le_bytes(), value == 0)
-    }
+type Name = &'static str;
 
-    fn visit_f64<E>(self, value: f64) -> Result<Self, E> {
-        Self::of(b'f', &value.to_le_bytes(), value == 0.0)
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Self, E> {
-        let is_field = !value.starts_with(char::is_uppercase);
-        Ok(Self { is_field, ..Self::of(b's', value.as_bytes(), value.is_empty())? })
-    }
-
-    fn visit_bytes<E>(self, value: &[u8]) -> Result<Self, E> {
-        Self::of(b'y', value, value.is_empty())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self, A::Error> {
-        let mut hash = Self::of(b'l', &[], true)?;
-        while let Some(Self { value, .. }) = items.next_element()? {
-            hash = Self { value: chain(hash.value, &value.to_le_bytes()), ..Self::default() };
+macro_rules! scalars {
+    ($($method:ident($($argument:tt: $type:ty),*) = $hash:expr;)*) => {$(
+        fn $method(self $(, $argument: $type)*) -> Result<Hash, Error> {
+            Ok($hash)
         }
-        Ok(hash)
+    )*};
+}
+
+macro_rules! widened {
+    ($wide:ident: $($method:ident($type:ty))*) => {$(
+        fn $method(self, value: $type) -> Result<Hash, Error> {
+            self.$wide(value.into())
+        }
+    )*};
+}
+
+macro_rules! containers {
+    ($($method:ident($($argument:tt: $type:ty),*) -> $container:ident = $layout:ident, $variant:expr;)*) => {$(
+        type $container = Parts;
+
+        fn $method(self $(, $argument: $type)*) -> Result<Parts, Error> {
+            Ok(Parts::new(Layout::$layout, $variant))
+        }
+    )*};
+}
+
+impl Serializer for Hasher {
+    type Ok = Hash;
+    type Error = Error;
+
+    scalars! {
+        serialize_none() = Hash::NULL;
+        serialize_unit() = Hash::NULL;
+        serialize_unit_struct(_: Name) = Hash::NULL;
+        serialize_bool(value: bool) = Hash::of(b'b', &[value.into()], !value);
+        serialize_i128(value: i128) = Hash::of(b'i', &value.to_le_bytes(), value == 0);
+        serialize_u128(value: u128) = Hash::of(b'i', &value.to_le_bytes(), value == 0);
+        serialize_char(value: char) = Hash::text(value.encode_utf8(&mut [0; 4]));
+        serialize_str(value: &str) = Hash::text(value);
+        serialize_bytes(value: &[u8]) = Hash::of(b'y', value, value.is_empty());
+        serialize_unit_variant(_: Name, _: u32, variant: Name) = Hash::text(variant);
+    }
+    widened! { serialize_i128: serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) }
+    widened! { serialize_u128: serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) }
+    widened! { serialize_f64: serialize_f32(f32) }
+    containers! {
+        serialize_seq(_: Option<usize>) -> SerializeSeq = Unordered, None;
+        serialize_tuple(_: usize) -> SerializeTuple = Tuple, None;
+        serialize_tuple_struct(_: Name, _: usize) -> SerializeTupleStruct = Tuple, None;
+        serialize_tuple_variant(_: Name, _: u32, name: Name, _: usize) -> SerializeTupleVariant = Tuple, Some(name);
+        serialize_map(_: Option<usize>) -> SerializeMap = Unordered, None;
+        serialize_struct(_: Name, _: usize) -> SerializeStruct = Unordered, None;
+        serialize_struct_variant(_: Name, _: u32, name: Name, _: usize) -> SerializeStructVariant = Unordered, Some(name);
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self, A::Error> {
-        let mut sum = 0u64;
-        while let Some((key, Self { value, is_default, .. })) = entries.next_entry::<Self, _>()? {
-            if !(key.is_field && is_default) {
-                sum = sum.wrapping_add(chain(key.value, &value.to_le_bytes()));
+    fn serialize_f64(self, value: f64) -> Result<Hash, Error> {
+        // Rust specifies neither the bits of a NaN, nor which zero `min` and `max` return.
+        let bits = match value {
+            0.0 => 0,
+            _ if value.is_nan() => u64::MAX,
+            _ => value.to_bits(),
+        };
+        Ok(Hash::of(b'f', &bits.to_le_bytes(), bits == 0))
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Hash, Error> {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Name, value: &T) -> Result<Hash, Error> {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_variant<T>(self, _: Name, _: u32, variant: Name, value: &T) -> Result<Hash, Error>
+    where
+        T: Serialize + ?Sized,
+    {
+        Ok(Hash::text(variant).with(value.serialize(self)?))
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<Hash, Error> {
+        let layout = if is_list::<I>() { Layout::List } else { Layout::Unordered };
+        let mut parts = Parts::new(layout, None);
+        for item in items {
+            parts.add(item.serialize(Self)?);
+        }
+        Ok(parts.finish())
+    }
+}
+
+impl ser::SerializeMap for Parts {
+    type Ok = Hash;
+    type Error = Error;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
+        self.key = key.serialize(Hasher)?;
+        // A struct with a flattened field is written as a map. Its names are `str`, which no map has as its key type.
+        self.is_field = type_name::<T>() == type_name::<str>() || is_untyped::<T>();
+        Ok(())
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        let value = value.serialize(Hasher)?;
+        // In a JSON object, a new field is null and a map's value rarely is.
+        let is_unused = if self.is_field { value.is_default } else { value == Hash::NULL && is_untyped::<T>() };
+        if !is_unused {
+            self.add(self.key.with(value));
+        }
+        Ok(())
+    }
+
+    fn end(self) -> Result<Hash, Error> {
+        Ok(self.finish())
+    }
+}
+
+macro_rules! parts {
+    ($($container:ident: $method:ident($($key:ident)?) = $add:expr;)*) => {$(
+        impl ser::$container for Parts {
+            type Ok = Hash;
+            type Error = Error;
+
+            fn $method<T: Serialize + ?Sized>(&mut self, $($key: Name,)? value: &T) -> Result<(), Error> {
+                $add(self, $($key,)? value)
+            }
+
+            fn end(self) -> Result<Hash, Error> {
+                Ok(self.finish())
             }
         }
-        Self::of(b'm', &sum.to_le_bytes(), sum == 0)
-    }
+    )*};
+}
+
+fn add_element<T: Serialize + ?Sized>(parts: &mut Parts, element: &T) -> Result<(), Error> {
+    parts.add(element.serialize(Hasher)?);
+    Ok(())
+}
+
+parts! {
+    SerializeSeq: serialize_element() = add_element;
+    SerializeTuple: serialize_element() = add_element;
+    SerializeTupleStruct: serialize_field() = add_element;
+    SerializeTupleVariant: serialize_field() = add_element;
+    SerializeStruct: serialize_field(name) = ser::SerializeMap::serialize_entry;
+    SerializeStructVariant: serialize_field(name) = ser::SerializeMap::serialize_entry;
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::HashMap;
-
-    use rand::rngs::StdRng;
-    use rand::{RngExt, SeedableRng};
-    use serde::Serialize;
-
-    use super::*;
-
-    fn of(value: impl Serialize) -> [u8; 8] {
-        fingerprint(&codec::encode(&value).expect("it can be encoded")).expect("it is typed")
-    }
-
-    #[test]
-    fn maps_are_equal_in_any_order_and_differ_with_any_value() {
-        let mut random = StdRng::seed_from_u64(1);
-        for _ in 0..200 {
-            let entries = Vec::from_iter((0..random.random_range(1..20u8)).map(|key| (key, random.random::<i8>())));
-            let [one, mut other]: [HashMap<_, _>; 2] = [(); 2].map(|()| entries.iter().copied().collect());
-            assert_eq!(of([&one]), of([&other]));
-            other.entry(0).and_modify(|value| *value ^= 1);
-            assert_ne!(of([&one]), of([&other]));
-        }
-    }
-
-    #[test]
-    fn only_an_unused_field_is_ignored() {
-        #[derive(Serialize)]
-        struct Old {
-            fee: u8,
-        }
-        #[derive(Default, Serialize)]
-        struct New {
-            note: Option<String>,
-            fee: u8,
-            tags: Vec<u8>,
-        }
-        for fee in [0, 1] {
-            assert_eq!(of(Old { fee }), of(New { fee, ..New::default() }));
-            assert_ne!(of(Old { fee }), of(New { fee, tags: vec![0], note: None }));
-        }
-        assert_ne!(of(Ok::<_, ()>(())), of(Err::<(), _>(())));
-        assert_ne!(of(Some(0)), of(None::<u8>));
-        assert_ne!(of([1, 2]), of([2, 1]));
-        assert_eq!(u64::from_le_bytes(of((Old { fee: 1 }, "a", -1, 0.5, true, ()))), 9_274_678_992_454_958_828);
-    }
-}
+mod tests;

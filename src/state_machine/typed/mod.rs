@@ -49,6 +49,20 @@ pub(crate) const TYPE_QUERY: &[u8] = b"\xc1type";
 /// time, so a change of the state or the behaviour needs a new [version](Self::supported_versions): leave new fields
 /// unused until [`upgrade_to`](Self::upgrade_to) is called. A replica that cannot decode a command stops until it is
 /// upgraded. Unknown fields are ignored, unless you use `#[serde(deny_unknown_fields)]`.
+///
+/// # Comparison of answers
+///
+/// Replicas compare their answers by value, and report a difference as [`Diverged`](crate::ReasonCode::Diverged). An
+/// answer may hold a `HashMap`, a `HashSet` or a `BinaryHeap`. The comparison prefers a missed difference to a false
+/// alarm, so it ignores:
+///
+/// - The order of any collection but a `Vec`, a `VecDeque`, a `LinkedList`, a slice, an array or a tuple. It also ignores
+///   that of `serde_json::Value`s, and that of a list in a flattened enum, because either may have been a set.
+/// - A struct's field that is `None`, zero, `false` or empty, or a struct or tuple of such values. A newer build may
+///   therefore add one. Every key of a map counts, except one of a JSON object whose value is null.
+/// - The sign of zero, and the differences between NaNs.
+///
+/// Any other change of an answer's type can be a divergence, such as one from a `Vec` to a set, or from a struct to a map.
 pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A change to the state.
     type Command: Serialize + DeserializeOwned;

@@ -105,7 +105,7 @@ impl PeerReports {
 
     pub(crate) fn received_digests(&mut self, cx: &Context<'_>, from: NodeId, message: &EntryDigests) {
         let peer = self.peers.entry(from).or_default();
-        peer.comparison.receive(&self.digests, message.first, &message.digests, digests_max(cx));
+        peer.comparison.receive(&self.digests, message.first, &message.entries(), digests_max(cx));
         self.has_news = true;
     }
 
@@ -210,7 +210,7 @@ impl PeerReports {
             }
             while peer.report.as_ref().is_some_and(|report| report.stopped.is_none()) {
                 let Some((first, digests)) = peer.comparison.take_unsent(&self.digests, MESSAGE_DIGESTS) else { break };
-                cx.send(node, Body::Digests(EntryDigests { group: info.uuid().to_bytes(), first, digests }));
+                cx.send(node, Body::Digests(EntryDigests::new(info.uuid().to_bytes(), first, &digests)));
             }
         }
     }

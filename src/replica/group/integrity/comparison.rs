@@ -10,7 +10,7 @@ use crate::state_machine::digest::EntryDigest;
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     first: u64,
-    digests: VecDeque<u64>,
+    digests: VecDeque<EntryDigest>,
 }
 
 impl Window {
@@ -19,7 +19,7 @@ impl Window {
     }
 
     /// Appends digests and keeps the newest `limit`. After a gap or a repetition, it starts anew and returns `false`.
-    pub(crate) fn extend(&mut self, first: u64, digests: &[u64], limit: usize) -> bool {
+    pub(crate) fn extend(&mut self, first: u64, digests: &[EntryDigest], limit: usize) -> bool {
         let continues = first == self.end();
         if !continues {
             *self = Self { first, digests: VecDeque::new() };
@@ -36,7 +36,7 @@ impl Window {
     }
 
     /// The digests from `index` on, and the index of the first of them.
-    fn since(&self, index: u64) -> (u64, impl Iterator<Item = u64> + '_) {
+    fn since(&self, index: u64) -> (u64, impl Iterator<Item = EntryDigest> + '_) {
         let first = index.clamp(self.first, self.end());
         (first, self.digests.range((first - self.first) as usize..).copied())
     }
@@ -65,7 +65,7 @@ impl Comparison {
     }
 
     /// Returns at most `limit` digests that the peer lacks, and the index of the first.
-    pub(crate) fn take_unsent(&mut self, own: &Window, limit: usize) -> Option<(u64, Vec<u64>)> {
+    pub(crate) fn take_unsent(&mut self, own: &Window, limit: usize) -> Option<(u64, Vec<EntryDigest>)> {
         let (first, digests) = own.since(self.unsent);
         let digests = Vec::from_iter(digests.take(limit));
         self.unsent = first + digests.len() as u64;
@@ -73,7 +73,7 @@ impl Comparison {
     }
 
     /// Compares the peer's digests, and keeps about `limit` of those that come too early.
-    pub(crate) fn receive(&mut self, own: &Window, first: u64, digests: &[u64], limit: usize) {
+    pub(crate) fn receive(&mut self, own: &Window, first: u64, digests: &[EntryDigest], limit: usize) {
         if first.checked_add(digests.len() as u64).is_none() {
             return;
         }
@@ -102,8 +102,6 @@ impl Comparison {
         let (_, ours) = own.since(from);
         let (_, theirs) = self.ahead.since(from);
         for ((ours, theirs), index) in ours.zip(theirs).zip(from..=u64::MAX) {
-            let ours = EntryDigest(ours);
-            let theirs = EntryDigest(theirs);
             if ours.answer_differs(theirs) {
                 return Some(Mismatch { index, of_state: false });
             }
@@ -130,14 +128,17 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use prost::Message as _;
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
     use super::*;
+    use crate::replica::message::EntryDigests;
 
-    fn digests(range: std::ops::Range<u64>, wrong_from: u64) -> Vec<u64> {
+    fn digests(range: std::ops::Range<u64>, wrong_from: u64) -> Vec<EntryDigest> {
         let answer = |index: u64| (index + u64::from(index >= wrong_from)).to_le_bytes();
-        range.map(|index| EntryDigest::new(Some(&answer(index)), None).0).collect()
+        range.map(|index| EntryDigest::new(Some(&answer(index)), None)).collect()
     }
 
     #[test]
@@ -185,9 +186,60 @@ mod tests {
         let mut comparison = Comparison::default();
         own.extend(5, &digests(5..9, u64::MAX), 50);
         for first in [0, u64::MAX - 3, u64::MAX - 2, u64::MAX, 1 << 63] {
-            comparison.receive(&own, first, &[1, 2, 3], 50);
+            comparison.receive(&own, first, &digests(1..4, 0), 50);
         }
         comparison.compare(&own);
         assert_eq!(comparison.take_mismatch(), None);
+    }
+
+    /// What a replica with the digest `own` finds in a message about the same entry.
+    fn found(own: EntryDigest, message: &[u8]) -> Option<Mismatch> {
+        let message = EntryDigests::decode(message).expect("a message");
+        let mut window = Window::default();
+        let mut comparison = Comparison::default();
+        window.extend(1, &[own], 50);
+        comparison.receive(&window, message.first, &message.entries(), 50);
+        comparison.take_mismatch()
+    }
+
+    fn message(digest: EntryDigest) -> Vec<u8> {
+        EntryDigests::new(Bytes::new(), 1, &[digest]).encode_to_vec()
+    }
+
+    const OF_ANSWER: Option<Mismatch> = Some(Mismatch { index: 1, of_state: false });
+    const OF_STATE: Option<Mismatch> = Some(Mismatch { index: 1, of_state: true });
+
+    #[test]
+    fn a_typed_answer_differs_from_any_other_unless_it_has_no_fingerprint() {
+        let own = EntryDigest::typed(Some(1), None);
+        assert_eq!(found(own, &message(own)), None);
+        assert_eq!(found(own, &message(EntryDigest::typed(Some(2), None))), OF_ANSWER);
+        assert_eq!(found(own, &message(EntryDigest::new(Some(b"a"), None))), OF_ANSWER);
+        assert_eq!(found(own, &message(EntryDigest::typed(None, None))), None);
+    }
+
+    #[test]
+    fn a_pair_with_release_0_1_8_compares_everything_but_typed_answers() {
+        #[derive(prost::Message)]
+        struct OldMessage {
+            #[prost(uint64, tag = "2")]
+            first: u64,
+            #[prost(fixed64, repeated, tag = "3")]
+            digests: Vec<u64>,
+        }
+        // That release's digest of the answer "a" and the state 1. Its hash of a typed answer takes the answer's place.
+        const OLD: u64 = 0x994d_f8a2_1e96_4e1f;
+        for (own, expected) in [
+            (EntryDigest::new(Some(b"a"), Some(1)), None),
+            (EntryDigest::new(Some(b"b"), Some(1)), OF_ANSWER),
+            (EntryDigest::new(Some(b"a"), Some(2)), OF_STATE),
+            (EntryDigest::typed(Some(7), Some(1)), None),
+            (EntryDigest::typed(Some(7), Some(2)), OF_STATE),
+        ] {
+            assert_eq!(found(own, &OldMessage { first: 1, digests: vec![OLD] }.encode_to_vec()), expected, "{own:?}");
+            let received = OldMessage::decode(&message(own)[..]).expect("a message").digests[0];
+            let differs = |shift: u32| ![0, (OLD >> shift) as u32].contains(&((received >> shift) as u32));
+            assert_eq!([differs(0), differs(32)], [expected == OF_ANSWER, expected == OF_STATE], "{own:?}");
+        }
     }
 }

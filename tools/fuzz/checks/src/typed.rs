@@ -1,10 +1,6 @@
 //! Commands and snapshots of a typed state machine.
 
-use bequest::unstable::apply::Applier;
-use bequest::unstable::command::Command;
-use bequest::unstable::replica::Apply;
-use bequest::{MachineError, Restore, Snapshot, StateMachine, Typed, TypedStateMachine};
-use bequest_recovery::entry::Entry;
+use bequest::{StateMachine, Typed, TypedStateMachine};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -13,12 +9,14 @@ struct Register(Value);
 
 impl TypedStateMachine for Register {
     type Command = Value;
-    type Answer = ();
+    type Answer = Value;
     type Query = ();
     type QueryAnswer = Value;
 
-    fn apply(&mut self, value: Value) {
-        self.0 = value;
+    /// Answers with the command, so that any value reaches the hash of typed answers.
+    fn apply(&mut self, value: Value) -> Value {
+        self.0.clone_from(&value);
+        value
     }
 
     fn query(&self, (): ()) -> Value {
@@ -28,37 +26,8 @@ impl TypedStateMachine for Register {
 
 type Machine = Typed<Register>;
 
-/// Answers with the command, so that any bytes reach the digest of typed answers.
-struct Echo;
-
-impl StateMachine for Echo {
-    fn apply(&mut self, _: u64, command: &Bytes) -> Bytes {
-        command.clone()
-    }
-
-    fn query(&self, _: &[u8]) -> Result<Bytes, MachineError> {
-        Err(MachineError::new("no state"))
-    }
-
-    fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
-        Err(MachineError::new("no state"))
-    }
-
-    fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
-        Err(MachineError::new("no state"))
-    }
-}
-
-fn has_digest(answer: &[u8]) -> bool {
-    let mut applier = Applier::recover(Box::new(Echo)).expect("an empty state");
-    applier.record_digests();
-    let entry = Entry { index: 1, data: Command::Plain(answer.to_vec().into()).encode(), ..Entry::default() };
-    applier.apply(vec![Apply { entry, token: None }]).is_ok() && applier.take_digests(1).is_some()
-}
-
 /// Any value that is accepted as a command must survive a snapshot unchanged.
 pub fn typed(data: &[u8]) -> bool {
-    assert!(has_digest(data));
     let Ok(value) = Machine::decode_command(data) else { return false };
     let Ok(command) = Machine::encode_command(&value) else { return false };
     let (mut source, mut target) = (Machine::default(), Machine::default());
