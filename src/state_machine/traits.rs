@@ -155,6 +155,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// Called after every entry. Either maintain the hash as the state changes, or compute it only at some indexes, such
     /// as multiples of 10,000. It must not depend on the release of the service, except through the group's version.
+    /// That rules out `DefaultHasher`, whose algorithm can change with Rust's release. Nor may it depend on the order of a
+    /// `HashMap`, or on anything that a snapshot leaves out.
     fn state_digest(&self, index: u64) -> Option<u64> {
         let _ = index;
         None
