@@ -24,7 +24,7 @@ pub enum BusyCause {
     /// The call's timeout passed before it could start, although the group was not busy with other calls. The timeout
     /// was very short, or the group was pausing. Retry, or allow more time.
     DeadlineExceeded,
-    /// This replica has [diverged](crate::Divergence) from the one that serves. Use another node.
+    /// This replica has [diverged](crate::monitor::Divergence) from the one that serves. Use another node.
     Diverged,
 }
 

@@ -76,6 +76,8 @@ pub struct BackendStatus {
     pub applied_index: u64,
     /// Whether this node cannot serve although it knows a leader.
     pub is_stalled: bool,
+    /// Whether this node's store differs from the one that serves. It then answers only serializable reads.
+    pub has_diverged: bool,
 }
 
 /// Why a [`Backend`] call failed. Only after [`Unknown`](Self::Unknown) may a command have taken effect.

@@ -119,6 +119,7 @@ pub(super) async fn read(
             }
         };
         match answer_of(waiting, deadline, deadline, answered).await.map_err(refused)? {
+            Some(Ok(Err(error))) if error == Busy::Diverged.into() => return Err(error),
             // The state machine is restoring a snapshot, or its queue is full.
             Some(Ok(Err(ReadError::Busy { .. }))) if Instant::now() + RETRY_INTERVAL < deadline => {}
             Some(Ok(result)) => return result,

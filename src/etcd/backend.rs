@@ -86,6 +86,7 @@ impl Backend for GroupBackend {
             commit_index: group.commit_index,
             applied_index: group.applied_index,
             is_stalled: leader.is_some() && !group.is_healthy() && !is_briefly_stuck,
+            has_diverged: group.divergence.is_some_and(|divergence| !divergence.serves),
         }
     }
 

@@ -136,10 +136,10 @@ pub(crate) struct EntryDigests {
     /// The index of the first of the consecutive entries.
     #[prost(uint64, tag = "2")]
     pub(crate) first: u64,
-    /// For each entry, the digest of the state in the high half, and that of an untyped answer in the low half.
+    /// For each entry, the digest of the state in the high half, and that of the answer, as release 0.1.8 computes it, in the low half.
     #[prost(fixed64, repeated, tag = "3")]
     pub(crate) digests: Vec<u64>,
-    /// For each entry, the digest of the answer. Release 0.1.8 omits them, and puts typed answers into the low half too.
+    /// For each entry, the digest of the answer. Release 0.1.8 omits them.
     #[prost(fixed32, repeated, tag = "4")]
     pub(crate) answers: Vec<u32>,
 }

@@ -9,9 +9,17 @@ use twox_hash::XxHash3_128;
 pub(crate) struct EntryDigest {
     answer: u32,
     state: u32,
-    /// The digest of an answer that is not typed. Release 0.1.8 has another hash of typed answers, so it compares only
-    /// this one. Remove it together with the support for that release, and send zero.
+    /// The answer's digest as release 0.1.8 computes it. Remove it together with the support for that release, and send
+    /// zero.
     answer_for_0_1_8: u32,
+}
+
+/// The hashes of a typed answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fingerprint {
+    pub(crate) value: u64,
+    /// The hash that release 0.1.8 has, unless that may differ between equal answers.
+    pub(crate) for_0_1_8: Option<u64>,
 }
 
 impl EntryDigest {
@@ -22,8 +30,10 @@ impl EntryDigest {
     }
 
     /// For an entry with a typed answer, which is compared only by its fingerprint.
-    pub(crate) fn typed(fingerprint: Option<u64>, state: Option<u64>) -> Self {
-        Self { answer: fingerprint.map_or(0, |fingerprint| (fingerprint as u32).max(1)), ..Self::new(None, state) }
+    pub(crate) fn typed(fingerprint: Option<Fingerprint>, state: Option<u64>) -> Self {
+        let Some(Fingerprint { value, for_0_1_8 }) = fingerprint else { return Self::new(None, state) };
+        let answer_for_0_1_8 = for_0_1_8.map_or(0, |value| hash(&value.to_le_bytes()));
+        Self { answer: (value as u32).max(1), answer_for_0_1_8, ..Self::new(None, state) }
     }
 
     /// The entry's elements of the two lists in a peer message.
@@ -35,8 +45,12 @@ impl EntryDigest {
         Self { answer, state: (digest >> 32) as u32, answer_for_0_1_8: digest as u32 }
     }
 
+    /// Whether the answer differs from that in a peer's digest.
     pub(crate) fn answer_differs(self, other: Self) -> bool {
-        differ(self.answer, other.answer) || differ(self.answer_for_0_1_8, other.answer_for_0_1_8)
+        match other.answer {
+            0 => differ(self.answer_for_0_1_8, other.answer_for_0_1_8),
+            answer => differ(self.answer, answer),
+        }
     }
 
     pub(crate) fn state_differs(self, other: Self) -> bool {

@@ -302,7 +302,7 @@ impl Pair {
     async fn restore(&mut self, backup: &Path) -> Result<Option<Vec<u64>>> {
         let epoch = bequest::backup::verify(backup).await?.epoch + 1;
         self.delete().await?;
-        RestoreJob::new(backup, epoch).run(&self.cluster.admin()).await?;
+        RestoreJob::new(backup, epoch).members(&[1, 2]).run(&self.cluster.admin()).await?;
         self.rebirth().await
     }
 }

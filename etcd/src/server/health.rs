@@ -37,6 +37,8 @@ enum Condition {
     Stalled,
     LeaderMissing,
     LeaderLost,
+    /// A watch would report events that the group's other clients never see.
+    Diverged,
 }
 
 #[derive(Clone, Copy)]
@@ -99,9 +101,10 @@ impl Health {
     pub(super) fn interruption(&self, needs_leader: bool) -> impl Future<Output = Status> + Send + 'static + use<> {
         let mut state = self.state.subscribe();
         let backend = self.backend.clone();
-        let ends = move |state: &State| state.is_stopping || (needs_leader && state.condition == Condition::LeaderLost);
+        let must_end = |state: &State| state.is_stopping || state.condition == Condition::Diverged;
+        let ends = move |state: &State| must_end(state) || (needs_leader && state.condition == Condition::LeaderLost);
         async move {
-            while state.wait_for(ends).await.is_ok_and(|state| !state.is_stopping) {
+            while state.wait_for(ends).await.is_ok_and(|state| !must_end(&state)) {
                 // A leader may have appeared since the last poll.
                 if !is_served(&backend.status()) {
                     return errors::no_leader();
@@ -124,7 +127,8 @@ fn is_served(status: &BackendStatus) -> bool {
 }
 
 async fn poll(backend: Arc<dyn Backend>, reader: Reader, state: watch::Sender<State>) {
-    while backend.barrier().await.is_err() {
+    // No barrier passes on a diverged store, but an operator must be able to read it.
+    while backend.barrier().await.is_err() && !backend.status().has_diverged {
         sleep(POLL_INTERVAL).await;
     }
     let is_usable = || reader.alarms().is_ok_and(|all| all.alarms.iter().all(|one| one.alarm() != AlarmType::Corrupt));
@@ -135,6 +139,7 @@ async fn poll(backend: Arc<dyn Backend>, reader: Reader, state: watch::Sender<St
             leader_seen = Instant::now();
         }
         let next = match leader_seen.elapsed() {
+            _ if status.has_diverged => Condition::Diverged,
             absence if absence >= STREAM_GRACE => Condition::LeaderLost,
             absence if absence >= CALL_GRACE => Condition::LeaderMissing,
             _ if status.is_stalled => Condition::Stalled,

@@ -170,6 +170,15 @@ async fn a_node_that_knows_a_leader_but_cannot_serve_ends_the_streams_that_requi
 }
 
 #[tokio::test]
+async fn a_diverged_node_ends_every_watch_so_that_it_resumes_elsewhere() {
+    let node = Node::new();
+    let mut watcher = node.watcher().await;
+    watcher.create(key_from("a", 0)).await;
+    node.log.has_diverged.send_replace(true);
+    assert_eq!(watcher.end().await, (Code::Unavailable, "etcdserver: server stopped".to_owned()));
+}
+
+#[tokio::test]
 async fn only_callers_that_require_a_leader_are_refused_without_one() {
     let patient = Node::new();
     let strict = Node { needs_leader: true, ..patient.clone() };

@@ -33,6 +33,7 @@ pub(crate) struct Log {
     pub(crate) has_leader: watch::Sender<bool>,
     /// The node knows a leader, but reports that it cannot serve.
     pub(crate) is_stalled: watch::Sender<bool>,
+    pub(crate) has_diverged: watch::Sender<bool>,
     /// The number of barriers that have found a leader. A proposal also counts.
     pub(crate) barriers: AtomicUsize,
     /// While this is set, a barrier waits after it has applied what was committed at its start.
@@ -56,6 +57,7 @@ impl Log {
             unapplied: Mutex::default(),
             has_leader: watch::Sender::new(true),
             is_stalled: watch::Sender::new(false),
+            has_diverged: watch::Sender::new(false),
             barriers: AtomicUsize::new(0),
             holds_barriers: watch::Sender::new(false),
             failure: Mutex::default(),
@@ -123,6 +125,7 @@ impl Backend for Log {
         (status.cluster_id, status.member_id, status.term) = (7, 1, 3);
         status.leader = self.has_leader.borrow().then_some(1);
         status.is_stalled = *self.is_stalled.borrow();
+        status.has_diverged = *self.has_diverged.borrow();
         status
     }
 

@@ -17,7 +17,7 @@ pub struct Divergence {
     /// Whether the [state digests](crate::StateMachine::state_digest) differ, rather than the answers.
     pub of_state: bool,
     /// Whether this replica serves. If not, it applies the log and answers stale reads, but refuses all other calls with
-    /// [`BusyCause::Diverged`](crate::BusyCause::Diverged), and does not take over.
+    /// [`BusyCause::Diverged`](crate::limits::BusyCause::Diverged), and does not take over.
     pub serves: bool,
 }
 

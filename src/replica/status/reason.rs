@@ -41,7 +41,7 @@ pub enum ReasonCode {
     /// A leader is serving, but a connected peer's replica has stopped or was never joined, so it could not take over.
     PeerStopped,
     /// A leader is serving, but two replicas have produced different answers or states. A replica that
-    /// [does not serve](crate::Divergence::serves) for that reason is not [healthy](crate::Status::is_healthy).
+    /// [does not serve](crate::monitor::Divergence::serves) for that reason is not [healthy](crate::Status::is_healthy).
     Diverged,
     /// This node leads, and its cap on the bytes or transactions that it sends to ZooKeeper is delaying requests.
     RateCapped,

@@ -9,6 +9,8 @@
 //! It is taken from the value, because MessagePack encodes a set like a list, and a map like a struct. Peers compare
 //! these hashes, so they must not change.
 
+mod v0_1_8;
+
 use std::any::type_name;
 use std::cell::Cell;
 use std::collections::{LinkedList, VecDeque};
@@ -19,22 +21,25 @@ use bytes::Bytes;
 use serde::ser::{self, Serialize, Serializer};
 use twox_hash::XxHash3_128;
 
+use crate::state_machine::digest::Fingerprint;
+
 thread_local! {
     /// The last answer that this thread has encoded, and its hash. A method of `StateMachine` could not pass the hash
     /// on, because a user's wrapper around a typed state machine would not forward it.
-    static LAST: Cell<Option<(Bytes, u64)>> = const { Cell::new(None) };
+    static LAST: Cell<Option<(Bytes, Hash)>> = const { Cell::new(None) };
 }
 
 /// Keeps the hash of `answer` for [`take`]. That it has been `encoded` bounds its depth.
 pub(super) fn record(answer: &impl Serialize, encoded: &Bytes) {
     let hash = answer.serialize(Hasher).ok();
-    LAST.set(hash.map(|hash| (encoded.clone(), hash.value)));
+    LAST.set(hash.map(|hash| (encoded.clone(), hash)));
 }
 
 /// Returns the hash of an answer that this thread has just encoded. The stored answer to a retry has none.
-pub(crate) fn take(answer: &[u8]) -> Option<u64> {
-    let (encoded, hash) = LAST.take()?;
-    (encoded == answer).then_some(hash)
+pub(crate) fn take(answer: &[u8]) -> Option<Fingerprint> {
+    let (_, hash) = LAST.take().filter(|(encoded, _)| encoded == answer)?;
+    let for_0_1_8 = if hash.has_varying_bytes { None } else { v0_1_8::hash(answer) };
+    Some(Fingerprint { value: hash.value, for_0_1_8 })
 }
 
 /// Whether the order of the collection `I` is known to be part of its value. serde does not say, so the name decides.
@@ -62,14 +67,16 @@ fn chain(seed: u64, bytes: &[u8]) -> u64 {
 struct Hash {
     value: u64,
     is_default: bool,
+    /// Equal values may be encoded differently, other than by the order of a map.
+    has_varying_bytes: bool,
 }
 
 impl Hash {
-    const NULL: Self = Self { value: u64::from_le_bytes(*b"no value"), is_default: true };
+    const NULL: Self = Self { value: u64::from_le_bytes(*b"no value"), is_default: true, has_varying_bytes: false };
 
     /// `kind` keeps equal bytes of different types apart.
     fn of(kind: u8, bytes: &[u8], is_default: bool) -> Self {
-        Self { value: chain(kind.into(), bytes), is_default }
+        Self { value: chain(kind.into(), bytes), is_default, has_varying_bytes: false }
     }
 
     fn text(text: &str) -> Self {
@@ -78,7 +85,8 @@ impl Hash {
 
     /// The hash of a key or a variant together with its content.
     fn with(self, content: Self) -> Self {
-        Self { value: chain(self.value, &content.value.to_le_bytes()), is_default: false }
+        let has_varying_bytes = self.has_varying_bytes || content.has_varying_bytes;
+        Self { value: chain(self.value, &content.value.to_le_bytes()), is_default: false, has_varying_bytes }
     }
 }
 
@@ -87,7 +95,9 @@ enum Layout {
     List,
     /// A list of a fixed length, whose default has default elements.
     Tuple,
-    Unordered,
+    /// A sequence whose order may not be part of its value.
+    Set,
+    Map,
 }
 
 /// The hash of a container, up to its current part.
@@ -109,13 +119,14 @@ impl Parts {
     fn add(&mut self, part: Hash) {
         self.hash.value = match self.layout {
             Layout::List | Layout::Tuple => self.hash.with(part).value,
-            Layout::Unordered => self.hash.value.wrapping_add(part.value),
+            Layout::Set | Layout::Map => self.hash.value.wrapping_add(part.value),
         };
         self.hash.is_default &= self.layout == Layout::Tuple && part.is_default;
+        self.hash.has_varying_bytes |= self.layout == Layout::Set || part.has_varying_bytes;
     }
 
     fn finish(self) -> Hash {
-        let hash = Hash::of(b'c', &self.hash.value.to_le_bytes(), self.hash.is_default);
+        let hash = Hash { value: chain(b'c'.into(), &self.hash.value.to_le_bytes()), ..self.hash };
         self.variant.map_or(hash, |variant| Hash::text(variant).with(hash))
     }
 }
@@ -170,13 +181,13 @@ impl Serializer for Hasher {
     widened! { serialize_u128: serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) }
     widened! { serialize_f64: serialize_f32(f32) }
     containers! {
-        serialize_seq(_: Option<usize>) -> SerializeSeq = Unordered, None;
+        serialize_seq(_: Option<usize>) -> SerializeSeq = Set, None;
         serialize_tuple(_: usize) -> SerializeTuple = Tuple, None;
         serialize_tuple_struct(_: Name, _: usize) -> SerializeTupleStruct = Tuple, None;
         serialize_tuple_variant(_: Name, _: u32, name: Name, _: usize) -> SerializeTupleVariant = Tuple, Some(name);
-        serialize_map(_: Option<usize>) -> SerializeMap = Unordered, None;
-        serialize_struct(_: Name, _: usize) -> SerializeStruct = Unordered, None;
-        serialize_struct_variant(_: Name, _: u32, name: Name, _: usize) -> SerializeStructVariant = Unordered, Some(name);
+        serialize_map(_: Option<usize>) -> SerializeMap = Map, None;
+        serialize_struct(_: Name, _: usize) -> SerializeStruct = Map, None;
+        serialize_struct_variant(_: Name, _: u32, name: Name, _: usize) -> SerializeStructVariant = Map, Some(name);
     }
 
     fn serialize_f64(self, value: f64) -> Result<Hash, Error> {
@@ -186,7 +197,8 @@ impl Serializer for Hasher {
             _ if value.is_nan() => u64::MAX,
             _ => value.to_bits(),
         };
-        Ok(Hash::of(b'f', &bits.to_le_bytes(), bits == 0))
+        let has_varying_bytes = value.is_nan() || bits != value.to_bits();
+        Ok(Hash { has_varying_bytes, ..Hash::of(b'f', &bits.to_le_bytes(), bits == 0) })
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Hash, Error> {
@@ -205,7 +217,7 @@ impl Serializer for Hasher {
     }
 
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<Hash, Error> {
-        let layout = if is_list::<I>() { Layout::List } else { Layout::Unordered };
+        let layout = if is_list::<I>() { Layout::List } else { Layout::Set };
         let mut parts = Parts::new(layout, None);
         for item in items {
             parts.add(item.serialize(Self)?);

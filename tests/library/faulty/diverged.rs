@@ -2,7 +2,8 @@
 
 use bequest::backup::{BackupJob, RescueJob, RestoreJob};
 use bequest::durable::Result;
-use bequest::{BusyCause, ReasonCode, ReplicaRole};
+use bequest::limits::BusyCause;
+use bequest::{ReasonCode, ReplicaRole};
 
 use super::{List, Pair};
 

@@ -123,9 +123,10 @@ async fn an_operators_actions_are_counted_by_cause() -> Result<()> {
     let pair = Pair::start().await?;
     pair.diverge(2, 7).await?;
     pair.client(2).client().rebuild().await?;
-    pair.counts("snapshots", "rebuild").await;
     pair.counts("snapshots", "outdated").await;
     pair.codes_become([ReasonCode::Ok; 2]).await;
+    pair.client(2).client().rebuild().await?;
+    pair.counts("snapshots", "rebuild").await;
     pair.client(1).client().rebuild().await?;
     pair.counts("step_downs", "rebuild").await;
 

@@ -135,6 +135,7 @@ mod tests {
 
     use super::*;
     use crate::replica::message::EntryDigests;
+    use crate::state_machine::digest::Fingerprint;
 
     fn digests(range: std::ops::Range<u64>, wrong_from: u64) -> Vec<EntryDigest> {
         let answer = |index: u64| (index + u64::from(index >= wrong_from)).to_le_bytes();
@@ -206,20 +207,24 @@ mod tests {
         EntryDigests::new(Bytes::new(), 1, &[digest]).encode_to_vec()
     }
 
+    fn typed(value: u64, for_0_1_8: Option<&[u8; 8]>, state: Option<u64>) -> EntryDigest {
+        EntryDigest::typed(Some(Fingerprint { value, for_0_1_8: for_0_1_8.copied().map(u64::from_le_bytes) }), state)
+    }
+
     const OF_ANSWER: Option<Mismatch> = Some(Mismatch { index: 1, of_state: false });
     const OF_STATE: Option<Mismatch> = Some(Mismatch { index: 1, of_state: true });
 
     #[test]
     fn a_typed_answer_differs_from_any_other_unless_it_has_no_fingerprint() {
-        let own = EntryDigest::typed(Some(1), None);
+        let own = typed(1, None, None);
         assert_eq!(found(own, &message(own)), None);
-        assert_eq!(found(own, &message(EntryDigest::typed(Some(2), None))), OF_ANSWER);
+        assert_eq!(found(own, &message(typed(2, None, None))), OF_ANSWER);
         assert_eq!(found(own, &message(EntryDigest::new(Some(b"a"), None))), OF_ANSWER);
         assert_eq!(found(own, &message(EntryDigest::typed(None, None))), None);
     }
 
     #[test]
-    fn a_pair_with_release_0_1_8_compares_everything_but_typed_answers() {
+    fn a_pair_with_release_0_1_8_compares_what_both_hash_alike() {
         #[derive(prost::Message)]
         struct OldMessage {
             #[prost(uint64, tag = "2")]
@@ -227,18 +232,20 @@ mod tests {
             #[prost(fixed64, repeated, tag = "3")]
             digests: Vec<u64>,
         }
-        // That release's digest of the answer "a" and the state 1. Its hash of a typed answer takes the answer's place.
-        const OLD: u64 = 0x994d_f8a2_1e96_4e1f;
+        // That release's hash of a typed answer takes the answer's place.
+        let (old, _) = EntryDigest::new(Some(b"answer 1"), Some(1)).to_wire();
         for (own, expected) in [
-            (EntryDigest::new(Some(b"a"), Some(1)), None),
-            (EntryDigest::new(Some(b"b"), Some(1)), OF_ANSWER),
-            (EntryDigest::new(Some(b"a"), Some(2)), OF_STATE),
-            (EntryDigest::typed(Some(7), Some(1)), None),
-            (EntryDigest::typed(Some(7), Some(2)), OF_STATE),
+            (EntryDigest::new(Some(b"answer 1"), Some(1)), None),
+            (EntryDigest::new(Some(b"answer 2"), Some(1)), OF_ANSWER),
+            (EntryDigest::new(Some(b"answer 1"), Some(2)), OF_STATE),
+            (typed(7, None, Some(1)), None),
+            (typed(7, None, Some(2)), OF_STATE),
+            (typed(7, Some(b"answer 1"), Some(1)), None),
+            (typed(7, Some(b"answer 2"), Some(1)), OF_ANSWER),
         ] {
-            assert_eq!(found(own, &OldMessage { first: 1, digests: vec![OLD] }.encode_to_vec()), expected, "{own:?}");
+            assert_eq!(found(own, &OldMessage { first: 1, digests: vec![old] }.encode_to_vec()), expected, "{own:?}");
             let received = OldMessage::decode(&message(own)[..]).expect("a message").digests[0];
-            let differs = |shift: u32| ![0, (OLD >> shift) as u32].contains(&((received >> shift) as u32));
+            let differs = |shift: u32| ![0, (old >> shift) as u32].contains(&((received >> shift) as u32));
             assert_eq!([differs(0), differs(32)], [expected == OF_ANSWER, expected == OF_STATE], "{own:?}");
         }
     }

@@ -106,7 +106,8 @@ fn snapshot_header_4_and_the_version_row_are_stable() {
 fn the_digest_of_an_entry_is_stable() {
     assert_eq!(EntryDigest::new(None, None).to_wire(), (0, 0));
     assert_eq!(EntryDigest::new(Some(b"a"), Some(1)).to_wire(), (0x994d_f8a2_1e96_4e1f, 0x1e96_4e1f));
-    assert_eq!(EntryDigest::typed(Some(7), Some(1)).to_wire(), (0x994d_f8a2_0000_0000, 7));
+    let fingerprint = crate::state_machine::digest::Fingerprint { value: 7, for_0_1_8: None };
+    assert_eq!(EntryDigest::typed(Some(fingerprint), Some(1)).to_wire(), (0x994d_f8a2_0000_0000, 7));
 }
 
 #[test]

@@ -11,6 +11,10 @@ use super::*;
 use crate::state_machine::typed::codec;
 
 fn of(answer: impl Serialize) -> u64 {
+    both_of(answer).value
+}
+
+fn both_of(answer: impl Serialize) -> Fingerprint {
     let command = codec::encode(&()).expect("encodes");
     let encoded = codec::apply(1, &command, |()| Ok(answer)).expect("applies");
     take(&encoded).expect("it has a hash")
@@ -207,10 +211,10 @@ fn empty_values_differ_outside_a_field() {
 fn a_hash_is_given_once_and_only_for_its_answer() {
     let encoded = codec::encode(&1).expect("encodes");
     record(&1, &encoded);
-    assert_eq!(take(&encoded), Some(of(1)));
-    assert_eq!(take(&encoded), None);
+    assert_eq!(take(&encoded).map(|found| found.value), Some(of(1)));
+    assert!(take(&encoded).is_none());
     record(&1, &encoded);
-    assert_eq!(take(&codec::encode(&2).expect("encodes")), None);
+    assert!(take(&codec::encode(&2).expect("encodes")).is_none());
 }
 
 #[test]
@@ -218,4 +222,16 @@ fn the_hash_is_stable() {
     let collections = (vec![1, 2], HashSet::from([1, 2]), HashMap::from([("a", 0)]), json!([1, { "a": null }]));
     let scalars = ("a", -1, 0.5, true, (), serde_bytes::Bytes::new(b"a"));
     assert_eq!(of((collections, scalars, Variant::Inner { inner: Ok::<_, ()>(1) })), 12_371_216_317_401_751_530);
+}
+
+#[test]
+fn release_0_1_8_gets_its_own_hash_unless_that_could_raise_a_false_alarm() {
+    #[derive(Serialize)]
+    struct Fee {
+        fee: u8,
+    }
+    assert_eq!(both_of((Fee { fee: 1 }, "a", -1, 0.5, true, ())).for_0_1_8, Some(9_274_678_992_454_958_828));
+    assert!(both_of(HashMap::from([(1, vec![2, 3]), (4, vec![])])).for_0_1_8.is_some());
+    assert_eq!(both_of(HashMap::from([(1, Some(HashSet::from([2, 3])))])).for_0_1_8, None);
+    assert_eq!(both_of([f64::NAN]).for_0_1_8, None);
 }
