@@ -29,7 +29,7 @@ pub use crate::{
 
 // The simulator, the model checker and the benchmarks.
 pub use crate::replica::group::{
-    Consequences, CorruptionReports, Leadership, LocalState, NotesRequest, NotesView, RestoreVerdict, SideTracker,
+    CorruptionReports, Leadership, LocalState, NotesRequest, NotesView, RestoreVerdict, SideTracker,
 };
 pub use crate::replica::status::service::{BalancerCheck, Service};
 pub use crate::state_machine::traits::CopyIndex;

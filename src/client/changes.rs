@@ -46,6 +46,10 @@ pub enum ChangesError {
     /// The node was shut down. Resume on another node.
     #[error("node is shut down")]
     ShutDown,
+    /// This replica has [diverged](crate::monitor::Divergence) from the one that serves, so its latest answers may be
+    /// wrong. Read the state on another node, and resume there.
+    #[error("this replica has diverged from the one that serves; read the state on another node, and resume there")]
+    Diverged,
     /// A command took effect, but [`TypedChanges`] cannot decode it or its answer. The stream continues after it.
     #[error("change cannot be decoded: index={index} cause={cause}; read the state and resume after its index")]
     #[non_exhaustive]
@@ -91,6 +95,9 @@ impl Changes {
     }
 
     fn retained_page(&mut self) -> Result<Option<Page>, ChangesError> {
+        if self.group.shared.status.borrow().has_diverged() {
+            return Err(ChangesError::Diverged);
+        }
         let log = self.log.borrow_and_update();
         if self.next_index < log.oldest() {
             return Err(ChangesError::Compacted { requested: self.next_index, oldest: log.oldest() });
@@ -100,11 +107,18 @@ impl Changes {
 
     async fn wait(&mut self) -> Result<(), ChangesError> {
         let mut status = self.group.shared.status.clone();
-        let stopped = async { drop(status.wait_for(|seen| seen.role() == ReplicaRole::Stopped).await) };
+        let ended = async {
+            let seen = status.wait_for(|seen| seen.role() == ReplicaRole::Stopped || seen.has_diverged()).await;
+            seen.is_ok_and(|seen| seen.role() != ReplicaRole::Stopped)
+        };
         tokio::select! {
             biased;
             Ok(()) = self.log.changed() => Ok(()),
-            () = stopped => Err(self.group.stopped().map_or(ChangesError::ShutDown, ChangesError::Stopped)),
+            has_diverged = ended => Err(match self.group.stopped() {
+                _ if has_diverged => ChangesError::Diverged,
+                Some(error) => ChangesError::Stopped(error),
+                None => ChangesError::ShutDown,
+            }),
         }
     }
 }

@@ -72,9 +72,9 @@ pub struct Notes {
     /// Only release 0.1.8 reads this.
     #[prost(btree_map = "uint64, uint64", tag = "16")]
     installations: BTreeMap<u64, u64>,
-    /// The nodes that are getting a new state, in order.
-    #[prost(uint64, repeated, tag = "17")]
-    replacing: Vec<u64>,
+    /// By node that is getting a new state: the index of the snapshot that it installs, or 0 if it replays the log.
+    #[prost(btree_map = "uint64, uint64", tag = "17")]
+    replacing: BTreeMap<u64, u64>,
     /// The states that serve during the divergence. Release 0.1.8 drops this field, so any replica adds it again.
     #[prost(message, optional, tag = "18")]
     side: Option<Side>,
@@ -150,14 +150,6 @@ impl Notes {
         self.overrule(node);
         self.choose(node);
         true
-    }
-}
-
-/// Adds a node to a sorted list, unless it is there.
-fn insert(nodes: &mut Vec<u64>, node: u64) {
-    if !nodes.contains(&node) {
-        nodes.push(node);
-        nodes.sort_unstable();
     }
 }
 

@@ -68,6 +68,11 @@ impl Observations {
         self.reported.role
     }
 
+    /// Whether the replica refuses calls, because its state is not of the side that serves.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.reported.divergence.is_some_and(|divergence| !divergence.serves)
+    }
+
     pub(crate) fn limits(&self) -> &Limits {
         &self.reported.limits
     }

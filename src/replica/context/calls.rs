@@ -108,7 +108,6 @@ pub(crate) enum Purpose {
 pub(crate) enum NotesCall {
     Read,
     Write,
-    Sync,
 }
 
 #[derive(Clone, Copy, Debug)]

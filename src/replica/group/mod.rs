@@ -18,7 +18,7 @@ mod shared;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use integrity::RepairRequest;
-pub use integrity::{Consequences, CorruptionReports, Leadership, LocalState, NotesRequest, NotesView, SideTracker};
+pub use integrity::{CorruptionReports, Leadership, LocalState, NotesRequest, NotesView, SideTracker};
 pub use protocol::catch_up::Verdict as RestoreVerdict;
 pub(crate) use protocol::replica::Replica;
 pub(crate) use protocol::role::HolderNews;

@@ -23,7 +23,7 @@ impl Shared {
         let protocol = Protocol::new(cx, join);
         let mut integrity = Integrity::new(cx.config.node);
         if let Some(cause) = report {
-            integrity.report_found(&protocol, &health, cx, &cause);
+            integrity.report_found(&protocol, &health, &cause);
         }
         Self { protocol, integrity, health }
     }

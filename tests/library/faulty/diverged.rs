@@ -1,6 +1,7 @@
 //! Only one side of a divergence serves, and the right state survives until an operator has chosen it.
 
 use bequest::backup::{BackupJob, RescueJob, RestoreJob};
+use bequest::changes::ChangesError;
 use bequest::durable::Result;
 use bequest::limits::BusyCause;
 use bequest::{ReasonCode, ReplicaRole};
@@ -14,6 +15,7 @@ async fn refuses_calls(pair: &Pair, node: u64) {
     let write = pair.push(node, 0).await.expect_err("it has diverged").to_string();
     assert!(write.contains("diverged") && write.contains("use another node"), "{write}");
     assert!(!pair.status(node).is_healthy());
+    assert_eq!(client.client().changes(1).next().await, Err(ChangesError::Diverged));
 }
 
 #[tokio::test]
@@ -73,7 +75,7 @@ async fn the_right_state_can_be_restored_after_the_wrong_leader_has_replaced_it(
         pair.cluster.restart(node).await?;
         pair.codes_become([ReasonCode::Diverged; 2]).await;
     }
-    assert_eq!(pair.read(2).await?, Some(vec![8]));
+    assert_eq!(pair.read_stale(2).await?, Some(vec![8]));
     assert_eq!(pair.restore(&pair.saved(2, "replaced").await?).await?, Some(vec![7, 8]));
     pair.codes_become([ReasonCode::Ok; 2]).await;
     Ok(())

@@ -75,7 +75,6 @@ pub struct State {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
-    Sync,
     Read,
     Write(Box<Write>),
 }

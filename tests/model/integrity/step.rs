@@ -101,15 +101,15 @@ impl World {
         }
         match notes.next_request() {
             None => {}
-            Some(NotesRequest::Sync) => *request = Some(Request::Sync),
             Some(NotesRequest::Read) => *request = Some(Request::Read),
-            Some(_) => {
+            Some(NotesRequest::Write) => {
                 let write = Write { notes: notes.get().clone(), version: notes.version(), fence: notes.fence() };
                 *request = Some(Request::Write(Box::new(write)));
             }
         }
-        // The consequences only prompt a rebuild or the removal of the file, and the model tries both in every step.
-        reports.take_consequences();
+        // These only prompt a rebuild or the removal of the file, and the model tries both in every step.
+        reports.take_new_report();
+        notes.take_news();
         if let Some(serial) = custody.release_unless(reports.needs_file(notes)) {
             *removal = Some(serial);
         }
@@ -157,7 +157,8 @@ impl World {
         self.left.rebuilds -= 1;
         let process = &mut self.nodes[node].process;
         process.is_rebuild_requested = true;
-        if SideTracker::rebuild_requested(&mut process.notes, MEMBERS[1 - node]) {
+        SideTracker::rebuild_requested(&mut process.notes, MEMBERS[1 - node]);
+        if process.notes.take_news() {
             self.observe_choice(1 - node, false);
         }
         self.finish_step(node);
@@ -213,10 +214,6 @@ impl World {
             Request::Read => {
                 let Znode { notes, version } = process.stale.as_deref().unwrap_or(&self.znode).clone();
                 process.notes.read_ended(version, Some(notes));
-            }
-            Request::Sync => {
-                process.stale = None;
-                process.notes.sync_ended();
             }
             Request::Write(write) => {
                 process.stale = None;
@@ -309,9 +306,9 @@ impl World {
         }
         let replica = &mut self.nodes[node];
         let state = replica.local_state();
-        let Process { reports, notes, tenure, .. } = &mut replica.process;
+        let Process { notes, tenure, .. } = &mut replica.process;
         let tenure = tenure.as_mut().expect("it leads");
-        reports.snapshot_taken(notes, tenure.term, state.applied, tenure.newest);
+        CorruptionReports::snapshot_taken(notes, tenure.term, state.applied, tenure.newest);
         if holds_ballot {
             let State { side, facts, .. } = replica.state;
             tenure.taken = Some(Snapshot { name: self.commit, author: node, side, facts: facts.of_snapshot() });

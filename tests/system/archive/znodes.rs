@@ -73,7 +73,7 @@ impl Znodes {
                 let hash: [u8; 32] = chunk.hash[..].try_into()?;
                 self.named.insert(blake3::Hash::from(hash).to_hex().to_string());
             }
-        } else if below(&paths.pins()).is_some() && path != paths.kind() {
+        } else if below(&paths.pins()).is_some() && path != paths.kind() && path != paths.notes() {
             let pin: Pin = record::open(&data.into(), None)?;
             self.pins.extend(pin.snapshot.map(|name| (name.index, name.term)));
         } else if path == paths.pointer() {

@@ -163,8 +163,8 @@ async fn a_rebuild_repairs_a_diverged_leader_or_follower_with_and_without_a_stor
         machine.error.store(100, Ordering::Relaxed);
         let peer = nodes[1].join_typed(name, Sum::default()).await?;
         peer.read(()).await?;
-        let written = peer.propose(1).await?;
-        assert_eq!((written.answer, suspect.read(()).await?), (1, 101));
+        let written = suspect.propose(1).await?;
+        assert_eq!((written.answer, suspect.read(()).await?), (101, 101));
         await_status(suspect.client(), "the divergence", |it| it.divergence.is_some()).await;
         assert!(rebuild(suspect.client()).await > written.index);
         assert_eq!((suspect.client().status().role, suspect.read(()).await?), (ReplicaRole::Follower, 1));

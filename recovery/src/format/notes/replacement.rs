@@ -4,8 +4,7 @@
 //! the notes allow it at that version. Reports, acceptances and choices change the same znode, so each of them comes
 //! either before the replacement and can prevent it, or after it.
 
-use super::{Notes, insert};
-use crate::format::notes::Doubt;
+use super::{Doubt, Notes};
 use crate::format::record::SnapshotName;
 use crate::planted;
 
@@ -37,7 +36,7 @@ pub struct Replacement {
 impl Notes {
     /// Whether `node` is getting a new state, so that an operator cannot know which one an acceptance would cover.
     pub fn is_replacing(&self, node: u64) -> bool {
-        self.replacing.contains(&node)
+        self.replacing.contains_key(&node)
     }
 
     /// Whether `node` may give its state up for the snapshot (I11, I16).
@@ -74,9 +73,9 @@ impl Notes {
         if !self.divergences.is_empty() {
             self.replaced.insert(node, 0);
         }
-        self.replacing.retain(|other| members.contains(other));
+        self.replacing.retain(|other, _| members.contains(other));
         self.rebuilt.retain(|other, _| members.contains(other));
-        insert(&mut self.replacing, node);
+        self.replacing.insert(node, replacement.snapshot.index);
     }
 
     /// Records that `node` has installed a snapshot, so that its state has the side and the doubt of that.
@@ -91,15 +90,16 @@ impl Notes {
             *floor = snapshot.index.max(*floor);
         }
         if self.is_of_side(snapshot)
+            && !self.is_on_side(node)
             && let Some(side) = &mut self.side
         {
-            insert(&mut side.nodes, node);
+            side.nodes.push(node);
         }
     }
 
     /// Records that `node` has caught up, and thus keeps the state that it has.
     pub fn end_replacement(&mut self, node: u64) {
-        self.replacing.retain(|other| *other != node);
+        self.replacing.remove(&node);
     }
 
     /// Whether the state of `node` may be rebuilt from one with the doubt `incoming`.

@@ -1,12 +1,12 @@
 //! Whose states serve during a divergence, and when it ends.
 //!
 //! The notes describe a single [`Side`]: the states that are known to be copies of the one that serves. It begins with
-//! the leader's state, and an operator's choice can move it. A node leaves it before it gets a new state, and joins it
-//! only by restoring one of its snapshots. The divergence ends when the side is chosen and has every member.
+//! the leader's state, and an operator's choice can move it. A node leaves it before it gets a new state. Once the side
+//! is chosen, a node joins it by restoring one of its snapshots. The divergence ends when it has every member.
 
 use prost::Message;
 
-use super::{Notes, insert};
+use super::Notes;
 use crate::format::record::SnapshotName;
 use crate::planted;
 
@@ -43,7 +43,7 @@ impl Difference {
 /// The states that serve during a divergence.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Side {
-    /// The nodes that have one, in order.
+    /// The nodes that have one.
     #[prost(uint64, repeated, tag = "1")]
     pub nodes: Vec<u64>,
     /// The term in which the first of them led, or 0 if an operator has named it.
@@ -90,10 +90,14 @@ impl Notes {
     }
 
     /// Whether an operator's rebuild of `node` from `source` chooses the state of `source`. That must still be the one
-    /// that differed, because it could otherwise be a copy of the state that the operator wants to discard.
+    /// that differed, because it could otherwise be a copy of the state that the operator wants to discard. Nor may it
+    /// differ from a third state, about which the operator has said nothing.
     pub fn is_chosen_by_rebuild(&self, source: u64, node: u64) -> bool {
-        let differs = self.divergences.iter().any(|known| known.peer_of(node) == Some(source));
-        differs && !self.is_replaced(source) && !self.has_choice() && self.tolerates(node, self.state_doubt(source))
+        let rivals = || self.divergences.iter().filter_map(|known| known.peer_of(source));
+        let differs =
+            rivals().any(|rival| rival == node) && rivals().all(|rival| rival == node || self.is_replaced(rival));
+        let is_intact = !self.is_replaced(source) && !self.is_replacing(source);
+        differs && is_intact && !self.has_choice() && self.tolerates(node, self.state_doubt(source))
     }
 
     /// Whether `node` is to be rebuilt from `source`, because an operator has chosen that state.
@@ -108,14 +112,15 @@ impl Notes {
         if nodes.iter().any(|node| self.state_floor(*node) >= index) {
             return;
         }
-        // A difference within the side leaves it to the leader again.
-        if nodes.iter().all(|node| self.is_on_side(*node)) {
+        // A difference within the side leaves it to the leader again, and is the one that a new side must have passed.
+        let splits_side = nodes.iter().all(|node| self.is_on_side(*node));
+        if splits_side {
             self.side = None;
         }
         let [one, other] = nodes;
         let new = Difference { index, low: one.min(other), high: one.max(other), of_state };
         match self.divergences.iter_mut().find(|known| known.peer_of(one) == Some(other)) {
-            Some(known) if index < known.index => *known = new,
+            Some(known) if index < known.index || splits_side => *known = new,
             Some(_) => {}
             None => self.divergences.push(new),
         }
@@ -147,7 +152,7 @@ impl Notes {
             return;
         }
         self.replaced.insert(node, 0);
-        insert(&mut self.replacing, node);
+        self.replacing.entry(node).or_default();
         if let Some(side) = &mut self.side {
             side.nodes.retain(|other| *other != node);
         }
@@ -203,9 +208,10 @@ impl Notes {
         }
     }
 
-    /// Whether a snapshot is a copy of a state of the side.
+    /// Whether a snapshot is a copy of the chosen state. Without a choice, no restore leads to the side, because the
+    /// entries after the snapshot may not give the results that were served.
     pub(super) fn is_of_side(&self, snapshot: SnapshotName) -> bool {
-        let is_covered = |side: &Side| (1..=snapshot.index).contains(&side.baseline);
+        let is_covered = |side: &Side| side.is_chosen && (1..=snapshot.index).contains(&side.baseline);
         self.side.as_ref().is_some_and(|side| is_covered(side) || planted!(AnySnapshotIsOfTheSide))
     }
 
@@ -218,7 +224,7 @@ impl Notes {
         self.side.as_ref().is_some_and(|side| side.is_chosen)
     }
 
-    fn is_on_side(&self, node: u64) -> bool {
+    pub(super) fn is_on_side(&self, node: u64) -> bool {
         self.side.as_ref().is_some_and(|side| side.nodes.contains(&node))
     }
 }

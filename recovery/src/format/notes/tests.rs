@@ -82,7 +82,15 @@ fn a_rebuild_chooses_only_a_state_that_has_differed_from_the_discarded_one() {
     assert_eq!(chooses(&notes), [true, true, false, false]);
     notes.set_baseline(1, 10);
     restore(&mut notes, 2, snapshot(30, 5), 12);
-    assert_eq!((serving(&notes), chooses(&notes)), (vec![1, 2], [true, false, false, false]));
+    assert_eq!((serving(&notes), chooses(&notes)), (vec![1], [true, false, false, false]));
+}
+
+#[test]
+fn a_rebuild_chooses_nothing_while_its_source_differs_from_a_third_state() {
+    let mut notes = diverged(&[2, 3]);
+    assert_eq!([(1, 2), (3, 1)].map(|it| notes.is_chosen_by_rebuild(it.0, it.1)), [false, true]);
+    restore(&mut notes, 2, snapshot(30, 5), 12);
+    assert!(notes.is_chosen_by_rebuild(1, 3));
 }
 
 #[test]
@@ -96,6 +104,7 @@ fn a_new_difference_within_the_chosen_side_needs_a_new_choice() {
     notes.diverged([1, 2], 51, false);
     notes.led(1, 5);
     assert_eq!(notes.side(), Some(&Side { nodes: vec![1], term: 5, ..Side::default() }));
+    assert_eq!(notes.last_difference(), 51);
 }
 
 #[test]
@@ -231,10 +240,11 @@ fn a_divergence_of_an_earlier_release_stays_open_until_a_new_choice() {
     assert_eq!(([1, 2].map(|node| notes.is_replaced(node)), notes.state_floor(1)), ([true, false], 60));
     notes.led(2, 7);
     notes.set_baseline(2, 70);
-    restore(&mut notes, 1, snapshot(80, 7), 75);
+    restore(&mut notes, 1, snapshot(78, 7), 75);
     notes.resolve(&[1, 2], 70);
-    assert!(notes.divergence().is_some());
+    assert_eq!(serving(&notes), [2]);
     assert!(notes.accept(2));
+    restore(&mut notes, 1, snapshot(80, 7), 79);
     notes.resolve(&[1, 2], 70);
     assert_eq!(notes, Notes { resolved: 70, rebuilt: [(1, 80)].into(), ..Notes::default() });
 }

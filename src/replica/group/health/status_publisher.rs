@@ -164,8 +164,9 @@ impl StatusPublisher {
                     _ => ReasonCode::NoLeader,
                 };
                 let condition = observed.protocol.condition();
-                let reason =
-                    observed.divergence().map_or_else(|| condition.to_string(), |text| format!("{condition}; {text}"));
+                let reason = observed
+                    .divergence(cx)
+                    .map_or_else(|| condition.to_string(), |text| format!("{condition}; {text}"));
                 Health { mode, code, reason: reason.into() }
             }
             Some(Obstacle::OutdatedBallot(NodeId(node))) => {
@@ -237,7 +238,7 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
     {
         health.add(ReasonCode::PeerNotReady, &reason);
     }
-    if let Some(divergence) = observed.divergence() {
+    if let Some(divergence) = observed.divergence(cx) {
         health.code = ReasonCode::Diverged;
         health.reason = format!("{}; {divergence}", health.reason).into();
     }
@@ -277,10 +278,16 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
 
 impl Observed<'_> {
     /// Describes the group's divergence and its remedy.
-    fn divergence(&self) -> Option<String> {
+    fn divergence(&self, cx: &Context<'_>) -> Option<String> {
         let index = self.integrity.divergence()?.index;
         let members = Vec::from_iter(self.protocol.info().known_voters().iter().map(|node| node.0));
-        Some(format!("replicas have diverged at index={index}: {}", self.integrity.divergence_remedy(&members)))
+        let is_outdated = |peer: NodeId| cx.facts.may_run_0_1_8.get(&peer) == Some(&true);
+        let has_outdated_peer = self.protocol.info().peers(cx.config.node).any(is_outdated);
+        let upgrade = if has_outdated_peer { "; first upgrade every member that runs release 0.1.8" } else { "" };
+        Some(format!(
+            "replicas have diverged at index={index}: {}{upgrade}",
+            self.integrity.divergence_remedy(&members)
+        ))
     }
 
     fn leads(&self, node: NodeId) -> bool {

@@ -20,7 +20,6 @@
 
 use bequest_recovery::notes::{Doubt, Replacement, RestorePurpose};
 use bequest_recovery::planted;
-use bequest_recovery::record::SnapshotName;
 
 use super::notes::{Change, NotesView};
 use crate::replica::group::health::CAUSE_CHARS_MAX;
@@ -44,21 +43,6 @@ pub struct LocalState {
     pub has_restored: bool,
 }
 
-impl LocalState {
-    fn was_recovered(self) -> bool {
-        self.recovered > 0
-    }
-}
-
-/// What the replica must do because of the steps since it last asked.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Consequences {
-    /// The driver needs new facts: the notes, the safeguard or the need for the file have changed.
-    pub facts_changed: bool,
-    /// A report has begun, so a rebuild is due at once.
-    pub report_began: bool,
-}
-
 /// An application's report that has not yet put this node's snapshots in doubt, because the notes have not been read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum UnnotedReport {
@@ -67,15 +51,6 @@ enum UnnotedReport {
     OfLostState {
         cause: String,
     },
-}
-
-/// What was decided before a restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Restoring {
-    replacement: Replacement,
-    safeguard: Option<Safeguard>,
-    /// The snapshot is loaded, and the notes have been asked once more.
-    is_rechecked: bool,
 }
 
 /// What one replica knows against its own state.
@@ -91,21 +66,16 @@ pub struct CorruptionReports {
     /// The application has reported since the notes were last read. An acceptance in them may be older than that report.
     may_follow_acceptance: bool,
     /// The last restore that this replica has begun. It remains after that restore has ended.
-    restoring: Option<Restoring>,
-    consequences: Consequences,
+    restoring: Option<Replacement>,
+    has_new_report: bool,
 }
 
 impl CorruptionReports {
     /// Step 1, **report**: takes the application's report against the present state.
     pub fn receive(&mut self, notes: &mut NotesView, cause: &str) {
-        // An operator may have accepted the state before this report, so the notes are read again. A repetition gets
-        // no transaction before that read, or constant repetitions would keep all other requests from ZooKeeper.
+        // An operator may have accepted the state before this report, so the notes are read again.
         self.may_follow_acceptance = !planted!(AcceptanceOverrulesALaterReport);
-        if self.report.is_some() {
-            notes.refresh();
-        } else {
-            notes.sync();
-        }
+        notes.refresh();
         self.report_present_state(notes, cause);
     }
 
@@ -113,7 +83,7 @@ impl CorruptionReports {
     ///
     /// An empty state is not the reported one, but the snapshots of the reported one remain.
     pub fn find(&mut self, notes: &NotesView, state: LocalState, cause: &str) {
-        if state.was_recovered() {
+        if state.recovered > 0 {
             self.report_present_state(notes, cause);
         } else if !planted!(EmptyStartDropsTheReport) {
             self.has_had_report = true;
@@ -141,51 +111,46 @@ impl CorruptionReports {
     ///
     /// The leader publishes the snapshot only once the notes have [stored that](NotesView::has_unstored_origins), so
     /// that a later report finds it (I16).
-    pub fn snapshot_taken(&mut self, notes: &mut NotesView, term: u64, index: u64, newest: u64) {
+    pub fn snapshot_taken(notes: &mut NotesView, term: u64, index: u64, newest: u64) {
         // Overwriting corrupt notes would hide from the operator that a divergence may have been lost with them.
         if index > newest && !notes.are_corrupt() {
-            self.note(notes, Change::Authored { term, index, newest });
+            notes.change(Change::Authored { term, index, newest });
         }
     }
 
-    /// Step 5, **begin**: decides whether a restore may begin, and chooses the [copy](Self::safeguard) that precedes it.
+    /// Step 5, **begin**: decides whether a restore may begin. The [safeguard](Self::safeguard) precedes it.
     pub fn begin_restore(&mut self, notes: &mut NotesView, replacement: Replacement, members: &[NodeId]) -> Verdict {
         if !notes.get().may_replace(notes.own().0, replacement) {
             return Verdict::Abandon;
         }
-        let safeguard = self.choose_safeguard(notes, replacement, members);
-        self.restoring = Some(Restoring { replacement, safeguard, is_rechecked: false });
-        self.consequences.facts_changed = true;
+        self.restoring = Some(replacement);
         // The restore of a backup fills an empty state before the installation, so its doubt must be stored by then.
-        if replacement.applied > 0 || notes.get().snapshot_doubt(replacement.snapshot) == Doubt::NONE {
-            return Verdict::Proceed;
+        if replacement.applied == 0 && notes.get().snapshot_doubt(replacement.snapshot) != Doubt::NONE {
+            return self.may_install(notes, members);
         }
-        self.announce(notes, replacement, members);
-        once_stored(notes)
+        Verdict::Proceed
     }
 
     /// Step 6, **announce**: decides whether the state machine may install the snapshot that it has loaded.
     ///
     /// The notes must have the replacement before it happens, or a crash would leave the snapshot's state with the side
     /// and the doubt of the old one. A restore can take hours, and that write also shows what has changed meanwhile.
-    pub fn may_install(&mut self, notes: &mut NotesView, members: &[NodeId]) -> Verdict {
-        let Some(restoring) = &mut self.restoring else { return Verdict::Proceed };
-        let is_first_call = !std::mem::replace(&mut restoring.is_rechecked, true);
-        let replacement = restoring.replacement;
+    pub fn may_install(&self, notes: &mut NotesView, members: &[NodeId]) -> Verdict {
+        let Some(replacement) = self.restoring else { return Verdict::Proceed };
         if !notes.get().may_replace(notes.own().0, replacement) {
             return Verdict::Abandon;
         }
-        let will_write = self.announce(notes, replacement, members);
-        if is_first_call && !will_write {
-            notes.sync();
+        if !notes.are_corrupt() && !planted!(RestoreIsNotAnnounced) {
+            let members = members.iter().map(|node| node.0).collect();
+            notes.change(Change::Installing { replacement, members });
         }
-        if notes.are_synced() { once_stored(notes) } else { Verdict::Wait }
+        if notes.has_unstored_origins() { Verdict::Wait } else { Verdict::Proceed }
     }
 
     /// Step 7, **relieve**: gives the state the side and the doubt of the snapshot that has been installed.
     pub fn restored(&mut self, notes: &mut NotesView) {
-        let Some(Restoring { replacement, .. }) = self.restoring else { return };
-        self.note(notes, Change::Installed(replacement));
+        let Some(replacement) = self.restoring else { return };
+        notes.change(Change::Installed(replacement));
         if self.report.is_some() && noted_report(notes).is_none() {
             self.clear_report();
         }
@@ -217,9 +182,9 @@ impl CorruptionReports {
         self.defect.is_some() && self.report.is_none()
     }
 
-    /// Returns what the replica must do because of the steps since the last call.
-    pub fn take_consequences(&mut self) -> Consequences {
-        std::mem::take(&mut self.consequences)
+    /// Returns whether a report has begun since the last call.
+    pub fn take_new_report(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_report)
     }
 
     /// Why the state must be replaced, as the status says it.
@@ -237,8 +202,24 @@ impl CorruptionReports {
     }
 
     /// The copy of the state that must precede the restore.
-    pub fn safeguard(&self) -> Option<Safeguard> {
-        self.restoring?.safeguard
+    pub fn safeguard(&self, notes: &NotesView) -> Option<Safeguard> {
+        let Replacement { snapshot, applied, purpose } = self.restoring?;
+        // An operator who rebuilds a replica has decided against its state, which may be too corrupt to copy.
+        if applied == 0 || purpose == RestorePurpose::RequestedRebuild {
+            return None;
+        }
+        let may_be_right = self.defect.is_none() || purpose == RestorePurpose::CatchUp;
+        if let Some(divergence) = notes.divergence()
+            && may_be_right
+        {
+            return Some(Safeguard::Required(divergence.index));
+        }
+        if self.report.is_some() || notes.get().snapshot_doubt(snapshot) < own_doubt(notes) {
+            return Some(Safeguard::Discarded);
+        }
+        // The snapshot may stem from a reported state that an operator has accepted.
+        let reported_until = notes.get().reported_until();
+        (applied <= reported_until).then_some(Safeguard::Precaution(reported_until))
     }
 
     /// Whether a crash would lose a report or its consequences, if there were no file (I16).
@@ -256,33 +237,13 @@ impl CorruptionReports {
     ///
     /// That includes an empty state, because a replay of the log may give the side of a divergence that was not chosen.
     pub fn is_discarded(notes: &NotesView, state: LocalState) -> bool {
-        if !state.was_recovered() && planted!(EmptyStateReplaysADivergence) {
+        if state.recovered == 0 && planted!(EmptyStateReplaysADivergence) {
             return false;
         }
         let floor = notes.get().state_floor(notes.own().0);
         // Delivered entries cannot be taken back, and a snapshot must not precede them.
         let index = state.reached.max(state.delivered);
         !state.has_restored && index < floor && !planted!(DiscardedStateReturns)
-    }
-
-    /// Whether others can be rebuilt from the state of `node`.
-    pub(crate) fn is_source(notes: &NotesView, node: NodeId) -> bool {
-        notes.get().report(node.0).is_none()
-    }
-
-    /// Whether the state of `peer` should replace this replica's.
-    pub(crate) fn prevails(notes: &NotesView, peer: NodeId) -> bool {
-        notes.get().state_doubt(peer.0) < own_doubt(notes) && Self::is_source(notes, peer)
-    }
-
-    /// Has a leader replace those of the `stored` snapshots that have more doubt than its state.
-    pub(crate) fn review_snapshots(&mut self, notes: &mut NotesView, stored: impl Iterator<Item = SnapshotName>) {
-        let own = own_doubt(notes);
-        let worse = stored.filter(|snapshot| notes.get().snapshot_doubt(*snapshot) > own);
-        let Some(index) = worse.map(|snapshot| snapshot.index).max() else { return };
-        if index >= notes.get().snapshot_floor {
-            self.note(notes, Change::ReplaceSnapshotsBelow(index + 1));
-        }
     }
 
     /// Names the copy that a state in memory needs at a graceful stop, while the next start may not recover an equal one.
@@ -313,7 +274,7 @@ impl CorruptionReports {
         ));
         self.report = Some(cause);
         self.has_had_report = true;
-        self.consequences = Consequences { facts_changed: true, report_began: true };
+        self.has_new_report = true;
     }
 
     /// Puts this node's snapshots in doubt, whatever becomes of the report itself. Returns the cause if the state is lost.
@@ -322,15 +283,14 @@ impl CorruptionReports {
             return None;
         }
         let report = self.unnoted.take()?;
-        self.consequences.facts_changed = true;
         match report {
             UnnotedReport::OfPresentState => {
-                self.note(notes, Change::SnapshotsReported { until: 0 });
+                notes.change(Change::SnapshotsReported { until: 0 });
                 None
             }
             UnnotedReport::OfLostState { cause } => {
                 // Only the local log still shows how far that state got.
-                self.note(notes, Change::SnapshotsReported { until: state.log_end });
+                notes.change(Change::SnapshotsReported { until: state.log_end });
                 Some(cause)
             }
         }
@@ -341,10 +301,10 @@ impl CorruptionReports {
         let is_accepted = notes.get().is_accepted(notes.own().0);
         if is_accepted && self.may_follow_acceptance {
             // Only the accepted report leaves the notes. The later one then takes its place.
-            self.note(notes, Change::ReportEnded { index: state.applied });
+            notes.change(Change::ReportEnded { index: state.applied });
         } else if is_accepted {
             self.end_report(notes, state);
-        } else if notes.are_fresh() && notes.are_synced() {
+        } else if notes.are_fresh() && notes.are_stored() {
             self.may_follow_acceptance = false;
         }
     }
@@ -356,11 +316,11 @@ impl CorruptionReports {
             if !notes.are_known() || noted.is_some() {
                 return None;
             }
-            self.note(notes, Change::Reported { cause: cause.clone(), index: state.applied });
+            notes.change(Change::Reported { cause: cause.clone(), index: state.applied });
             return Some(cause);
         }
         let cause = noted?;
-        let has_started_empty = !state.was_recovered() && self.restoring.is_none();
+        let has_started_empty = state.recovered == 0 && self.restoring.is_none();
         if has_started_empty {
             self.end_report(notes, state);
             return None;
@@ -372,54 +332,13 @@ impl CorruptionReports {
     /// Ends the report here and in the notes.
     fn end_report(&mut self, notes: &mut NotesView, state: LocalState) {
         self.clear_report();
-        self.note(notes, Change::ReportEnded { index: state.applied });
+        notes.change(Change::ReportEnded { index: state.applied });
     }
 
     fn clear_report(&mut self) {
         self.has_had_report = true;
         self.report = None;
         self.defect = None;
-    }
-
-    /// Adds the replacement to the notes. Returns whether that changes them.
-    fn announce(&mut self, notes: &mut NotesView, replacement: Replacement, members: &[NodeId]) -> bool {
-        if notes.are_corrupt() || planted!(RestoreIsNotAnnounced) {
-            return false;
-        }
-        let members = members.iter().map(|node| node.0).collect();
-        let is_changed = notes.change(Change::Installing { replacement, members });
-        self.consequences.facts_changed |= is_changed;
-        is_changed
-    }
-
-    /// The copy that must precede a restore.
-    fn choose_safeguard(&self, notes: &NotesView, replacement: Replacement, members: &[NodeId]) -> Option<Safeguard> {
-        // An operator who rebuilds a replica has decided against its state, which may be too corrupt to copy.
-        if replacement.applied == 0 || replacement.purpose == RestorePurpose::RequestedRebuild {
-            return None;
-        }
-        let may_be_right = self.defect.is_none() || replacement.purpose == RestorePurpose::CatchUp;
-        if let Some(divergence) = notes.divergence()
-            && may_be_right
-        {
-            return Some(Safeguard::Required(divergence.index));
-        }
-        if self.report.is_some() || notes.get().snapshot_doubt(replacement.snapshot) < own_doubt(notes) {
-            return Some(Safeguard::Discarded);
-        }
-        // The snapshot may stem from a reported state that an operator has accepted.
-        let reported_until = notes.get().reported_until();
-        let has_reported_peer = members.iter().any(|node| *node != notes.own() && !Self::is_source(notes, *node));
-        if replacement.applied <= reported_until || has_reported_peer {
-            return Some(Safeguard::Precaution(reported_until));
-        }
-        None
-    }
-
-    fn note(&mut self, notes: &mut NotesView, change: Change) {
-        if notes.change(change) {
-            self.consequences.facts_changed = true;
-        }
     }
 }
 
@@ -430,10 +349,6 @@ fn own_doubt(notes: &NotesView) -> Doubt {
 /// The cause of the report that the notes have against this replica's state.
 fn noted_report(notes: &NotesView) -> Option<String> {
     notes.get().report(notes.own().0).map(str::to_owned)
-}
-
-fn once_stored(notes: &NotesView) -> Verdict {
-    if notes.has_unstored_origins() { Verdict::Wait } else { Verdict::Proceed }
 }
 
 fn printable(cause: &str) -> String {

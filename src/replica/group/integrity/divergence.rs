@@ -23,7 +23,7 @@ pub struct Leadership<'a> {
     pub members: &'a [NodeId],
 }
 
-/// What one replica knows about who has led, and with which state. Each step returns whether it has changed the notes.
+/// What one replica knows about who has led, and with which state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SideTracker {
     /// The state from before the join has been compared with the notes.
@@ -51,62 +51,59 @@ impl SideTracker {
     }
 
     /// Records that this replica and `peer` have applied the entry at `index` with different results.
-    pub fn found(notes: &mut NotesView, peer: NodeId, index: u64, of_state: bool) -> bool {
-        notes.change(Change::Diverged { peer, mismatch: Mismatch { index, of_state } })
+    pub fn found(notes: &mut NotesView, peer: NodeId, index: u64, of_state: bool) {
+        notes.change(Change::Diverged { peer, mismatch: Mismatch { index, of_state } });
     }
 
     /// Records that an operator rebuilds this replica from `source`, which may choose the state of that node.
-    pub fn rebuild_requested(notes: &mut NotesView, source: NodeId) -> bool {
-        notes.change(Change::Rebuilding { source })
+    pub fn rebuild_requested(notes: &mut NotesView, source: NodeId) {
+        notes.change(Change::Rebuilding { source });
     }
 
     /// Makes the notes agree with what this replica knows. It follows every step, and every response about the notes.
     ///
     /// `sealed` is the node and the term of the ballot, even if that is vacant.
-    pub fn reconcile(&mut self, notes: &mut NotesView, state: LocalState, sealed: Option<(NodeId, u64)>) -> bool {
-        if !notes.are_known() {
-            return false;
-        }
-        let is_start = !std::mem::replace(&mut self.has_checked_start, true);
+    pub fn reconcile(&mut self, notes: &mut NotesView, state: LocalState, sealed: Option<(NodeId, u64)>) {
+        let is_start = !std::mem::replace(&mut self.has_checked_start, notes.are_known());
         if notes.get().divergence().is_none() {
-            return false;
+            return;
         }
-        let names_leader = self.name_leader(notes, sealed);
+        self.name_leader(notes, sealed);
         let is_in_question = if is_start { !planted!(DivergenceEndsDuringAReplay) } else { self.is_mistaken(notes) };
-        let loses_state = is_in_question && !continues_state(notes, state) && notes.change(Change::StateLost);
-        names_leader || loses_state
+        if is_in_question && !continues_state(notes, state) {
+            notes.change(Change::StateLost);
+        }
     }
 
     /// A leader names the snapshots of its side. Once that is chosen, it replaces the others and ends the divergence.
-    pub fn lead(notes: &mut NotesView, leadership: Leadership<'_>) -> bool {
-        let Leadership { fence, first_index, oldest_snapshot, members } = leadership;
-        let Some(side) = notes.get().side() else { return false };
+    pub fn lead(notes: &mut NotesView, Leadership { fence, first_index, oldest_snapshot, members }: Leadership<'_>) {
+        let Some(side) = notes.get().side() else { return };
         // No former member has applied an entry of this term, so the floor discards its state too.
         let floor = side.baseline.max(first_index).max(notes.get().last_difference());
+        let is_chosen = side.is_chosen && notes.may_answer();
         if side.baseline == 0 {
-            return notes.change(Change::Baseline { index: floor, fence });
+            notes.change(Change::Baseline { index: floor, fence });
+        } else if is_chosen && oldest_snapshot < floor && !planted!(DivergenceIgnoresSnapshots) {
+            notes.change(Change::ReplaceSnapshotsBelow(floor));
+        } else if is_chosen {
+            let members = members.iter().map(|node| node.0).collect();
+            notes.change(Change::Resolve { members, floor, fence });
         }
-        if !side.is_chosen || !notes.may_answer() {
-            return false;
-        }
-        if oldest_snapshot < floor && !planted!(DivergenceIgnoresSnapshots) {
-            return notes.change(Change::ReplaceSnapshotsBelow(floor));
-        }
-        let members = members.iter().map(|node| node.0).collect();
-        notes.change(Change::Resolve { members, floor, fence })
     }
 
     /// Gives the side to the latest leader.
     ///
     /// A peer may have answered under its ballot without this replica's knowledge, so a new side takes the ballot's word.
     /// An existing side does not, because a node can seal and then learn that it may not lead.
-    fn name_leader(&self, notes: &mut NotesView, sealed: Option<(NodeId, u64)>) -> bool {
+    fn name_leader(&self, notes: &mut NotesView, sealed: Option<(NodeId, u64)>) {
         let is_plausible = |(node, _): &(NodeId, u64)| notes.get().side().is_none() && !notes.get().is_replaced(node.0);
         let leader = match sealed.filter(is_plausible) {
             Some(peer @ (node, _)) if node != notes.own() => Some(peer),
             own => self.last_leader.or(own),
         };
-        leader.is_some_and(|(node, term)| notes.change(Change::Led { node, term }))
+        if let Some((node, term)) = leader {
+            notes.change(Change::Led { node, term });
+        }
     }
 
     /// Whether the side names this node for a term in which it did not hold the ballot with its present state. A peer

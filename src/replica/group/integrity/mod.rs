@@ -35,12 +35,12 @@ mod upkeep;
 mod verifier;
 
 use bequest_recovery::backup::Marks;
-use bequest_recovery::notes::Doubt;
+use bequest_recovery::notes::{Difference, Doubt};
 use bequest_recovery::record::SnapshotName;
 
 use super::protocol::state::Protocol;
 use crate::error::{GroupError, RebuildError};
-use crate::replica::context::{Context, Refresh};
+use crate::replica::context::Context;
 use crate::replica::status::{Divergence, Unready};
 use crate::replica::{NodeId, Safeguard, SafekeepingFacts};
 // The roles, for `protocol/transitions.rs`.
@@ -50,7 +50,7 @@ pub(super) use {
 };
 // The parts of a leader's snapshots.
 pub(super) use comparison::{Comparison, Mismatch, Window};
-pub use corruption::{Consequences, CorruptionReports, LocalState};
+pub use corruption::{CorruptionReports, LocalState};
 pub use divergence::{Leadership, SideTracker};
 use notes::Change;
 pub use notes::{NotesRequest, NotesView};
@@ -73,6 +73,8 @@ pub(crate) struct Integrity {
     corruption: CorruptionReports,
     /// What this replica knows about the side that serves during a divergence (I11, I26).
     side: SideTracker,
+    /// The last differing entry behind which this replica has had its state flushed.
+    flushed_difference: u64,
     /// The replica is stopping, and has added the cause to the notes.
     has_failed: bool,
     /// The stored data that this replica could not read, for its report to the leader.
@@ -93,19 +95,13 @@ impl Integrity {
             notes: NotesView::new(node),
             corruption: CorruptionReports::default(),
             side: SideTracker::default(),
+            flushed_difference: 0,
             has_failed: false,
             findings: Findings::default(),
             refused_chunk: None,
             repair_wait: None,
             peer_findings: ReportReader::default(),
             rebuild: Rebuild::default(),
-        }
-    }
-
-    /// Makes a change to the notes, which is stored in the background.
-    fn note(&mut self, protocol: &Protocol, cx: &mut Context<'_>, change: Change) {
-        if self.notes.change(change) {
-            cx.refresh(protocol.info().number(), Refresh::Status);
         }
     }
 
@@ -140,8 +136,8 @@ impl Integrity {
         self.notes.get().snapshot_floor
     }
 
-    pub(crate) fn raise_snapshot_floor(&mut self, protocol: &Protocol, cx: &mut Context<'_>, index: u64) {
-        self.note(protocol, cx, Change::ReplaceSnapshotsBelow(index));
+    pub(crate) fn raise_snapshot_floor(&mut self, index: u64) {
+        self.notes.change(Change::ReplaceSnapshotsBelow(index));
     }
 
     /// Whether nothing in the notes could make a restore prefer another snapshot.
@@ -172,7 +168,7 @@ impl Integrity {
 
     /// The copy of the state that must precede the restore that [`Self::may_restore`] has allowed.
     pub(crate) fn safeguard(&self) -> Option<Safeguard> {
-        self.corruption.safeguard()
+        self.corruption.safeguard(&self.notes)
     }
 
     pub(crate) fn is_rebuilding(&self) -> bool {
@@ -213,9 +209,9 @@ impl Integrity {
         self.notes.divergence()
     }
 
-    /// This replica's difference from a peer, if the notes have one.
-    pub(crate) fn divergence_from(&self, peer: NodeId) -> Option<Mismatch> {
-        self.notes.mismatch_with(peer)
+    /// This replica's first difference from a peer, if the notes have one.
+    pub(crate) fn divergence_from(&self, peer: NodeId) -> Option<&Difference> {
+        self.notes.get().divergences.iter().find(|known| known.peer_of(self.notes.own().0) == Some(peer.0))
     }
 
     /// What an operator must do next to end the divergence.
@@ -223,9 +219,9 @@ impl Integrity {
         self.notes.get().next_step(members)
     }
 
-    /// What the notes hold against a member as a standby.
+    /// Why a member is not ready, if its state is not of the side that serves.
     pub(crate) fn distrust(&self, node: NodeId) -> Option<Unready> {
-        self.notes.distrust(node)
+        (!self.notes.get().may_lead(node.0)).then_some(Unready::Diverged)
     }
 
     /// Why this replica's state is known to be corrupt.

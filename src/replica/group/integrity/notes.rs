@@ -10,7 +10,7 @@ use bequest_recovery::planted;
 
 use super::comparison::Mismatch;
 use crate::replica::NodeId;
-use crate::replica::status::{Divergence, Unready};
+use crate::replica::status::Divergence;
 use crate::state_machine::version::FIRST_VERSION;
 
 /// A change that a replica makes to the notes.
@@ -87,19 +87,9 @@ impl Change {
     }
 }
 
-/// The progress of a read that follows a transaction, because the server may lag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum SyncStep {
-    Due,
-    Sent,
-    Reading,
-}
-
 /// A request to ZooKeeper about the notes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum NotesRequest {
-    /// An empty transaction, after which the server no longer lags.
-    Sync,
     /// A read of the znode.
     Read,
     /// A compare-and-set of [`NotesView::get`] against [`NotesView::version`], behind [`NotesView::fence`].
@@ -110,6 +100,8 @@ pub enum NotesRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct NotesView {
     own: NodeId,
+    /// The node that holds the ballot.
+    pub(super) holder: Option<NodeId>,
     /// The stored notes, with the unstored changes applied.
     view: Notes,
     stored: Notes,
@@ -118,7 +110,8 @@ pub struct NotesView {
     version: Option<i32>,
     has_read: bool,
     needs_read: bool,
-    sync: Option<SyncStep>,
+    /// The view or its storage has changed since [`Self::take_news`].
+    has_news: bool,
     /// The last request was a read, so a write may go next, however often polls ask for another read.
     has_just_read: bool,
     /// A peer has reported a newer version since the last read.
@@ -134,13 +127,14 @@ impl NotesView {
     pub fn new(own: NodeId) -> Self {
         Self {
             own,
+            holder: None,
             view: Notes::default(),
             stored: Notes::default(),
             unstored: Vec::new(),
             version: None,
             has_read: false,
             needs_read: false,
-            sync: None,
+            has_news: false,
             has_just_read: false,
             is_outdated: false,
             is_corrupt: false,
@@ -200,9 +194,10 @@ impl NotesView {
         self.view.may_lead(self.own.0) && self.stored.may_lead(self.own.0)
     }
 
-    /// Whether this replica may answer calls from its state.
+    /// Whether this replica may answer calls from its state. A leader outside the side answers from its own until it has
+    /// read the notes, or for good if it runs release 0.1.8.
     pub fn may_answer(&self) -> bool {
-        self.view.serves(self.own.0) && self.may_lead()
+        self.view.serves(self.own.0) && self.holder.is_none_or(|node| self.view.may_lead(node.0))
     }
 
     /// The group's divergence. It counts from when it is found until its end is stored.
@@ -223,43 +218,25 @@ impl NotesView {
         self.has_read.then_some(marks)
     }
 
-    /// Why `node` is not ready, if its state is not of the side that serves.
-    pub(crate) fn distrust(&self, node: NodeId) -> Option<Unready> {
-        (!self.view.may_lead(node.0)).then_some(Unready::Diverged)
-    }
-
-    /// The first difference between this replica and a peer.
-    pub(crate) fn mismatch_with(&self, peer: NodeId) -> Option<Mismatch> {
-        let known = self.view.divergences.iter().find(|known| known.peer_of(self.own.0) == Some(peer.0))?;
-        Some(Mismatch { index: known.index, of_state: known.of_state })
-    }
-
-    /// Applies a change to the view, and keeps it until it is stored. Returns whether it has altered the view.
-    pub(crate) fn change(&mut self, change: Change) -> bool {
+    /// Applies a change to the view, and keeps it until it is stored.
+    pub(crate) fn change(&mut self, change: Change) {
         let before = self.view.clone();
         change.apply(self.own, &mut self.view);
-        let is_altered = self.view != before;
-        if is_altered {
+        if self.view != before {
             self.unstored.push(change);
+            self.has_news = true;
         }
-        is_altered
+    }
+
+    /// Returns whether the notes have changed since the last call, or the pending changes have been stored.
+    pub fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_news)
     }
 
     /// Has the notes read again.
     pub fn refresh(&mut self) {
         self.needs_read = true;
         self.is_paused = false;
-    }
-
-    /// Like [`refresh`](Self::refresh), but the read sees every change that ZooKeeper has acknowledged by now.
-    pub(crate) fn sync(&mut self) {
-        self.sync = Some(SyncStep::Due);
-        self.is_paused = false;
-    }
-
-    /// Whether the last [`sync`](Self::sync) has completed.
-    pub(crate) fn are_synced(&self) -> bool {
-        self.sync.is_none()
     }
 
     /// Records that a peer has seen a newer version.
@@ -280,10 +257,7 @@ impl NotesView {
         let can_write = self.has_read && !self.are_stored() && !planted!(NotesStayInMemory);
         let write_is_next = self.has_just_read && can_write;
         self.has_just_read = false;
-        let request = if self.sync == Some(SyncStep::Due) {
-            self.sync = Some(SyncStep::Sent);
-            NotesRequest::Sync
-        } else if self.needs_read && !write_is_next {
+        let request = if self.needs_read && !write_is_next {
             self.needs_read = false;
             NotesRequest::Read
         } else if can_write {
@@ -295,9 +269,8 @@ impl NotesView {
         Some(request)
     }
 
-    /// Takes the result of a read. `stored` is `None` if the znode is corrupt. Returns whether the notes have changed,
-    /// or the last pending change has turned out to be stored.
-    pub fn read_ended(&mut self, version: Option<i32>, stored: Option<Notes>) -> bool {
+    /// Takes the result of a read. `stored` is `None` if the znode is corrupt.
+    pub fn read_ended(&mut self, version: Option<i32>, stored: Option<Notes>) {
         let is_first_read = !self.has_read;
         self.in_flight = false;
         self.has_read = true;
@@ -305,9 +278,7 @@ impl NotesView {
         self.is_outdated = false;
         self.is_corrupt = stored.is_none();
         self.version = version;
-        if self.sync == Some(SyncStep::Reading) {
-            self.sync = None;
-        }
+        self.has_news |= is_first_read;
         if let Some(stored) = stored {
             return self.merge(stored);
         }
@@ -316,7 +287,6 @@ impl NotesView {
         if is_first_read {
             self.view.version_hold = Some(FIRST_VERSION);
         }
-        false
     }
 
     /// Takes the end of a write that has succeeded, or has lost against another. The next read shows which.
@@ -327,29 +297,14 @@ impl NotesView {
         self.unstored.retain(|change| change.fence().is_none());
     }
 
-    /// Takes the success of the transaction that precedes a synced read.
-    pub fn sync_ended(&mut self) {
-        self.in_flight = false;
-        self.needs_read = true;
-        // A sync that was requested meanwhile is still due, because it needs a transaction of its own.
-        if self.sync == Some(SyncStep::Sent) {
-            self.sync = Some(SyncStep::Reading);
-        }
-    }
-
-    pub(super) fn sync_failed(&mut self) {
-        self.sync = Some(SyncStep::Due);
-        self.request_failed();
-    }
-
     /// Takes a refusal or an unknown outcome. The next request waits for a poll, unless one has come meanwhile.
     pub(super) fn request_failed(&mut self) {
         self.in_flight = false;
         self.is_paused = !self.needs_read;
     }
 
-    /// Applies the pending changes to newly read notes. Returns what [`read_ended`](Self::read_ended) returns.
-    fn merge(&mut self, stored: Notes) -> bool {
+    /// Applies the pending changes to newly read notes.
+    fn merge(&mut self, stored: Notes) {
         let before = std::mem::replace(&mut self.view, stored.clone());
         // Each change is idempotent, but a sequence need not be: a later change can undo the condition of an earlier one.
         if stored != before {
@@ -361,9 +316,8 @@ impl NotesView {
         if completes_changes {
             self.unstored.clear();
         }
-        let has_news = completes_changes || self.view != before || self.stored != stored;
+        self.has_news |= completes_changes || self.view != before || self.stored != stored;
         self.stored = stored;
-        has_news
     }
 }
 
@@ -394,8 +348,9 @@ mod tests {
             for second in &changes {
                 let mut view = NotesView::new(NodeId(2));
                 view.read_ended(Some(0), Some(diverged.clone()));
-                let altered = [first, second].map(|change| view.change(change.clone()));
-                if altered == [false; 2] {
+                view.change(first.clone());
+                view.change(second.clone());
+                if view.are_stored() {
                     continue;
                 }
                 assert_eq!(view.next_request(), Some(NotesRequest::Write));

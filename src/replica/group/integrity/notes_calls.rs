@@ -5,7 +5,6 @@ use bequest_recovery::notes::Notes;
 
 use super::Integrity;
 use super::notes::NotesRequest;
-use crate::replica::context::Refresh;
 use crate::replica::context::{Context, NotesCall};
 use crate::replica::group::health::Health;
 use crate::replica::group::protocol::state::Protocol;
@@ -52,8 +51,6 @@ impl Integrity {
         let Some(request) = notes.next_request() else { return };
         let path = info.paths().notes();
         match request {
-            // Like every transaction, this one gets a check of the group's anchor.
-            NotesRequest::Sync => info.call_notes(cx, NotesCall::Sync, Request::Multi(Vec::new())),
             NotesRequest::Read => info.call_notes(cx, NotesCall::Read, Request::Get { path, watch: false }),
             NotesRequest::Write => {
                 let data = notes.get().encode_for(info.uuid());
@@ -67,14 +64,7 @@ impl Integrity {
         }
     }
 
-    pub(crate) fn notes_outcome(
-        &mut self,
-        protocol: &Protocol,
-        health: &Health,
-        cx: &mut Context<'_>,
-        call: NotesCall,
-        outcome: Outcome,
-    ) {
+    pub(crate) fn notes_outcome(&mut self, protocol: &Protocol, health: &Health, call: NotesCall, outcome: Outcome) {
         let notes = &mut self.notes;
         let info = protocol.info();
         match (call, outcome) {
@@ -84,19 +74,15 @@ impl Integrity {
                     Some((bytes, _)) => Notes::decode_for(&bytes, info.uuid()).ok(),
                     None => Some(Notes::default()),
                 };
-                if notes.read_ended(version, stored) {
-                    cx.refresh(info.number(), Refresh::Status);
-                }
+                notes.read_ended(version, stored);
             }
             (
                 NotesCall::Write,
                 Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion | Reason::NodeExists, .. }),
             ) => notes.write_ended(),
-            (NotesCall::Sync, Outcome::Ok(_)) => notes.sync_ended(),
-            (NotesCall::Sync, _) => notes.sync_failed(),
             _ => notes.request_failed(),
         }
-        self.note_report(protocol, health, cx);
-        self.track_side(protocol, cx);
+        self.note_report(protocol, health);
+        self.track_side(protocol);
     }
 }

@@ -5,7 +5,6 @@ use std::ops::ControlFlow::Break;
 use bequest_recovery::notes::RestorePurpose;
 
 use super::divergence::SideTracker;
-use super::upkeep::refresh_if;
 use crate::error::RebuildError;
 use crate::replica::context::Context;
 use crate::replica::group::protocol::role::{RoleEvent, RoleState, STAY, Step, Transition};
@@ -27,8 +26,7 @@ pub(crate) fn rebuild_on_request(
             return STAY;
         }
     };
-    let chooses = SideTracker::rebuild_requested(&mut shared.integrity.notes, source);
-    refresh_if(chooses, &shared.protocol, cx);
+    SideTracker::rebuild_requested(&mut shared.integrity.notes, source);
     shared.integrity.rebuild.begin(cx, RestorePurpose::RequestedRebuild, Some(token));
     if role.leads() {
         return role.handle(shared, cx, RoleEvent::TransferTo(source));

@@ -15,6 +15,7 @@ use bequest_recovery::planted;
 
 use super::Integrity;
 use super::notes::Change;
+use super::trust::local_state;
 use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::group::health::{CAUSE_CHARS_MAX, Health};
@@ -22,13 +23,7 @@ use crate::replica::group::protocol::state::Protocol;
 
 impl Integrity {
     /// Notes why the replica stops. Returns whether there is something to store.
-    pub(crate) fn note_stop(
-        &mut self,
-        protocol: &Protocol,
-        health: &Health,
-        cx: &mut Context<'_>,
-        error: &GroupError,
-    ) -> bool {
+    pub(crate) fn note_stop(&mut self, protocol: &Protocol, health: &Health, error: &GroupError) -> bool {
         let is_local = protocol.apply().has_failed() || matches!(error, GroupError::Failed { .. });
         // The other errors are about the group's identity or members, so its notes may not be this node's to change.
         let is_noted = is_local
@@ -44,62 +39,67 @@ impl Integrity {
         }
         self.has_failed = true;
         if is_local {
-            self.replace_own_snapshots(protocol, health, cx);
+            self.replace_own_snapshots(health);
         }
         // A first failure on its own state is more likely a full disk, which needs no check. Nor does a state that
         // this process has built from the log alone.
-        let fails_again = self.failure(cx).is_some() && protocol.apply().recovered() > 0;
+        let fails_again = self.failure().is_some() && protocol.apply().recovered() > 0;
         let is_suspect = is_local && (protocol.apply().last_restored().index > 0 || fails_again);
-        self.note_failure(protocol, cx, &error.to_string(), is_suspect);
+        self.note_failure(&error.to_string(), is_suspect);
         true
     }
 
     /// Has this replica's snapshots replaced, because whatever is wrong with its state may also be in them.
-    fn replace_own_snapshots(&mut self, protocol: &Protocol, health: &Health, cx: &mut Context<'_>) {
+    fn replace_own_snapshots(&mut self, health: &Health) {
         if self.notes.divergence().is_some() {
             return;
         }
         if let Some(taken) = health.last_snapshot_taken() {
-            self.note(protocol, cx, Change::ReplaceSnapshotsBelow(taken + 1));
+            self.notes.change(Change::ReplaceSnapshotsBelow(taken + 1));
         }
     }
 
     /// Keeps the application's report in the notes. The report also counts as a failure, so that a start asks for a fresh snapshot.
-    pub(super) fn note_report(&mut self, protocol: &Protocol, health: &Health, cx: &mut Context<'_>) {
-        if let Some(cause) = self.reconcile(protocol, cx) {
-            self.note_failure(protocol, cx, &format!("the state is corrupt: {cause}"), true);
-            self.replace_own_snapshots(protocol, health, cx);
+    pub(super) fn note_report(&mut self, protocol: &Protocol, health: &Health) {
+        let cause = self.corruption.reconcile(&mut self.notes, local_state(protocol));
+        if self.corruption.take_new_report() {
+            self.rebuild.reset_retries();
+            self.rebuild.add_evidence(RestorePurpose::AutomaticRebuild);
+        }
+        if let Some(cause) = cause {
+            self.note_failure(&format!("the state is corrupt: {cause}"), true);
+            self.replace_own_snapshots(health);
         }
     }
 
     /// Records that a copy of the state has failed the state machine's check.
-    pub(crate) fn state_is_corrupt(&mut self, protocol: &Protocol, cx: &mut Context<'_>, cause: &str) {
+    pub(crate) fn state_is_corrupt(&mut self, cause: &str) {
         let cause = format!("the state is corrupt: {cause:.CAUSE_CHARS_MAX$}");
-        self.note_failure(protocol, cx, &cause, true);
+        self.note_failure(&cause, true);
         self.corruption.verification_failed(format!("{cause}; it is rebuilt once another node can lead"));
         self.rebuild.add_evidence(RestorePurpose::Repair);
     }
 
-    fn note_failure(&mut self, protocol: &Protocol, cx: &mut Context<'_>, cause: &str, is_suspect: bool) {
-        let mut noted = self.failure(cx).cloned().unwrap_or_default();
+    fn note_failure(&mut self, cause: &str, is_suspect: bool) {
+        let mut noted = self.failure().cloned().unwrap_or_default();
         noted.cause = cause.replace(char::is_control, " ").chars().take(CAUSE_CHARS_MAX).collect();
         noted.is_suspect = is_suspect;
         noted.rebuild_term = noted.rebuild_term.max(self.rebuild.automatic_term());
-        self.note(protocol, cx, Change::Failed(noted));
+        self.notes.change(Change::Failed(noted));
     }
 
-    fn failure(&self, cx: &Context<'_>) -> Option<&Failure> {
-        self.notes.get().failures.get(&cx.config.node.0)
+    fn failure(&self) -> Option<&Failure> {
+        self.notes.get().failures.get(&self.notes.own().0)
     }
 
     /// Whether this replica's last failure may have been caused by its state.
-    pub(crate) fn is_suspect(&self, cx: &Context<'_>) -> bool {
-        self.failure(cx).is_some_and(|failure| failure.is_suspect)
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.failure().is_some_and(|failure| failure.is_suspect)
     }
 
     /// Whether a starting replica may seal before it has read the WAL. One that has already failed to recover may not.
-    pub(crate) fn may_go_first(&self, cx: &Context<'_>) -> bool {
-        self.repair_wait.is_none() && !self.is_suspect(cx)
+    pub(crate) fn may_go_first(&self) -> bool {
+        self.repair_wait.is_none() && !self.is_suspect()
     }
 
     /// Whether this replica may begin a rebuild without an operator now.
@@ -112,7 +112,7 @@ impl Integrity {
     /// crash loop does not cause one snapshot after another.
     pub(crate) fn begin_rebuild_once(&mut self, protocol: &Protocol, cx: &Context<'_>) -> bool {
         let term = protocol.ballot().current().term;
-        let tried = self.failure(cx).map_or(0, |failure| failure.rebuild_term).max(self.rebuild.automatic_term());
+        let tried = self.failure().map_or(0, |failure| failure.rebuild_term).max(self.rebuild.automatic_term());
         let leader = protocol.ballot().other_leader(cx);
         let has_source = leader.is_some() && !self.leader_is_reported(protocol, cx);
         let begins = self.may_rebuild_itself() && tried < term && has_source;

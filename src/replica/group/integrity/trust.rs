@@ -1,10 +1,10 @@
-//! Connects the rules of `corruption.rs` to a replica: passes them its state, and carries out their consequences.
+//! Connects the rules of `corruption.rs` to a replica: passes them its state.
 //!
 //! This file also decides who leads while states are in doubt (I18), because that depends on the peers' readiness. A
 //! leader yields to a state with less doubt, a follower is rebuilt from it, and its snapshots replace the stored ones.
 //! During a divergence that holds only within the side that serves, and no state is discarded until an operator chooses.
 
-use bequest_recovery::notes::{Replacement, RestorePurpose};
+use bequest_recovery::notes::Replacement;
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 
@@ -14,7 +14,6 @@ use super::notes::Change;
 use crate::error::GroupError;
 use crate::replica::NodeId;
 use crate::replica::context::Context;
-use crate::replica::context::Refresh;
 use crate::replica::group::health::Health;
 use crate::replica::group::protocol::catch_up::Verdict;
 use crate::replica::group::protocol::state::Protocol;
@@ -33,39 +32,16 @@ pub(super) fn local_state(protocol: &Protocol) -> LocalState {
 }
 
 impl Integrity {
-    /// Every step of [`CorruptionReports`] is followed by this call.
-    fn carry_out_consequences(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
-        let consequences = self.corruption.take_consequences();
-        if consequences.facts_changed {
-            cx.refresh(protocol.info().number(), Refresh::Status);
-        }
-        if consequences.report_began {
-            self.rebuild.reset_retries();
-            self.rebuild.add_evidence(RestorePurpose::AutomaticRebuild);
-        }
-    }
-
     /// Takes the application's report against the present state.
-    pub(crate) fn report_received(&mut self, protocol: &Protocol, health: &Health, cx: &mut Context<'_>, cause: &str) {
+    pub(crate) fn report_received(&mut self, protocol: &Protocol, health: &Health, cause: &str) {
         self.corruption.receive(&mut self.notes, cause);
-        self.carry_out_consequences(protocol, cx);
-        self.note_report(protocol, health, cx);
+        self.note_report(protocol, health);
     }
 
     /// Takes a report from before the join.
-    pub(crate) fn report_found(&mut self, protocol: &Protocol, health: &Health, cx: &mut Context<'_>, cause: &str) {
-        let state = local_state(protocol);
-        self.corruption.find(&self.notes, state, cause);
-        self.carry_out_consequences(protocol, cx);
-        self.note_report(protocol, health, cx);
-    }
-
-    /// Makes the replica and the notes agree. Returns the cause if the report was new to either.
-    pub(super) fn reconcile(&mut self, protocol: &Protocol, cx: &mut Context<'_>) -> Option<String> {
-        let state = local_state(protocol);
-        let cause = self.corruption.reconcile(&mut self.notes, state);
-        self.carry_out_consequences(protocol, cx);
-        cause
+    pub(crate) fn report_found(&mut self, protocol: &Protocol, health: &Health, cause: &str) {
+        self.corruption.find(&self.notes, local_state(protocol), cause);
+        self.note_report(protocol, health);
     }
 
     /// Records that a copy of the state has passed verification, or that the state was replaced.
@@ -81,27 +57,17 @@ impl Integrity {
     }
 
     /// The leader of `term` has taken a snapshot at `index`. It may publish that once the notes have its author.
-    pub(crate) fn snapshot_taken(
-        &mut self,
-        protocol: &Protocol,
-        cx: &mut Context<'_>,
-        term: u64,
-        index: u64,
-        newest: u64,
-    ) {
-        self.corruption.snapshot_taken(&mut self.notes, term, index, newest);
-        self.carry_out_consequences(protocol, cx);
+    pub(crate) fn snapshot_taken(&mut self, term: u64, index: u64, newest: u64) {
+        CorruptionReports::snapshot_taken(&mut self.notes, term, index, newest);
     }
 
     /// A leader has the stored snapshots replaced that have more doubt than its state.
-    pub(crate) fn review_snapshots(
-        &mut self,
-        protocol: &Protocol,
-        cx: &mut Context<'_>,
-        stored: impl Iterator<Item = SnapshotName>,
-    ) {
-        self.corruption.review_snapshots(&mut self.notes, stored);
-        self.carry_out_consequences(protocol, cx);
+    pub(crate) fn review_snapshots(&mut self, stored: impl Iterator<Item = SnapshotName>) {
+        let own = self.state_doubt(self.notes.own());
+        let worse = stored.filter(|snapshot| self.snapshot_doubt(*snapshot) > own).map(|snapshot| snapshot.index);
+        if let Some(index) = worse.max().filter(|index| *index >= self.snapshot_floor()) {
+            self.raise_snapshot_floor(index + 1);
+        }
     }
 
     /// Returns whether a restore of `snapshot` may begin now. A rebuild that may not use it ends.
@@ -117,32 +83,25 @@ impl Integrity {
         let purpose = self.rebuild.restore_purpose();
         let replacement = Replacement { snapshot, applied: local_state(protocol).reached, purpose };
         let verdict = self.corruption.begin_restore(&mut self.notes, replacement, protocol.info().voters());
-        self.carry_out_consequences(protocol, cx);
         if verdict != Verdict::Abandon {
             return Ok(verdict == Verdict::Proceed);
         }
         if !self.rebuild.is_running() {
             return Err(GroupError::SnapshotInDoubt { index: snapshot.index, applied: replacement.applied });
         }
-        let doubt = self.snapshot_doubt(snapshot);
-        let cause = if doubt.is_reported {
-            "the leader's state is corrupt"
-        } else {
-            "the leader's state has more doubt than this one; if its data is right, run `bequest group accept ID` for it"
-        };
+        let cause =
+            "the leader's state is corrupt or in doubt; if its data is right, run `bequest group accept ID` for it";
         self.rebuild.interrupt(cx, cause);
         Ok(false)
     }
 
     /// Decides what to do with a snapshot that the state machine has loaded.
-    pub(crate) fn may_install(&mut self, protocol: &Protocol, cx: &mut Context<'_>) -> Verdict {
-        let verdict = self.corruption.may_install(&mut self.notes, protocol.info().voters());
-        self.carry_out_consequences(protocol, cx);
-        verdict
+    pub(crate) fn may_install(&mut self, protocol: &Protocol) -> Verdict {
+        self.corruption.may_install(&mut self.notes, protocol.info().voters())
     }
 
     /// The state machine has installed a snapshot, so the state has that snapshot's side and doubt.
-    pub(crate) fn restored(&mut self, protocol: &Protocol, cx: &mut Context<'_>, snapshot: SnapshotName) {
+    pub(crate) fn restored(&mut self, cx: &mut Context<'_>, snapshot: SnapshotName) {
         let was_requested_or_reported = self.rebuild.is_requested() || self.corruption.is_reported();
         if self.corruption.defect().is_some() {
             self.rebuild.pause(cx.now);
@@ -150,11 +109,10 @@ impl Integrity {
         self.verification_passed();
         self.side.restored();
         self.corruption.restored(&mut self.notes);
-        self.carry_out_consequences(protocol, cx);
         let ends_rebuild = self.rebuild.restored(cx, snapshot.index);
         if ends_rebuild && !was_requested_or_reported {
             // The fallback snapshot may be what this replica failed on.
-            self.note(protocol, cx, Change::ReplaceSnapshotsBelow(snapshot.index));
+            self.notes.change(Change::ReplaceSnapshotsBelow(snapshot.index));
         }
     }
 
@@ -170,12 +128,12 @@ impl Integrity {
 
     /// Whether others can be rebuilt from a member.
     pub(super) fn is_source(&self, node: NodeId) -> bool {
-        CorruptionReports::is_source(&self.notes, node)
+        self.notes.get().report(node.0).is_none()
     }
 
     /// Whether the state of `peer` should replace this replica's.
     pub(crate) fn prevails(&self, peer: NodeId) -> bool {
-        CorruptionReports::prevails(&self.notes, peer)
+        self.state_doubt(peer) < self.state_doubt(self.notes.own()) && self.is_source(peer)
     }
 
     /// Whether the notes say that this replica should be rebuilt from `leader`.
@@ -198,16 +156,14 @@ impl Integrity {
     /// A failure in the notes does not count, even if it is suspect. It ends only once the replica has caught up, which can
     /// need a leader. Outside a divergence, it has the state verified at the start, and that check does count.
     pub(crate) fn may_overtake(&self, cx: &Context<'_>, holder: NodeId) -> bool {
-        let notes = self.notes.get();
-        let own = cx.config.node.0;
-        let is_reported = notes.state_doubt(own).is_reported;
+        let is_reported = self.state_doubt(cx.config.node).is_reported;
         let is_suspect = self.corruption.defect().is_some() || self.rebuild.is_running() || is_reported;
         !(is_suspect || self.prevails(holder)) || planted!(ReportedStateOvertakes)
     }
 
     /// The follower to which this leader should yield. A corrupt leader yields to any source, because it may be unable to trim the WAL.
     pub(super) fn better_leader(&self, protocol: &Protocol, health: &Health, cx: &Context<'_>) -> Option<NodeId> {
-        let doubt = |peer: NodeId| self.notes.get().state_doubt(peer.0);
+        let doubt = |peer: NodeId| self.state_doubt(peer);
         let may_follow = |peer: &NodeId| self.is_source(*peer) && self.distrust(*peer).is_none();
         let sources = || health.peers_for(protocol, self, cx, Need::Rebuild).filter(may_follow);
         let least = sources().map(doubt).min()?;

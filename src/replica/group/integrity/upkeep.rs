@@ -27,16 +27,15 @@ impl Integrity {
         let works = readiness.meets(Need::Working) && !protocol.apply().is_replaying();
         let has_noted_failure = self.notes.get().failures.contains_key(&cx.config.node.0);
         if works && has_noted_failure && role.kind != ReplicaRole::Candidate {
-            self.note(protocol, cx, Change::Recovered);
+            self.notes.change(Change::Recovered);
         }
         if let Some(held) = held {
             self.side.holds_ballot(held.term);
         }
         // A leader that is about to answer for the first time does not count for a difference that it has just found.
         while let Some((peer, mismatch)) = health.take_mismatch(protocol) {
-            let is_changed = SideTracker::found(&mut self.notes, peer, mismatch.index, mismatch.of_state);
-            refresh_if(is_changed, protocol, cx);
-            self.track_side(protocol, cx);
+            SideTracker::found(&mut self.notes, peer, mismatch.index, mismatch.of_state);
+            self.track_side(protocol);
         }
         if let Some(holder) = protocol.ballot().holder() {
             let node = NodeId(holder.node);
@@ -49,7 +48,7 @@ impl Integrity {
                 self.side.leader_answers(node, holder.term);
             }
         }
-        self.track_side(protocol, cx);
+        self.track_side(protocol);
         if matches!(role.kind, ReplicaRole::Follower | ReplicaRole::Leader) && !protocol.is_replaying(cx.facts) {
             CorruptionReports::caught_up(&mut self.notes);
         }
@@ -57,7 +56,10 @@ impl Integrity {
         let lacks_old_versions =
             (2..=protocol.apply().version()).contains(protocol.apply().supported_versions().start());
         if lacks_old_versions && protocol.led_from() > 2 && self.notes.get().snapshot_floor <= 1 && works {
-            self.note(protocol, cx, Change::ReplaceSnapshotsBelow(protocol.led_from()));
+            self.notes.change(Change::ReplaceSnapshotsBelow(protocol.led_from()));
+        }
+        if self.notes.take_news() {
+            cx.refresh(protocol.info().number(), Refresh::Status);
         }
         // A stopped replica only completes its changes.
         if role.error.is_none() || !self.notes.are_stored() {
@@ -70,32 +72,25 @@ impl Integrity {
         role == ReplicaRole::Leader && protocol.apply().applied() >= protocol.led_from() && self.notes.may_lead()
     }
 
-    pub(super) fn track_side(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
+    pub(super) fn track_side(&mut self, protocol: &Protocol) {
         let is_member = |node: &(NodeId, u64)| protocol.info().known_voters().contains(&node.0);
         let sealed = protocol.ballot().get().map(|ballot| (NodeId(ballot.node), ballot.term)).filter(is_member);
-        let is_changed = self.side.reconcile(&mut self.notes, local_state(protocol), sealed);
-        refresh_if(is_changed, protocol, cx);
+        self.notes.holder = protocol.ballot().holder().map(|ballot| NodeId(ballot.node));
+        self.side.reconcile(&mut self.notes, local_state(protocol), sealed);
     }
 
-    /// Does a leader's part in a divergence. `oldest_snapshot` is the index of the oldest stored state. Returns whether
-    /// the notes have changed.
-    pub(crate) fn lead_side(
-        &mut self,
-        protocol: &Protocol,
-        cx: &mut Context<'_>,
-        fence: i32,
-        oldest_snapshot: u64,
-    ) -> bool {
+    /// Does a leader's part in a divergence. `oldest_snapshot` is the index of the oldest stored state.
+    pub(crate) fn lead_side(&mut self, protocol: &Protocol, cx: &mut Context<'_>, fence: i32, oldest_snapshot: u64) {
         let members = protocol.info().voters();
-        let leadership = Leadership { fence, first_index: protocol.led_from(), oldest_snapshot, members };
-        let is_changed = SideTracker::lead(&mut self.notes, leadership);
-        refresh_if(is_changed, protocol, cx);
-        is_changed
-    }
-}
-
-pub(super) fn refresh_if(is_changed: bool, protocol: &Protocol, cx: &mut Context<'_>) {
-    if is_changed {
-        cx.refresh(protocol.info().number(), Refresh::Status);
+        SideTracker::lead(
+            &mut self.notes,
+            Leadership { fence, first_index: protocol.led_from(), oldest_snapshot, members },
+        );
+        // After a crash, a state keeps its side only if it has passed the differing entries.
+        let last = self.notes.get().last_difference();
+        if self.flushed_difference < last && last <= protocol.apply().applied() {
+            self.flushed_difference = last;
+            protocol.log().request_flush(cx);
+        }
     }
 }

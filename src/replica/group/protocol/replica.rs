@@ -135,7 +135,7 @@ impl Replica {
             GroupInput::TransferTo(peer) => self.deliver(cx, RoleEvent::TransferTo(peer)),
             GroupInput::Rebuild(token) => self.run(cx, |role, shared, cx| rebuild_on_request(role, shared, cx, token)),
             GroupInput::ReportCorruption(cause) => {
-                shared.integrity.report_received(&shared.protocol, &shared.health, cx, &cause);
+                shared.integrity.report_received(&shared.protocol, &shared.health, &cause);
             }
             GroupInput::Inspect => {
                 cx.refresh(self.number(), Refresh::Members);
@@ -197,7 +197,7 @@ impl Replica {
         let was_waiting = !self.shared.integrity.may_catch_up();
         let could_lead = self.shared.integrity.may_lead();
         let is_refused = matches!(outcome, Outcome::Refused(_));
-        self.shared.integrity.notes_outcome(&self.shared.protocol, &self.shared.health, cx, call, outcome);
+        self.shared.integrity.notes_outcome(&self.shared.protocol, &self.shared.health, call, outcome);
         self.run(cx, |role, shared, cx| {
             let are_known = shared.integrity.knows_notes();
             if !are_known && is_refused {
@@ -286,14 +286,14 @@ impl Replica {
             MachineEvent::Version(version) => shared.protocol.apply.set_version(version),
             MachineEvent::Digests(digests) => shared.health.own_digests(&shared.protocol, cx, &digests),
             MachineEvent::SnapshotFloor(_) if planted!(RiseNeedsNoSnapshot) => {}
-            MachineEvent::SnapshotFloor(index) => shared.integrity.raise_snapshot_floor(&shared.protocol, cx, index),
+            MachineEvent::SnapshotFloor(index) => shared.integrity.raise_snapshot_floor(index),
             MachineEvent::Worked(time, state_bytes) => {
                 shared.protocol.apply.worked(time, state_bytes);
                 shared.health.machine_worked();
             }
             MachineEvent::Flushed(index) => shared.protocol.log.flushed(cx, index),
             MachineEvent::SnapshotProgress => self.deliver(cx, RoleEvent::SnapshotProgress),
-            MachineEvent::Corrupt(cause) => shared.integrity.state_is_corrupt(&shared.protocol, cx, &cause),
+            MachineEvent::Corrupt(cause) => shared.integrity.state_is_corrupt(&cause),
             MachineEvent::Failed(error) => {
                 shared.protocol.apply.set_failed();
                 self.role.advance(shared, cx, Break(Transition::Fail(error)));

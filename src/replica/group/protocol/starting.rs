@@ -120,7 +120,7 @@ impl Starting {
             return false;
         }
         // A replica that has already failed to recover does not go first, however long its log is.
-        if !integrity.may_go_first(cx) {
+        if !integrity.may_go_first() {
             return false;
         }
         let last = protocol.log.last_index();
@@ -325,7 +325,7 @@ impl Starting {
         {
             return STAY;
         }
-        let rebuilds = shared.integrity.is_suspect(cx) && begins_rebuild(shared, cx);
+        let rebuilds = shared.integrity.is_suspect() && begins_rebuild(shared, cx);
         Break(if rebuilds { Transition::CheckState } else { Transition::CatchUp })
     }
 

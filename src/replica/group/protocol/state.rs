@@ -353,7 +353,8 @@ impl Protocol {
     /// Whether the state machine is still applying the entries of a catch-up. A follower that is cut off from its
     /// leader cannot apply the end of what it has read, so those entries do not count.
     pub(crate) fn is_replaying(&self, facts: &Facts) -> bool {
-        let has_leader = || self.ballot.holder().is_some_and(|holder| facts.is_linked(NodeId(holder.node)));
+        let is_linked = |node| facts.link(node).is_some_and(|incarnation| self.ballot.names_process(node, incarnation));
+        let has_leader = || self.ballot.holder().is_some_and(|holder| is_linked(NodeId(holder.node)));
         self.apply.is_replaying() && (self.apply.applied() < self.commit() || has_leader())
     }
 

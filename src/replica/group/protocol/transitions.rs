@@ -151,7 +151,7 @@ impl CurrentRole {
             }
             Transition::Halt(error) => {
                 shared.protocol.reject_batch(cx);
-                if shared.integrity.note_stop(&shared.protocol, &shared.health, cx, &error) {
+                if shared.integrity.note_stop(&shared.protocol, &shared.health, &error) {
                     self.enter(Failing::new(cx, error), shared, cx);
                 } else {
                     self.enter(Stopped::new(error), shared, cx);

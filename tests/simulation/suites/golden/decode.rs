@@ -64,7 +64,7 @@ pub fn span(first: u64, last: u64) -> String {
     if first == last { first.to_string() } else { format!("{first}..{last}") }
 }
 
-/// Whether a request only reads or writes the notes. A transaction that checks just the anchor precedes such a read.
+/// Whether a request only reads or writes the notes.
 pub fn is_about_notes(request: &Request) -> bool {
     let notes = GroupPaths::new(&bootstrap::name(0)).notes();
     match request {

@@ -27,11 +27,13 @@ impl Stage {
         self.play("pass 100ms");
     }
 
-    /// Leaves n1 leading in a divergence, and n2 following with a copy of its state.
+    /// Leaves n1 leading in a divergence, and n2 following with a copy of its state. An absent third
+    /// member keeps the divergence open.
     fn start_diverged_on_one_side(&mut self) {
         self.start_with_snapshots();
         self.diverge(2);
         self.play("pass 100ms; kill n2; wipe n2");
+        assert_eq!(self.accept(1), Ok(true));
         self.publish(1, 40);
         self.play("start n2; until n2 follows; pass 100ms");
         assert!(self.replica(2).divergence().is_some_and(|divergence| divergence.serves), "{}", self.0.describe());
@@ -122,7 +124,7 @@ pub fn a_reported_state_waits_for_a_restoring_candidate() {
 
 /// Both states are of the side that serves. The candidate hangs in the restore of the other node's snapshot.
 pub fn a_diverged_state_of_the_serving_side_overtakes() {
-    const RELEASES: Mix = Mix { has_releases: true, machines: Machines::Durable, ..SLOW };
+    const RELEASES: Mix = Mix { nodes: 3, has_releases: true, machines: Machines::Durable, ..SLOW };
     const RELEASES_WITHOUT_STORE: Mix = Mix { store: None, ..RELEASES };
     for mix in [&RELEASES, &RELEASES_WITHOUT_STORE] {
         stage(mix, |stage| {
@@ -138,7 +140,7 @@ pub fn a_diverged_state_of_the_serving_side_overtakes() {
 
 /// Its failure stays in the notes until it has applied the last entry, which takes a leader.
 pub fn a_sound_state_overtakes_although_its_replica_has_failed_before() {
-    const DURABLE: Mix = Mix { has_releases: true, machines: Machines::Durable, ..SLOW };
+    const DURABLE: Mix = Mix { nodes: 3, has_releases: true, machines: Machines::Durable, ..SLOW };
     stage(&DURABLE, |stage| {
         // No state is verified during a divergence, so only the notes speak against this one.
         stage.start_diverged_on_one_side();

@@ -20,7 +20,7 @@ const VOLATILE: Mix = Mix { machines: Machines::Volatile, ..PLAIN };
 const SNAPSHOTS: Mix = Mix { wal_bytes: 4 << 10, ..VOLATILE };
 
 impl Stage {
-    fn accept(&mut self, node: u64) -> Result<bool, AdminError> {
+    pub(super) fn accept(&mut self, node: u64) -> Result<bool, AdminError> {
         let call = Call::new(async move |zk| accept_state(zk, &bootstrap::name(0), node).await);
         let result = call.complete(&mut self.0.zoo);
         self.0.deliver_responses();
@@ -160,8 +160,34 @@ pub fn a_state_that_is_being_replaced_is_not_accepted() {
         let refusal = stage.accept(2);
         assert!(matches!(refusal, Err(AdminError::StateIsBeingReplaced { node: 2, .. })), "I28: {refusal:?}");
         stage.play("release n2 machine; until n2 follows; pass 100ms");
-        assert_eq!(stage.acknowledges(), [true; 2], "it has restored a snapshot of the side that serves");
         assert_eq!(stage.accept(2), Ok(true));
+        stage.must_resolve();
+    });
+}
+
+/// The entries after its snapshot may not give the results that it has served.
+pub fn a_leader_that_restores_its_own_snapshot_does_not_serve_again() {
+    stage(&SNAPSHOTS, |stage| {
+        let first = stage.start_diverged();
+        stage.write_until(1, "the log is trimmed", |stage| {
+            stage.0.groups[0].mirror.pointer.previous.is_some_and(|previous| previous.index > first)
+        });
+        stage.play("kill n1; wipe n1; start n1; pass 3s");
+        assert_eq!(stage.acknowledges(), [false; 2], "I26");
+        assert_eq!(stage.accept(1), Ok(true));
+        stage.must_resolve();
+    });
+}
+
+/// Node 1 stands for a leader of release 0.1.8, which ignores the choice.
+pub fn a_chosen_follower_does_not_answer_beside_a_leader_of_another_side() {
+    stage(&DURABLE, |stage| {
+        stage.start_diverged();
+        stage.play("hold n1 replies");
+        assert_eq!(stage.accept(2), Ok(true));
+        stage.until("node 2 knows the choice", |stage| stage.status(2).reason.contains("[2] have the chosen"));
+        assert!(stage.role(1) == ReplicaRole::Leader && !stage.status(2).is_healthy(), "I26: {}", stage.0.describe());
+        stage.play("release n1 replies");
         stage.must_resolve();
     });
 }

@@ -281,7 +281,7 @@ impl CatchUp {
     pub(crate) fn install_if_loaded(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         let Shared { protocol, integrity, .. } = shared;
         let Some(restore) = self.restore.as_mut().filter(|restore| restore.is_loaded()) else { return };
-        match integrity.may_install(protocol, cx) {
+        match integrity.may_install(protocol) {
             Verdict::Wait => {}
             Verdict::Proceed => restore.install(protocol, cx),
             Verdict::Abandon => {
@@ -414,7 +414,7 @@ impl CatchUp {
 fn snapshot_installed(shared: &mut Shared, cx: &mut Context<'_>, end: Position) {
     let Shared { protocol, integrity, .. } = shared;
     let snapshot = snapshot_at(end);
-    integrity.restored(protocol, cx, snapshot);
+    integrity.restored(cx, snapshot);
     protocol.apply.restored(snapshot);
 }
 

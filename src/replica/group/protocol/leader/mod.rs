@@ -141,10 +141,7 @@ impl Leader {
         // I1: nothing is trimmed before the first append has proved that this leader read the whole WAL.
         if self.serving && cx.facts.usable() {
             let oldest = self.snapshotter.oldest_state(&shared.protocol);
-            if shared.integrity.lead_side(&shared.protocol, cx, self.failover.ballot().version, oldest) {
-                // After a crash, a state keeps its side only if it has passed the differing entry.
-                shared.protocol.log.request_flush(cx);
-            }
+            shared.integrity.lead_side(&shared.protocol, cx, self.failover.ballot().version, oldest);
             self.snapshotter.advance(shared, cx, self.proposals.snapshot_index(&shared.protocol))?;
             let unwritable = self.snapshotter.unwritable_bytes(shared, cx.now);
             shared.health.compare_stores(&shared.protocol, cx, unwritable);

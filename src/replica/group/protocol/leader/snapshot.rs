@@ -339,7 +339,7 @@ impl Snapshotter {
         let is_full = self.schedule.wal_is_full(&shared.protocol, &self.archive);
         self.publish_if_attributed(shared, cx)?;
         if self.archive.idle() {
-            shared.integrity.review_snapshots(&shared.protocol, cx, self.stored_states());
+            shared.integrity.review_snapshots(self.stored_states());
         }
         let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
         self.next_cause = self.due(shared, cx, index, is_early);
@@ -581,7 +581,7 @@ impl Snapshotter {
             MachineEvent::SnapshotTaken { upload, applied } => {
                 self.is_incomplete = true;
                 if *upload == protocol.snapshots.upload_id() && !self.is_withheld {
-                    integrity.snapshot_taken(protocol, cx, self.term, *applied, self.newest_state(protocol));
+                    integrity.snapshot_taken(self.term, *applied, self.newest_state(protocol));
                 }
             }
             MachineEvent::SnapshotEnd { .. } => self.is_incomplete = false,
