@@ -109,7 +109,7 @@ fn by(bug: Bug) -> By {
         ReportsSentOnce => By::Schedule("a_stop_is_reported_although_messages_are_lost"),
         EarlyDigestsDropped => By::Schedule("a_slow_replica_finds_the_first_divergence"),
         BothSidesServe => By::Schedule("only_the_side_that_led_serves"),
-        AnySnapshotIsOfTheSide => By::Schedule("a_replayed_state_is_not_taken_for_a_copy"),
+        AnySnapshotIsOfTheSide => By::Schedule("a_leader_that_restores_its_own_snapshot_does_not_serve_again"),
         AcceptanceIgnoresAReplacement => By::Schedule("a_state_that_is_being_replaced_is_not_accepted"),
         BaselineIsNotFenced | ReplayKeepsItsSide | RebuildIgnoresAnAcceptance => By::Model,
         RestoreIsNotAnnounced | AncestorsAreForgotten => By::Scenario(operator::descendant_of_a_reported_node),

@@ -132,7 +132,6 @@ schedules! {
     divergence::a_state_that_is_being_replaced_is_not_accepted,
     divergence::a_leader_that_restores_its_own_snapshot_does_not_serve_again,
     divergence::a_chosen_follower_does_not_answer_beside_a_leader_of_another_side,
-    divergence::a_replayed_state_is_not_taken_for_a_copy,
     divergence::a_divergence_without_a_side_is_left_to_the_leader,
     divergence::a_rebuild_ends_a_divergence,
     divergence::a_discarded_state_does_not_return_from_an_old_disk,

@@ -108,13 +108,12 @@ pub fn a_restoring_candidate_gives_way_to_a_node_with_the_state() {
 
 pub fn a_reported_state_waits_for_a_restoring_candidate() {
     stage(&SLOW, |stage| {
-        // Only an empty state may be replaced by the reported node's snapshot.
-        stage.start_with_snapshots();
-        stage.0.copies.are_fast = false;
-        stage.0.report_corruption(stage.pid(1), 0);
-        stage.play("kill n2; wipe n2; pass 100ms");
-        stage.0.terminate(stage.pid(1), Termination::Exit);
-        stage.play("start n2; until n2 succeeds; pass 1s");
+        stage.leave_follower_behind();
+        // A sound state would not be replaced by the reported node's snapshot.
+        for node in [1, 2] {
+            stage.0.report_corruption(stage.pid(node), 0);
+        }
+        stage.stop_and_let_seal();
         let term = stage.term();
         stage.play("start n1; pass 3s");
         assert_eq!(stage.term(), term, "a reported state has taken the ballot: {}", stage.0.describe());

@@ -192,20 +192,6 @@ pub fn a_chosen_follower_does_not_answer_beside_a_leader_of_another_side() {
     });
 }
 
-/// Node 2 restores a snapshot from before the differing entry, and applies that entry again.
-pub fn a_replayed_state_is_not_taken_for_a_copy() {
-    stage(&SNAPSHOTS, |stage| {
-        stage.play(START);
-        stage.write_until(1, "a snapshot", |stage| stage.0.groups[0].mirror.pointer.newest.is_some());
-        stage.play("pass 100ms");
-        stage.diverge(1);
-        stage.play("hold n1 messages; hold n2 messages; pass 100ms; release n1 messages; release n2 messages");
-        stage.play("pass 100ms; kill n2; wipe n2; start n2; hold n1 messages; pass 1s");
-        assert_eq!(stage.count("restore finished"), 1);
-        assert!(!stage.stored_notes().serves(2), "I26: two different states count as one side");
-    });
-}
-
 /// Release 0.1.8 stores no side, and drops it with each of its writes.
 pub fn a_divergence_without_a_side_is_left_to_the_leader() {
     stage(&DURABLE, |stage| {
