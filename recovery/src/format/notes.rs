@@ -72,7 +72,7 @@ pub struct Notes {
     /// Only release 0.1.8 reads this.
     #[prost(btree_map = "uint64, uint64", tag = "16")]
     installations: BTreeMap<u64, u64>,
-    /// By node that is getting a new state: the index of the snapshot that it installs, or 0 if it replays the log.
+    /// By node that is getting a new state: a mark that changes with each attempt, such as the snapshot's index.
     #[prost(btree_map = "uint64, uint64", tag = "17")]
     replacing: BTreeMap<u64, u64>,
     /// The states that serve during the divergence. Release 0.1.8 drops this field, so any replica adds it again.

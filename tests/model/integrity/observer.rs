@@ -298,6 +298,10 @@ impl World {
     pub fn check_replicas(&mut self) {
         for node in 0..MEMBERS.len() {
             let has_late_write = self.late_write.as_ref().is_some_and(|(writer, _)| *writer == node);
+            // The report against a lost state never appears in the notes, but has arrived once its replica is idle.
+            if self.nodes[node].has_unknown_report && self.nodes[node].process.request.is_none() {
+                self.observe_report_is_known(node);
+            }
             let has_latest_notes = self.nodes[node].process.notes.version() == self.znode.version;
             let replica = &mut self.nodes[node];
             replica.has_fresh_report &= replica.process.request.is_some();

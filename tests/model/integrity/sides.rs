@@ -28,6 +28,8 @@ pub struct Sides {
     seen: [Side; 2],
     /// The results that have led without knowing of the divergence. Until a choice, only one of them may serve.
     entitled: BTreeSet<Side>,
+    /// The results of [unknowing replays](Self::observe_unknowing_replay).
+    replayed: BTreeSet<Side>,
     /// The result that a request for a rebuild chooses, until a choice is stored.
     requested: Option<Side>,
     chosen: Option<Side>,
@@ -47,6 +49,17 @@ impl Sides {
         if side != Side::COMMON || !self.is_stored {
             self.seen[node] = side;
         }
+    }
+
+    /// A node that has led has applied the entry again without knowing of the divergence, so it could have sealed and
+    /// answered with that result.
+    pub fn observe_unknowing_replay(&mut self, side: Side) {
+        self.replayed.insert(side);
+    }
+
+    /// After a further restart, nothing distinguishes that replayed state from the one that led.
+    pub fn observe_restart(&mut self, side: Side) {
+        self.entitled.extend(self.replayed.get(&side));
     }
 
     /// Whether an operator has seen a result on the node, and so could choose it.

@@ -135,7 +135,7 @@ impl World {
         }
         tracker.reconcile(notes, state, Some(*sealed));
         let Some(Tenure { term, first_index, .. }) = *tenure else { return };
-        CorruptionReports::caught_up(notes);
+        CorruptionReports::caught_up(notes, state.recovered);
         // A deposed leader goes on until it has read the ballot, which a failed fence makes it do.
         SideTracker::lead(notes, Leadership { fence: term as i32, first_index, oldest_snapshot, members: &MEMBERS });
     }
@@ -268,7 +268,7 @@ impl World {
         if peer_answers {
             process.tracker.leader_answers(MEMBERS[1 - node], self.term);
         }
-        CorruptionReports::caught_up(&mut process.notes);
+        CorruptionReports::caught_up(&mut process.notes, process.recovered);
         self.apply_committed(node);
         self.finish_step(node);
     }
@@ -291,6 +291,11 @@ impl World {
     fn apply_nondeterministic_entry(&mut self, node: usize) {
         self.nodes[node].state.side = self.sides.new_side(node);
         self.nodes[node].process.has_digest = true;
+        let Process { notes, tenure, .. } = &self.nodes[node].process;
+        let has_led = node == 0 || node == self.holder;
+        if has_led && tenure.is_none() && notes.get().divergence().is_none() {
+            self.sides.observe_unknowing_replay(self.nodes[node].state.side);
+        }
         if self.nodes[1 - node].process.has_digest {
             for replica in &mut self.nodes {
                 replica.process.has_mismatch = true;
@@ -406,7 +411,7 @@ impl World {
         process.tracker.restored();
         process.reports.restored(&mut process.notes);
         if name.index == self.commit.index {
-            CorruptionReports::caught_up(&mut process.notes);
+            CorruptionReports::caught_up(&mut process.notes, process.recovered);
         }
         replica.log_end = replica.log_end.max(name.index);
         self.finish_step(node);
@@ -444,6 +449,7 @@ impl World {
         }
         replica.process = Process::new(node, replica.state.applied, (MEMBERS[self.holder], self.term));
         self.sides.observe_state(node, replica.state.side);
+        self.sides.observe_restart(replica.state.side);
         self.delayed.remove(&Job::Notes(node));
         if replica.has_report_file {
             let state = replica.local_state();

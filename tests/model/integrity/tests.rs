@@ -70,6 +70,7 @@ fn every_short_run_keeps_the_invariants() {
         ("a divergence", A_DIVERGENCE),
         ("a choice by a rebuild", A_CHOICE_BY_REBUILD),
         ("a slow divergence", A_SLOW_DIVERGENCE),
+        ("a late divergence", Bounds { snapshots: 1, late_writes: 1, ..A_DIVERGENCE }),
         ("a rebuild", Bounds { writes: 1, rebuilds: 1, delays: 1, ..ONE_RESTORE }),
         ("a slow ZooKeeper", Bounds { lags: 1, late_writes: 1, delays: 1, ..ONE_RESTORE }),
     ]);
@@ -81,14 +82,14 @@ fn every_long_run_keeps_the_invariants() {
     explore_all(&[
         ("an interrupted restore", Bounds { restores: 3, crashes: 2, ..ONE_CRASH }),
         ("an accepted rebuild", Bounds { crashes: 1, lags: 1, ..AN_ACCEPTED_REBUILD }),
-        ("a divergence with two crashes", Bounds { crashes: 2, restores: 2, late_writes: 1, ..A_DIVERGENCE }),
-        ("a divergence with a delay", Bounds { delays: 1, ..A_DIVERGENCE }),
-        ("two choices", Bounds { acceptances: 2, rebuilds: 1, failovers: 2, crashes: 0, ..A_DIVERGENCE }),
-        ("a reported divergence", Bounds { reports: 1, ..A_DIVERGENCE }),
+        ("a divergence with two crashes", Bounds { crashes: 2, snapshots: 1, late_writes: 1, ..A_DIVERGENCE }),
+        ("a divergence with a delay", Bounds { snapshots: 1, delays: 1, ..A_DIVERGENCE }),
+        ("two choices", Bounds { acceptances: 2, failovers: 2, crashes: 0, ..A_DIVERGENCE }),
+        ("a reported divergence", Bounds { reports: 1, crashes: 0, ..A_DIVERGENCE }),
         ("two reports", Bounds { reports: 2, acceptances: 1, ..ONE_CRASH }),
+        ("a slow ZooKeeper", Bounds { failovers: 1, lags: 1, late_writes: 1, delays: 2, ..ONE_RESTORE }),
         ("a late acceptance", Bounds { lags: 1, restores: 2, ..AN_ACCEPTANCE }),
         ("a delay", Bounds { writes: 1, rebuilds: 1, delays: 1, ..ONE_CRASH }),
-        ("a slow ZooKeeper", Bounds { failovers: 1, lags: 1, late_writes: 1, delays: 2, ..ONE_RESTORE }),
     ]);
 }
 

@@ -39,6 +39,12 @@ impl Notes {
         self.replacing.contains_key(&node)
     }
 
+    /// A mark below 2 for [`lose_state`](Self::lose_state) that changes the notes. Storing it then fences the late writes of the
+    /// node's previous process.
+    pub fn new_mark(&self, node: u64) -> u64 {
+        u64::from(self.replacing.get(&node) == Some(&0))
+    }
+
     /// Whether `node` may give its state up for the snapshot (I11, I16).
     pub fn may_replace(&self, node: u64, Replacement { snapshot, applied, purpose }: Replacement) -> bool {
         let incoming = self.snapshot_doubt(snapshot);
@@ -68,7 +74,7 @@ impl Notes {
         }
         self.inherit(node, replacement, members);
         if !self.is_of_side(replacement.snapshot) {
-            self.lose_state(node);
+            self.lose_state(node, replacement.snapshot.index);
         }
         if !self.divergences.is_empty() {
             self.replaced.insert(node, 0);
@@ -86,8 +92,7 @@ impl Notes {
         }
         self.relieve(node, snapshot);
         if applied > 0 || !self.divergences.is_empty() {
-            let floor = self.rebuilt.entry(node).or_default();
-            *floor = snapshot.index.max(*floor);
+            self.raise_state_floor(node, snapshot.index);
         }
         if self.is_of_side(snapshot)
             && !self.is_on_side(node)
@@ -97,9 +102,17 @@ impl Notes {
         }
     }
 
-    /// Records that `node` has caught up, and thus keeps the state that it has.
-    pub fn end_replacement(&mut self, node: u64) {
-        self.replacing.remove(&node);
+    /// Records that `node` has caught up, and thus keeps the state that it has. `recovered` is the index of its state at
+    /// the join, which shows whether a crash has kept an installation from the notes.
+    pub fn end_replacement(&mut self, node: u64, recovered: u64) {
+        if let Some(index) = self.replacing.remove(&node).filter(|mark| (2..=recovered).contains(mark)) {
+            self.raise_state_floor(node, index);
+        }
+    }
+
+    fn raise_state_floor(&mut self, node: u64, index: u64) {
+        let floor = self.rebuilt.entry(node).or_default();
+        *floor = index.max(*floor);
     }
 
     /// Whether the state of `node` may be rebuilt from one with the doubt `incoming`.

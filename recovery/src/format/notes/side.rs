@@ -52,7 +52,8 @@ pub struct Side {
     /// An operator has decided for these states.
     #[prost(bool, tag = "3")]
     pub is_chosen: bool,
-    /// Every snapshot from this index on is a copy of one of them. It is 0 until one of them has led.
+    /// Every snapshot from this index on is a copy of one of them. It is 0 until one of them has led after the
+    /// choice.
     #[prost(uint64, tag = "4")]
     pub baseline: u64,
 }
@@ -146,13 +147,13 @@ impl Notes {
         self.side = Some(Side { is_chosen: true, ..side });
     }
 
-    /// Records that `node` is getting a state that is not known to equal any other.
-    pub fn lose_state(&mut self, node: u64) {
+    /// Records that `node` is getting a state that is not known to equal any other. `mark` names this attempt.
+    pub fn lose_state(&mut self, node: u64, mark: u64) {
         if self.divergences.is_empty() {
             return;
         }
         self.replaced.insert(node, 0);
-        self.replacing.entry(node).or_default();
+        self.replacing.insert(node, mark);
         if let Some(side) = &mut self.side {
             side.nodes.retain(|other| *other != node);
         }
@@ -162,6 +163,7 @@ impl Notes {
     /// the side publishes afterwards.
     pub fn set_baseline(&mut self, leader: u64, index: u64) {
         if let Some(side) = &mut self.side
+            && side.is_chosen
             && side.nodes.contains(&leader)
             && side.baseline == 0
         {
@@ -211,7 +213,7 @@ impl Notes {
     /// Whether a snapshot is a copy of the chosen state. Without a choice, no restore leads to the side, because the
     /// entries after the snapshot may not give the results that were served.
     pub(super) fn is_of_side(&self, snapshot: SnapshotName) -> bool {
-        let is_covered = |side: &Side| side.is_chosen && (1..=snapshot.index).contains(&side.baseline);
+        let is_covered = |side: &Side| (1..=snapshot.index).contains(&side.baseline);
         self.side.as_ref().is_some_and(|side| is_covered(side) || planted!(AnySnapshotIsOfTheSide))
     }
 

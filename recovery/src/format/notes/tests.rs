@@ -24,7 +24,7 @@ fn restore(notes: &mut Notes, node: u64, snapshot: SnapshotName, applied: u64) {
     assert!(notes.may_replace(node, replacement));
     notes.begin_replacement(node, replacement, &MEMBERS);
     notes.complete_replacement(node, replacement);
-    notes.end_replacement(node);
+    notes.end_replacement(node, 0);
 }
 
 /// Opens a fixture, and checks that storing it again loses nothing.
@@ -239,11 +239,11 @@ fn a_divergence_of_an_earlier_release_stays_open_until_a_new_choice() {
     assert_eq!(notes.divergence().map(|first| first.index), Some(10));
     assert_eq!(([1, 2].map(|node| notes.is_replaced(node)), notes.state_floor(1)), ([true, false], 60));
     notes.led(2, 7);
-    notes.set_baseline(2, 70);
     restore(&mut notes, 1, snapshot(78, 7), 75);
     notes.resolve(&[1, 2], 70);
     assert_eq!(serving(&notes), [2]);
     assert!(notes.accept(2));
+    notes.set_baseline(2, 70);
     restore(&mut notes, 1, snapshot(80, 7), 79);
     notes.resolve(&[1, 2], 70);
     assert_eq!(notes, Notes { resolved: 70, rebuilt: [(1, 80)].into(), ..Notes::default() });

@@ -157,9 +157,9 @@ impl CorruptionReports {
     }
 
     /// Records that the replica has applied what its catch-up has read, so that an operator can accept its state again.
-    pub fn caught_up(notes: &mut NotesView) {
+    pub fn caught_up(notes: &mut NotesView, recovered: u64) {
         if notes.get().is_replacing(notes.own().0) {
-            notes.change(Change::CaughtUp);
+            notes.change(Change::CaughtUp { recovered });
         }
     }
 

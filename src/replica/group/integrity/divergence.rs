@@ -69,23 +69,23 @@ impl SideTracker {
             return;
         }
         self.name_leader(notes, sealed);
-        let is_in_question = if is_start { !planted!(DivergenceEndsDuringAReplay) } else { self.is_mistaken(notes) };
+        let is_in_question =
+            if is_start { !planted!(DivergenceEndsDuringAReplay) } else { self.is_mistaken(notes, state) };
         if is_in_question && !continues_state(notes, state) {
-            notes.change(Change::StateLost);
+            notes.change(Change::StateLost { mark: notes.get().new_mark(notes.own().0) });
         }
     }
 
-    /// A leader names the snapshots of its side. Once that is chosen, it replaces the others and ends the divergence.
+    /// A leader of the chosen side names its snapshots, replaces the others, and ends the divergence.
     pub fn lead(notes: &mut NotesView, Leadership { fence, first_index, oldest_snapshot, members }: Leadership<'_>) {
-        let Some(side) = notes.get().side() else { return };
+        let Some(side) = notes.get().side().filter(|side| side.is_chosen && notes.may_answer()) else { return };
         // No former member has applied an entry of this term, so the floor discards its state too.
         let floor = side.baseline.max(first_index).max(notes.get().last_difference());
-        let is_chosen = side.is_chosen && notes.may_answer();
         if side.baseline == 0 {
             notes.change(Change::Baseline { index: floor, fence });
-        } else if is_chosen && oldest_snapshot < floor && !planted!(DivergenceIgnoresSnapshots) {
+        } else if oldest_snapshot < floor && !planted!(DivergenceIgnoresSnapshots) {
             notes.change(Change::ReplaceSnapshotsBelow(floor));
-        } else if is_chosen {
+        } else {
             let members = members.iter().map(|node| node.0).collect();
             notes.change(Change::Resolve { members, floor, fence });
         }
@@ -106,18 +106,20 @@ impl SideTracker {
         }
     }
 
-    /// Whether the side names this node for a term in which it did not hold the ballot with its present state. A peer
-    /// can store that after this replica has started.
-    fn is_mistaken(&self, notes: &NotesView) -> bool {
+    /// Whether the side names this node for a term in which it did not hold the ballot with its present state. A peer,
+    /// or a late write of the previous process, can store that after this replica has started.
+    fn is_mistaken(&self, notes: &NotesView, state: LocalState) -> bool {
         let Some(side) = notes.get().side() else { return false };
-        let rests_on_term = !side.is_chosen && side.baseline == 0 && side.nodes.contains(&notes.own().0);
+        let has_joined = side.is_chosen && state.has_restored;
+        let rests_on_term = side.term > 0 && side.nodes.contains(&notes.own().0) && !has_joined;
         rests_on_term && self.first_term.is_none_or(|first| first > side.term) && !planted!(ReplayKeepsItsSide)
     }
 }
 
 /// Whether the state is that of the node's previous process, and had passed the differences before the join. A replay of
-/// a differing entry may give any result.
+/// a differing entry may give any result, and an unfinished replacement may have left either state.
 fn continues_state(notes: &NotesView, state: LocalState) -> bool {
-    let notes_floor = notes.get().state_floor(notes.own().0);
-    !state.has_restored && state.recovered >= notes_floor.max(notes.get().last_difference())
+    let own = notes.own().0;
+    let floor = notes.get().state_floor(own).max(notes.get().last_difference());
+    !state.has_restored && state.recovered >= floor && !notes.get().is_replacing(own)
 }

@@ -23,7 +23,7 @@ pub(crate) enum Change {
     /// An operator rebuilds this replica from `source`.
     Rebuilding { source: NodeId },
     /// This replica's state is not the one that it had in the divergence.
-    StateLost,
+    StateLost { mark: u64 },
     /// This leader has taken all snapshots from `index` on. `fence` is the version of its ballot.
     Baseline { index: u64, fence: i32 },
     /// Both snapshots have reached `floor`, so the divergence ends if all `members` have the chosen state.
@@ -35,7 +35,7 @@ pub(crate) enum Change {
     /// A snapshot has replaced the state.
     Installed(Replacement),
     /// The replica follows or leads, and has applied what its catch-up has read.
-    CaughtUp,
+    CaughtUp { recovered: u64 },
     /// The leader must replace the snapshots below this index.
     ReplaceSnapshotsBelow(u64),
     /// The replica has failed.
@@ -57,13 +57,13 @@ impl Change {
             Self::Led { node, term } => notes.led(node.0, *term),
             Self::Rebuilding { source } if notes.is_chosen_by_rebuild(source.0, own.0) => notes.choose(source.0),
             Self::Rebuilding { .. } => {}
-            Self::StateLost => notes.lose_state(own.0),
+            Self::StateLost { mark } => notes.lose_state(own.0, *mark),
             Self::Baseline { index, .. } => notes.set_baseline(own.0, *index),
             Self::Resolve { members, floor, .. } => notes.resolve(members, *floor),
             Self::Authored { term, index, newest } => notes.add_author(own.0, *term, *index, *newest),
             Self::Installing { replacement, members } => notes.begin_replacement(own.0, *replacement, members),
             Self::Installed(replacement) => notes.complete_replacement(own.0, *replacement),
-            Self::CaughtUp => notes.end_replacement(own.0),
+            Self::CaughtUp { recovered } => notes.end_replacement(own.0, *recovered),
             Self::ReplaceSnapshotsBelow(index) => notes.snapshot_floor = notes.snapshot_floor.max(*index),
             Self::Failed(failure) => {
                 notes.failures.insert(own.0, failure.clone());
@@ -184,8 +184,9 @@ impl NotesView {
 
     /// Whether a change has yet to be stored that must precede a new state or a publication.
     pub fn has_unstored_origins(&self) -> bool {
-        let is_origin =
-            |change: &Change| matches!(change, Change::Authored { .. } | Change::Installing { .. } | Change::StateLost);
+        let is_origin = |change: &Change| {
+            matches!(change, Change::Authored { .. } | Change::Installing { .. } | Change::StateLost { .. })
+        };
         self.unstored.iter().any(is_origin) && !planted!(NotesStayInMemory)
     }
 
@@ -333,17 +334,17 @@ mod tests {
         let snapshot = SnapshotName { index: 30, term: 6 };
         let replacement = Replacement { snapshot, applied: 25, purpose: RestorePurpose::RequestedRebuild };
         let changes = [
-            Change::StateLost,
+            Change::StateLost { mark: 0 },
             Change::Led { node: NodeId(2), term: 7 },
             Change::Rebuilding { source: NodeId(1) },
             Change::Baseline { index: 22, fence: 4 },
             Change::Installing { replacement, members: vec![1, 2] },
             Change::Installed(replacement),
-            Change::CaughtUp,
+            Change::CaughtUp { recovered: 0 },
         ];
         let mut diverged = Notes::default();
         diverged.diverged([1, 2], 21, false);
-        diverged.led(2, 5);
+        diverged.choose(2);
         for first in &changes {
             for second in &changes {
                 let mut view = NotesView::new(NodeId(2));

@@ -50,7 +50,7 @@ impl Integrity {
         }
         self.track_side(protocol);
         if matches!(role.kind, ReplicaRole::Follower | ReplicaRole::Leader) && !protocol.is_replaying(cx.facts) {
-            CorruptionReports::caught_up(&mut self.notes);
+            CorruptionReports::caught_up(&mut self.notes, protocol.apply().recovered());
         }
         // Under release 0.1.1, the version may have risen without a snapshot.
         let lacks_old_versions =

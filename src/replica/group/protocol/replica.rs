@@ -113,7 +113,7 @@ impl Replica {
                 cx.answer(token, Answer::ReadFailed(Busy::Diverged.into()));
             }
             GroupInput::Query { token, .. } if has_diverged => {
-                cx.answer(token, Answer::ReadFailed(Busy::Diverged.into()))
+                cx.answer(token, Answer::ReadFailed(Busy::Diverged.into()));
             }
             GroupInput::Read(token) => {
                 if let Err(error) = role.read(&mut shared.protocol, cx, token) {
