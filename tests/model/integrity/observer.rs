@@ -255,8 +255,10 @@ impl World {
         if restore.purpose == RestorePurpose::AutomaticRebuild && old.facts.is_accepted {
             self.violate(Invariant::Acceptance);
         }
+        // A known fault takes the place of the descent, and an acceptance ends both.
+        let has_known_fault = restore.brings_fault || matches!(snapshot.fault, Fault::Reported | Fault::Inherited);
         StateFacts {
-            descends_from_peer: !restore.brings_fault && (author != node || snapshot.descends_from_peer),
+            descends_from_peer: !has_known_fault && (author != node || snapshot.descends_from_peer),
             is_accepted: false,
             is_reported: false,
             has_inherited_fault: restore.brings_fault,
