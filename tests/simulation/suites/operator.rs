@@ -307,7 +307,7 @@ impl Operator {
 
     /// Brings at least two members back, and resolves a divergence by accepting one, from which the others are rebuilt.
     fn recover(&mut self) {
-        self.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
+        self.await_exits();
         if let [only] = self.members()[..] {
             self.act(Action::Add, only % 3 + 1);
         }
@@ -317,7 +317,8 @@ impl Operator {
         }
         self.until("the members catch up", Self::has_caught_up);
         self.settle();
-        if !self.reports_divergence() && self.members().iter().all(|node| self.is_reported(*node)) {
+        let are_reported = !self.reports_divergence() && self.members().iter().all(|node| self.is_reported(*node));
+        if are_reported || self.working().is_empty() {
             self.log("NoSoundState", 0);
             self.act(Action::Wipe, self.members()[0]);
             self.until("the members catch up", Self::has_caught_up);
@@ -333,6 +334,18 @@ impl Operator {
         );
         let side = self.replicas().next().expect("members run").machine.side();
         (self.chosen, self.accepts_any, self.is_resolved) = (side, false, true);
+    }
+
+    /// Waits until the removed nodes have exited. A stopped replica no longer reads the ballot, so its node is killed.
+    fn await_exits(&mut self) {
+        for node in 1..=3 {
+            let has_stopped =
+                self.pid(node).is_some_and(|pid| keeps_sound_state(&self.world.processes[&pid].replicas[0]));
+            if has_stopped && !self.world.is_member(node) {
+                self.kill(node);
+            }
+        }
+        self.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
     }
 
     /// Accepts a state, unless one is chosen already. That choice does not outlive the state.

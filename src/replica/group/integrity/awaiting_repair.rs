@@ -44,10 +44,12 @@ impl AwaitingRepair {
     /// A peer that is down may return with the state. This replica waits for such a peer if an object is unreadable. In
     /// the other cases, a peer without a `live` znode counts as unable.
     fn ask_peers(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        let Shared { protocol, integrity, .. } = shared;
+        let Shared { protocol, integrity, health } = shared;
         self.unable.clear();
         for peer in protocol.info().peers(cx.config.node) {
-            if matches!(self.error, GroupError::SnapshotInDoubt { .. }) && !integrity.could_replace_state(peer) {
+            let has_stopped = cx.facts.is_linked(peer) && health.running_peers(protocol, cx).all(|node| node != peer);
+            let is_useless = has_stopped || !integrity.could_replace_state(peer);
+            if is_useless && matches!(self.error, GroupError::SnapshotInDoubt { .. }) {
                 self.unable.insert(peer);
             }
             let read = RepairRequest::read_request(protocol.info(), peer);

@@ -122,7 +122,7 @@ fn write_through_sound_member(operator: &mut Operator) {
 
 /// If every running member is reported, applies one of the remedies that the runbook names.
 fn apply_a_remedy(operator: &mut Operator) {
-    operator.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
+    operator.await_exits();
     operator.pass(SETTLES_WITHIN);
     let running = operator.working();
     if running.is_empty() || operator.reports_divergence() || !running.iter().all(|node| operator.is_reported(*node)) {
