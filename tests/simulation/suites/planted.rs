@@ -109,7 +109,9 @@ fn by(bug: Bug) -> By {
         ReportsSentOnce => By::Schedule("a_stop_is_reported_although_messages_are_lost"),
         EarlyDigestsDropped => By::Schedule("a_slow_replica_finds_the_first_divergence"),
         BothSidesServe => By::Schedule("only_the_side_that_led_serves"),
-        AnySnapshotIsOfTheSide => By::Schedule("a_leader_that_restores_its_own_snapshot_does_not_serve_again"),
+        AnySnapshotIsOfTheSide | DivergenceEndsDuringAReplay => {
+            By::Schedule("a_choice_does_not_outlive_the_chosen_state")
+        }
         AcceptanceIgnoresAReplacement => By::Schedule("a_state_that_is_being_replaced_is_not_accepted"),
         BaselineIsNotFenced | ReplayKeepsItsSide | RebuildIgnoresAnAcceptance => By::Model,
         RestoreIsNotAnnounced | AncestorsAreForgotten => By::Scenario(operator::descendant_of_a_reported_node),
@@ -121,7 +123,6 @@ fn by(bug: Bug) -> By {
             By::Scenario(operator::sound_node_behind_a_fault)
         }
         EmptyStateReplaysADivergence => By::Scenario(operator::restart_after_a_resolved_divergence),
-        DivergenceEndsDuringAReplay => By::Schedule("nobody_serves_once_the_state_that_led_is_lost"),
         AcceptanceOverrulesALaterReport => By::Scenario(operator::report_after_an_unread_acceptance),
         ReportedStateIsPublished => By::Schedule("a_reported_state_is_not_published_whenever_the_report_arrives"),
         NotesStayInMemory => By::Schedule("a_divergence_outlives_restores_restarts_and_wiped_disks"),

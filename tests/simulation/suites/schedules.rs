@@ -131,6 +131,7 @@ schedules! {
     divergence::an_acceptance_moves_the_leadership_and_rebuilds_the_others,
     divergence::a_state_that_is_being_replaced_is_not_accepted,
     divergence::a_leader_that_restores_its_own_snapshot_does_not_serve_again,
+    divergence::a_choice_does_not_outlive_the_chosen_state,
     divergence::a_chosen_follower_does_not_answer_beside_a_leader_of_another_side,
     divergence::a_divergence_without_a_side_is_left_to_the_leader,
     divergence::a_rebuild_ends_a_divergence,

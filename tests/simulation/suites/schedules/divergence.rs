@@ -35,6 +35,14 @@ impl Stage {
         first
     }
 
+    /// As [`Self::start_diverged`], and the log no longer has the differing entry.
+    fn start_diverged_and_trimmed(&mut self) {
+        let first = self.start_diverged();
+        self.write_until(1, "the log is trimmed", |stage| {
+            stage.0.groups[0].mirror.pointer.previous.is_some_and(|previous| previous.index > first)
+        });
+    }
+
     /// Whether a write on each node is acknowledged. Its status must agree.
     fn acknowledges(&mut self) -> [bool; 2] {
         [1, 2].map(|node| {
@@ -152,10 +160,7 @@ pub fn an_acceptance_moves_the_leadership_and_rebuilds_the_others() {
 
 pub fn a_state_that_is_being_replaced_is_not_accepted() {
     stage(&SNAPSHOTS, |stage| {
-        let first = stage.start_diverged();
-        stage.write_until(1, "the log is trimmed", |stage| {
-            stage.0.groups[0].mirror.pointer.previous.is_some_and(|previous| previous.index > first)
-        });
+        stage.start_diverged_and_trimmed();
         stage.play("kill n2; wipe n2; start n2; hold n2 machine; pass 500ms");
         let refusal = stage.accept(2);
         assert!(matches!(refusal, Err(AdminError::StateIsBeingReplaced { node: 2, .. })), "I28: {refusal:?}");
@@ -168,15 +173,31 @@ pub fn a_state_that_is_being_replaced_is_not_accepted() {
 /// The entries after its snapshot may not give the results that it has served.
 pub fn a_leader_that_restores_its_own_snapshot_does_not_serve_again() {
     stage(&SNAPSHOTS, |stage| {
-        let first = stage.start_diverged();
-        stage.write_until(1, "the log is trimmed", |stage| {
-            stage.0.groups[0].mirror.pointer.previous.is_some_and(|previous| previous.index > first)
-        });
+        stage.start_diverged_and_trimmed();
         stage.play("kill n1; wipe n1; start n1; pass 3s");
         assert_eq!(stage.acknowledges(), [false; 2], "I26");
         assert_eq!(stage.accept(1), Ok(true));
         stage.must_resolve();
     });
+}
+
+/// The accepted node has lost its state, and replays the log or restores its peer's snapshot.
+pub fn a_choice_does_not_outlive_the_chosen_state() {
+    for is_trimmed in [false, true] {
+        stage(if is_trimmed { &SNAPSHOTS } else { &VOLATILE }, |stage| {
+            if is_trimmed {
+                stage.start_diverged_and_trimmed();
+            } else {
+                stage.start_diverged();
+            }
+            stage.play("kill n2; wipe n2");
+            assert_eq!(stage.accept(2), Ok(true));
+            stage.play("start n2; pass 3s");
+            assert_eq!(stage.acknowledges(), [false; 2], "I26: is_trimmed={is_trimmed}");
+            assert_eq!(stage.accept(1), Ok(true));
+            stage.must_resolve();
+        });
+    }
 }
 
 /// Node 1 stands for a leader of release 0.1.8, which ignores the choice.
