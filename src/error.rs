@@ -60,7 +60,7 @@ pub enum ProposeError {
         /// The request's sequence number.
         sequence: u64,
     },
-    /// The session has closed this sequence number, or has evicted it because too many requests were open. This
+    /// The session has closed this sequence number, or has dropped its response to stay within a limit. This
     /// attempt was not applied; earlier ones may have been.
     #[error("superseded: session={session} sequence={sequence}")]
     Superseded {

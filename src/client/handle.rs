@@ -90,8 +90,8 @@ impl Client {
     /// Opens a client session, whose requests take effect at most once even if they are retried.
     ///
     /// Use a session to retry after `Unknown`, or on another node after this one has died. Sessions are part of the
-    /// replicated state. A group retains 1,024 sessions and 32 MiB of their responses. Beyond either limit it evicts the
-    /// least recently used session.
+    /// replicated state. A group retains 1,024 sessions, and beyond that evicts the least recently used. It retains
+    /// 32 MiB of their responses, and the retry of an older request fails with `Superseded`.
     ///
     /// # Errors
     /// As for [`propose`](Self::propose). After `Unknown`, open another session; the first is eventually evicted.

@@ -1,34 +1,29 @@
 //! The replicated table of client sessions, which makes a retried request take effect at most once.
 //!
-//! The table is part of the replicated state. Only committed entries change it, in order, and every decision, including
-//! eviction, depends only on the log. All replicas therefore have the same table at the same index.
+//! The table is part of the replicated state. Only committed entries change it, in order, so all replicas apply the same
+//! requests.
 //!
 //! Each answer is stored with a digest of its command. A different command with the same sequence number is refused.
 //! Otherwise, a client that lost count, or shares its session with another, would be told that its command was applied.
 //!
-//! The table forgets in three ways. All are safe, because a forgotten request is refused and never applied again:
+//! The table forgets in four ways. All are safe, because a forgotten request is refused and never applied again:
 //! - Answers below the lowest open number that a client has declared are dropped. Such a request is *superseded*.
 //! - A session with too many open answers loses the lowest ones, as if it had declared them settled.
+//! - An answer that exceeds a limit in bytes is dropped, and its number stays used. Such a request is superseded too.
 //! - A session is closed, or evicted as the least recently used. Its requests then find it *gone*.
+
+mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use twox_hash::XxHash3_128;
 
+use self::limits::{DROPPED, cost};
+pub use self::limits::{OPEN_ANSWERS_MAX, SESSION_BYTES_MAX, SESSIONS_MAX, TABLE_BYTES_MAX};
 use super::traits::RowChange;
 use crate::command::{RANDOM_SESSION_IDS, SessionRequest};
 
-/// The maximum number of sessions. Opening another evicts the least recently used.
-pub const SESSIONS_MAX: usize = 1024;
-/// The maximum number of open answers per session. Another one settles the lowest.
-pub const OPEN_ANSWERS_MAX: usize = 1024;
-/// The maximum total size of a session's open answers, unless a single one is larger.
-pub const SESSION_BYTES_MAX: usize = 256 * 1024;
-/// The maximum total size of all sessions' answers, unless a single session's are larger.
-pub const TABLE_BYTES_MAX: usize = 32 * 1024 * 1024;
-// Added to each answer's size, so that the number of empty answers is bounded too.
-const ANSWER_OVERHEAD_BYTES: usize = 64;
 // The size of the digest that precedes each stored answer.
 const DIGEST_BYTES: usize = 8;
 
@@ -41,7 +36,7 @@ pub enum Admission {
     Done(Bytes),
     /// Its sequence number was used for another command. It must not be applied.
     Reused,
-    /// Its sequence number is below the session's lowest open one. It must not be applied.
+    /// Its sequence number is below the session's lowest open one, or its answer was dropped. It must not be applied.
     Superseded,
     /// There is no such session. It must not be applied.
     Gone,
@@ -63,6 +58,8 @@ pub struct SessionTable {
     by_use: BTreeMap<u64, u64>,
     // The wrapping sum of the keys of `by_use`.
     use_sum: u64,
+    // The number of all sessions' answers, including the dropped ones.
+    answers: usize,
     bytes: usize,
     changed: BTreeSet<RowKey>,
 }
@@ -73,7 +70,7 @@ struct ClientSession {
     lowest_open: u64,
     used: u64,
     bytes: usize,
-    // Answers by sequence number, each prefixed with its command's digest.
+    // Answers by sequence number, each prefixed with its command's digest, or `DROPPED`.
     answers: BTreeMap<u64, Bytes>,
 }
 
@@ -125,13 +122,14 @@ impl SessionTable {
         session.used = index;
         self.changed.insert(RowKey { session: request.session, sequence: None });
         if request.lowest_open > session.lowest_open {
-            session.lowest_open = request.lowest_open;
-            self.bytes -= session.settle(request.session, &mut self.changed);
+            self.settle(request.session, request.lowest_open);
         }
+        let session = &self.sessions[&request.session];
         if request.sequence < session.lowest_open {
             return Admission::Superseded;
         }
         match session.answers.get(&request.sequence) {
+            Some(answer) if answer == DROPPED => Admission::Superseded,
             Some(answer) if answer[..DIGEST_BYTES] == digest(command) => Admission::Done(answer.slice(DIGEST_BYTES..)),
             Some(_) => Admission::Reused,
             None => Admission::Apply,
@@ -153,14 +151,8 @@ impl SessionTable {
         let replaced = session.answers.insert(request.sequence, answer);
         assert!(replaced.is_none(), "a request is applied once: {request:?}");
         self.changed.insert(RowKey { session: request.session, sequence: Some(request.sequence) });
-        while session.overflows() {
-            let (lowest, _) = session.answers.iter().next().expect("an overflowing session has answers");
-            session.lowest_open = lowest + 1;
-            self.bytes -= session.settle(request.session, &mut self.changed);
-        }
-        while self.bytes > TABLE_BYTES_MAX && self.sessions.len() > 1 {
-            self.evict_least_used();
-        }
+        self.answers += 1;
+        self.enforce_limits(request);
     }
 
     /// Takes the rows that have changed since the last call. A row without a value is to be deleted.
@@ -194,7 +186,9 @@ impl SessionTable {
             match key.sequence {
                 // No request has these numbers, and eviction adds 1 to an answer's number.
                 Some(0 | u64::MAX) => return Err(error("no sequence number")),
-                Some(_) if value.len() < DIGEST_BYTES => return Err(error("answer without its command's digest")),
+                Some(_) if value.len() < DIGEST_BYTES && value != DROPPED => {
+                    return Err(error("answer without its command's digest"));
+                }
                 Some(sequence) => answers.push((key.session, sequence, value, row)),
                 None => {
                     let session = ClientSession::decode(value).ok_or_else(|| error("unknown value"))?;
@@ -226,6 +220,7 @@ impl SessionTable {
             }
             session.bytes += cost(answer);
             table.bytes += cost(answer);
+            table.answers += 1;
         }
         Ok(table)
     }
@@ -250,16 +245,24 @@ impl SessionTable {
         }
     }
 
-    fn evict_least_used(&mut self) {
-        if let Some((_, &id)) = self.by_use.first_key_value() {
-            self.close(id);
-        }
+    /// Raises the lowest open number of a session, and forgets the answers below it.
+    fn settle(&mut self, id: u64, lowest_open: u64) {
+        let session = self.sessions.get_mut(&id).expect("the session exists");
+        session.lowest_open = lowest_open;
+        let open = session.answers.split_off(&lowest_open);
+        let settled = std::mem::replace(&mut session.answers, open);
+        self.changed.extend(settled.keys().map(|sequence| RowKey { session: id, sequence: Some(*sequence) }));
+        let bytes: usize = settled.values().map(cost).sum();
+        session.bytes -= bytes;
+        self.bytes -= bytes;
+        self.answers -= settled.len();
     }
 
     /// Removes a session and its responses, if it exists.
     pub(super) fn close(&mut self, id: u64) {
         let Some(session) = self.sessions.remove(&id) else { return };
         self.by_use.remove(&session.used);
+        self.answers -= session.answers.len();
         self.bytes -= session.bytes;
         self.use_sum = self.use_sum.wrapping_sub(session.used);
         self.changed.insert(RowKey { session: id, sequence: None });
@@ -267,25 +270,7 @@ impl SessionTable {
     }
 }
 
-fn cost(answer: &Bytes) -> usize {
-    ANSWER_OVERHEAD_BYTES + answer.len()
-}
-
 impl ClientSession {
-    /// Drops the answers below the lowest open number, and returns their total size.
-    fn settle(&mut self, id: u64, changed: &mut BTreeSet<RowKey>) -> usize {
-        let open = self.answers.split_off(&self.lowest_open);
-        let settled = std::mem::replace(&mut self.answers, open);
-        changed.extend(settled.keys().map(|sequence| RowKey { session: id, sequence: Some(*sequence) }));
-        let bytes = settled.values().map(cost).sum();
-        self.bytes -= bytes;
-        bytes
-    }
-
-    fn overflows(&self) -> bool {
-        self.answers.len() > OPEN_ANSWERS_MAX || (self.bytes > SESSION_BYTES_MAX && self.answers.len() > 1)
-    }
-
     fn encode(&self) -> Bytes {
         let mut value = [0; 16];
         value[..8].copy_from_slice(&self.lowest_open.to_be_bytes());
@@ -326,198 +311,4 @@ impl RowKey {
 }
 
 #[cfg(test)]
-mod tests {
-    use rand::rngs::StdRng;
-    use rand::{RngExt, SeedableRng};
-
-    use super::*;
-
-    fn request(session: u64, sequence: u64, lowest_open: u64) -> SessionRequest {
-        SessionRequest { session, sequence, lowest_open }
-    }
-
-    const COMMAND: &[u8] = b"command";
-
-    fn apply(table: &mut SessionTable, index: u64, request: SessionRequest, answer: &[u8]) -> Admission {
-        let admission = table.admit(index, request, COMMAND);
-        if admission == Admission::Apply {
-            table.record(request, COMMAND, answer);
-        }
-        admission
-    }
-
-    #[test]
-    fn a_number_that_another_command_had_is_refused_and_not_answered() {
-        let mut table = SessionTable::default();
-        table.open(1);
-        assert_eq!(apply(&mut table, 2, request(1, 1, 1), b"done"), Admission::Apply);
-        assert_eq!(table.admit(3, request(1, 1, 1), b"another"), Admission::Reused);
-        let mut table = SessionTable::from_rows(&table.rows(), 3).expect("own rows");
-        assert_eq!(table.admit(4, request(1, 1, 1), b"another"), Admission::Reused);
-        assert_eq!(table.admit(5, request(1, 1, 1), COMMAND), Admission::Done(Bytes::from_static(b"done")));
-    }
-
-    #[test]
-    fn a_session_with_a_random_id_is_stored_and_is_not_found_by_its_index() {
-        let id = RANDOM_SESSION_IDS.start + 7;
-        let mut table = SessionTable::default();
-        assert_eq!(table.open_as(id, 1), id);
-        assert_eq!(apply(&mut table, 2, request(id, 1, 1), b"done"), Admission::Apply);
-        let mut table = SessionTable::from_rows(&table.rows(), 2).expect("own rows");
-        assert_eq!(table.admit(3, request(1, 1, 1), COMMAND), Admission::Gone);
-        assert_eq!(table.open_as(id, 4), 4);
-        assert_eq!(table.admit(5, request(id, 1, 1), COMMAND), Admission::Done(Bytes::from_static(b"done")));
-    }
-
-    #[test]
-    fn a_known_request_gets_its_first_answer_again() {
-        let mut table = SessionTable::default();
-        table.open(1);
-        assert_eq!(apply(&mut table, 2, request(1, 1, 1), b"first"), Admission::Apply);
-        assert_eq!(apply(&mut table, 3, request(1, 1, 1), b"second"), Admission::Done(Bytes::from_static(b"first")));
-    }
-
-    #[test]
-    fn a_request_below_any_lowest_open_ever_declared_is_superseded() {
-        let mut table = SessionTable::default();
-        table.open(1);
-        assert_eq!(apply(&mut table, 2, request(1, 5, 4), b""), Admission::Apply);
-        // A late copy of an earlier request declares a lower number, but the higher one still holds.
-        assert_eq!(apply(&mut table, 3, request(1, 3, 1), b""), Admission::Superseded);
-        assert_eq!(apply(&mut table, 4, request(1, 4, 1), b""), Admission::Apply);
-    }
-
-    #[test]
-    fn requests_of_unknown_or_evicted_sessions_are_gone() {
-        let mut table = SessionTable::default();
-        assert_eq!(table.admit(1, request(7, 1, 1), COMMAND), Admission::Gone);
-        for index in 1..=SESSIONS_MAX as u64 {
-            table.open(index);
-        }
-        // Session 1 is used once more, so session 2 is the least recently used.
-        assert_eq!(apply(&mut table, 5000, request(1, 1, 1), b""), Admission::Apply);
-        table.open(5001);
-        assert_eq!(apply(&mut table, 5002, request(2, 1, 1), b""), Admission::Gone);
-        assert_eq!(apply(&mut table, 5003, request(1, 1, 1), b""), Admission::Done(Bytes::new()));
-        assert_eq!(table.sessions.len(), SESSIONS_MAX);
-    }
-
-    #[test]
-    fn a_session_with_too_much_open_loses_its_lowest_answers_and_never_applies_them_again() {
-        let mut table = SessionTable::default();
-        table.open(1);
-        let answer = vec![1; SESSION_BYTES_MAX / 4];
-        for sequence in 1..=6 {
-            assert_eq!(apply(&mut table, 1 + sequence, request(1, sequence, 1), &answer), Admission::Apply);
-        }
-        assert_eq!(apply(&mut table, 20, request(1, 3, 1), b""), Admission::Superseded);
-        assert_eq!(apply(&mut table, 21, request(1, 4, 1), b""), Admission::Done(answer.into()));
-        assert!(table.bytes <= SESSION_BYTES_MAX);
-    }
-
-    #[test]
-    fn the_whole_table_is_bounded_by_evicting_the_least_recently_used() {
-        let mut table = SessionTable::default();
-        let answer = vec![1; SESSION_BYTES_MAX];
-        let mut index = 0;
-        for _ in 0..200 {
-            index += 1;
-            table.open(index);
-            let id = index;
-            index += 1;
-            assert_eq!(apply(&mut table, index, request(id, 1, 1), &answer), Admission::Apply);
-        }
-        assert_eq!(SessionTable::from_rows(&table.rows(), index).expect("own rows").fingerprint(), table.fingerprint());
-        assert!(table.bytes <= TABLE_BYTES_MAX, "{}", table.bytes);
-        assert_eq!(table.admit(index + 1, request(1, 1, 1), COMMAND), Admission::Gone);
-        assert_eq!(table.bytes, table.sessions.values().map(|session| session.bytes).sum::<usize>());
-    }
-
-    #[test]
-    fn corrupt_rows_are_refused() {
-        let row = |key: &[u8], value: &[u8]| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-        let value = |lowest: u64, used: u64| [lowest.to_be_bytes(), used.to_be_bytes()].concat();
-        for (rows, what) in [
-            (vec![row(b"x", b"")], "unknown key"),
-            (vec![row(b"s\0\0\0\0\0\0\0\x01", b"short")], "unknown value"),
-            (vec![row(b"a\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01", b"12345678")], "answer without a session"),
-            (vec![row(b"a\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01", b"1234567")], "answer without its command's digest"),
-            (vec![row(b"a\0\0\0\0\0\0\0\x01\xff\xff\xff\xff\xff\xff\xff\xff", b"")], "no sequence number"),
-            (vec![row(b"s\0\0\0\0\0\0\0\x0a", &value(1, 10))], "of an entry that was not applied"),
-            (vec![row(b"s\0\0\0\0\0\0\0\x01", &value(1, 10))], "of an entry that was not applied"),
-            (vec![row(b"s\0\0\0\0\0\0\0\x02", &value(1, 1))], "of an entry that was not applied"),
-            (vec![row(b"s\0\0\0\0\0\0\0\x01", &value(0, 1))], "no lowest open number"),
-        ] {
-            let error = SessionTable::from_rows(&rows, 9).expect_err("damaged rows");
-            assert_eq!(error.what, what);
-        }
-    }
-
-    #[test]
-    fn each_sequence_takes_effect_once_however_requests_are_pipelined_repeated_and_reordered() {
-        for seed in 0..200 {
-            let mut random = StdRng::seed_from_u64(seed);
-            let mut table = SessionTable::default();
-            // The durable copy, built from the changed rows. It is reloaded at random, as after a crash.
-            let mut durable = BTreeMap::new();
-            let mut applied: BTreeMap<(u64, u64), u64> = BTreeMap::new();
-            let mut first_answers: BTreeMap<(u64, u64), Bytes> = BTreeMap::new();
-            let mut in_flight: Vec<SessionRequest> = Vec::new();
-            let mut clients: Vec<(u64, u64, BTreeSet<u64>)> = Vec::new();
-            for index in 1..1500 {
-                match random.random_range(0..10) {
-                    0 if clients.len() < 4 => {
-                        table.open(index);
-                        clients.push((index, 1, BTreeSet::new()));
-                    }
-                    0..=4 if !clients.is_empty() => {
-                        let client = random.random_range(0..clients.len());
-                        let (session, next, open) = &mut clients[client];
-                        open.insert(*next);
-                        // A client may settle any of its open requests, whether it has an answer or has given up.
-                        while open.len() > random.random_range(1..12) {
-                            open.pop_first();
-                        }
-                        let lowest_open = *open.first().expect("just inserted");
-                        let copies = random.random_range(1..4);
-                        in_flight.extend((0..copies).map(|_| request(*session, *next, lowest_open)));
-                        *next += 1;
-                    }
-                    _ if !in_flight.is_empty() => {
-                        let any = random.random_range(0..in_flight.len());
-                        let request = in_flight.swap_remove(any);
-                        let key = (request.session, request.sequence);
-                        let command = request.sequence.to_be_bytes();
-                        match table.admit(index, request, &command) {
-                            Admission::Apply => {
-                                *applied.entry(key).or_default() += 1;
-                                let answer = Bytes::from(index.to_string());
-                                table.record(request, &command, &answer);
-                                first_answers.insert(key, answer);
-                            }
-                            Admission::Done(answer) => assert_eq!(answer, first_answers[&key], "seed {seed}"),
-                            Admission::Superseded => {}
-                            Admission::Reused => panic!("each number has one command, seed {seed}"),
-                            Admission::Gone => panic!("four sessions are never evicted, seed {seed}"),
-                        }
-                    }
-                    _ => {}
-                }
-                for (key, value) in table.take_changes() {
-                    match value {
-                        Some(value) => durable.insert(key, value),
-                        None => durable.remove(&key),
-                    };
-                }
-                if random.random_range(0..50) == 0 {
-                    let rows: Vec<_> = durable.clone().into_iter().collect();
-                    let reloaded = SessionTable::from_rows(&rows, index).expect("own rows");
-                    assert_eq!(reloaded, table, "seed {seed}");
-                    table = reloaded;
-                }
-            }
-            assert!(applied.values().all(|times| *times == 1), "seed {seed}: {applied:?}");
-            assert!(!applied.is_empty());
-        }
-    }
-}
+mod tests;

@@ -14,6 +14,7 @@ mod large;
 mod leases;
 mod releases;
 mod reports;
+mod session_limits;
 mod set;
 #[path = "../system/support/sum.rs"]
 mod sum;
