@@ -43,15 +43,9 @@ impl AwaitingRepair {
     ///
     /// A peer that is down may return with the state. This replica waits for such a peer if an object is unreadable. In
     /// the other cases, a peer without a `live` znode counts as unable.
-    fn ask_peers(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        let Shared { protocol, integrity, health } = shared;
+    fn ask_peers(&mut self, protocol: &Protocol, cx: &mut Context<'_>) {
         self.unable.clear();
         for peer in protocol.info().peers(cx.config.node) {
-            let has_stopped = cx.facts.is_linked(peer) && health.running_peers(protocol, cx).all(|node| node != peer);
-            let is_useless = has_stopped || !integrity.could_replace_state(peer);
-            if is_useless && matches!(self.error, GroupError::SnapshotInDoubt { .. }) {
-                self.unable.insert(peer);
-            }
             let read = RepairRequest::read_request(protocol.info(), peer);
             protocol.info().call(cx, Urgency::Normal, RoleCall::RepairRequest(peer), read);
             if !matches!(self.error, GroupError::ObjectUnreadable { .. }) {
@@ -59,6 +53,14 @@ impl AwaitingRepair {
                 protocol.info().call(cx, Urgency::Normal, RoleCall::PeerLive(peer), request);
             }
         }
+    }
+
+    /// Whether this replica refuses a snapshot in doubt, and `peer` has stopped or has no better state.
+    fn expects_nothing_of(&self, shared: &Shared, cx: &Context<'_>, peer: NodeId) -> bool {
+        let Shared { protocol, integrity, health } = shared;
+        let has_stopped = cx.facts.is_linked(peer) && health.running_peers(protocol, cx).all(|node| node != peer);
+        let is_useless = has_stopped || !integrity.could_replace_state(peer);
+        is_useless && matches!(self.error, GroupError::SnapshotInDoubt { .. })
     }
 
     /// Reads the same data again, in case it has been restored.
@@ -134,7 +136,7 @@ impl AwaitingRepair {
             // The report precedes any stop, because the peers decide by it whether to stop too.
             (RoleCall::Pin { .. }, Outcome::Ok(_) | Outcome::Refused(_)) => {
                 self.is_reported = matches!(outcome, Outcome::Ok(_));
-                self.ask_peers(shared, cx);
+                self.ask_peers(&shared.protocol, cx);
             }
             (RoleCall::RepairRequest(peer), _) => {
                 // A later incarnation may have found its disk again.
@@ -142,7 +144,8 @@ impl AwaitingRepair {
                 let is_current =
                     |report: &RepairRequest| known == Some(Incarnation(report.incarnation)) || planted!(OldReportStops);
                 let report = RepairRequest::from_outcome(shared.protocol.info(), &outcome);
-                if report.is_some_and(|report| report.is_waiting && is_current(&report)) {
+                let is_waiting = report.is_some_and(|report| report.is_waiting && is_current(&report));
+                if is_waiting || self.expects_nothing_of(shared, cx, peer) {
                     return self.peer_is_unable(&shared.protocol, cx, peer);
                 }
             }
@@ -165,7 +168,7 @@ impl AwaitingRepair {
             Self::report(shared, cx, true);
             return;
         }
-        self.ask_peers(shared, cx);
+        self.ask_peers(&shared.protocol, cx);
         let request = Request::Exists { path: shared.protocol.info().paths().pointer(), watch: false };
         shared.protocol.info().call(cx, Urgency::Normal, RoleCall::Pointer, request);
     }

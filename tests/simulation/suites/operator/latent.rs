@@ -303,6 +303,36 @@ fn a_sound_replica_keeps_its_state_until_an_operator_accepts_the_snapshots() {
     sound_node_behind_a_fault();
 }
 
+/// Node 3 descends from the reported node 1, so node 2 stops at once. Both keep their `live` znodes, and node 3 needs a snapshot.
+#[test]
+fn a_sound_replica_does_not_wait_for_peers_that_cannot_help() {
+    let mut stopped = 0;
+    for mut operator in (0..12).map(Operator::new).filter(|operator| operator.world.durable) {
+        operator.start();
+        operator.has_latent_fault = true;
+        operator.act(Action::Add, 3);
+        operator.recover();
+        for node in [2, 3] {
+            operator.world.terminate(operator.pid(node).expect("it runs"), Termination::Exit);
+        }
+        operator.until("node 1 leads", |this| this.world.leader() == this.pid(1));
+        fill(&mut operator, 1, "before node 3 returns");
+        operator.act(Action::Start, 3);
+        operator.until("node 3 catches up", Operator::has_caught_up);
+        operator.world.terminate(operator.pid(3).expect("it runs"), Termination::Exit);
+        operator.world.replica_mut(operator.pid(1).expect("it runs"), 0).machine.corrupt_silently();
+        fill(&mut operator, 1, "before the report");
+        operator.report(1);
+        operator.until("the report is stored", |this| this.is_reported(1));
+        for node in [2, 3] {
+            operator.act(Action::Start, node);
+            operator.until("it catches up or stops", Operator::has_caught_up);
+        }
+        stopped += usize::from(operator.working() == [1]);
+    }
+    assert!(stopped > 0, "the replicas have never stopped");
+}
+
 /// Node 2 restores a faulty snapshot before node 1 reports it.
 pub fn descendant_of_a_reported_node() {
     for mut operator in (0..12).map(Operator::new) {
