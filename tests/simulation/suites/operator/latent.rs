@@ -154,14 +154,9 @@ fn apply_a_remedy(operator: &mut Operator) {
 /// Follows the runbook if the leader's state is in doubt: accepts it, and restarts the members that have kept their own.
 pub(super) fn accept_what_no_member_can_repair(operator: &mut Operator) {
     operator.pass(SETTLES_WITHIN);
-    operator.until("the members catch up", Operator::has_caught_up);
-    let leader = operator.working().into_iter().find(|node| operator.pid(*node) == operator.world.leader());
-    let notes = operator.world.notes();
-    let has_sounder_peer = |leader: u64| {
-        let is_sounder = |peer: &u64| notes.may_lead(*peer) && notes.state_doubt(*peer) < notes.state_doubt(leader);
-        operator.working().iter().any(is_sounder)
-    };
-    if let Some(node) = leader.filter(|node| notes.state_doubt(*node) != Doubt::NONE && !has_sounder_peer(*node)) {
+    // A failed transfer is repeated only after a pause.
+    operator.until("the soundest member leads", |this| this.has_caught_up() && !is_about_to_yield(this));
+    if let Some(node) = leader(operator).filter(|node| operator.world.notes().state_doubt(*node) != Doubt::NONE) {
         operator.log("AcceptDoubted", node);
         operator.accept(node);
     }
@@ -171,6 +166,18 @@ pub(super) fn accept_what_no_member_can_repair(operator: &mut Operator) {
             operator.act(Action::Restart, node);
         }
     }
+}
+
+fn leader(operator: &Operator) -> Option<u64> {
+    operator.working().into_iter().find(|node| operator.pid(*node) == operator.world.leader())
+}
+
+/// Whether a working member that is not reported has less doubt than the leader, and may lead.
+fn is_about_to_yield(operator: &Operator) -> bool {
+    let Some(leader) = leader(operator) else { return false };
+    let notes = operator.world.notes();
+    let is_source = |peer: &u64| notes.may_lead(*peer) && !notes.state_doubt(*peer).is_reported;
+    operator.working().into_iter().filter(is_source).any(|peer| notes.state_doubt(peer) < notes.state_doubt(leader))
 }
 
 fn fill(operator: &mut Operator, node: u64, when: &str) {
