@@ -50,8 +50,7 @@ impl Notes {
         let incoming = self.snapshot_doubt(snapshot);
         let has_diverged = !self.divergences.is_empty() && !planted!(DivergedStateIsRepaired);
         // Starting a replica without a state is the operator's way out when no sound state is left.
-        let has_nothing_to_lose = applied == 0 || applied < self.state_floor(node);
-        let is_tolerated = has_nothing_to_lose || self.tolerates(node, incoming);
+        let is_tolerated = applied == 0 || self.tolerates(node, incoming);
         match purpose {
             RestorePurpose::CatchUp => is_tolerated || self.state_doubt(node).is_reported,
             _ if incoming.is_reported => false,

@@ -147,6 +147,16 @@ fn a_report_doubts_the_snapshots_of_its_node_and_outlives_its_state() {
 }
 
 #[test]
+fn a_sound_state_that_returns_after_a_catch_up_refuses_a_reported_snapshot() {
+    let mut notes = Notes::default();
+    notes.add_author(2, 1, 10, 0);
+    restore(&mut notes, 2, snapshot(10, 1), 5);
+    notes.add_author(1, 2, 20, 10);
+    notes.add_report(1, "bad page", 25);
+    assert!(!notes.may_replace(2, catch_up(snapshot(20, 2), 5)));
+}
+
+#[test]
 fn a_snapshot_without_an_author_is_doubted_as_far_as_a_reported_state_got() {
     let notes = reported();
     // The last two follow a recorded author, but are of a later term.
