@@ -190,6 +190,7 @@ impl World {
         }
         if let Some(restore @ Restore { phase: Phase::Loaded | Phase::Installing, .. }) =
             &mut self.nodes[peer].process.restore
+            && !restore.is_covered_by_acceptance
         {
             restore.brings_fault |= self.published[restore.snapshot].facts.fault != Fault::None
                 && self.published[restore.snapshot].facts.fault != Fault::Filed;
@@ -202,7 +203,7 @@ impl World {
         if self.nodes[1 - node].has_unknown_report {
             self.pass_fault_to_descendants(1 - node);
         }
-        for author in 0..MEMBERS.len() {
+        for (author, id) in MEMBERS.into_iter().enumerate() {
             self.change_faults(author, Fault::Inherited, Fault::None);
             let replica = &mut self.nodes[author];
             for state in replica.states_mut() {
@@ -213,6 +214,7 @@ impl World {
             if let Some(restore) = &mut replica.process.restore {
                 restore.could_know = false;
                 restore.brings_fault = false;
+                restore.is_covered_by_acceptance = self.znode.notes.is_replacing(id.0);
             }
         }
         // A report that has yet to arrive counts as later than the acceptance.
@@ -228,10 +230,17 @@ impl World {
 
     /// After a crash, nobody knows whether an announced restore has happened.
     pub fn observe_announcement(&mut self, node: usize, snapshot: usize) {
-        if self.published[snapshot].facts.is_concerned {
+        let Snapshot { name, author, facts, .. } = self.published[snapshot];
+        if facts.is_concerned {
             self.nodes[node].mark_concerned();
         }
-        self.nodes[node].may_descend |= self.published[snapshot].author != node;
+        // A report that is still on its way concerns the descendant's snapshots with a higher index, as a later one does.
+        if facts.fault == Fault::Filed && author != node {
+            for later in self.snapshots_mut().filter(|it| it.author == node && it.name.index > name.index) {
+                later.facts.is_concerned = true;
+            }
+        }
+        self.nodes[node].may_descend |= author != node;
     }
 
     /// Only the reporting node can know a report that has not left its disk.
@@ -248,8 +257,7 @@ impl World {
     pub fn observe_installation(&mut self, node: usize, restore: Restore) -> StateFacts {
         let Snapshot { author, facts: snapshot, .. } = self.published[restore.snapshot];
         let old = self.nodes[node].state;
-        let is_discarded = old.applied < self.znode.notes.state_floor(MEMBERS[node].0);
-        if restore.could_know && old.applied > 0 && !old.facts.is_concerned && !is_discarded {
+        if restore.could_know && old.applied > 0 && !old.facts.is_concerned {
             self.violate(Invariant::Replacement);
         }
         if restore.purpose == RestorePurpose::AutomaticRebuild && old.facts.is_accepted {

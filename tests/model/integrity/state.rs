@@ -113,6 +113,8 @@ pub struct Restore {
     pub could_know: bool,
     /// For the observer: the snapshot has a known fault that no operator has accepted.
     pub brings_fault: bool,
+    /// For the observer: the notes had this restore when an operator accepted the snapshot's fault.
+    pub is_covered_by_acceptance: bool,
     /// For the observer: a dead process's report has reached the notes during this restore.
     pub has_late_report: bool,
 }

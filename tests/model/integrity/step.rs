@@ -346,9 +346,15 @@ impl World {
         let process = &mut replica.process;
         process.tenure = None;
         process.is_rebuild_requested = false;
-        let phase = Phase::Announced;
-        process.restore =
-            Some(Restore { snapshot, purpose, phase, could_know: false, brings_fault: false, has_late_report: false });
+        process.restore = Some(Restore {
+            snapshot,
+            purpose,
+            phase: Phase::Announced,
+            could_know: false,
+            brings_fault: false,
+            is_covered_by_acceptance: false,
+            has_late_report: false,
+        });
         self.begin_restore(node);
     }
 
@@ -381,7 +387,7 @@ impl World {
         let restore = self.restore_mut(node);
         restore.phase = Phase::Loaded;
         restore.could_know = could_know;
-        restore.brings_fault = could_know;
+        restore.brings_fault = could_know && !restore.is_covered_by_acceptance;
         self.finish_step(node);
     }
 
