@@ -157,6 +157,16 @@ fn a_sound_state_that_returns_after_a_catch_up_refuses_a_reported_snapshot() {
 }
 
 #[test]
+fn a_repeated_report_does_not_undo_the_acceptance_of_a_recovered_state() {
+    let mut notes = reported();
+    restore(&mut notes, 2, snapshot(20, 2), 0);
+    assert_eq!(notes.state_doubt(2), recovered(20));
+    assert!(notes.accept(2));
+    notes.report_snapshots(1, 0);
+    assert_eq!(notes.state_doubt(2), Doubt::NONE);
+}
+
+#[test]
 fn a_snapshot_without_an_author_is_doubted_as_far_as_a_reported_state_got() {
     let notes = reported();
     // The last two follow a recorded author, but are of a later term.

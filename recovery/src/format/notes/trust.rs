@@ -171,7 +171,7 @@ impl Notes {
         if let Some(author) = self.author(snapshot)
             && !planted!(AncestorsAreForgotten)
         {
-            self.add_ancestor(node, author.node, snapshot.index, members);
+            self.add_ancestor(node, author, snapshot.index, members);
         }
     }
 
@@ -206,9 +206,12 @@ impl Notes {
 
     /// Records that the state of `node` descends from the snapshot of `author` at `index`, and thus from its ancestors.
     /// Only members can be reported, so the others are forgotten once no snapshot of theirs is left.
-    fn add_ancestor(&mut self, node: u64, author: u64, index: u64, members: &[u64]) {
-        let mut ancestors = self.ancestors.get(&author).cloned().unwrap_or_default();
-        ancestors.snapshots.insert(author, index);
+    fn add_ancestor(&mut self, node: u64, author: Author, index: u64, members: &[u64]) {
+        let mut ancestors = self.ancestors.get(&author.node).cloned().unwrap_or_default();
+        // The doubt of a reported snapshot takes its author's place, as it does in `report_snapshots`.
+        if !author.doubt.is_reported {
+            ancestors.snapshots.insert(author.node, index);
+        }
         ancestors.snapshots.extend(self.ancestors.remove(&node).unwrap_or_default().snapshots);
         ancestors.snapshots.retain(|ancestor, _| *ancestor != node && members.contains(ancestor));
         if !ancestors.snapshots.is_empty() {
