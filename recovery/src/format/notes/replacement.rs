@@ -50,7 +50,9 @@ impl Notes {
         let incoming = self.snapshot_doubt(snapshot);
         let has_diverged = !self.divergences.is_empty() && !planted!(DivergedStateIsRepaired);
         // Starting a replica without a state is the operator's way out when no sound state is left.
-        let is_tolerated = applied == 0 || self.tolerates(node, incoming);
+        // The end of a divergence discards all older states. A node's own floor does not show that its state was wrong.
+        let has_nothing_to_lose = applied == 0 || applied < self.resolved;
+        let is_tolerated = has_nothing_to_lose || self.tolerates(node, incoming);
         match purpose {
             RestorePurpose::CatchUp => is_tolerated || self.state_doubt(node).is_reported,
             _ if incoming.is_reported => false,
