@@ -149,9 +149,13 @@ impl World {
             snapshot.facts.is_concerned = true;
         }
         self.nodes[node].mark_concerned();
-        let peer = 1 - node;
-        if self.nodes[peer].may_descend {
-            self.nodes[peer].mark_concerned();
+        self.concern_descendant(1 - node);
+    }
+
+    /// A report concerns a node that has ever restored a snapshot of the reported one.
+    fn concern_descendant(&mut self, node: usize) {
+        if self.nodes[node].may_descend {
+            self.nodes[node].mark_concerned();
             for snapshot in self.snapshots_mut() {
                 snapshot.facts.is_concerned = true;
             }
@@ -230,17 +234,14 @@ impl World {
 
     /// After a crash, nobody knows whether an announced restore has happened.
     pub fn observe_announcement(&mut self, node: usize, snapshot: usize) {
-        let Snapshot { name, author, facts, .. } = self.published[snapshot];
-        if facts.is_concerned {
+        if self.published[snapshot].facts.is_concerned {
             self.nodes[node].mark_concerned();
         }
-        // A report that is still on its way concerns the descendant's snapshots with a higher index, as a later one does.
-        if facts.fault == Fault::Filed && author != node {
-            for later in self.snapshots_mut().filter(|it| it.author == node && it.name.index > name.index) {
-                later.facts.is_concerned = true;
-            }
+        self.nodes[node].may_descend |= self.published[snapshot].author != node;
+        // A report that has yet to reach the notes counts as later than this restore.
+        if self.nodes[1 - node].has_unknown_report {
+            self.concern_descendant(node);
         }
-        self.nodes[node].may_descend |= author != node;
     }
 
     /// Only the reporting node can know a report that has not left its disk.
@@ -257,7 +258,8 @@ impl World {
     pub fn observe_installation(&mut self, node: usize, restore: Restore) -> StateFacts {
         let Snapshot { author, facts: snapshot, .. } = self.published[restore.snapshot];
         let old = self.nodes[node].state;
-        if restore.could_know && old.applied > 0 && !old.facts.is_concerned {
+        let is_discarded = old.applied < self.znode.notes.resolved;
+        if restore.could_know && old.applied > 0 && !old.facts.is_concerned && !is_discarded {
             self.violate(Invariant::Replacement);
         }
         if restore.purpose == RestorePurpose::AutomaticRebuild && old.facts.is_accepted {
