@@ -80,7 +80,6 @@ fn every_short_run_keeps_the_invariants() {
 #[ignore = "minutes"]
 fn every_long_run_keeps_the_invariants() {
     explore_all(&[
-        ("a delay", Bounds { writes: 1, rebuilds: 1, delays: 1, ..ONE_CRASH }),
         ("an interrupted restore", Bounds { restores: 3, crashes: 2, ..ONE_CRASH }),
         ("an accepted rebuild", Bounds { crashes: 1, lags: 1, ..AN_ACCEPTED_REBUILD }),
         ("a divergence with two crashes", Bounds { crashes: 2, snapshots: 1, late_writes: 1, ..A_DIVERGENCE }),
@@ -90,6 +89,7 @@ fn every_long_run_keeps_the_invariants() {
         ("two reports", Bounds { reports: 2, acceptances: 1, ..ONE_CRASH }),
         ("a slow ZooKeeper", Bounds { failovers: 1, lags: 1, late_writes: 1, delays: 2, ..ONE_RESTORE }),
         ("a late acceptance", Bounds { lags: 1, restores: 2, ..AN_ACCEPTANCE }),
+        ("a delay", Bounds { writes: 1, rebuilds: 1, delays: 1, ..ONE_CRASH }),
     ]);
 }
 
