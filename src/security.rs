@@ -21,8 +21,8 @@
 //! own, see [`PeerTls`], [`ServerTls`] and [`ZooKeeperSecurity`].
 //!
 //! Certificates and keys are PEM files. All files are checked when they are loaded, and reloaded within about a second of
-//! a change. If the new content is invalid, the old content stays in use and a warning is logged. Established
-//! connections stay open.
+//! a change. If the new content is invalid, the old content stays in use and a warning is logged, except that a token
+//! which has left its file is always revoked. A client whose CA has left the file loses its connections.
 //!
 //! The PEM parser tolerates byte order marks, UTF-16, any line ending, indentation, text between blocks, and files that
 //! were joined without a newline. A CA that expires after loading stays trusted until the next reload.
@@ -50,8 +50,6 @@ pub use bequest_security::{
     FileStatus, HostName, HostNameError, PeerTls, Refusal, Refusals, Secret, SecurityError, ServerTls, Stream, Tokens,
 };
 pub use credentials::{ClusterAddress, Credentials};
-#[cfg(feature = "http")]
-pub use gate::close_if_exposed;
 #[cfg(feature = "etcd")]
 pub use guard::etcd::with_login;
 #[cfg(feature = "http")]

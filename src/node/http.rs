@@ -22,6 +22,7 @@ use crate::ops::http::operator_routes;
 use crate::ops::monitor::handle::Monitor;
 use crate::port::PortServer;
 use crate::security::gate::Gate;
+use crate::security::gate::close_all_if_exposed;
 use crate::security::{ClientPort, HostName};
 use crate::state_machine::applier::panic_message;
 
@@ -57,18 +58,21 @@ pub struct HttpPort {
     security: ClientPort,
     names: Vec<HostName>,
     extend: Option<Arc<Extend>>,
+    routes_guard_themselves: bool,
 }
 
 impl HttpPort {
     /// Listens on `host:port`. With port 0 the system picks one; see [`Node::http_address`](crate::Node::http_address).
     pub fn new(listen: impl Into<String>) -> Self {
-        Self { listen: listen.into(), security: ClientPort::default(), names: Vec::new(), extend: None }
+        let security = ClientPort::default();
+        Self { listen: listen.into(), security, names: Vec::new(), extend: None, routes_guard_themselves: false }
     }
 
     /// Sets TLS and [authentication](crate::security::guard()) for all routes.
     ///
     /// What it lacks comes from the node's [secret](crate::security::Credentials::secret), if it has one. A port beyond
-    /// loopback needs both. Otherwise it [closes the built-in routes](crate::security::close_if_exposed).
+    /// loopback needs both. Otherwise it serves only health checks in a [closed](crate::security::ClusterAccess::Closed)
+    /// cluster, and answers any other request with 403.
     pub fn security(self, security: ClientPort) -> Self {
         Self { security, ..self }
     }
@@ -92,6 +96,12 @@ impl HttpPort {
     pub fn routes(self, extend: impl Fn(Router) -> Router + Send + Sync + 'static) -> Self {
         Self { extend: Some(Arc::new(extend)), ..self }
     }
+
+    /// Declares that the service's own [routes](Self::routes) are public, or authenticate their callers. They then serve
+    /// even if the port lacks [TLS or credentials](Self::security) in a closed cluster. Default: `false`.
+    pub fn routes_guard_themselves(self, routes_guard_themselves: bool) -> Self {
+        Self { routes_guard_themselves, ..self }
+    }
 }
 
 impl fmt::Debug for HttpPort {
@@ -113,7 +123,7 @@ pub(super) struct HttpServer {
 impl HttpServer {
     /// Starts to serve, and makes the port the node's client address unless it has one.
     pub(super) async fn start(options: HttpPort, settings: &mut Settings) -> Result<Self, OpenError> {
-        let HttpPort { listen, security, mut names, extend } = options;
+        let HttpPort { listen, security, mut names, extend, routes_guard_themselves } = options;
         let zookeeper = settings.check()?;
         let listen = endpoint::listen("http", &listen)?;
         let workers = Workers::start(extend.is_some()).map_err(OpenError::Thread)?;
@@ -140,6 +150,7 @@ impl HttpServer {
         let operator = Arc::new(operator);
         operator.register_port(&port, settings.peer_tls.clone(), &settings.credentials);
         let routes = routes(&operator, extend.as_deref().unwrap_or(&|routes| routes))?;
+        let routes = if routes_guard_themselves { routes } else { close_all_if_exposed(routes) };
         workers.runtime().spawn(port.clone().serve(listener, routes));
         Ok(Self { address, operator, port, gate, workers })
     }

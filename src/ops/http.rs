@@ -24,7 +24,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 
 use self::operator::Operator;
-use crate::security::close_if_exposed;
+use crate::security::gate::close_if_exposed;
 
 /// Returns the operator's routes, with what `extend` adds to them.
 pub fn operator_routes(operator: &Arc<Operator>, extend: impl FnOnce(Router) -> Router) -> Router {

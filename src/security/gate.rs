@@ -1,6 +1,4 @@
-//! Closes bequest's own routes on an embedded port that strangers can reach, unless the cluster is recorded as open.
-//!
-//! The node keeps running, because the service's own routes may have a protection of their own.
+//! Closes an embedded port that strangers can reach, unless the cluster is recorded as open. The node keeps running.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,7 +20,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a request waits for the first read of the cluster's record.
 const FIRST_READ_LIMIT: Duration = Duration::from_secs(2);
 
-/// Whether a port's own routes are served. It is `None` until the cluster's record has been read. Clones share it.
+/// Whether a port's routes are served. It is `None` until the cluster's record has been read. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Gate(watch::Sender<Option<bool>>);
 
@@ -47,14 +45,14 @@ impl Gate {
                 let is_open = access != Some(ClusterAccess::Closed);
                 let was_open = self.0.send_replace(Some(is_open));
                 if !is_open && was_open != Some(false) {
-                    tracing::warn!("serving only health checks on bequest's own routes: {}", refusal());
+                    tracing::warn!("serving only health checks on the client port: {}", refusal());
                 }
             }
             sleep(READ_INTERVAL).await;
         }
     }
 
-    /// Returns the response to a request for one of bequest's own routes, if that is refused.
+    /// Returns the response to a request, if that is refused.
     pub(crate) async fn refuse(&self, is_grpc: bool) -> Option<Response> {
         let mut state = self.0.subscribe();
         let is_known = timeout(FIRST_READ_LIMIT, state.wait_for(Option::is_some)).await.is_ok();
@@ -69,14 +67,13 @@ fn refusal() -> bequest_security::Refusal {
     Cause::Unprotected.into()
 }
 
-/// Gives routes of your own the default of the built-in ones on an [`HttpPort`](crate::config::HttpPort).
-///
-/// They then answer 403 if the cluster is [closed](ClusterAccess::Closed), and the port listens beyond loopback without
-/// TLS and credentials. Health checks pass. Requires the `http` feature.
-///
-/// # Panics
-/// If `routes` has no route.
-pub fn close_if_exposed(routes: Router) -> Router {
+/// Makes `routes` and their fallback answer 403 while the port's gate is closed. Health checks pass.
+pub(crate) fn close_all_if_exposed(routes: Router) -> Router {
+    routes.layer(from_fn(check))
+}
+
+/// As [`close_all_if_exposed`], but spares the fallback and the routes that are added later.
+pub(crate) fn close_if_exposed(routes: Router) -> Router {
     routes.route_layer(from_fn(check))
 }
 

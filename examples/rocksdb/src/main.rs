@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use bequest::config::HttpPort;
 use bequest::http::ClientSlot;
-use bequest::security::{Credentials, Secret, close_if_exposed};
+use bequest::security::{Credentials, Secret};
 use bequest::{Node, durable};
 use bequest_rocksdb::{Database, Replica, Store, routes};
 use clap::Parser;
@@ -57,7 +57,7 @@ async fn main() -> ExitCode {
 
 async fn serve(options: Options) -> Result<()> {
     let slot = ClientSlot::new();
-    let routes = close_if_exposed(routes(slot.clone()));
+    let routes = routes(slot.clone());
     let secret = options.secret_file.map(Secret::load).transpose()?;
     let port = HttpPort::new(options.http).routes(move |operator| operator.merge(routes.clone()));
     let node = Node::builder(options.id)

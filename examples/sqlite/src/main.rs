@@ -10,9 +10,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use bequest::admin::{GroupBuilder, create_from};
 use bequest::config::HttpPort;
-use bequest::security::{
-    ClientPort, ClusterAddress, Credentials, Secret, ServerTls, Tokens, ZooKeeperSecurity, close_if_exposed,
-};
+use bequest::security::{ClientPort, ClusterAddress, Credentials, Secret, ServerTls, Tokens, ZooKeeperSecurity};
 use bequest::{Admin, Node, durable, limits};
 use bequest_sqlite::{Database, Readers, Replica, Settings, import, sql_routes};
 use clap::{ArgAction, Args, Parser, value_parser};
@@ -160,7 +158,7 @@ fn http_port(options: &Serve, replica: Replica) -> Result<HttpPort> {
         security = security.with_tokens(Tokens::load(path)?);
     }
     let port = HttpPort::new(&options.http).security(security);
-    Ok(port.routes(move |operator| operator.merge(close_if_exposed(sql_routes(replica.clone())))))
+    Ok(port.routes(move |operator| operator.merge(sql_routes(replica.clone()))))
 }
 
 async fn serve(options: Serve) -> Result<()> {
