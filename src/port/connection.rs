@@ -135,17 +135,23 @@ async fn run(
         Flow::serve_request(number, state.clone().respond(request))
     });
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let outcome = tokio::select! {
-        // A request that has already arrived is still served.
-        biased;
-        outcome = connection.as_mut() => outcome,
-        () = state.must_close() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+    let serving = async {
+        tokio::select! {
+            // A request that has already arrived is still served.
+            biased;
+            outcome = connection.as_mut() => outcome,
+            () = state.must_close() => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
         }
     };
-    if let Err(error) = outcome {
-        tracing::trace!(%error, "client connection failed");
+    tokio::select! {
+        biased;
+        () = accepted.withdrawal => tracing::info!(%from, "closing a connection whose client's CA has been removed"),
+        outcome = serving => if let Err(error) = outcome {
+            tracing::trace!(%error, "client connection failed");
+        },
     }
 }
 

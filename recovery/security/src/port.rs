@@ -1,9 +1,10 @@
 //! Authentication on the client port: the handshake of each connection, and the credentials of each request.
 
 use std::borrow::{Borrow, Cow};
-use std::future::{Future, ready};
+use std::future::{Future, pending, ready};
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,11 +53,14 @@ pub struct Accepted {
     pub stream: Box<dyn Stream>,
     /// The client, for [`ClientPort::authenticate`].
     pub caller: Caller,
+    /// Completes once the CA file no longer vouches for the client's certificate. Close the connection then.
+    pub withdrawal: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
 impl Accepted {
     fn plaintext(stream: impl Stream, from: SocketAddr) -> Self {
-        Self { stream: Box::new(stream), caller: Caller { address: from, certificate: None, is_tls: false } }
+        let caller = Caller { address: from, certificate: None, is_tls: false };
+        Self { stream: Box::new(stream), caller, withdrawal: Box::pin(pending()) }
     }
 }
 
@@ -220,9 +224,11 @@ impl ClientPort {
                 self.refusals.record(&refusal, from);
             }
         };
-        let stream = handshake::accept(tls.config(), stream, record).await?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).map(access_of);
-        Some(Accepted { stream: Box::new(stream), caller: Caller { address: from, certificate, is_tls: true } })
+        let mut generation = tls.generation();
+        let stream = handshake::accept(generation.config(), stream, record).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let caller = Caller { address: from, certificate: chain.first().map(access_of), is_tls: true };
+        Some(Accepted { stream: Box::new(stream), caller, withdrawal: Box::pin(generation.withdrawal(chain)) })
     }
 
     /// Returns the access of a request with these headers.

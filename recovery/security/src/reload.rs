@@ -45,12 +45,23 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         paths: Vec<PathBuf>,
         parse: impl Fn(&Files) -> Result<T, SecurityError> + Send + 'static,
     ) -> Result<Self, SecurityError> {
+        Self::start_narrowing(what, paths, parse, |_, _| None)
+    }
+
+    /// As [`start`](Self::start). If `parse` refuses changed files, `narrow` may return what remains of the current value.
+    pub(crate) fn start_narrowing(
+        what: &'static str,
+        paths: Vec<PathBuf>,
+        parse: impl Fn(&Files) -> Result<T, SecurityError> + Send + 'static,
+        narrow: impl Fn(&T, &Files) -> Option<T> + Send + 'static,
+    ) -> Result<Self, SecurityError> {
         let loaded = Files::read(&paths)?;
         let Self(shared) = Self::new(paths, parse(&loaded)?);
         // A pipe, as from `<(command)`, can be read only once.
         let pipes: Vec<_> = shared.paths.iter().filter(|path| !path.is_file()).cloned().collect();
         if pipes.len() < shared.paths.len() {
-            let poller = Poller { what, parse, pipes, loaded, candidate: None, warning: None };
+            let poller =
+                Poller { what, parse, narrow, pipes, loaded, is_narrowed: false, candidate: None, warning: None };
             let shared = Arc::downgrade(&shared);
             let thread = std::thread::Builder::new().name("bequest-reload".to_owned());
             thread.spawn(move || poller.run(&shared)).map_err(SecurityError::Thread)?;
@@ -101,18 +112,21 @@ impl<T> fmt::Debug for Reloading<T> {
     }
 }
 
-struct Poller<P> {
+struct Poller<P, N> {
     what: &'static str,
     parse: P,
+    narrow: N,
     pipes: Vec<PathBuf>,
     loaded: Files,
+    /// The current value is less than `loaded` has.
+    is_narrowed: bool,
     /// What the previous poll read, if that differed from `loaded`.
     candidate: Option<Files>,
     /// The last warning, so that each is logged once.
     warning: Option<String>,
 }
 
-impl<T, P: Fn(&Files) -> Result<T, SecurityError>> Poller<P> {
+impl<T, P: Fn(&Files) -> Result<T, SecurityError>, N: Fn(&T, &Files) -> Option<T>> Poller<P, N> {
     fn run(mut self, shared: &Weak<Shared<T>>) {
         loop {
             std::thread::park_timeout(POLL);
@@ -132,16 +146,26 @@ impl<T, P: Fn(&Files) -> Result<T, SecurityError>> Poller<P> {
     /// because a certificate can become valid with time.
     fn poll(&mut self, shared: &Shared<T>) -> Result<(), SecurityError> {
         let files = self.loaded.read_again(&self.pipes)?;
-        if files == self.loaded {
+        if files == self.loaded && !self.is_narrowed {
             self.candidate = None;
         } else if self.candidate.as_ref() != Some(&files) {
             // The files may be half written. They are used once two polls agree.
             self.candidate = Some(files);
         } else {
-            shared.current.send_replace(Arc::new((self.parse)(&files)?));
+            let value = (self.parse)(&files).inspect_err(|_| self.apply_narrowing(shared, &files))?;
+            shared.current.send_replace(Arc::new(value));
             self.loaded = files;
+            self.is_narrowed = false;
             tracing::info!(paths = ?shared.paths, "reloaded the {}", self.what);
         }
         Ok(())
+    }
+
+    fn apply_narrowing(&mut self, shared: &Shared<T>, files: &Files) {
+        let current = Arc::clone(&shared.current.borrow());
+        let Some(rest) = (self.narrow)(&current, files) else { return };
+        shared.current.send_replace(Arc::new(rest));
+        self.is_narrowed = true;
+        tracing::warn!(paths = ?shared.paths, "the {} is invalid, and what it no longer lists is revoked", self.what);
     }
 }

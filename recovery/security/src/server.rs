@@ -1,13 +1,15 @@
 //! TLS on the client port.
 
+use std::future::pending;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustls::ServerConfig;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio::sync::watch;
 
 use crate::material::{Identity, IdentityPaths, Material, check_name, provider};
 use crate::reload::{FileStatus, Reloading};
@@ -24,8 +26,38 @@ const READ_ONLY_NAME: &str = "bequest-read-only";
 /// A client certificate grants write access, unless it has the DNS name `bequest-read-only`.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
-    config: Reloading<(Arc<ServerConfig>, Option<SystemTime>)>,
+    config: Reloading<Loaded>,
     verifies_clients: bool,
+}
+
+struct Loaded {
+    config: Arc<ServerConfig>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    expiry: Option<SystemTime>,
+}
+
+/// The settings of one handshake, and the reloads that follow them.
+pub(crate) struct Generation(watch::Receiver<Arc<Loaded>>);
+
+impl Generation {
+    pub(crate) fn config(&mut self) -> Arc<ServerConfig> {
+        Arc::clone(&self.0.borrow_and_update().config)
+    }
+
+    /// Completes once a reload no longer trusts a client's `chain`. An expiry since this call does not count.
+    pub(crate) fn withdrawal(mut self, chain: Vec<CertificateDer<'static>>) -> impl Future<Output = ()> {
+        let accepted_at = UnixTime::now();
+        async move {
+            while self.0.changed().await.is_ok() {
+                let verifier = Arc::clone(&self.0.borrow_and_update().verifier);
+                let verify = |(own, issuers)| verifier.verify_client_cert(own, issuers, accepted_at);
+                if chain.split_first().map(verify).is_some_and(|verdict| verdict.is_err()) {
+                    return;
+                }
+            }
+            pending().await
+        }
+    }
 }
 
 impl ServerTls {
@@ -55,30 +87,34 @@ impl ServerTls {
                     .expect("there is a CA"),
                 None => WebPkiClientVerifier::no_client_auth(),
             };
-            Ok((server_config(&identity, verifier), material.accept()))
+            Ok(Loaded::new(&identity, verifier, material.accept()))
         })?;
         Ok(Self { config, verifies_clients: client_ca.is_some() })
     }
 
     /// Issues a certificate for `names` and for loopback, with the secret's CA. It accepts no client certificates.
     pub fn from_secret(secret: &Secret, names: &[HostName]) -> Self {
-        let config = server_config(&secret.client_port(names), WebPkiClientVerifier::no_client_auth());
-        Self { config: Reloading::fixed((config, None)), verifies_clients: false }
+        let loaded = Loaded::new(&secret.client_port(names), WebPkiClientVerifier::no_client_auth(), None);
+        Self { config: Reloading::fixed(loaded), verifies_clients: false }
     }
 
     /// Returns the first expiry among the chain and the CAs, and whether reloading fails.
     pub fn status(&self) -> FileStatus {
-        let (_, expiry) = *self.config.get();
-        self.config.status(expiry)
+        self.config.status(self.config.get().expiry)
     }
 
-    pub(crate) fn config(&self) -> Arc<ServerConfig> {
-        let (config, _) = &*self.config.get();
-        Arc::clone(config)
+    pub(crate) fn generation(&self) -> Generation {
+        Generation(self.config.subscribe())
     }
 
     pub(crate) fn verifies_clients(&self) -> bool {
         self.verifies_clients
+    }
+}
+
+impl Loaded {
+    fn new(identity: &Identity, verifier: Arc<dyn ClientCertVerifier>, expiry: Option<SystemTime>) -> Self {
+        Self { config: server_config(identity, Arc::clone(&verifier)), verifier, expiry }
     }
 }
 

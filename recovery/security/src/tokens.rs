@@ -1,9 +1,10 @@
 //! Bearer tokens, and the file that lists them.
 
+use std::collections::HashMap;
 use std::future::{Future, pending};
 use std::path::Path;
 
-use crate::files::{BYTE_ORDER_MARK, entries};
+use crate::files::{BYTE_ORDER_MARK, Files, entries};
 use crate::reload::{FileStatus, Reloading};
 use crate::{Secret, SecurityError};
 
@@ -34,7 +35,11 @@ impl Tokens {
     /// If it is unreadable, has an invalid line, or has no token.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, SecurityError> {
         let path = path.as_ref().to_owned();
-        Reloading::start("token file", vec![path.clone()], move |files| files.parse(&path, TokenTable::parse)).map(Self)
+        let paths = vec![path.clone()];
+        let same = path.clone();
+        let parse = move |files: &Files| files.parse(&path, TokenTable::parse);
+        let narrow = move |table: &TokenTable, files: &Files| files.parse(&same, |text| Ok(table.within(text))).ok()?;
+        Reloading::start_narrowing("token file", paths, parse, narrow).map(Self)
     }
 
     /// Returns the two [tokens of a secret](Secret::token).
@@ -83,7 +88,7 @@ impl TokenTable {
     /// The first problem, by line number. It never quotes the file.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut tokens = Vec::new();
-        let mut lines = std::collections::HashMap::new();
+        let mut lines = HashMap::new();
         for (line, word, token) in entries(text) {
             let access = match word {
                 "read-only" => Access::ReadOnly,
@@ -98,13 +103,25 @@ impl TokenTable {
         }
         // More likely a failed deployment than the wish to lock everybody out.
         if tokens.is_empty() {
-            return Err(
-                "the file is empty or has only comments; add a line `read-write TOKEN`, and revoke the last token \
-                        by replacing it"
-                    .to_owned(),
-            );
+            return Err("the file is empty or has only comments; add a line `read-write TOKEN`".to_owned());
         }
         Ok(Self(tokens))
+    }
+
+    /// Returns the tokens that an invalid file still names, with no more access than it gives them. Returns `None` if that
+    /// changes nothing.
+    fn within(&self, text: &str) -> Option<Self> {
+        let mut named = HashMap::new();
+        for (_, word, rest) in entries(text) {
+            let limit = if word == "read-only" { Access::ReadOnly } else { Access::ReadWrite };
+            for token in rest.split_whitespace().chain([word]) {
+                let access = named.entry(blake3::hash(token.as_bytes())).or_insert(limit);
+                *access = limit.min(*access);
+            }
+        }
+        let rest = self.0.iter().filter_map(|(hash, access)| Some((*hash, *access.min(named.get(hash)?))));
+        let rest = Vec::from_iter(rest);
+        (rest != self.0).then_some(Self(rest))
     }
 
     /// Returns the access that `token` grants, if it is listed.

@@ -107,7 +107,7 @@ async fn changed_files_are_reloaded_and_invalid_ones_keep_the_previous_content()
         eventually(line, async || require(scrape().await, |metrics| metrics.contains(line))).await;
     };
 
-    cluster.file("tokens", &format!("admin {new_token}\n"));
+    cluster.file("tokens", &format!("read-write {WRITER}\nadmin {new_token}\n"));
     let issued = ca.issue_until(&format!("node-{}", node.id), &[&peer_name, "127.0.0.1"], 2001);
     node.wait_for_log("cannot reload the token file", 1).await;
     node.wait_for_log("the certificate expired at 2001-01-01T00:00:00Z", 2).await;

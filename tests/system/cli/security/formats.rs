@@ -160,7 +160,7 @@ fn tokens_and_passwords_are_read_in_any_encoding_and_from_joined_files() {
 }
 
 #[tokio::test]
-async fn a_file_without_a_token_is_refused_and_leaves_the_previous_tokens_in_use() {
+async fn a_file_without_a_token_is_refused_and_revokes_the_previous_tokens() {
     let dir = tempfile::tempdir().expect("a directory");
     for (number, content) in ["", " \r\n", "\u{feff}", "# read-write disabled-0123456789\n"].into_iter().enumerate() {
         let path = dir.path().join(number.to_string());
@@ -170,6 +170,24 @@ async fn a_file_without_a_token_is_refused_and_leaves_the_previous_tokens_in_use
         assert_has(&Tokens::load(&path).expect_err(content).to_string(), &["the file is empty"]);
         ClientCredentials::default().with_token_file(&path).expect_err(content);
         eventually("a failed reload", async || require(tokens.status(), |status| status.is_reload_failing)).await;
-        assert_eq!(tokens.access(WRITER.as_bytes()), Some(Access::ReadWrite));
+        assert_eq!(tokens.access(WRITER.as_bytes()), None);
+    }
+}
+
+#[tokio::test]
+async fn an_invalid_file_revokes_what_it_no_longer_lists_until_it_is_repaired() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("tokens");
+    let names = ["kept", "demoted", "removed", "added"].map(|name| format!("{name}-0123456789abcdef"));
+    let [kept, demoted, removed, added] = &names;
+    let valid = format!("read-write {kept}\nread-write {demoted}\nread-write {removed}\n");
+    std::fs::write(&path, &valid).expect("a writable directory");
+    let tokens = Tokens::load(&path).expect("valid");
+    let invalid = format!("read-wirte {kept}\nread-only {demoted}\n# read-write {removed}\nread-write {added}\n");
+    let (read, write) = (Some(Access::ReadOnly), Some(Access::ReadWrite));
+    for (content, expected) in [(invalid, [write, read, None, None]), (valid, [write, write, write, None])] {
+        std::fs::write(&path, content).expect("a writable directory");
+        let granted = || names.each_ref().map(|token| tokens.access(token.as_bytes()));
+        eventually("a reload", async || require(granted(), |granted| *granted == expected)).await;
     }
 }

@@ -1,9 +1,10 @@
-//! Streams and waits whose token is revoked.
+//! Streams and waits whose token is revoked, or whose CA is removed.
 
+use bequest_harness::Authority;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::raw::{self, assert_has, exchange, http};
-use super::setup::{READER, WRITER};
+use super::setup::{READER, WRITER, secured_cluster};
 use crate::support::TestResult;
 use crate::support::embedded::within;
 use crate::support::processes::ProcessCluster;
@@ -12,6 +13,31 @@ use crate::support::wait::{eventually, require};
 const DEMOTED: &str = "demoted-s3cr3t-0123456789";
 /// `secret` in Base64.
 const VALUE: &str = "c2VjcmV0";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_clients_of_a_removed_ca_lose_their_watches_and_others_keep_theirs() -> TestResult {
+    let (mut cluster, ca) = secured_cluster(&["--api", "etcd"]).await;
+    let removed = Authority::create(cluster.dir().join("removed"));
+    let [kept_pem, removed_pem] = [ca.ca(), removed.ca()].map(|path| std::fs::read_to_string(path).expect("a CA"));
+    let client_cas = cluster.file("client-cas", &format!("{kept_pem}{removed_pem}"));
+    cluster.nodes[0].set("HTTP_CLIENT_CA", client_cas);
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_for_log("serving", 1).await;
+    let (address, kept, gone) = (cluster.http(), ca.issue("kept", &["kept"]), removed.issue("gone", &["gone"]));
+    let mut watches = Vec::new();
+    for client in [&gone, &kept] {
+        let mut stream = raw::tls(address, "127.0.0.1", &ca, Some(client)).await?;
+        stream.write_all(&http("POST /v3/watch", &[], r#"{"create_request":{"key":"a2V5"}}"#)).await?;
+        assert!(read_until(&mut stream, "created").await);
+        watches.push(stream);
+    }
+    cluster.file("client-cas", &kept_pem);
+    assert!(!read_until(&mut watches[0], VALUE).await, "the watch must end");
+    let put = http("POST /v3/kv/put", &[], &format!(r#"{{"key":"a2V5","value":"{VALUE}"}}"#));
+    assert_has(&exchange(raw::tls(address, "127.0.0.1", &ca, Some(&kept)).await, &put).await, &["200 OK"]);
+    assert!(read_until(&mut watches[1], VALUE).await);
+    Ok(())
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_token_loses_its_watch_and_its_place_in_a_lock_s_queue_and_others_keep_theirs() -> TestResult {
