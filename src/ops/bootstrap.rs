@@ -53,7 +53,7 @@ pub(crate) async fn check_legacy_path(address: &str, credentials: &Credentials) 
     zk.refuse_cluster_at(&legacy).await.map_err(|error| from_admin(&zk, error))
 }
 
-/// Logs a warning if there are credentials for ZooKeeper, but anyone may modify the cluster's znodes.
+/// Logs a warning if there are credentials for ZooKeeper, but anyone may read or modify the cluster's znodes.
 pub(crate) async fn warn_if_unprotected(address: Address, credentials: Credentials) {
     let security = credentials.for_zookeeper();
     if !security.has_credentials(&address) {
@@ -64,7 +64,7 @@ pub(crate) async fn warn_if_unprotected(address: Address, credentials: Credentia
         Ok(None) => {}
         Ok(Some(path)) => tracing::warn!(
             path,
-            "znode is writable by anyone although this process has ZooKeeper credentials; give every node the \
+            "znode is open to anyone although this process has ZooKeeper credentials; give every node the \
              credentials, then run `bequest secure`"
         ),
         Err(_) => tracing::warn!(%address, "could not check the cluster's ACLs: ZooKeeper did not answer in time"),

@@ -278,6 +278,12 @@ pub enum AdminError {
         /// The nodes.
         nodes: Vec<u64>,
     },
+    /// The cluster cannot be recorded as closed while strangers could read or change its znodes.
+    #[error("a znode is open to anyone who reaches ZooKeeper: path={path}; run `bequest secure`, then repeat this")]
+    ZnodeExposed {
+        /// One such znode.
+        path: String,
+    },
 }
 
 /// Returns the end of the message for a limit that is out of range. It is empty unless a snapshot store would help.

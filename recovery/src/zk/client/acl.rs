@@ -42,7 +42,8 @@ pub async fn prepare_root(address: &Address, security: &Security) {
     .await;
 }
 
-/// Returns a znode of the cluster that anyone may modify. Searches a bounded number of znodes, breadth first.
+/// Returns a znode below the root that anyone may read or modify, or else the root if anyone may modify that. Searches a
+/// bounded number of znodes, breadth first.
 pub async fn find_unprotected(address: &Address, security: &Security) -> Option<String> {
     inspect(address, security).await.ok().flatten()
 }
@@ -59,23 +60,28 @@ pub async fn inspect(address: &Address, security: &Security) -> Result<Option<St
         let mut queue = VecDeque::from([root.to_owned(), format!("{prefix}{GROUPS}"), format!("{prefix}{NODES}")]);
         let mut budget = INSPECTED_MAX - queue.len();
         let mut result = Ok(None);
+        let mut open_root = None;
         while let Some(path) = queue.pop_front() {
             let read = client.get_acl(&path).await;
             if matches!(read, Err(Error::NoAuth)) {
                 result = Err(path.clone());
             }
             let Some((acl, stat)) = unless_refused(read)? else { continue };
-            if acl.iter().any(lets_anyone_write) {
+            if path == root {
+                open_root = acl.iter().any(lets_anyone_write).then_some(path);
+                continue;
+            }
+            if acl.iter().any(admits_anyone) {
                 return Ok(Ok(Some(path)));
             }
-            if path != root && stat.num_children > 0 && budget > 0 {
+            if stat.num_children > 0 && budget > 0 {
                 let mut children = unless_refused(client.list_children(&path).await)?.unwrap_or_default();
                 children.truncate(budget);
                 budget -= children.len();
                 queue.extend(children.iter().map(|child| format!("{path}/{child}")));
             }
         }
-        Ok(result)
+        Ok(if open_root.is_some() { Ok(open_root) } else { result })
     })
     .await
 }
@@ -130,8 +136,12 @@ pub(super) fn creator() -> Acl {
     Acl::new(Permission::ALL, AuthId::authed())
 }
 
+pub(super) fn admits_anyone(entry: &Acl) -> bool {
+    *entry.auth_id() == AuthId::anyone()
+}
+
 pub(super) fn lets_anyone_write(entry: &Acl) -> bool {
-    *entry.auth_id() == AuthId::anyone() && !Permission::READ.has(entry.permission())
+    admits_anyone(entry) && !Permission::READ.has(entry.permission())
 }
 
 /// ZooKeeper hides password digests from readers without the admin permission.

@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 
 use zookeeper_client::{Acl, AuthId, Client, Error, Permission};
 
-use super::acl::{creator, lets_anyone_write, whole_acl};
+use super::acl::{admits_anyone, creator, lets_anyone_write, whole_acl};
 use super::config::Config;
 use crate::format::path::NODES;
 
@@ -56,5 +56,8 @@ impl NewAcl {
 /// An operator may have created the root, with an ACL that lists the identities of all nodes.
 async fn of_new_cluster(client: &Client, root: &str) -> Result<Arc<[Acl]>, Error> {
     let prepared = whole_acl(client, root).await?.filter(|acl| !acl.iter().any(lets_anyone_write));
-    Ok(prepared.unwrap_or_else(|| vec![creator()]).into())
+    let mut acl = prepared.unwrap_or_default();
+    // Everybody may be allowed to read the root, which has no data of any group.
+    acl.retain(|entry| !admits_anyone(entry));
+    Ok(if acl.is_empty() { vec![creator()] } else { acl }.into())
 }

@@ -56,18 +56,18 @@ fn check_all_groups(matches: &ArgMatches) -> Result<(), clap::Error> {
 ///
 /// # Errors
 /// If a command would use a default in place of a misspelt variable, because it could change the wrong group. A node
-/// starts regardless: the variable may belong to the operator's scripts, or to another release.
+/// starts unless that would give strangers access: the variable may belong to the operator's scripts, or to another release.
 fn check_names(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, clap::Error> {
     let unknown = unknown_variables(command);
-    if matches.subcommand_name() != Some("serve") {
-        let (command, matches) = innermost(command, matches);
-        let is_default =
-            |arg: &&Arg| matches!(matches.value_source(arg.get_id().as_str()), None | Some(ValueSource::DefaultValue));
-        for meant in command.get_arguments().filter(is_default).filter_map(variable) {
-            if let Some(Unknown { name, .. }) = unknown.iter().find(|unknown| is_typo(&unknown.name, meant)) {
-                let message = format!("unknown environment variable {name:?}; rename it to {meant}, or unset it\n");
-                return Err(clap::Error::raw(ErrorKind::UnknownArgument, message));
-            }
+    let is_node = matches.subcommand_name() == Some("serve");
+    let (inner, matches) = innermost(command, matches);
+    let is_default =
+        |arg: &&Arg| matches!(matches.value_source(arg.get_id().as_str()), None | Some(ValueSource::DefaultValue));
+    let matters = |arg: &&Arg| !is_node || empty::exposure("serve", arg.get_id().as_str(), matches).is_some();
+    for meant in inner.get_arguments().filter(is_default).filter(matters).filter_map(variable) {
+        if let Some(Unknown { name, .. }) = unknown.iter().find(|unknown| is_typo(&unknown.name, meant)) {
+            let message = format!("unknown environment variable {name:?}; rename it to {meant}, or unset it\n");
+            return Err(clap::Error::raw(ErrorKind::UnknownArgument, message));
         }
     }
     Ok(unknown.iter().map(Unknown::warning).collect())

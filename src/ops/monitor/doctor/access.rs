@@ -45,7 +45,7 @@ async fn acls(address: &Address, servers: &[Reached], is_closed: bool) -> Findin
     let needs_certificate = security.has_certificate() && plaintext.is_none();
     let is_at_risk = is_closed && !address.is_loopback() && !needs_certificate;
     let open = match timeout(TIMEOUT, acl::inspect(address, security)).await {
-        Ok(Ok(None)) => return check.ok("none of the znodes sampled (up to 256) is writable by anyone"),
+        Ok(Ok(None)) => return check.ok("none of the znodes sampled (up to 256) is open to anyone"),
         Ok(Ok(Some(path))) => path,
         Ok(Err(path)) => {
             return check
@@ -54,7 +54,8 @@ async fn acls(address: &Address, servers: &[Reached], is_closed: bool) -> Findin
         Err(_) => return check.unchecked("timed out reading the ACLs", RETRY),
     };
     if security.has_credentials(address) {
-        return check.error(format!("anyone can modify {open} despite the credentials"), "run `bequest secure`");
+        return check
+            .error(format!("anyone can read or modify {open} despite the credentials"), "run `bequest secure`");
     }
     let (message, remedy) = match plaintext {
         _ if !security.is_for_dedicated_ensemble() => (

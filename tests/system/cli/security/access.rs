@@ -4,6 +4,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use axum::Router;
 use axum::routing::get;
 use bequest::Admin;
 use bequest::admin::{AdminError, BootstrapError, GroupBuilder};
@@ -13,6 +14,7 @@ use bequest::security::{ClientCredentials, ClientTls, ClusterAccess, ClusterAddr
 use bequest_harness::{Authority, ZooKeeperServer, free_address};
 use bequest_recovery::record::{Cluster as ClusterRecord, open, seal};
 use tokio::net::TcpListener;
+use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Permission};
 
 use super::raw::{self, assert_has, exchange, http};
 use super::secret::{new_secret, use_secret};
@@ -75,6 +77,33 @@ async fn a_cluster_that_strangers_could_reach_is_created_only_with_an_identity_o
     cluster.nodes[0].zk = existing;
     assert_has(&cluster.nodes[0].refused().await, &["no identity for ZooKeeper", "bequest access insecure"]);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_is_not_recorded_as_closed_while_its_znodes_are_open() -> TestResult {
+    let cluster = ProcessCluster::prepare(&[]).await;
+    let zk = beyond_loopback(&cluster.zk);
+    let secret = new_secret(cluster.dir(), "secret", &[]).await;
+    let with_secret = |line| command(&zk, line).env("BEQUEST_SECRET_FILE", &secret);
+    check(with_secret("access insecure"), 0, "recorded").await;
+    check(with_secret("access closed"), 1, "run `bequest secure`").await;
+    check(with_secret("access"), 0, "insecure").await;
+    check(with_secret("secure"), 0, "secured").await;
+    check(with_secret("access closed"), 0, "recorded").await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serve_refuses_a_misspelt_variable_only_if_strangers_would_get_access() {
+    let mut cluster = ProcessCluster::prepare(&[]).await;
+    let tokens = cluster.file("tokens", "read-write 0123456789abcdef\n");
+    let open = cluster.nodes[0].command().env("BEQUEST_HTTP_TOKEN", &tokens);
+    check(open, 2, "rename it to BEQUEST_HTTP_TOKENS").await;
+    let secret = new_secret(cluster.dir(), "secret", &[]).await;
+    use_secret(&mut cluster, &secret);
+    cluster.nodes[0].set("HTTP_TOKEN", tokens);
+    cluster.start_at_once().await;
+    cluster.put("closed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,11 +172,16 @@ async fn an_unrecorded_cluster_serves_is_reported_and_moves_to_closed_without_a_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_exposed_embedded_port_serves_only_health_checks_and_the_service_s_routes_in_a_closed_cluster() -> TestResult
-{
+async fn an_exposed_embedded_port_serves_only_health_checks_in_a_closed_cluster() -> TestResult {
     let cluster = Cluster::start_with(etcd::group_builder(GROUP, &[1])).await?;
     let admin = cluster.admin().await?;
-    let port = HttpPort::new("0.0.0.0:0").routes(|routes| routes.route("/version", get("the service's own")));
+    let own = |routes: Router| routes.route("/version", get("the service's own")).fallback(get("its fallback"));
+    let port = HttpPort::new("0.0.0.0:0").routes(own);
+    let public = cluster.builder(1).http(port.clone().routes_guard_themselves(true)).open().await?;
+    let address = public.http_address().ok_or("no port")?;
+    await_answer(address, "GET /status", "403 Forbidden").await;
+    assert_has(&ask(address, "GET /version").await, &["200 OK", "the service's own"]);
+    public.shutdown().await?;
     let node = cluster.builder(1).http(port).open().await?;
     let address = node.http_address().ok_or("no port")?;
     let etcd = Etcd::join(&node, GROUP).await?;
@@ -156,14 +190,18 @@ async fn an_exposed_embedded_port_serves_only_health_checks_and_the_service_s_ro
     let etcd_address = listener.local_addr()?;
     let _serving = tokio::task::JoinSet::from_iter([async move { etcd.serve(listener).await }]);
 
-    let own_routes =
-        [(address, "GET /status"), (address, "GET /metrics"), (etcd_address, "POST /v3/maintenance/status")];
+    let own_routes = [
+        (address, "GET /status"),
+        (address, "GET /metrics"),
+        (address, "GET /version"),
+        (address, "GET /other"),
+        (etcd_address, "POST /v3/maintenance/status"),
+    ];
     for (port, line) in own_routes.into_iter().chain([(address, "POST /rebuild")]) {
         await_answer(port, line, "403 Forbidden").await;
         assert_has(&ask(port, line).await, &["secret", "bequest access insecure"]);
     }
     await_answer(address, "GET /health", "200 OK").await;
-    assert_has(&ask(address, "GET /version").await, &["200 OK", "the service's own"]);
     run_until(command(&cluster.url, "doctor"), |_, output| output.contains("nodes [1] lack protection")).await;
 
     assert!(admin.set_access(ClusterAccess::Insecure).await?);
@@ -187,7 +225,11 @@ async fn a_certificate_alone_makes_a_new_cluster_private_and_leaves_an_open_one_
         Credentials::new().zookeeper(ZooKeeperSecurity::new().with_tls(tls))
     };
     let (ann, bob) = (as_user("ann"), as_user("bob"));
-    for (path, is_private) in [("private", true), ("open", false)] {
+    let prepared =
+        [Acl::new(Permission::READ, AuthId::anyone()), Acl::new(Permission::ALL, AuthId::new("x509", "CN=ann"))];
+    let operator = zookeeper_client::Client::connect(&zookeeper.address().to_string()).await?;
+    operator.create("/prepared", &[], &CreateMode::Persistent.with_acls(Acls::new(&prepared))).await?;
+    for (path, is_private) in [("private", true), ("prepared", true), ("open", false)] {
         let (plain, secure) = (format!("zk://{}/{path}", zookeeper.address()), format!("zk://{port}/{path}"));
         let creator = if is_private { ClusterAddress::new(&secure, ann.clone()) } else { (&plain).into() };
         Admin::connect(creator).await?.create(GroupBuilder::new(GROUP, &[1])).await?;

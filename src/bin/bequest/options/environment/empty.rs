@@ -69,7 +69,7 @@ pub(super) fn check(root: &Command, matches: &ArgMatches) -> Result<Vec<String>,
 
 /// Returns the access that strangers get if the option `id` is omitted, or `None` if omitting it only deserves a
 /// warning.
-fn exposure(subcommand: &str, id: &str, matches: &ArgMatches) -> Option<&'static str> {
+pub(super) fn exposure(subcommand: &str, id: &str, matches: &ArgMatches) -> Option<&'static str> {
     let lacks = |id| value(matches, id).is_none();
     let address = || value(matches, "zk")?.to_str()?.parse::<Address>().ok();
     match id {
