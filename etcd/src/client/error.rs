@@ -32,7 +32,8 @@ pub enum Error {
         /// The server's text.
         message: String,
     },
-    /// A watch needs events that were compacted. Read the keys again, and watch from that revision.
+    /// A watch needs events that were compacted, or another cluster now answers. Read the keys again, and watch from that
+    /// revision.
     #[error("the events of the watch were compacted: compact_revision={revision}")]
     Compacted {
         /// The oldest revision that can be watched.

@@ -24,6 +24,8 @@ pub struct Watch {
     timeouts: Timeouts,
     /// Its start is the first revision that has not been returned.
     request: WatchCreateRequest,
+    /// The cluster whose revisions the request counts.
+    cluster: Option<u64>,
     open: Option<Box<Open>>,
 }
 
@@ -43,7 +45,7 @@ impl Watch {
     ) -> Result<Self, Error> {
         // A fragment could end in the middle of a revision, where no watch can resume.
         let request = WatchCreateRequest { fragment: false, ..request };
-        let mut watch = Self { rotation, timeouts, request, open: None };
+        let mut watch = Self { rotation, timeouts, request, cluster: None, open: None };
         watch.open = Some(watch.resume().await?);
         Ok(watch)
     }
@@ -99,8 +101,13 @@ impl Watch {
         if created.canceled {
             return Err(cancellation(created));
         }
+        let header = created.header.unwrap_or_default();
+        // Another cluster, such as a new group of the same name, has other events at the same revisions.
+        if *self.cluster.get_or_insert(header.cluster_id) != header.cluster_id {
+            return Err(Error::Compacted { revision: header.revision });
+        }
         if self.request.start_revision == 0 {
-            self.request.start_revision = after(created.header.map(|header| header.revision));
+            self.request.start_revision = after(Some(header.revision));
         }
         Ok(open)
     }

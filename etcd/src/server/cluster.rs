@@ -31,6 +31,9 @@ pub(super) async fn status(caller: Caller, _: StatusRequest) -> Result<StatusRes
     let recovered = replica.health.is_started();
     let alarms = replica.reader.alarms().map_err(errors::of_store)?.alarms;
     let mut problems: Vec<_> = alarms.iter().map(describe).collect();
+    if status.has_diverged {
+        problems.push("this node has diverged, and answers only serializable reads".into());
+    }
     if status.leader.is_none() {
         problems.push(errors::no_leader().message().into());
     } else if !recovered {

@@ -176,6 +176,8 @@ async fn a_diverged_node_ends_every_watch_so_that_it_resumes_elsewhere() {
     watcher.create(key_from("a", 0)).await;
     node.log.has_diverged.send_replace(true);
     assert_eq!(watcher.end().await, (Code::Unavailable, "etcdserver: server stopped".to_owned()));
+    let status: StatusResponse = node.call(path::STATUS, ()).await.unwrap();
+    assert_eq!(status.errors, ["this node has diverged, and answers only serializable reads"]);
 }
 
 #[tokio::test]

@@ -160,6 +160,19 @@ async fn a_role_moves_without_overlap_however_its_holder_fails() {
 }
 
 #[tokio::test]
+async fn a_watch_does_not_resume_in_another_group() {
+    let mut first = ProcessCluster::single(&["--api", "etcd"]).await;
+    let other = ProcessCluster::single(&["--api", "etcd"]).await;
+    let endpoints = [first.http().to_string(), other.http().to_string()];
+    let client = Client::new(&endpoints).expect("valid").with_timeouts(TIMEOUT, TIMEOUT);
+    let mut watch = client.watch(WatchCreateRequest { key: "k".into(), ..Default::default() }).await.expect("a watch");
+    let stranger = Client::new(&endpoints[1..]).expect("valid").with_timeouts(TIMEOUT, TIMEOUT);
+    stranger.call_idempotent(PutRequest { key: "k".into(), ..Default::default() }).await.expect("a put");
+    first.nodes[0].kill().await;
+    assert_eq!(watch.next().await, Err(Error::Compacted { revision: 2 }));
+}
+
+#[tokio::test]
 async fn a_role_a_registration_and_a_watch_ride_through_a_failover() {
     let mut jobs = Jobs::start().await;
     let holder = jobs.supervise("run --role r --ttl 10s --grace 0s", "a", "");
