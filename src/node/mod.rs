@@ -15,7 +15,7 @@ mod local_store;
 mod open;
 mod replicas;
 pub(crate) mod running;
-mod served;
+pub(crate) mod served;
 pub(crate) mod settings;
 pub(crate) mod standby;
 mod threads;

@@ -8,18 +8,19 @@ use std::path::{Path, PathBuf};
 
 use bequest_recovery::history::{Conflict, Rollback, Served};
 use bequest_recovery::record::{self, Ballot, Uuid};
+use bytes::Bytes;
 use tempfile::NamedTempFile;
 
 use crate::error::GroupError;
 
 /// One name's file.
-pub(super) struct ServedFile {
+pub(crate) struct ServedFile {
     name: String,
     dir: PathBuf,
 }
 
 impl ServedFile {
-    pub(super) fn new(data_dir: &Path, name: &str) -> Self {
+    pub(crate) fn new(data_dir: &Path, name: &str) -> Self {
         Self { name: name.to_owned(), dir: data_dir.join("served") }
     }
 
@@ -49,6 +50,12 @@ impl ServedFile {
             return None;
         }
         served.rollback(ballot, node)
+    }
+
+    /// Returns the origin of the group `stored`, if that is the recorded one and was restored from a known history.
+    pub(crate) fn origin(&self, stored: Uuid) -> Option<Bytes> {
+        let served = self.read().ok()??;
+        (served.uuid == stored.0[..] && served.origin != served.uuid).then_some(served.origin)
     }
 
     /// Forgets a deleted group, unless it has used an epoch.

@@ -87,6 +87,7 @@ impl<'a> Conversion<'a> {
             keys: state.key_count(),
             leases: state.lease_count(),
             missed_revisions: 0,
+            has_missed_writes: false,
             may_miss_revisions: false,
             is_unchecked: state.is_unchecked,
             had_authentication: state.had_authentication,

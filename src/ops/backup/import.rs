@@ -5,8 +5,11 @@ use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bequest_etcd::client::{Client, Streaming};
-use bequest_etcd::proto::{RangeRequest, ResponseHeader, SnapshotRequest, SnapshotResponse, path};
+use bequest_etcd::client::{self, Client, Streaming};
+use bequest_etcd::proto::event::EventType;
+use bequest_etcd::proto::{
+    Event, RangeRequest, ResponseHeader, SnapshotRequest, SnapshotResponse, WatchCreateRequest, path,
+};
 use bequest_recovery::admin::AdminError;
 use bequest_recovery::backup::EtcdSource;
 use bequest_recovery::path::valid_group_name;
@@ -18,6 +21,7 @@ use super::error::BackupError;
 use super::info::BackupInfo;
 use super::output::Output;
 use crate::backup::RestoreError;
+use crate::driver::runtime::timeout;
 
 /// How long etcd may send nothing of its snapshot.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -95,6 +99,10 @@ impl ImportJob {
             }
             imported.may_miss_revisions = latest.is_none();
             imported.missed_revisions = latest.unwrap_or(0).saturating_sub(imported.revision).try_into().unwrap_or(0);
+            if let Some(latest) = latest.filter(|latest| *latest > imported.revision) {
+                let search = timeout(SILENCE_MAX, find_write(&client, imported.revision, latest));
+                imported.has_missed_writes = !matches!(caller.block_on(search)?, Ok(Ok(false)));
+            }
             let info =
                 BackupInfo::new(conversion.metadata, conversion.marks, conversion.index, output.commit(&caller)?);
             Ok(BackupInfo { imported: Some(imported), ..info })
@@ -107,6 +115,23 @@ impl ImportJob {
 async fn header(client: &Client) -> Result<ResponseHeader, BackupError> {
     let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
     Ok(client.call(request).await.map_err(refused)?.header.unwrap_or_default())
+}
+
+/// Returns whether a client has written after `copied`, up to `latest`. The end of a lease also makes a revision.
+async fn find_write(client: &Client, copied: i64, latest: i64) -> Result<bool, client::Error> {
+    let all = WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), ..WatchCreateRequest::default() };
+    let mut watch = client.watch(WatchCreateRequest { start_revision: copied + 1, prev_kv: true, ..all }).await?;
+    let ends_lease =
+        |event: &Event| event.r#type() == EventType::Delete && event.prev_kv.as_ref().is_some_and(|kv| kv.lease != 0);
+    loop {
+        let events = watch.next().await?;
+        if !events.iter().all(ends_lease) {
+            return Ok(true);
+        }
+        if events.iter().filter_map(|event| event.kv.as_ref()).any(|kv| kv.mod_revision >= latest) {
+            return Ok(false);
+        }
+    }
 }
 
 async fn download(client: &Client, output: &Output, reporter: &mut Reporter) -> Result<File, BackupError> {
@@ -124,7 +149,7 @@ async fn download(client: &Client, output: &Output, reporter: &mut Reporter) -> 
     }
 }
 
-fn refused(error: bequest_etcd::client::Error) -> BackupError {
+fn refused(error: client::Error) -> BackupError {
     failed(error.to_string())
 }
 

@@ -47,8 +47,7 @@ pub struct BackupInfo {
     /// The backup's state was [reported as corrupt](crate::Client::report_corruption), or descends from one that was.
     /// A restored group keeps this doubt until you [accept its state](crate::Admin::accept_state).
     ///
-    /// `false` does not prove that the state is sound. A member that has restored the faulty node's snapshot before the
-    /// report counts as sound, and so do the states that are rebuilt from it.
+    /// `false` means only that no report concerns the state so far.
     pub is_in_doubt: bool,
     /// Set by a backup that has [accepted the loss](super::BackupJob::accept_lost_end) of the writes after `index`.
     pub has_lost_end: bool,
@@ -84,6 +83,8 @@ pub struct Imported {
     pub leases: u64,
     /// The revisions that etcd made while it was copied, and that the backup lacks.
     pub missed_revisions: u64,
+    /// Clients have written in those revisions. Otherwise only leases have ended.
+    pub has_missed_writes: bool,
     /// etcd did not answer after the copy, so the backup may lack revisions although none was counted.
     pub may_miss_revisions: bool,
     /// Release 0.1.0 saved the snapshot, without a checksum and without leases. Each key's lease gets a TTL of 60 s.

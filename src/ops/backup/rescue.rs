@@ -211,6 +211,7 @@ fn describe(copy: &LocalCopy, applied: u64, limits: GroupLimits, state_limit: Op
     Metadata {
         name: copy.log.meta.name.clone(),
         uuid: Uuid(copy.log.meta.uuid).to_bytes(),
+        origin_uuid: copy.origin.clone().unwrap_or_default(),
         api: copy.api.clone(),
         members: vec![copy.node],
         limits: Limits { state_bytes: state_limit.unwrap_or(initial.state_bytes), ..current },

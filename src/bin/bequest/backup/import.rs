@@ -56,10 +56,8 @@ pub(super) fn caveats(imported: Imported) -> Vec<String> {
     let Imported { revision, missed_revisions, may_miss_revisions, is_unchecked, had_authentication, .. } = imported;
     let mut lines = Vec::new();
     if missed_revisions > 0 {
-        lines.push(format!(
-            "etcd is still being written to: the backup lacks the {missed_revisions} revisions after {revision}. To move \
-             without losing writes, stop etcd's clients and repeat the command."
-        ));
+        let content = if imported.has_missed_writes { "clients have written" } else { "only leases have ended" };
+        lines.push(format!("The backup lacks the {missed_revisions} revisions after {revision}, in which {content}."));
     }
     if may_miss_revisions {
         lines.push(format!(

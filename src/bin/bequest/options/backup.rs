@@ -56,6 +56,9 @@ pub(crate) struct Import {
     /// Copy the keys and leases of the running etcd at these endpoints, such as https://etcd1:2379,https://etcd2:2379.
     #[arg(long, value_name = "ENDPOINTS", value_delimiter = ',', conflicts_with_all = ["verify", "data_dir"])]
     pub(crate) from_etcd: Vec<String>,
+    /// Succeed although clients write to etcd meanwhile, as for a periodic backup. Do not use it for a move.
+    #[arg(long, requires = "from_etcd")]
+    pub(crate) live: bool,
     /// Name of a user of etcd with the role root.
     #[arg(long, value_name = "NAME", requires = "password_file", conflicts_with = "token_file")]
     pub(crate) user: Option<String>,

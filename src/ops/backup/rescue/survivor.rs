@@ -6,13 +6,16 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use bequest_recovery::backup::Marks;
+use bequest_recovery::record::Uuid;
 use bequest_storage::unstable::{copy_store, machines};
 use bequest_storage::{LocalLog, Opened, Options, Store};
+use bytes::Bytes;
 use prost::Message;
 use tempfile::TempDir;
 
 use crate::driver::disk::GroupLimits;
 use crate::driver::report_file::ReportFile;
+use crate::node::served::ServedFile;
 use crate::ops::backup::error::RescueError;
 use crate::ops::backup::output::temporary;
 
@@ -28,6 +31,7 @@ pub(super) struct LocalCopy {
     pub(super) limits: Option<GroupLimits>,
     /// The directory has a corruption report, which the marks may not show yet.
     pub(super) is_reported: bool,
+    pub(super) origin: Option<Bytes>,
     pub(super) api: Option<String>,
     pub(super) machine_dir: PathBuf,
     /// Declared last, so that it outlives the store.
@@ -69,7 +73,19 @@ impl LocalCopy {
         let limits = log.settings.as_deref().map(GroupLimits::decode).transpose();
         let limits = limits.map_err(|error| RescueError::Unreadable { cause: format!("bad limits: {error}") })?;
         let is_reported = ReportFile::new(data_dir, name, &log.meta.uuid).read().is_some();
-        Ok(Self { store, log, marks, limits, is_reported, node: identity.node, api, machine_dir, _scratch: scratch })
+        let origin = ServedFile::new(data_dir, name).origin(Uuid(log.meta.uuid));
+        Ok(Self {
+            store,
+            log,
+            marks,
+            limits,
+            is_reported,
+            origin,
+            node: identity.node,
+            api,
+            machine_dir,
+            _scratch: scratch,
+        })
     }
 
     /// The last index of a backup whose state is at `applied`, and the log's term there.

@@ -177,3 +177,49 @@ async fn an_import_says_if_it_could_not_check_for_later_writes() {
     });
     assert!(job.run().await.expect("a backup").imported.is_some_and(|imported| imported.may_miss_revisions));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_tells_later_writes_from_the_ends_of_leases() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let etcd = Etcd::builder(1, dir.path()).start().await.expect("etcd starts");
+    let endpoint = etcd.members()[0].address().to_string();
+    let lease = fill(&endpoint).await;
+    for (line, is_write) in
+        [(format!("lease revoke {lease}"), false), ("del twice".into(), true), ("put new 1".into(), true)]
+    {
+        let client = bequest::etcd::client::Client::builder().build([endpoint.as_str()]).expect("an endpoint");
+        let mut meanwhile = Some(format!("--endpoints {endpoint} {line}"));
+        let job = bequest::backup::ImportJob::new(client, dir.path().join("file")).on_progress(move |_| {
+            if let Some(line) = meanwhile.take() {
+                let ran = std::process::Command::new("etcdctl").args(line.split(' ')).output();
+                assert!(ran.is_ok_and(|ran| ran.status.success()));
+            }
+        });
+        let imported = job.run().await.expect("a backup").imported.expect("an import");
+        assert_eq!((imported.missed_revisions, imported.has_missed_writes), (1, is_write), "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_fails_while_a_client_writes_unless_it_is_live() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let etcd = Etcd::builder(1, dir.path()).start().await.expect("etcd starts");
+    let endpoint = etcd.members()[0].address().to_string();
+    let client = bequest::etcd::client::Client::builder().build([endpoint.as_str()]).expect("an endpoint");
+    let import = || bequest().args(["backup", "--from-etcd", &endpoint, "--output", "file"]).dir(dir.path());
+    let write = async {
+        loop {
+            let put = bequest::etcd::proto::PutRequest { key: "key".into(), ..Default::default() };
+            client.call(put).await.expect("etcd works");
+        }
+    };
+    let imports = async {
+        run_until(import(), |code, output| code == Some(1) && output.contains("stop its clients")).await;
+        run_until(import().arg("--live"), |code, output| code == Some(0) && output.contains("clients have written"))
+            .await;
+    };
+    tokio::select! {
+        () = write => {}
+        () = imports => {}
+    }
+}

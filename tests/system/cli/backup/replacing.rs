@@ -40,6 +40,12 @@ async fn a_timer_survives_restores_and_its_file_survives_other_groups() -> TestR
         run(&cluster.zk, "backup --output timer", 0, "backed up").await;
         run(&source, "backup --output timer", 1, "it is a later backup").await;
     }
+    // A rescue knows its origin too, so it does not pass for the restore of an unrelated group.
+    cluster.nodes[0].shut_down().await?;
+    run(&empty, "backup --output unrelated", 0, "backed up").await;
+    let rescue = |file| bequest().args(["backup", "--output", file, "--data-dir"]).arg(&cluster.nodes[0].data_dir);
+    check(rescue("unrelated").dir(dir.path()), 1, "it is the backup of another group").await;
+    check(rescue("first").dir(dir.path()), 0, "rescued").await;
     run(&source, "backup --output timer --overwrite", 0, "epoch=0").await;
     run(&source, "backup --verify timer", 0, "epoch=0").await;
     Ok(())
