@@ -173,7 +173,8 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
                 let staging = self.staging()?;
                 let keep = AssertUnwindSafe(|| staging.keep(|to| self.machine().snapshot(to), &kept));
                 if let Err(error) = catch_unwind(keep).unwrap_or_else(|_| Err("it panicked".into())) {
-                    tracing::warn!(error = %Printable(&error), "cannot copy the first state, so any data in it is unsafe; implement has_data");
+                    tracing::warn!(error = %Printable(&error), "cannot copy the first state; implement has_data");
+                    return Ok(true);
                 }
             }
             Some(false) => {}

@@ -94,7 +94,7 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// join: use [`create_from`](crate::admin::create_from) instead. After `None`, the library keeps a copy of the state
     /// in one of four `bequest-found*` beside its temporary files, and a new group takes its first snapshots at once.
     ///
-    /// If that copy fails or four exist, the library logs a warning. The first leader's data is the group's once two
+    /// If that copy fails or four exist, the library logs a warning, and still takes those snapshots. The first leader's data is the group's once two
     /// snapshots are stored. A follower that starts before then with other data, or with none, diverges.
     ///
     /// # Errors
