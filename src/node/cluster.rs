@@ -129,7 +129,7 @@ pub(super) async fn retire_rolled_back(requester: &Requester, view: &GroupView, 
     let error =
         GroupError::WentBackwards { what: "restore", seen: evidence.seen.clone(), found: evidence.found.clone() };
     let change = Change::Retire(view.uuid, Box::new(Cause::Rollback(evidence)));
-    if view.ballot.heeds_rollbacks()
+    if !view.ballot.is_deleted()
         && let Err(error) = Box::pin(admin::change(requester, &view.name, &change, rand::random())).await
     {
         tracing::error!(group = view.name, %error, "cannot retire a group that was rolled back");

@@ -127,10 +127,7 @@ impl Change {
             Self::MoveToStore(ref store) => config.snapshot_store = store.to_string(),
             Self::Compress => config.is_compressed = true,
             Self::Retire(_, ref cause) => cause.record_in(&mut config),
-            Self::Reinstate(_) => {
-                config.has_accepted_rollback |= view.ballot.is_rolled_back();
-                config.retirement = None;
-            }
+            Self::Reinstate(_) => config.retirement = None,
             Self::Promote(_) if view.ballot.has_had_leader() => return Err(AdminError::CopyHasServed { name }),
             Self::Promote(_) => config.is_copy = false,
             Self::Delete(uuid) => {

@@ -96,9 +96,7 @@ pub struct Configuration {
     /// The restore has left the backup's group in service.
     #[prost(bool, tag = "28")]
     pub is_copy: bool,
-    /// An operator has reinstated the group after a rollback. Read it with [`Ballot::heeds_rollbacks`].
-    #[prost(bool, tag = "29")]
-    pub has_accepted_rollback: bool,
+    // Tag 29 is reserved.
 }
 
 impl Configuration {

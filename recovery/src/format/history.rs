@@ -111,12 +111,6 @@ impl Ballot {
         self.retirement().is_some_and(|retirement| retirement.rollback.is_some())
     }
 
-    /// Returns whether a node's evidence of a rollback is to retire the group. After an operator has accepted a loss, a node
-    /// cannot distinguish evidence of that loss from evidence of a later one.
-    pub fn heeds_rollbacks(&self) -> bool {
-        !self.is_deleted() && !self.config.as_ref().is_some_and(|config| config.has_accepted_rollback)
-    }
-
     /// Describes the [retirement](Self::retirement).
     pub fn retirement_cause(&self) -> Option<String> {
         let retirement = self.retirement()?;

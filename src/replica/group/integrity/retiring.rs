@@ -100,7 +100,7 @@ impl Retiring {
     /// Returns the operation that succeeds only if the group is retired afterwards, or `None` if it is not to be retired.
     fn operation(&self, protocol: &Protocol, cx: &Context<'_>, bytes: &Bytes, stat: Stat) -> Option<Op> {
         let info = protocol.info();
-        let ballot = record::open::<Ballot>(bytes, Some(info.uuid())).ok().filter(Ballot::heeds_rollbacks)?;
+        let ballot = record::open::<Ballot>(bytes, Some(info.uuid())).ok().filter(|ballot| !ballot.is_deleted())?;
         let path = info.paths().ballot();
         if self.cause.is_recorded_in(&ballot) {
             return Some(Op::Check { path, version: stat.version });

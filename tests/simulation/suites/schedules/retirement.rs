@@ -106,14 +106,22 @@ pub fn a_server_that_lacks_the_last_segment_retires_no_group() {
     });
 }
 
-pub fn an_accepted_rollback_stops_only_the_node_that_knows_of_it() {
+/// The evidence is first of the accepted loss, and then of a second one.
+pub fn a_reinstated_group_is_retired_by_any_evidence_of_a_rollback() {
     stage(&CALM, |stage| {
         stage.roll_back_behind_a_paused_leader();
         stage.play("kill n1; start n2; until n2 stops; kill n2");
         stage.change(Change::Reinstate(bootstrap::uuid(0)));
-        stage.play("start n2; pass 1s");
+        stage.play("start n2; pass 1s; kill n2");
+        assert!(stage.view().ballot.is_rolled_back(), "I6: node 2 still has the lost writes");
+
+        stage.play("wipe n2");
+        stage.change(Change::Reinstate(bootstrap::uuid(0)));
+        stage.0.stops.clear();
+        // No evidence is left, so both nodes serve until ZooKeeper goes back again.
+        stage.roll_back_behind_a_paused_leader();
+        stage.play("start n2");
         stage.must_stop_with(2, "zookeeper went backwards");
-        assert_eq!(stage.view().ballot.retirement(), None);
-        stage.play("start n1; until n1 leads");
+        stage.must_refuse_the_rolled_back_history();
     });
 }
