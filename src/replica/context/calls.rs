@@ -107,6 +107,7 @@ pub(crate) enum Purpose {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NotesCall {
     Read,
+    Sync,
     Write,
 }
 

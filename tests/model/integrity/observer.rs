@@ -128,11 +128,7 @@ impl World {
     pub fn observe_report(&mut self, node: usize) {
         self.change_faults(node, Fault::None, Fault::Filed);
         self.nodes[node].has_unknown_report = true;
-        // A server that lags can hide an earlier acceptance from a replica that is already marked corrupt.
-        let process = &self.nodes[node].process;
-        let is_repetition = process.reports.defect().is_some();
-        let hides_acceptance = is_repetition && process.stale.is_some() && self.has_open_acceptance(node);
-        self.nodes[node].state.facts.is_reported |= !hides_acceptance;
+        self.nodes[node].state.facts.is_reported = true;
         self.concern(node);
         self.observe_stored_notes();
     }

@@ -76,6 +76,7 @@ pub struct State {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
     Read,
+    Sync,
     Write(Box<Write>),
 }
 

@@ -102,6 +102,7 @@ impl World {
         match notes.next_request() {
             None => {}
             Some(NotesRequest::Read) => *request = Some(Request::Read),
+            Some(NotesRequest::Sync) => *request = Some(Request::Sync),
             Some(NotesRequest::Write) => {
                 let write = Write { notes: notes.get().clone(), version: notes.version(), fence: notes.fence() };
                 *request = Some(Request::Write(Box::new(write)));
@@ -214,6 +215,10 @@ impl World {
             Request::Read => {
                 let Znode { notes, version } = process.stale.as_deref().unwrap_or(&self.znode).clone();
                 process.notes.read_ended(version, Some(notes));
+            }
+            Request::Sync => {
+                process.stale = None;
+                process.notes.sync_ended();
             }
             Request::Write(write) => {
                 process.stale = None;

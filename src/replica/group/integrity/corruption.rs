@@ -75,7 +75,12 @@ impl CorruptionReports {
     pub fn receive(&mut self, notes: &mut NotesView, cause: &str) {
         // An operator may have accepted the state before this report, so the notes are read again.
         self.may_follow_acceptance = !planted!(AcceptanceOverrulesALaterReport);
-        notes.refresh();
+        // A first report is written, which also shows such an acceptance. A repetition writes nothing.
+        if self.report.is_some() {
+            notes.refresh_linearizably();
+        } else {
+            notes.refresh();
+        }
         self.report_present_state(notes, cause);
     }
 

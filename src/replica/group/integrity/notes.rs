@@ -48,6 +48,8 @@ pub(crate) enum Change {
     SnapshotsReported { until: u64 },
     /// The report against a state that has reached `index` is over.
     ReportEnded { index: u64 },
+    /// The znode has vanished, and last had this content.
+    Vanished(Box<Notes>),
 }
 
 impl Change {
@@ -71,6 +73,8 @@ impl Change {
             Self::Reported { cause, index } => notes.add_report(own.0, cause, *index),
             Self::SnapshotsReported { until } => notes.report_snapshots(own.0, *until),
             Self::ReportEnded { index } => notes.remove_report(own.0, *index),
+            Self::Vanished(last) if *notes == Notes::default() => notes.clone_from(last),
+            Self::Vanished(_) => {}
             Self::Recovered => {
                 notes.failures.remove(&own.0);
             }
@@ -92,6 +96,8 @@ impl Change {
 pub enum NotesRequest {
     /// A read of the znode.
     Read,
+    /// An empty transaction, after which the node's server has all earlier writes.
+    Sync,
     /// A compare-and-set of [`NotesView::get`] against [`NotesView::version`], behind [`NotesView::fence`].
     Write,
 }
@@ -110,16 +116,17 @@ pub struct NotesView {
     version: Option<i32>,
     has_read: bool,
     needs_read: bool,
+    needs_sync: bool,
     /// The view or its storage has changed since [`Self::take_news`].
     has_news: bool,
-    /// The last request was a read, so a write may go next, however often polls ask for another read.
-    has_just_read: bool,
+    /// The read or sync that has just ended. A read follows a sync, and a write a read, however often others are asked for.
+    completed: Option<NotesRequest>,
     /// A peer has reported a newer version since the last read.
     is_outdated: bool,
     is_corrupt: bool,
     /// The last request failed, so the next waits for a poll.
     is_paused: bool,
-    in_flight: bool,
+    in_flight: Option<NotesRequest>,
 }
 
 impl NotesView {
@@ -134,12 +141,13 @@ impl NotesView {
             version: None,
             has_read: false,
             needs_read: false,
+            needs_sync: false,
             has_news: false,
-            has_just_read: false,
+            completed: None,
             is_outdated: false,
             is_corrupt: false,
             is_paused: false,
-            in_flight: false,
+            in_flight: None,
         }
     }
 
@@ -169,7 +177,7 @@ impl NotesView {
 
     /// Whether the last [`refresh`](Self::refresh) has completed.
     pub(crate) fn are_fresh(&self) -> bool {
-        !(self.needs_read || self.in_flight || self.is_paused)
+        !(self.needs_read || self.needs_sync || self.in_flight.is_some() || self.is_paused)
     }
 
     /// Whether ZooKeeper has all changes of this replica.
@@ -240,6 +248,12 @@ impl NotesView {
         self.is_paused = false;
     }
 
+    /// Has the notes read again, from a server that has every write up to now.
+    pub(super) fn refresh_linearizably(&mut self) {
+        self.needs_sync = true;
+        self.refresh();
+    }
+
     /// Records that a peer has seen a newer version.
     pub(crate) fn mark_outdated(&mut self) {
         self.is_outdated = true;
@@ -252,13 +266,18 @@ impl NotesView {
 
     /// Returns the request that is due, if any. The caller must send it.
     pub fn next_request(&mut self) -> Option<NotesRequest> {
-        if self.in_flight || self.is_paused {
+        if self.in_flight.is_some() || self.is_paused {
             return None;
         }
         let can_write = self.has_read && !self.are_stored() && !planted!(NotesStayInMemory);
-        let write_is_next = self.has_just_read && can_write;
-        self.has_just_read = false;
-        let request = if self.needs_read && !write_is_next {
+        let completed = self.completed.take();
+        let write_is_next = completed == Some(NotesRequest::Read) && can_write;
+        let read_is_next = completed == Some(NotesRequest::Sync);
+        let request = if self.needs_sync && self.has_read && !write_is_next && !read_is_next {
+            self.needs_sync = false;
+            self.needs_read = false;
+            NotesRequest::Sync
+        } else if self.needs_read && !write_is_next {
             self.needs_read = false;
             NotesRequest::Read
         } else if can_write {
@@ -266,18 +285,22 @@ impl NotesView {
         } else {
             return None;
         };
-        self.in_flight = true;
+        self.in_flight = Some(request);
         Some(request)
     }
 
     /// Takes the result of a read. `stored` is `None` if the znode is corrupt.
     pub fn read_ended(&mut self, version: Option<i32>, stored: Option<Notes>) {
         let is_first_read = !self.has_read;
-        self.in_flight = false;
+        self.in_flight = None;
         self.has_read = true;
-        self.has_just_read = true;
+        self.completed = Some(NotesRequest::Read);
         self.is_outdated = false;
         self.is_corrupt = stored.is_none();
+        // Only the deletion of the group removes the notes, and that stops this replica.
+        if version.is_none() && self.version.is_some() && self.stored != Notes::default() {
+            self.unstored.insert(0, Change::Vanished(Box::new(self.stored.clone())));
+        }
         self.version = version;
         self.has_news |= is_first_read;
         if let Some(stored) = stored {
@@ -290,9 +313,16 @@ impl NotesView {
         }
     }
 
+    /// Takes the end of a sync.
+    pub fn sync_ended(&mut self) {
+        self.in_flight = None;
+        self.completed = Some(NotesRequest::Sync);
+        self.needs_read = true;
+    }
+
     /// Takes the end of a write that has succeeded, or has lost against another. The next read shows which.
     pub fn write_ended(&mut self) {
-        self.in_flight = false;
+        self.in_flight = None;
         self.needs_read = true;
         // A fence that has failed once would fail every later write. The leader repeats such a change while it leads.
         self.unstored.retain(|change| change.fence().is_none());
@@ -300,7 +330,7 @@ impl NotesView {
 
     /// Takes a refusal or an unknown outcome. The next request waits for a poll, unless one has come meanwhile.
     pub(super) fn request_failed(&mut self) {
-        self.in_flight = false;
+        self.needs_sync |= self.in_flight.take() == Some(NotesRequest::Sync);
         self.is_paused = !self.needs_read;
     }
 
@@ -328,6 +358,24 @@ mod tests {
     use bequest_recovery::record::SnapshotName;
 
     use super::*;
+
+    #[test]
+    fn continual_syncs_starve_no_read_or_write_and_a_failed_one_is_repeated() {
+        let mut view = NotesView::new(NodeId(2));
+        view.read_ended(None, Some(Notes::default()));
+        assert_eq!(view.next_request(), None);
+        view.refresh_linearizably();
+        assert_eq!(view.next_request(), Some(NotesRequest::Sync));
+        view.request_failed();
+        view.refresh();
+        assert_eq!(view.next_request(), Some(NotesRequest::Sync));
+        view.change(Change::ReplaceSnapshotsBelow(7));
+        view.refresh_linearizably();
+        view.sync_ended();
+        assert_eq!(view.next_request(), Some(NotesRequest::Read));
+        view.read_ended(None, Some(Notes::default()));
+        assert_eq!(view.next_request(), Some(NotesRequest::Write));
+    }
 
     #[test]
     fn any_two_changes_are_stored_by_one_write() {

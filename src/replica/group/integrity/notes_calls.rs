@@ -52,6 +52,7 @@ impl Integrity {
         let path = info.paths().notes();
         match request {
             NotesRequest::Read => info.call_notes(cx, NotesCall::Read, Request::Get { path, watch: false }),
+            NotesRequest::Sync => info.call_notes(cx, NotesCall::Sync, Request::Multi(Vec::new())),
             NotesRequest::Write => {
                 let data = notes.get().encode_for(info.uuid());
                 let write = match notes.version() {
@@ -80,6 +81,7 @@ impl Integrity {
                 NotesCall::Write,
                 Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion | Reason::NodeExists, .. }),
             ) => notes.write_ended(),
+            (NotesCall::Sync, Outcome::Ok(_)) => notes.sync_ended(),
             _ => notes.request_failed(),
         }
         self.note_report(protocol, health);

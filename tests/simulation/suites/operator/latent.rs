@@ -368,8 +368,6 @@ pub fn report_after_an_unread_acceptance() {
         report_a_published_fault(&mut operator);
         operator.pass(SETTLES_WITHIN);
         operator.accept(1);
-        // Its ZooKeeper server has the acceptance by then.
-        operator.pass(SECOND / 10);
         operator.report(1);
         operator.pass(SETTLES_WITHIN);
         assert_eq!(operator.world.notes().report(1), Some(CAUSE), "I15: the acceptance has overruled a later report");

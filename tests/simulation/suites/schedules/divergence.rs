@@ -66,14 +66,17 @@ impl Stage {
     }
 
     fn write_notes(&mut self, notes: &Notes) {
-        let paths = GroupPaths::new(&bootstrap::name(0));
-        let path = paths.notes();
+        let path = GroupPaths::new(&bootstrap::name(0)).notes();
         let data = notes.encode_for(bootstrap::uuid(0));
         let write = match self.0.zoo.head().get(&path) {
             Some(znode) => Op::Set { path, data, version: znode.stat().version },
             None => Op::Create { path, data, ephemeral: false },
         };
-        let anchor = Op::Check { path: paths.anchor(bootstrap::uuid(0)), version: 0 };
+        self.tamper(write);
+    }
+
+    fn tamper(&mut self, write: Op) {
+        let anchor = Op::Check { path: GroupPaths::new(&bootstrap::name(0)).anchor(bootstrap::uuid(0)), version: 0 };
         let session = self.0.zoo.connect(0);
         self.0.zoo.execute(session, &Request::Multi(vec![write, anchor]));
         self.0.deliver_responses();
@@ -198,6 +201,21 @@ pub fn a_choice_does_not_outlive_the_chosen_state() {
             stage.must_resolve();
         });
     }
+}
+
+pub fn vanished_notes_are_stored_again() {
+    stage(&DURABLE, |stage| {
+        stage.start_diverged();
+        stage.flush(1);
+        let before = stage.stored_notes();
+        stage.tamper(Op::Delete { path: GroupPaths::new(&bootstrap::name(0)).notes(), version: None });
+        stage.play("pass 3s");
+        assert_eq!(stage.stored_notes(), before, "I11");
+        stage.play("kill n1 n2; start n1 n2; pass 3s");
+        assert_eq!(stage.acknowledges(), [true, false], "I26");
+        assert_eq!(stage.accept(1), Ok(true));
+        stage.must_resolve();
+    });
 }
 
 /// Node 1 stands for a leader of release 0.1.8, which ignores the choice.
