@@ -332,8 +332,8 @@ impl NodeBuilder {
 
     /// Sets whether replicas compare digests of their answers and states with their peers. Default: `true`.
     ///
-    /// A difference is reported as a [divergence](crate::Status::divergence). The replicas keep serving, but save copies
-    /// of their states in the data directory, and do not rebuild themselves. Turn this off if answers
+    /// A difference is reported as a [divergence](crate::Status::divergence). Only the replica that led then
+    /// serves, and each saves copies of its state in the data directory. Turn this off if answers
     /// differ between nodes by design.
     pub fn compare_digests(mut self, enabled: bool) -> Self {
         self.settings.compare_digests = enabled;
