@@ -22,7 +22,7 @@
 //!
 //! Certificates and keys are PEM files. All files are checked when they are loaded, and reloaded within about a second of
 //! a change. If the new content is invalid, the old content stays in use and a warning is logged, except that a token
-//! which has left its file is always revoked. A client whose CA has left the file loses its connections.
+//! or a client CA which has left its file is revoked. That also ends the streams and connections that rest on it.
 //!
 //! The PEM parser tolerates byte order marks, UTF-16, any line ending, indentation, text between blocks, and files that
 //! were joined without a newline. A CA that expires after loading stays trusted until the next reload.

@@ -45,6 +45,11 @@ impl Files {
         &self.0.iter().find(|(known, _)| known == path).expect("every path was read").1
     }
 
+    /// Returns the text of `path`, with a replacement character for whatever is not in its encoding.
+    pub(crate) fn lossy_text(&self, path: &Path) -> Cow<'_, str> {
+        UTF_8.decode(self.bytes(path)).0
+    }
+
     /// Parses the text of `path`.
     ///
     /// # Errors

@@ -61,6 +61,7 @@ impl IdentityPaths {
 }
 
 /// A certificate chain that is valid now, and its key.
+#[derive(Clone)]
 pub(crate) struct Identity(Arc<CertifiedKey>);
 
 impl Identity {

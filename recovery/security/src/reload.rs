@@ -135,7 +135,7 @@ impl<T, P: Fn(&Files) -> Result<T, SecurityError>, N: Fn(&T, &Files) -> Option<T
             shared.is_failing.store(warning.is_some(), Ordering::Relaxed);
             if warning != self.warning {
                 if let Some(error) = &warning {
-                    tracing::warn!(%error, "cannot reload the {}, keeping the previous content", self.what);
+                    tracing::warn!(%error, "cannot reload the {}, keeping what remains of the previous content", self.what);
                 }
                 self.warning = warning;
             }
@@ -166,6 +166,6 @@ impl<T, P: Fn(&Files) -> Result<T, SecurityError>, N: Fn(&T, &Files) -> Option<T
         let Some(rest) = (self.narrow)(&current, files) else { return };
         shared.current.send_replace(Arc::new(rest));
         self.is_narrowed = true;
-        tracing::warn!(paths = ?shared.paths, "the {} is invalid, and what it no longer lists is revoked", self.what);
+        tracing::warn!(paths = ?shared.paths, "cannot reload the {} in full, but what has left it is revoked", self.what);
     }
 }

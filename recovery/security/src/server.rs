@@ -5,12 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::{RootCertStore, ServerConfig};
 use tokio::sync::watch;
 
+use crate::files::Files;
 use crate::material::{Identity, IdentityPaths, Material, check_name, provider};
 use crate::reload::{FileStatus, Reloading};
 use crate::tokens::Access;
@@ -32,7 +33,9 @@ pub struct ServerTls {
 
 struct Loaded {
     config: Arc<ServerConfig>,
+    identity: Identity,
     verifier: Arc<dyn ClientCertVerifier>,
+    ca_file: Vec<u8>,
     expiry: Option<SystemTime>,
 }
 
@@ -49,13 +52,12 @@ impl Generation {
         let accepted_at = UnixTime::now();
         async move {
             while self.0.changed().await.is_ok() {
-                let verifier = Arc::clone(&self.0.borrow_and_update().verifier);
-                let verify = |(own, issuers)| verifier.verify_client_cert(own, issuers, accepted_at);
-                if chain.split_first().map(verify).is_some_and(|verdict| verdict.is_err()) {
+                let loaded = Arc::clone(&self.0.borrow_and_update());
+                if !loaded.trusts(&chain, accepted_at) {
                     return;
                 }
             }
-            pending().await
+            pending::<()>().await;
         }
     }
 }
@@ -76,25 +78,22 @@ impl ServerTls {
         if let Some(ca) = &ca {
             paths.push(ca.clone());
         }
-        let config = Reloading::start("client port's certificate", paths, move |files| {
+        let same_ca = ca.clone();
+        let parse = move |files: &Files| {
             let mut material = Material::new();
             let roots = ca.as_ref().map(|ca| material.authorities(files, ca)).transpose()?;
             let identity = material.identity(files, &identity)?;
-            let verifier = match roots {
-                Some(roots) => WebPkiClientVerifier::builder_with_provider(roots, provider())
-                    .allow_unauthenticated()
-                    .build()
-                    .expect("there is a CA"),
-                None => WebPkiClientVerifier::no_client_auth(),
-            };
-            Ok(Loaded::new(&identity, verifier, material.accept()))
-        })?;
+            let ca_file = ca.as_ref().map(|ca| files.bytes(ca).to_vec()).unwrap_or_default();
+            Ok(Loaded { ca_file, expiry: material.accept(), ..Loaded::new(identity, roots) })
+        };
+        let narrow = move |loaded: &Loaded, files: &Files| loaded.with_authorities(files, same_ca.as_ref()?);
+        let config = Reloading::start_narrowing("client port's certificate", paths, parse, narrow)?;
         Ok(Self { config, verifies_clients: client_ca.is_some() })
     }
 
     /// Issues a certificate for `names` and for loopback, with the secret's CA. It accepts no client certificates.
     pub fn from_secret(secret: &Secret, names: &[HostName]) -> Self {
-        let loaded = Loaded::new(&secret.client_port(names), WebPkiClientVerifier::no_client_auth(), None);
+        let loaded = Loaded::new(secret.client_port(names), None);
         Self { config: Reloading::fixed(loaded), verifies_clients: false }
     }
 
@@ -113,8 +112,34 @@ impl ServerTls {
 }
 
 impl Loaded {
-    fn new(identity: &Identity, verifier: Arc<dyn ClientCertVerifier>, expiry: Option<SystemTime>) -> Self {
-        Self { config: server_config(identity, Arc::clone(&verifier)), verifier, expiry }
+    fn new(identity: Identity, roots: Option<Arc<RootCertStore>>) -> Self {
+        let verifier = match roots {
+            Some(roots) => WebPkiClientVerifier::builder_with_provider(roots, provider())
+                .allow_unauthenticated()
+                .build()
+                .expect("there is a CA"),
+            None => WebPkiClientVerifier::no_client_auth(),
+        };
+        let config = server_config(&identity, Arc::clone(&verifier));
+        Self { config, identity, verifier, ca_file: Vec::new(), expiry: None }
+    }
+
+    /// Follows a changed CA file although a reload has failed. An invalid one trusts nobody, unless it has only grown.
+    fn with_authorities(&self, files: &Files, ca: &Path) -> Option<Self> {
+        let ca_file = files.bytes(ca);
+        if ca_file == self.ca_file {
+            return None;
+        }
+        let roots = Material::new().authorities(files, ca).ok();
+        if roots.is_none() && (ca_file.starts_with(&self.ca_file) || ca_file.ends_with(&self.ca_file)) {
+            return None;
+        }
+        Some(Self { ca_file: ca_file.to_vec(), expiry: self.expiry, ..Self::new(self.identity.clone(), roots) })
+    }
+
+    fn trusts(&self, chain: &[CertificateDer<'_>], at: UnixTime) -> bool {
+        let Some((own, issuers)) = chain.split_first() else { return true };
+        self.verifier.offer_client_auth() && self.verifier.verify_client_cert(own, issuers, at).is_ok()
     }
 }
 

@@ -38,7 +38,7 @@ impl Tokens {
         let paths = vec![path.clone()];
         let same = path.clone();
         let parse = move |files: &Files| files.parse(&path, TokenTable::parse);
-        let narrow = move |table: &TokenTable, files: &Files| files.parse(&same, |text| Ok(table.within(text))).ok()?;
+        let narrow = move |table: &TokenTable, files: &Files| table.within(&files.lossy_text(&same));
         Reloading::start_narrowing("token file", paths, parse, narrow).map(Self)
     }
 
@@ -113,7 +113,7 @@ impl TokenTable {
     fn within(&self, text: &str) -> Option<Self> {
         let mut named = HashMap::new();
         for (_, word, rest) in entries(text) {
-            let limit = if word == "read-only" { Access::ReadOnly } else { Access::ReadWrite };
+            let limit = if word == "read-write" { Access::ReadWrite } else { Access::ReadOnly };
             for token in rest.split_whitespace().chain([word]) {
                 let access = named.entry(blake3::hash(token.as_bytes())).or_insert(limit);
                 *access = limit.min(*access);

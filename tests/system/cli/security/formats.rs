@@ -183,9 +183,14 @@ async fn an_invalid_file_revokes_what_it_no_longer_lists_until_it_is_repaired() 
     let valid = format!("read-write {kept}\nread-write {demoted}\nread-write {removed}\n");
     std::fs::write(&path, &valid).expect("a writable directory");
     let tokens = Tokens::load(&path).expect("valid");
-    let invalid = format!("read-wirte {kept}\nread-only {demoted}\n# read-write {removed}\nread-write {added}\n");
+    let invalid = format!("read-write {kept}\nreadonly {demoted}\n# read-write {removed}\nread-write {added}\n");
+    let latin_1 = [b"# J\xfcrgen has left\nread-write ", kept.as_bytes()].concat();
     let (read, write) = (Some(Access::ReadOnly), Some(Access::ReadWrite));
-    for (content, expected) in [(invalid, [write, read, None, None]), (valid, [write, write, write, None])] {
+    for (content, expected) in [
+        (invalid.into_bytes(), [write, read, None, None]),
+        (latin_1, [write, None, None, None]),
+        (valid.into_bytes(), [write, write, write, None]),
+    ] {
         std::fs::write(&path, content).expect("a writable directory");
         let granted = || names.each_ref().map(|token| tokens.access(token.as_bytes()));
         eventually("a reload", async || require(granted(), |granted| *granted == expected)).await;

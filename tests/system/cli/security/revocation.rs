@@ -36,6 +36,16 @@ async fn the_clients_of_a_removed_ca_lose_their_watches_and_others_keep_theirs()
     let put = http("POST /v3/kv/put", &[], &format!(r#"{{"key":"a2V5","value":"{VALUE}"}}"#));
     assert_has(&exchange(raw::tls(address, "127.0.0.1", &ca, Some(&kept)).await, &put).await, &["200 OK"]);
     assert!(read_until(&mut watches[1], VALUE).await);
+
+    let put = async || exchange(raw::tls(address, "127.0.0.1", &ca, Some(&kept)).await, &put).await;
+    cluster.file("client-cas", &format!("{kept_pem}-----BEGIN CERTIFICATE-----\n"));
+    cluster.nodes[0].wait_for_log("cannot reload", 1).await;
+    assert_has(&put().await, &["200 OK"]);
+    for (content, status) in [("", "401"), (kept_pem.as_str(), "200 OK")] {
+        cluster.file("client-cas", content);
+        eventually(status, async || require(put().await, |answer| answer.contains(status))).await;
+    }
+    assert!(!read_until(&mut watches[1], "never sent").await, "the empty file must have ended the watch");
     Ok(())
 }
 
