@@ -59,13 +59,18 @@ fn check_all_groups(matches: &ArgMatches) -> Result<(), clap::Error> {
 /// starts unless that would give strangers access: the variable may belong to the operator's scripts, or to another release.
 fn check_names(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, clap::Error> {
     let unknown = unknown_variables(command);
-    let is_node = matches.subcommand_name() == Some("serve");
+    let subcommand = matches.subcommand_name().unwrap_or_default();
     let (inner, matches) = innermost(command, matches);
     let is_default =
         |arg: &&Arg| matches!(matches.value_source(arg.get_id().as_str()), None | Some(ValueSource::DefaultValue));
-    let matters = |arg: &&Arg| !is_node || empty::exposure("serve", arg.get_id().as_str(), matches).is_some();
-    for meant in inner.get_arguments().filter(is_default).filter(matters).filter_map(variable) {
-        if let Some(Unknown { name, .. }) = unknown.iter().find(|unknown| is_typo(&unknown.name, meant)) {
+    for arg in inner.get_arguments().chain(command.get_arguments()).filter(is_default) {
+        let Some(meant) = variable(arg) else { continue };
+        let exposes = empty::exposure(subcommand, arg.get_id().as_str(), matches).is_some();
+        let matters = exposes || (subcommand != "serve" && !arg.is_global_set());
+        // Such as BEQUEST_HTTP_TOKEN_FILE for BEQUEST_HTTP_TOKENS.
+        let extends = |name: &str| exposes && squash(name).starts_with(squash(meant).trim_end_matches('S'));
+        let is_meant = |unknown: &&Unknown| matters && (is_typo(&unknown.name, meant) || extends(&unknown.name));
+        if let Some(Unknown { name, .. }) = unknown.iter().find(is_meant) {
             let message = format!("unknown environment variable {name:?}; rename it to {meant}, or unset it\n");
             return Err(clap::Error::raw(ErrorKind::UnknownArgument, message));
         }

@@ -97,8 +97,17 @@ async fn a_cluster_is_not_recorded_as_closed_while_its_znodes_are_open() -> Test
 async fn serve_refuses_a_misspelt_variable_only_if_strangers_would_get_access() {
     let mut cluster = ProcessCluster::prepare(&[]).await;
     let tokens = cluster.file("tokens", "read-write 0123456789abcdef\n");
-    let open = cluster.nodes[0].command().env("BEQUEST_HTTP_TOKEN", &tokens);
-    check(open, 2, "rename it to BEQUEST_HTTP_TOKENS").await;
+    for (name, meant) in [
+        ("HTTP_TOKEN", "HTTP_TOKENS"),
+        ("HTTP_TOKEN_FILE", "HTTP_TOKENS"),
+        ("SECRETS_FILE", "SECRET_FILE"),
+        ("ZK_CREDENTIAL", "ZK_CREDENTIALS"),
+    ] {
+        let open = cluster.nodes[0].command().env(format!("BEQUEST_{name}"), &tokens);
+        check(open, 2, &format!("rename it to BEQUEST_{meant},")).await;
+    }
+    let init = command(&format!("{}-new", cluster.zk), "init --voters 1").env("BEQUEST_ZK_CREDENTIAL", &tokens);
+    check(init, 2, "rename it to BEQUEST_ZK_CREDENTIALS").await;
     let secret = new_secret(cluster.dir(), "secret", &[]).await;
     use_secret(&mut cluster, &secret);
     cluster.nodes[0].set("HTTP_TOKEN", tokens);
