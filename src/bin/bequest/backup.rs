@@ -69,8 +69,10 @@ pub(crate) async fn backup(options: Backup, keys: &Keys) -> Result<()> {
     for line in caveats(&info) {
         warn(&line, format.json, print);
     }
-    if !import.live && info.imported.is_some_and(|imported| imported.has_missed_writes) {
-        bail!("etcd is still being written to; stop its clients and repeat the command, or pass --live to accept that");
+    if !import.live && info.imported.is_some_and(|imported| imported.has_missed_writes || imported.may_miss_revisions) {
+        bail!(
+            "the file is written, but a move needs every write of etcd; stop its clients and repeat the command, or pass --live"
+        );
     }
     Ok(())
 }

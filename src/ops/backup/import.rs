@@ -1,5 +1,6 @@
 //! Makes a backup of a running etcd cluster.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
@@ -8,7 +9,8 @@ use std::time::Duration;
 use bequest_etcd::client::{self, Client, Streaming};
 use bequest_etcd::proto::event::EventType;
 use bequest_etcd::proto::{
-    Event, RangeRequest, ResponseHeader, SnapshotRequest, SnapshotResponse, WatchCreateRequest, path,
+    Event, LeaseTimeToLiveRequest, RangeRequest, ResponseHeader, SnapshotRequest, SnapshotResponse, WatchCreateRequest,
+    path,
 };
 use bequest_recovery::admin::AdminError;
 use bequest_recovery::backup::EtcdSource;
@@ -25,6 +27,8 @@ use crate::driver::runtime::timeout;
 
 /// How long etcd may send nothing of its snapshot.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// A compaction can hide the last events, which then never arrive.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Writes the keys and leases of a running etcd cluster to a backup of a group with etcd's API. Requires the `etcd`
 /// feature.
@@ -87,7 +91,7 @@ impl ImportJob {
             let ResponseHeader { cluster_id, revision: acknowledged, .. } = caller.block_on(header(&client))??;
             let mut saved = caller.block_on(download(&client, &output, &mut reporter))??;
             // The snapshot is usable even if etcd has just stopped, or the login has expired.
-            let latest = caller.block_on(header(&client))?.ok().map(|header| header.revision);
+            let downloaded = caller.block_on(header(&client))?.ok();
             let mut conversion = Conversion::new(&mut saved, &mut reporter).map_err(unusable)?;
             conversion.metadata.name = name.unwrap_or(conversion.metadata.name);
             let source = EtcdSource { cluster: cluster_id, revision: conversion.revision() };
@@ -97,11 +101,15 @@ impl ImportJob {
                 let behind = format!("the member is behind: revision={} expected={acknowledged}", imported.revision);
                 return Err(interrupted(&behind));
             }
-            imported.may_miss_revisions = latest.is_none();
-            imported.missed_revisions = latest.unwrap_or(0).saturating_sub(imported.revision).try_into().unwrap_or(0);
-            if let Some(latest) = latest.filter(|latest| *latest > imported.revision) {
-                let search = timeout(SILENCE_MAX, find_write(&client, imported.revision, latest));
-                imported.has_missed_writes = !matches!(caller.block_on(search)?, Ok(Ok(false)));
+            let converted = caller.block_on(header(&client))?.ok();
+            imported.may_miss_revisions = converted.is_none();
+            let latest = converted.or(downloaded).map_or(0, |header| header.revision);
+            imported.missed_revisions = latest.saturating_sub(imported.revision).try_into().unwrap_or(0);
+            if imported.missed_revisions > 0 {
+                match caller.block_on(timeout(SEARCH_TIMEOUT, find_write(&client, imported.revision, latest)))? {
+                    Ok(Ok(is_found)) => imported.has_missed_writes = is_found,
+                    _ => imported.may_miss_revisions = true,
+                }
             }
             let info =
                 BackupInfo::new(conversion.metadata, conversion.marks, conversion.index, output.commit(&caller)?);
@@ -121,12 +129,16 @@ async fn header(client: &Client) -> Result<ResponseHeader, BackupError> {
 async fn find_write(client: &Client, copied: i64, latest: i64) -> Result<bool, client::Error> {
     let all = WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), ..WatchCreateRequest::default() };
     let mut watch = client.watch(WatchCreateRequest { start_revision: copied + 1, prev_kv: true, ..all }).await?;
-    let ends_lease =
-        |event: &Event| event.r#type() == EventType::Delete && event.prev_kv.as_ref().is_some_and(|kv| kv.lease != 0);
     loop {
         let events = watch.next().await?;
-        if !events.iter().all(ends_lease) {
-            return Ok(true);
+        let deleted_with = |event: &Event| match event.r#type() {
+            EventType::Delete => event.prev_kv.as_ref().map_or(0, |kv| kv.lease),
+            EventType::Put => 0,
+        };
+        for id in BTreeSet::from_iter(events.iter().map(deleted_with)) {
+            if id == 0 || client.call(LeaseTimeToLiveRequest { id, keys: false }).await?.ttl >= 0 {
+                return Ok(true);
+            }
         }
         if events.iter().filter_map(|event| event.kv.as_ref()).any(|kv| kv.mod_revision >= latest) {
             return Ok(false);

@@ -83,9 +83,9 @@ pub struct Imported {
     pub leases: u64,
     /// The revisions that etcd made while it was copied, and that the backup lacks.
     pub missed_revisions: u64,
-    /// Clients have written in those revisions. Otherwise only leases have ended.
+    /// Clients are known to have written in those revisions. The end of a lease also makes one.
     pub has_missed_writes: bool,
-    /// etcd did not answer after the copy, so the backup may lack revisions although none was counted.
+    /// etcd did not show what has happened since the copy, so the backup may lack writes although none was found.
     pub may_miss_revisions: bool,
     /// Release 0.1.0 saved the snapshot, without a checksum and without leases. Each key's lease gets a TTL of 60 s.
     pub is_unchecked: bool,

@@ -56,13 +56,17 @@ pub(super) fn caveats(imported: Imported) -> Vec<String> {
     let Imported { revision, missed_revisions, may_miss_revisions, is_unchecked, had_authentication, .. } = imported;
     let mut lines = Vec::new();
     if missed_revisions > 0 {
-        let content = if imported.has_missed_writes { "clients have written" } else { "only leases have ended" };
+        let content = match (imported.has_missed_writes, may_miss_revisions) {
+            (true, _) => "clients have written",
+            (false, true) => "clients may have written",
+            (false, false) => "only leases have ended",
+        };
         lines.push(format!("The backup lacks the {missed_revisions} revisions after {revision}, in which {content}."));
     }
     if may_miss_revisions {
         lines.push(format!(
-            "The backup may lack writes: could not check etcd's revision after the copy, because etcd was unreachable or \
-             the login had expired. It is complete if `etcdctl endpoint status -w json` still shows revision {revision}."
+            "The backup may lack writes: could not check etcd after the copy, because it was unreachable or compacted, \
+             or the login had expired. It is complete if `etcdctl endpoint status -w json` still shows revision {revision}."
         ));
     }
     if is_unchecked {

@@ -184,9 +184,13 @@ async fn an_import_tells_later_writes_from_the_ends_of_leases() {
     let etcd = Etcd::builder(1, dir.path()).start().await.expect("etcd starts");
     let endpoint = etcd.members()[0].address().to_string();
     let lease = fill(&endpoint).await;
-    for (line, is_write) in
-        [(format!("lease revoke {lease}"), false), ("del twice".into(), true), ("put new 1".into(), true)]
-    {
+    check(etcdctl(&endpoint, &format!("put early 1 --lease {lease}")), 0, "OK").await;
+    for (line, is_write) in [
+        ("del early".into(), true),
+        (format!("lease revoke {lease}"), false),
+        ("del twice".into(), true),
+        ("put new 1".into(), true),
+    ] {
         let client = bequest::etcd::client::Client::builder().build([endpoint.as_str()]).expect("an endpoint");
         let mut meanwhile = Some(format!("--endpoints {endpoint} {line}"));
         let job = bequest::backup::ImportJob::new(client, dir.path().join("file")).on_progress(move |_| {
