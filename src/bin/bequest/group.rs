@@ -185,7 +185,9 @@ async fn reinstate(Place { cluster, group }: Place, force: bool, keys: &Keys) ->
     let admin = keys.admin(&cluster.zk).await?;
     let is_changed = if force { admin.force_reinstate(&group).await? } else { admin.reinstate(&group).await? };
     print(&if is_changed {
-        format!("reinstated group {group}; start its nodes, with an empty data directory where one reports a rollback")
+        format!(
+            "reinstated group {group}; restart its nodes. One whose data directory shows a rollback retires it again, so first move that away"
+        )
     } else {
         format!("group {group} is not retired; nothing changed")
     });
