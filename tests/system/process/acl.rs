@@ -8,7 +8,7 @@ use crate::support::wait::eventually;
 use crate::support::zookeeper::ZooKeeper;
 
 const OWNER: &str = "owner:s3cr3t";
-const WARNING: &str = "writable by anyone";
+const WARNING: &str = "znode is open to anyone";
 
 async fn client(cluster: &ProcessCluster, credentials: &str) -> Client {
     let connector = Client::connector().with_auth("digest", credentials.as_bytes());
