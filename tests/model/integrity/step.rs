@@ -158,7 +158,7 @@ impl World {
         self.left.rebuilds -= 1;
         let process = &mut self.nodes[node].process;
         process.is_rebuild_requested = true;
-        SideTracker::rebuild_requested(&mut process.notes, MEMBERS[1 - node]);
+        SideTracker::rebuild_requested(&mut process.notes, MEMBERS[1 - node], &MEMBERS);
         if process.notes.take_news() {
             self.observe_choice(1 - node, false);
         }

@@ -92,13 +92,15 @@ impl Notes {
 
     /// Whether an operator's rebuild of `node` from `source` chooses the state of `source`. That must still be the one
     /// that differed, because it could otherwise be a copy of the state that the operator wants to discard. Nor may it
-    /// differ from a third state, about which the operator has said nothing.
-    pub fn is_chosen_by_rebuild(&self, source: u64, node: u64) -> bool {
+    /// differ from a third state, about which the operator has said nothing. If `node` has lost the state that differed, its
+    /// rebuild says nothing about that difference, and chooses `source` only if no other of the `members` exists.
+    pub fn is_chosen_by_rebuild(&self, source: u64, node: u64, members: &[u64]) -> bool {
         let rivals = || self.divergences.iter().filter_map(|known| known.peer_of(source));
         let differs =
             rivals().any(|rival| rival == node) && rivals().all(|rival| rival == node || self.is_replaced(rival));
         let is_intact = !self.is_replaced(source) && !self.is_replacing(source);
-        differs && is_intact && !self.has_choice() && self.tolerates(node, self.state_doubt(source))
+        let is_decisive = !self.is_replaced(node) || members.iter().all(|member| [source, node].contains(member));
+        differs && is_intact && is_decisive && !self.has_choice() && self.tolerates(node, self.state_doubt(source))
     }
 
     /// Whether `node` is to be rebuilt from `source`, because an operator has chosen that state.

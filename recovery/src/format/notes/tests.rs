@@ -36,6 +36,15 @@ fn open(fixture: &'static [u8]) -> Notes {
 
 // Divergences.
 
+#[test]
+fn the_rebuild_of_a_lost_state_chooses_only_in_a_pair() {
+    let mut notes = diverged(&[2]);
+    assert!(notes.is_chosen_by_rebuild(2, 1, &MEMBERS));
+    notes.lose_state(1, 0);
+    assert!(!notes.is_chosen_by_rebuild(2, 1, &MEMBERS), "node 3 may have the right state");
+    assert!(notes.is_chosen_by_rebuild(2, 1, &[1, 2]));
+}
+
 /// Node 1 leads term 5, and differs from the others at index 10.
 fn diverged(others: &[u64]) -> Notes {
     let mut notes = Notes::default();
@@ -90,7 +99,7 @@ fn a_rebuild_chooses_nothing_while_its_source_differs_from_a_third_state() {
     let mut notes = diverged(&[2, 3]);
     assert_eq!([(1, 2), (3, 1)].map(|it| notes.is_chosen_by_rebuild(it.0, it.1)), [false, true]);
     restore(&mut notes, 2, snapshot(30, 5), 12);
-    assert!(notes.is_chosen_by_rebuild(1, 3));
+    assert!(notes.is_chosen_by_rebuild(1, 3, &MEMBERS));
 }
 
 #[test]

@@ -56,8 +56,9 @@ impl SideTracker {
     }
 
     /// Records that an operator rebuilds this replica from `source`, which may choose the state of that node.
-    pub fn rebuild_requested(notes: &mut NotesView, source: NodeId) {
-        notes.change(Change::Rebuilding { source });
+    pub fn rebuild_requested(notes: &mut NotesView, source: NodeId, members: &[NodeId]) {
+        let members = members.iter().map(|node| node.0).collect();
+        notes.change(Change::Rebuilding { source, members });
     }
 
     /// Makes the notes agree with what this replica knows. It follows every step, and every response about the notes.

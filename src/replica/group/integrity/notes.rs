@@ -21,7 +21,7 @@ pub(crate) enum Change {
     /// The node has led in `term`.
     Led { node: NodeId, term: u64 },
     /// An operator rebuilds this replica from `source`.
-    Rebuilding { source: NodeId },
+    Rebuilding { source: NodeId, members: Vec<u64> },
     /// This replica's state is not the one that it had in the divergence.
     StateLost { mark: u64 },
     /// This leader has taken all snapshots from `index` on. `fence` is the version of its ballot.
@@ -57,7 +57,9 @@ impl Change {
         match self {
             Self::Diverged { peer, mismatch } => notes.diverged([own.0, peer.0], mismatch.index, mismatch.of_state),
             Self::Led { node, term } => notes.led(node.0, *term),
-            Self::Rebuilding { source } if notes.is_chosen_by_rebuild(source.0, own.0) => notes.choose(source.0),
+            Self::Rebuilding { source, members } if notes.is_chosen_by_rebuild(source.0, own.0, members) => {
+                notes.choose(source.0)
+            }
             Self::Rebuilding { .. } => {}
             Self::StateLost { mark } => notes.lose_state(own.0, *mark),
             Self::Baseline { index, .. } => notes.set_baseline(own.0, *index),
@@ -384,7 +386,7 @@ mod tests {
         let changes = [
             Change::StateLost { mark: 0 },
             Change::Led { node: NodeId(2), term: 7 },
-            Change::Rebuilding { source: NodeId(1) },
+            Change::Rebuilding { source: NodeId(1), members: vec![1, 2] },
             Change::Baseline { index: 22, fence: 4 },
             Change::Installing { replacement, members: vec![1, 2] },
             Change::Installed(replacement),

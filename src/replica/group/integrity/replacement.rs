@@ -26,7 +26,7 @@ pub(crate) fn rebuild_on_request(
             return STAY;
         }
     };
-    SideTracker::rebuild_requested(&mut shared.integrity.notes, source);
+    SideTracker::rebuild_requested(&mut shared.integrity.notes, source, shared.protocol.info().voters());
     shared.integrity.rebuild.begin(cx, RestorePurpose::RequestedRebuild, Some(token));
     if role.leads() {
         return role.handle(shared, cx, RoleEvent::TransferTo(source));
@@ -140,5 +140,6 @@ fn next_leader(shared: &Shared, cx: &Context<'_>) -> Result<NodeId, RebuildError
 }
 
 fn is_chosen_by_rebuild(shared: &Shared, cx: &Context<'_>, source: NodeId) -> bool {
-    shared.integrity.notes.get().is_chosen_by_rebuild(source.0, cx.config.node.0)
+    let members = Vec::from_iter(shared.protocol.info().voters().iter().map(|node| node.0));
+    shared.integrity.notes.get().is_chosen_by_rebuild(source.0, cx.config.node.0, &members)
 }
