@@ -83,7 +83,7 @@ struct Operator {
     chosen: u64,
     /// The member that left the chosen side.
     wrong: u64,
-    /// Another member was rebuilt while a wrong state led, which may count as choosing it. Any one side will do then.
+    /// Another member was rebuilt from a wrong state, which may count as choosing it. Any one side will do then.
     accepts_any: bool,
     /// All members have reported `ok` since the latest divergence.
     is_resolved: bool,
@@ -179,7 +179,12 @@ impl Operator {
             Action::Remove => self.change(Change::Remove(node)),
             Action::Withdraw => self.send_event(node, GroupInput::SetCandidate(false)),
             Action::Transfer => self.transfer(node),
-            Action::Rebuild => self.world.rebuild(pid.expect("it runs"), 0),
+            Action::Rebuild => {
+                // In a pair, this chooses the only state that is left, even if the rebuild is then interrupted.
+                let is_lost = self.world.notes().is_replaced(node);
+                self.accepts_any |= is_lost && node != self.wrong && self.members().len() == 2;
+                self.world.rebuild(pid.expect("it runs"), 0);
+            }
             Action::Start => {}
             Action::Kill | Action::Restart => self.kill(node),
             Action::Wipe => {
@@ -219,6 +224,8 @@ impl Operator {
         }
         result.expect("it is a member");
         self.corruption().accepted();
+        // I15 lets an accepted state be published.
+        self.has_latent_fault |= self.is_corrupt(node);
         true
     }
 
