@@ -87,17 +87,19 @@ fn a_divergence_ends_only_when_every_member_has_restored_the_chosen_state() {
 #[test]
 fn a_rebuild_chooses_only_a_state_that_has_differed_from_the_discarded_one() {
     let mut notes = diverged(&[2]);
-    let chooses = |notes: &Notes| [(1, 2), (2, 1), (1, 3), (3, 1)].map(|it| notes.is_chosen_by_rebuild(it.0, it.1));
+    let chooses =
+        |notes: &Notes| [(1, 2), (2, 1), (1, 3), (3, 1)].map(|it| notes.is_chosen_by_rebuild(it.0, it.1, &MEMBERS));
     assert_eq!(chooses(&notes), [true, true, false, false]);
     notes.set_baseline(1, 10);
     restore(&mut notes, 2, snapshot(30, 5), 12);
-    assert_eq!((serving(&notes), chooses(&notes)), (vec![1], [true, false, false, false]));
+    assert_eq!((serving(&notes), chooses(&notes)), (vec![1], [false; 4]));
+    assert!(notes.is_chosen_by_rebuild(1, 2, &[1, 2]), "a pair has no other state");
 }
 
 #[test]
 fn a_rebuild_chooses_nothing_while_its_source_differs_from_a_third_state() {
     let mut notes = diverged(&[2, 3]);
-    assert_eq!([(1, 2), (3, 1)].map(|it| notes.is_chosen_by_rebuild(it.0, it.1)), [false, true]);
+    assert_eq!([(1, 2), (3, 1)].map(|it| notes.is_chosen_by_rebuild(it.0, it.1, &MEMBERS)), [false, true]);
     restore(&mut notes, 2, snapshot(30, 5), 12);
     assert!(notes.is_chosen_by_rebuild(1, 3, &MEMBERS));
 }

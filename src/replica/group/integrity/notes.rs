@@ -58,7 +58,7 @@ impl Change {
             Self::Diverged { peer, mismatch } => notes.diverged([own.0, peer.0], mismatch.index, mismatch.of_state),
             Self::Led { node, term } => notes.led(node.0, *term),
             Self::Rebuilding { source, members } if notes.is_chosen_by_rebuild(source.0, own.0, members) => {
-                notes.choose(source.0)
+                notes.choose(source.0);
             }
             Self::Rebuilding { .. } => {}
             Self::StateLost { mark } => notes.lose_state(own.0, *mark),
