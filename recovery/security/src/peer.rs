@@ -1,5 +1,6 @@
 //! Mutual TLS between nodes.
 
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -10,6 +11,7 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
@@ -36,6 +38,7 @@ pub struct PeerTls {
 struct Configs {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
+    verifier: Arc<dyn ClientCertVerifier>,
     expiry: Option<SystemTime>,
 }
 
@@ -90,6 +93,23 @@ impl PeerTls {
         handshake::accept(Arc::clone(&self.configs.get().server), stream, record).await.map(Into::into)
     }
 
+    /// Completes once a reload no longer trusts the other side's certificate. An expiry since this call does not count.
+    #[doc(hidden)]
+    pub fn withdrawal(&self, stream: &TlsStream<TcpStream>) -> impl Future<Output = ()> + use<> {
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let linked_at = UnixTime::now();
+        let mut configs = self.configs.subscribe();
+        async move {
+            let is_withdrawn = |configs: &Arc<Configs>| {
+                let verify = |(own, issuers)| configs.verifier.verify_client_cert(own, issuers, linked_at);
+                chain.split_first().map(verify).is_some_and(|verdict| verdict.is_err())
+            };
+            if configs.wait_for(is_withdrawn).await.is_err() {
+                pending::<()>().await;
+            }
+        }
+    }
+
     /// Checks that the other side's certificate is that of `peer`.
     #[doc(hidden)]
     pub fn check_node(stream: &TlsStream<TcpStream>, peer: u64) -> Result<(), Refusal> {
@@ -135,10 +155,10 @@ fn configs(node: u64, paths: &IdentityPaths, ca: &Path, files: &Files) -> Result
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")
-        .with_client_cert_verifier(of_clients)
+        .with_client_cert_verifier(Arc::clone(&of_clients))
         .with_cert_resolver(identity.resolver());
     // A resumed session would skip the check of the certificate, which may have expired since.
     client.resumption = Resumption::disabled();
     server.send_tls13_tickets = 0;
-    Ok(Configs { client: Arc::new(client), server: Arc::new(server), expiry: material.accept() })
+    Ok(Configs { client: Arc::new(client), server: Arc::new(server), verifier: of_clients, expiry: material.accept() })
 }

@@ -348,11 +348,16 @@ impl Peers {
         let task = self.shared.runtime.spawn(async move {
             let deliver = |message, permit| peers.deliver(peer, number, message, permit);
             let crash = lifeline::crash(&stream, lifeline);
+            let withdrawal = peers.shared.trust.withdrawal(&stream);
             tokio::select! {
                 // Deliver a dead process's last messages first. Most of them have already arrived.
                 biased;
                 error = link::run(stream, queued, deliver) => peers.ended(peer, number, &error),
                 () = crash => peers.crashed(peer, number),
+                () = withdrawal => {
+                    let cause = std::io::Error::other("the CA of the peer's certificate has been removed");
+                    peers.ended(peer, number, &FrameError::Ended(cause));
+                }
             }
         });
         let (lifetime, watcher) = watch::channel(());

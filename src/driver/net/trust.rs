@@ -12,6 +12,7 @@ use bequest_recovery::path;
 use bequest_recovery::record::{self, Registration};
 use bequest_security::{Cause, PeerKey, PeerTls, Refusal, Refusals};
 use bytes::Bytes;
+use futures::future::{Either, pending};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
@@ -78,6 +79,14 @@ impl Trust {
             Self::Keys { own, .. } => own.accept(stream, from).await?,
         };
         Some(Stream::Tls(Box::new(stream)))
+    }
+
+    /// Completes once the CA of the peer at the other end of `stream` has been removed.
+    pub(super) fn withdrawal(&self, stream: &Stream) -> impl Future<Output = ()> + use<> {
+        match (self, stream) {
+            (Self::Certificates(tls), Stream::Tls(stream)) => Either::Left(tls.withdrawal(stream)),
+            _ => Either::Right(pending()),
+        }
     }
 
     /// Checks the sender of `hello`. `known` is its registration, if this node dials it.

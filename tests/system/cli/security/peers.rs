@@ -121,7 +121,7 @@ async fn a_cluster_moves_to_tls_and_to_another_ca_and_a_failed_handshake_deposes
     let (leader, follower, leaders_files, followers_files) = (follower, leader, followers_files, leaders_files);
     assert_eq!(cluster.leader().await, leader);
 
-    // The leader reloads files of a CA that the follower does not trust. The link that is then lost stays down.
+    // The leader reloads files of a CA that the follower does not trust. That ends the link, which stays down.
     let replace = |cluster: &ProcessCluster, at: usize, files: &[std::path::PathBuf; 3]| {
         let issued = other_ca.issue_node(cluster.nodes[at].id, "127.0.0.1");
         for (from, to) in [issued.certificate, issued.key, other_ca.ca()].iter().zip(files) {
@@ -131,11 +131,8 @@ async fn a_cluster_moves_to_tls_and_to_another_ca_and_a_failed_handshake_deposes
     let term = status(&cluster.nodes[leader]).await.term;
     replace(&cluster, leader, &leaders_files);
     cluster.nodes[leader].wait_for_log("reloaded the peer certificate", 1).await;
-    let paused = cluster.nodes[follower].process();
-    paused.pause().await.expect("a running node");
     let mode = async || status(&cluster.nodes[leader]).await.mode;
     eventually("the link to fail", async || require(mode().await, |mode| mode == "solo")).await;
-    paused.resume().expect("a running node");
     cluster.nodes[1].wait_for_log("not signed by a trusted CA", 1).await;
     cluster.put("partitioned").await;
     replace(&cluster, follower, &followers_files);
