@@ -38,7 +38,7 @@ impl Admin {
     /// Only an identity can make znodes private. The root may belong to other applications too, and has no group's data.
     async fn require_private_znodes(&self) -> Result<(), AdminError> {
         let Some((address, config)) = self.address.as_ref().zip(self.connection.config()) else { return Ok(()) };
-        if address.is_loopback() || !config.security.has_credentials(address) {
+        if !config.security.has_credentials(address) {
             return Ok(());
         }
         let search = runtime::within(Box::pin(acl::find_unprotected(address, &config.security)));

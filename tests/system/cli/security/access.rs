@@ -145,7 +145,6 @@ async fn an_unrecorded_cluster_serves_is_reported_and_moves_to_closed_without_a_
     check(command(&zk, "doctor"), 1, "error     access").await;
     check(command(&zk, "access closed"), 1, "nodes=[1, 2]").await;
 
-    // The nodes' ZooKeeper is on loopback, so only their client ports have to move.
     let secret = new_secret(cluster.dir(), "secret", &[]).await;
     let with_secret = |line| command(&zk, line).env("BEQUEST_SECRET_FILE", &secret);
     use_secret(&mut cluster, &secret);
@@ -166,6 +165,8 @@ async fn an_unrecorded_cluster_serves_is_reported_and_moves_to_closed_without_a_
         }
         cluster.put(key).await;
         if admits_anonymous == "true" {
+            check(with_secret("access closed"), 1, "run `bequest secure`").await;
+            check(with_secret("secure"), 0, "secured").await;
             check(with_secret("access closed"), 1, "--admit-anonymous").await;
             let metrics = ask(cluster.http(), "GET /metrics").await;
             assert!(metrics.contains("\nbequest_anonymous_requests_total "), "{metrics}");
@@ -174,7 +175,6 @@ async fn an_unrecorded_cluster_serves_is_reported_and_moves_to_closed_without_a_
     }
     assert_has(&ask(cluster.http(), "GET /kv/open").await, &["tls_required"]);
     check(with_secret("access closed"), 0, "recorded").await;
-    check(with_secret("secure"), 0, "secured").await;
     assert_has(&run(with_secret("doctor")).await.1, &["ok        access: recorded as closed", "ok        acl"]);
     assert_eq!(cluster.keys().await, ["closed", "moving", "open"]);
     Ok(())
