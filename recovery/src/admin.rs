@@ -1,4 +1,4 @@
-//! Changes the members, limits, compression and snapshot store of a group, and retires or deletes it.
+//! Changes the members, priorities, limits, compression and snapshot store of a group, and retires or deletes it.
 //!
 //! A change is one compare-and-set that writes a vacant ballot with the new configuration. It fences the leader, so the
 //! configuration is constant within a term, and there is no intermediate state to crash in. Every quorum contains
@@ -12,6 +12,7 @@ mod challenge;
 mod claims;
 mod deletion;
 mod error;
+mod holds;
 mod kind;
 mod migration;
 mod notes;
@@ -27,6 +28,7 @@ pub use challenge::Challenge;
 pub use claims::StoredClaims;
 pub use deletion::{change_if_unchanged, name_successor, release_store, reuse_name};
 pub use error::{AdminError, limit_remedy};
+pub use holds::{hold_versions, inherited_hold};
 pub use kind::{StoredKind, replace_kind, stored_kind};
 pub use migration::{MoveProgress, move_progress};
 pub use notes::{accept_state, hold_version, notes};
@@ -36,4 +38,4 @@ pub use sample::{Walk, walk_snapshot, walk_wal};
 pub use transport::Transport;
 pub use usage::{SnapshotInfo, StoredObjects, WalUsage, catalog, last_listed_index, pointer, snapshots, wal_usage};
 pub use view::{GroupNames, list_groups};
-pub use view::{GroupView, MemberInfo, group_names, members, read};
+pub use view::{GroupView, MemberInfo, group_names, members, read, read_unconfirmed};

@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 
+use crate::announcement::announce;
 use crate::ballot::wal_header;
 use crate::format::access::ClusterAccess;
 use crate::format::configuration::Configuration;
 use crate::format::entry::{Entry, Position};
 use crate::format::epoch::first_index;
+use crate::format::notes::Notes;
 use crate::format::path::{self, GroupPaths, WalName};
 use crate::format::record::{self, Ballot, FORMAT, Genesis, Limits, Pointer, Uuid};
 use crate::format::segment;
@@ -44,13 +46,24 @@ pub struct NewGroup {
     pub initial_limits: Limits,
     /// Its members, limits, store and compression.
     pub config: Configuration,
+    /// The version hold that it gets from its cluster, if that has been read.
+    pub inherited: Option<InheritedHold>,
+}
+
+/// What the cluster's record says about the version of a new group.
+#[derive(Clone, Copy, Debug)]
+pub struct InheritedHold {
+    /// The hold, if there is one.
+    pub hold: Option<u32>,
+    /// The version of the record's znode.
+    pub(crate) record_version: i32,
 }
 
 impl NewGroup {
     /// Returns a plain group without a label or a store. `members` must be in ascending order.
     pub fn new(uuid: Uuid, members: &[u64], limits: Limits) -> Self {
         let config = Configuration::new(members, limits.clone());
-        Self { uuid, api: None, initial_limits: limits, config }
+        Self { uuid, api: None, initial_limits: limits, config, inherited: None }
     }
 
     /// The transaction that creates the group under a name that has never been used: its metadata, a vacant ballot at
@@ -64,6 +77,25 @@ impl NewGroup {
         ops.extend(paths.parents().map(|parent| create(parent, Bytes::new())));
         ops.extend([create(paths.wal(WalName::ROOT), wal_header(&ballot)), create_pointer(&paths, self.uuid)]);
         ops.extend(create_anchor(&paths, self.uuid));
+        ops.extend(self.publish(name));
+        ops
+    }
+
+    /// The last operations of a creation: they give the group its hold, and announce it.
+    ///
+    /// They fail if the cluster's record has changed. A new hold therefore either reaches the group here, or is recorded
+    /// after the group exists, and then reaches it with all others.
+    pub(crate) fn publish(&self, name: &str) -> Vec<Op> {
+        let mut ops = Vec::new();
+        if let Some(InheritedHold { hold, record_version }) = self.inherited {
+            ops.push(Op::Check { path: path::ROOT.to_owned(), version: record_version });
+            if hold.is_some() {
+                let mut notes = Notes::default();
+                notes.version_hold = hold;
+                ops.push(create(GroupPaths::new(name).notes(), notes.encode_for(self.uuid)));
+            }
+        }
+        ops.extend(announce(name, self.api.as_deref()));
         ops
     }
 

@@ -31,10 +31,10 @@
 //! | `admin/` | [`admin`] | Membership, limits, upgrade, retirement and deletion |
 //! | `snapshot/` | [`archive`] | Snapshot upload and WAL trimming |
 //! | `wal/` | [`writer`], [`reader`] | Appending and recovery |
-//! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
+//! | top level | [`genesis`], [`ballot`], [`announcement`] | Bootstrap and fencing transactions |
 //! | `store/` | [`store`] | Access to an object store |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
-//! | `format/` | [`path`], [`record`], [`configuration`], [`history`], [`kind`], [`segment`], [`entry`], [`compression`], [`catalog`], [`pack`], [`claims`], [`replicas`], [`notes`] | Names and contents of znodes and objects |
+//! | `format/` | [`path`], [`record`], [`configuration`], [`priority`], [`history`], [`kind`], [`segment`], [`entry`], [`compression`], [`catalog`], [`pack`], [`claims`], [`replicas`], [`notes`] | Names and contents of znodes and objects |
 //! | top level | [`backoff`] | Retry delays |
 //!
 //! # Features
@@ -43,6 +43,7 @@
 //! S3 and shared directories. `kerberos` adds Kerberos authentication to `zookeeper`.
 
 pub mod admin;
+pub mod announcement;
 pub mod backoff;
 pub mod backup;
 pub mod ballot;
@@ -56,8 +57,8 @@ mod wal;
 mod zk;
 
 pub use format::{
-    access, catalog, claims, compression, configuration, entry, epoch, history, kind, notes, pack, path, record,
-    replay, replicas, segment,
+    access, catalog, claims, compression, configuration, entry, epoch, history, kind, notes, pack, path, priority,
+    record, replay, replicas, segment,
 };
 pub use snapshot::archive;
 pub use wal::{reader, writer};

@@ -4,11 +4,10 @@ use super::error::AdminError;
 use super::transport::{Transport, children, get, transact};
 use super::view::{registration, require_cluster, unreadable};
 use crate::format::access::ClusterAccess;
-use crate::format::path::{self, NODES};
+use crate::format::path::{self, NODES, ROOT};
 use crate::format::record::{self, Cluster};
 use crate::zk::keeper::Op;
 
-const ROOT: &str = "/";
 const NODE_DIGITS: usize = 20;
 
 /// Returns the cluster's recorded access. A lagging server may show an earlier value, or no cluster.
@@ -76,7 +75,8 @@ pub async fn exposed_nodes(zk: &impl Transport) -> Result<Vec<u64>, AdminError> 
     Ok(exposed)
 }
 
-async fn read(zk: &impl Transport) -> Result<(Cluster, i32), AdminError> {
+/// Reads the cluster's record and its version.
+pub(super) async fn read(zk: &impl Transport) -> Result<(Cluster, i32), AdminError> {
     let found = get(zk, ROOT).await?.filter(|(data, _)| !data.is_empty());
     let (data, stat) = found.ok_or(AdminError::NoSuchCluster)?;
     Ok((record::open(&data, None).map_err(unreadable(ROOT.to_owned()))?, stat.version))

@@ -18,6 +18,7 @@ use super::view::{ATTEMPTS_MAX, GroupView, read};
 use crate::format::configuration::Configuration;
 use crate::format::entry::Position;
 use crate::format::history::Successor;
+use crate::format::path::ROOT;
 use crate::format::record::{self, Ballot, Uuid};
 use crate::genesis::{NewGroup, create_first_wal, create_pointer, first_ballot, first_term};
 use crate::planted;
@@ -28,8 +29,8 @@ const BATCH_MAX: usize = 128;
 
 /// Replaces a deleted group by a new one. That inherits the tombstones, and the memory of their epochs.
 ///
-/// Returns `false` if `view` is not, or no longer, that of a deleted group. The caller should then read the group
-/// again: if a reply was lost, the group already has the new UUID.
+/// Returns `false` if `view` is not, or no longer, that of a deleted group, or the cluster's record has changed. The
+/// caller should then read both again: if a reply was lost, the group already has the new UUID.
 ///
 /// # Errors
 /// If the deleted group's store has not been released, or ZooKeeper refuses or does not answer.
@@ -74,9 +75,10 @@ pub async fn reuse_name(zk: &impl Transport, view: &GroupView, group: &NewGroup)
         if !is_restoring {
             ops.extend(create_first_wal(&paths, uuid, &ballot, Position::START));
         }
+        ops.extend(group.publish(&view.name));
         match transact(zk, &ops).await? {
             Ok(()) => return Ok(true),
-            Err(Refusal { op: 0, .. }) => return Ok(false),
+            Err(refusal) if refusal.op == 0 || refused_path(&ops, refusal) == ROOT => return Ok(false),
             Err(_) if refusals < ATTEMPTS_MAX => refusals += 1,
             Err(refusal) => return Err(AdminError::Inconsistent { path: refused_path(&ops, refusal) }),
         }
@@ -129,7 +131,8 @@ pub async fn name_successor(
 /// Replaces the ballot. Returns `false` if it has changed since `view`.
 async fn set_ballot(zk: &impl Transport, view: &GroupView, ballot: &Ballot) -> Result<bool, AdminError> {
     let data = record::seal(ballot);
-    let ops = [Op::Set { path: view.paths().ballot(), data, version: view.version }, view.check_anchor()];
+    let mut ops = vec![Op::Set { path: view.paths().ballot(), data, version: view.version }, view.check_anchor()];
+    ops.extend(view.announce());
     match transact(zk, &ops).await? {
         Ok(()) => Ok(true),
         Err(Refusal { op: 0, .. }) => Ok(false),

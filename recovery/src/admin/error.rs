@@ -31,6 +31,13 @@ pub enum AdminError {
         /// The name.
         name: String,
     },
+    /// The text cannot be an API label.
+    #[error("bad API label: api={api:?}; 1 to 64 letters, digits, _ - . and no dot first")]
+    #[non_exhaustive]
+    Api {
+        /// The label.
+        api: String,
+    },
     /// The node id is out of range.
     #[error("bad node id: node={node}; 1 to {}", i64::MAX)]
     NodeId {
@@ -171,6 +178,22 @@ pub enum AdminError {
     /// The node is the group's only member.
     #[error("cannot remove the last member: node={node}; add another member first, or delete the group")]
     LastMember {
+        /// The node.
+        node: u64,
+    },
+    /// The change would leave only members that never lead.
+    #[error(
+        "no member could lead: copies={copies:?}; first give one of them a priority above 0, with `bequest member priority`"
+    )]
+    #[non_exhaustive]
+    OnlyCopies {
+        /// The members that would remain.
+        copies: Vec<u64>,
+    },
+    /// A running member could not read a group with priorities.
+    #[error("node {node} runs a release that does not know priorities; upgrade it first")]
+    #[non_exhaustive]
+    NoPriorities {
         /// The node.
         node: u64,
     },

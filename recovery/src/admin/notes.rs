@@ -28,14 +28,19 @@ async fn with_version(zk: &impl Transport, view: &GroupView) -> Result<(Notes, O
 /// # Errors
 /// If the version is 0, the group or its notes cannot be read, or ZooKeeper refuses or does not answer.
 pub async fn hold_version(zk: &impl Transport, name: &str, hold: Option<u32>) -> Result<bool, AdminError> {
-    if hold == Some(0) {
-        return Err(AdminError::Limit { what: "version", given: 0, min: 1, max: u32::MAX.into() });
-    }
+    check_hold(hold)?;
     update(zk, name, |_, notes| {
         notes.version_hold = hold;
         Ok(())
     })
     .await
+}
+
+pub(super) fn check_hold(hold: Option<u32>) -> Result<(), AdminError> {
+    if hold == Some(0) {
+        return Err(AdminError::Limit { what: "version", given: 0, min: 1, max: u32::MAX.into() });
+    }
+    Ok(())
 }
 
 /// Chooses the state of a member in a divergence, and ends any doubt about it. Returns whether that changed anything.

@@ -87,10 +87,10 @@ async fn transaction(
         return Ok(vec![view.rewrite_genesis(record::seal(&genesis))]);
     }
     let mut ops = vec![Op::Set { path: paths.ballot(), data: record::seal(&ballot), version: view.version }];
-    for node in change.new_readers(view) {
+    for node in change.new_readers(view, &ballot) {
         ops.extend(require_support(zk, node, &ballot).await?);
     }
-    if matches!(change, Change::Add(_)) {
+    if change.new_member(view).is_some() {
         // A genesis at version 0 lists every node that has ever been a member. Other nodes need not read the ballot.
         ops.push(view.rewrite_genesis(record::seal(&view.genesis)));
     }
@@ -100,6 +100,7 @@ async fn transaction(
     } else {
         ops.extend(create_anchor(&paths, view.uuid));
     }
+    ops.extend(view.announce());
     Ok(ops)
 }
 
@@ -109,6 +110,9 @@ async fn require_support(zk: &impl Transport, node: u64, ballot: &Ballot) -> Res
     // A stopped node may be started with any release, and its peers refuse an outdated one then.
     if found.is_outdated() && get(zk, &path::live(node)).await?.is_some() {
         return Err(AdminError::OlderRelease { node });
+    }
+    if ballot.has_priorities() && found.is_at_most_0_1_8() && get(zk, &path::live(node)).await?.is_some() {
+        return Err(AdminError::NoPriorities { node });
     }
     if found.has_started() && ballot.snapshot_store().is_some() && !found.has_store_client {
         return Err(AdminError::NoStoreClient { node });

@@ -4,6 +4,7 @@ use super::error::AdminError;
 use super::view::GroupView;
 use crate::format::configuration::{MEMBERS_MAX, STATE_BYTES_MAX, is_node_id};
 use crate::format::history::Cause;
+use crate::format::priority::{self, Priorities};
 use crate::format::record::{Ballot, Limits, Uuid};
 use crate::store::Location;
 
@@ -26,6 +27,10 @@ pub enum Change {
     UpgradeToJoin,
     /// Adds a member.
     Add(u64),
+    /// Adds a member with this priority. An existing member gets that priority.
+    AddWithPriority(u64, u32),
+    /// Sets the priority of a member.
+    SetPriority(u64, u32),
     /// Removes a member.
     Remove(u64),
     /// Replaces the limits.
@@ -47,7 +52,11 @@ pub enum Change {
 impl Change {
     pub(super) fn validate(&self) -> Result<(), AdminError> {
         match *self {
-            Self::Add(node) | Self::Remove(node) if !is_node_id(node) => Err(AdminError::NodeId { node }),
+            Self::Add(node) | Self::AddWithPriority(node, _) | Self::SetPriority(node, _) | Self::Remove(node)
+                if !is_node_id(node) =>
+            {
+                Err(AdminError::NodeId { node })
+            }
             _ => Ok(()),
         }
     }
@@ -72,6 +81,9 @@ impl Change {
             Self::Promote(_) => view.ballot.copied_origin().is_none(),
             Self::Upgrade | Self::UpgradeToJoin => view.ballot.config.is_some(),
             Self::Add(node) => view.members().contains(node),
+            Self::AddWithPriority(node, priority) | Self::SetPriority(node, priority) => {
+                view.members().contains(node) && view.ballot.priority(*node) == *priority
+            }
             Self::Remove(node) => !view.members().contains(node),
             Self::SetLimits(limits) => view.limits() == *limits,
             Self::Compress => view.ballot.is_compressed(),
@@ -83,6 +95,14 @@ impl Change {
     fn uuid(&self) -> Option<Uuid> {
         match *self {
             Self::Delete(uuid) | Self::Retire(uuid, _) | Self::Reinstate(uuid) | Self::Promote(uuid) => Some(uuid),
+            _ => None,
+        }
+    }
+
+    /// The node that the change makes a member.
+    pub(super) fn new_member(&self, view: &GroupView) -> Option<u64> {
+        match *self {
+            Self::Add(node) | Self::AddWithPriority(node, _) if !view.members().contains(&node) => Some(node),
             _ => None,
         }
     }
@@ -100,12 +120,20 @@ impl Change {
             return Err(AdminError::OtherGroup { name, expected, found: view.uuid });
         }
         let mut config = view.configuration();
-        match *self {
-            Self::Upgrade | Self::UpgradeToJoin => {}
-            Self::Add(_) if config.members.len() >= MEMBERS_MAX => {
+        if let Some(node) = self.new_member(view) {
+            if config.members.len() >= MEMBERS_MAX {
                 return Err(AdminError::TooManyMembers { members: config.members });
             }
-            Self::Add(node) => config.members.push(node),
+            config.members.push(node);
+        }
+        match *self {
+            Self::Upgrade | Self::UpgradeToJoin | Self::Add(_) => {}
+            Self::SetPriority(node, _) if !config.members.contains(&node) => {
+                return Err(AdminError::NotAMember { node, members: config.members });
+            }
+            Self::AddWithPriority(node, priority) | Self::SetPriority(node, priority) => {
+                config.priorities.insert(node, priority);
+            }
             Self::Remove(node) if config.members == [node] => return Err(AdminError::LastMember { node }),
             Self::Remove(node) => config.members.retain(|member| *member != node),
             Self::SetLimits(ref limits) => {
@@ -133,25 +161,28 @@ impl Change {
             Self::Delete(uuid) => {
                 // Nodes of every release must be able to read the tombstone.
                 config.retirement = None;
+                config.priorities = Priorities::new();
                 config.tombstones.push(uuid.to_bytes());
                 config.tombstones.drain(..config.tombstones.len().saturating_sub(TOMBSTONES_MAX));
             }
         }
         config.members.sort_unstable();
+        config.priorities = priority::trimmed(&config.priorities, &config.members);
+        if !priority::has_candidate(&config.priorities, &config.members) {
+            return Err(AdminError::OnlyCopies { copies: config.members });
+        }
         Ok(view.ballot.changed(config, change_id))
     }
 
-    /// The nodes that must be able to run the changed group.
-    pub(super) fn new_readers(&self, view: &GroupView) -> Vec<u64> {
+    /// The nodes that must be able to run the group once it has the ballot `next`.
+    pub(super) fn new_readers(&self, view: &GroupView, next: &Ballot) -> Vec<u64> {
         let changes_format = match self {
             Self::UpgradeToJoin | Self::Retire(..) => return Vec::new(),
             Self::MoveToStore(_) | Self::Compress => true,
-            _ => view.ballot.config.is_none(),
+            _ => view.ballot.config.is_none() || (next.has_priorities() && !view.ballot.has_priorities()),
         };
         let mut nodes = if changes_format { view.members().to_vec() } else { Vec::new() };
-        if let Self::Add(node) = self {
-            nodes.push(*node);
-        }
+        nodes.extend(self.new_member(view));
         nodes
     }
 }

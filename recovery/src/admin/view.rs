@@ -5,8 +5,10 @@ use futures::future::join_all;
 
 use super::error::AdminError;
 use super::transport::{Transport, children, exists, get, transact};
+use crate::announcement::announce;
 use crate::format::configuration::Configuration;
 use crate::format::path::{self, GROUPS, GroupPaths, valid_group_name};
+use crate::format::priority::PRIORITY_OF_COPY;
 use crate::format::record::{self, Addresses, Ballot, Genesis, Limits, RecordError, Registration, Uuid};
 use crate::format::replicas::{self, ReplicaReport};
 use crate::genesis::DEFAULT_LIMITS;
@@ -84,6 +86,10 @@ impl GroupView {
         Op::Set { path: self.paths().genesis().to_owned(), data, version: self.genesis_version }
     }
 
+    pub(crate) fn announce(&self) -> Option<Op> {
+        announce(&self.name, self.genesis.api.as_deref())
+    }
+
     pub(crate) fn check_ballot(&self) -> Op {
         Op::Check { path: self.paths().ballot(), version: self.version }
     }
@@ -99,6 +105,8 @@ impl GroupView {
 pub struct MemberInfo {
     /// The node's id.
     pub node: u64,
+    /// Its priority. The ready member with the highest one leads, and a member with 0 never does.
+    pub priority: u32,
     /// Its addresses, unless it has never been started.
     pub addresses: Option<Addresses>,
     /// The highest level that its release supports, unless it has never been started.
@@ -121,6 +129,11 @@ impl MemberInfo {
         self.replica.as_ref()?.stopped.as_deref()
     }
 
+    /// Returns whether it has the priority 0, and so never leads.
+    pub fn is_copy(&self) -> bool {
+        self.priority == PRIORITY_OF_COPY
+    }
+
     /// Returns whether it is live and has not reported that its replica has stopped.
     pub fn is_running(&self) -> bool {
         self.is_live && self.stopped().is_none()
@@ -137,7 +150,7 @@ pub async fn read(zk: &impl Transport, name: &str) -> Result<GroupView, AdminErr
     }
     let paths = GroupPaths::new(name);
     for _ in 0..ATTEMPTS_MAX {
-        while let Some(view) = read_unconfirmed(zk, name, &paths).await? {
+        while let Some(view) = read_unconfirmed(zk, name).await? {
             let check_genesis = Op::Check { path: paths.genesis().to_owned(), version: view.genesis_version };
             match transact(zk, &[view.check_ballot(), check_genesis, view.check_anchor()]).await? {
                 Err(Refusal { op: 0 | 1, .. }) => {}
@@ -154,11 +167,11 @@ pub async fn read(zk: &impl Transport, name: &str) -> Result<GroupView, AdminErr
 
 /// Reads a group with plain reads, which may be stale. Returns `None` if the genesis or the ballot is missing, or they
 /// belong to different groups.
-async fn read_unconfirmed(
-    zk: &impl Transport,
-    name: &str,
-    paths: &GroupPaths,
-) -> Result<Option<GroupView>, AdminError> {
+///
+/// # Errors
+/// If the group cannot be read.
+pub async fn read_unconfirmed(zk: &impl Transport, name: &str) -> Result<Option<GroupView>, AdminError> {
+    let paths = GroupPaths::new(name);
     let Some((bytes, genesis_stat)) = get(zk, paths.genesis()).await? else { return Ok(None) };
     let genesis: Genesis = record::open(&bytes, None).map_err(unreadable(paths.genesis().to_owned()))?;
     let Some((bytes, stat)) = get(zk, &paths.ballot()).await? else { return Ok(None) };
@@ -238,7 +251,18 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
         let is_outdated = is_live && registered.as_ref().is_some_and(Registration::is_outdated);
         let (level, addresses) = registered.map(|found| (found.level_max(), found.addresses)).unzip();
         let addresses = addresses.flatten();
-        members.push(MemberInfo { node, addresses, level, is_live, is_leader, replica, release, is_outdated });
+        let priority = view.ballot.priority(node);
+        members.push(MemberInfo {
+            node,
+            priority,
+            addresses,
+            level,
+            is_live,
+            is_leader,
+            replica,
+            release,
+            is_outdated,
+        });
     }
     add_stops_seen_by_peers(&mut members);
     Ok(members)

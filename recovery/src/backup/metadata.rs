@@ -1,5 +1,7 @@
 //! What a backup records about its group.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use crate::admin::GroupView;
@@ -56,6 +58,9 @@ pub struct Metadata {
     /// has a later term.
     #[prost(uint64, optional, tag = "23")]
     pub closed_term: Option<u64>,
+    /// The members' [priorities](crate::priority::Priorities).
+    #[prost(btree_map = "uint64, uint32", tag = "24")]
+    pub priorities: BTreeMap<u64, u32>,
 }
 
 /// The part of a group's notes that stays with its data. It is encoded as further fields of the [`Metadata`].
@@ -115,6 +120,7 @@ impl Metadata {
             uuid: view.uuid.to_bytes(),
             api: view.genesis.api.clone(),
             members: view.members().to_vec(),
+            priorities: view.configuration().priorities,
             limits: view.limits(),
             initial_limits: view.genesis.limits.clone().unwrap_or(DEFAULT_LIMITS),
             logs_state_limit: view.ballot.config.as_ref().is_some_and(|config| config.logs_state_limit),
@@ -185,6 +191,14 @@ mod tests {
         let address = "zk://old:2181/prod".to_owned();
         let origin_uuid = Uuid([1; 16]).to_bytes();
         let metadata = Metadata { address, origin_uuid, closed_term: Some(7), ..Metadata::default() };
+        assert_eq!(metadata.encode_to_vec(), fixture);
+        assert_eq!(Metadata::decode(fixture), Ok(metadata));
+    }
+
+    #[test]
+    fn stored_priorities_open() {
+        let fixture: &[u8] = include_bytes!("fixtures/metadata-1-priorities.bin");
+        let metadata = Metadata { priorities: [(1, 5), (3, 0)].into(), ..Metadata::default() };
         assert_eq!(metadata.encode_to_vec(), fixture);
         assert_eq!(Metadata::decode(fixture), Ok(metadata));
     }

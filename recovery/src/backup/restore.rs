@@ -32,6 +32,7 @@ use crate::format::epoch::{EPOCH_MAX, epoch_of, first_index};
 use crate::format::kind::KindRecord;
 use crate::format::pack::{PACK_BYTES, UploadId};
 use crate::format::path::valid_group_name;
+use crate::format::priority;
 use crate::format::record::{self, FORMAT, Limits, Manifest, Pointer, SnapshotName, Uuid};
 use crate::genesis::{NewGroup, create_first_wal, first_ballot, first_term};
 use crate::planted;
@@ -407,6 +408,7 @@ impl Plan {
             restore_id: self.id(),
             is_restoring: true,
             origin: self.origin.clone(),
+            priorities: priority::restored(&metadata.priorities, &self.members),
             ..Configuration::new(&self.members, limits)
         }
     }
@@ -430,7 +432,7 @@ impl Plan {
         let metadata = &self.file.metadata;
         let name = || self.name.clone();
         let initial_limits = metadata.initial_limits.clone();
-        let group = NewGroup { uuid, api: metadata.api.clone(), initial_limits, config };
+        let group = NewGroup { uuid, api: metadata.api.clone(), initial_limits, config, inherited: None };
         loop {
             let view = match admin::read(zk, &self.name).await {
                 Err(AdminError::NoSuchGroup { .. }) => {
@@ -510,7 +512,9 @@ impl Plan {
         let newest = Some(SnapshotName { index: first, term: first });
         let pointer = Pointer { format: FORMAT, uuid, newest, previous: None };
         let create = |path, data| Op::Create { path, data, ephemeral: false };
-        let notes = self.file.marks.restore(self.tail.after, first);
+        let mut notes = self.file.marks.restore(self.tail.after, first);
+        let inherited = admin::inherited_hold(zk, view.genesis.api.as_deref()).await?;
+        notes.version_hold = inherited.hold.into_iter().chain(notes.version_hold).min();
         let mut ops = vec![
             Op::Set { path: paths.ballot(), data: record::seal(&ballot), version: view.version },
             view.check_anchor(),
@@ -525,6 +529,7 @@ impl Plan {
         if let Some(kind) = self.file.metadata.kind() {
             ops.push(create(paths.kind(), KindRecord { kind, is_chosen: false }.encode_for(view.uuid)));
         }
+        ops.extend(view.announce());
         match transact(zk, &ops).await? {
             Ok(()) | Err(Refusal { op: 0, .. }) => Ok(()),
             Err(refusal) => Err(inconsistent(&ops, refusal)),

@@ -29,7 +29,7 @@ impl fmt::Display for ClusterAccess {
 impl Cluster {
     /// Returns the record of a cluster with this access.
     pub fn new(uuid: Uuid, access: ClusterAccess) -> Self {
-        Self { format: FORMAT, uuid: uuid.to_bytes(), access: 0 }.with_access(access)
+        Self { format: FORMAT, uuid: uuid.to_bytes(), ..Self::default() }.with_access(access)
     }
 
     pub(crate) fn with_access(self, access: ClusterAccess) -> Self {

@@ -1,8 +1,10 @@
 //! A group's configuration, which its ballot holds.
 //!
-//! The ballot has format 2, format 3 with a snapshot store, format 4 in a compressed group, and format 5 in a retired
-//! one. A stored ballot of format 1 has no configuration, so the members and limits are those of the genesis. Its group is at
+//! The ballot has format 2, format 3 with a snapshot store, format 4 in a compressed group, format 6 with priorities, and
+//! format 5 in a retired group. A stored ballot of format 1 has no configuration, so the members and limits are those of the genesis. Its group is at
 //! *level* 1 until a node joins it or an administrator changes it.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,6 +12,7 @@ use prost::Message;
 use super::epoch::EPOCH_MAX;
 use super::history::{Retirement, Successor};
 use super::path::WalName;
+use super::priority::{self, PRIORITY_DEFAULT};
 use super::record::{Ballot, COUNT_MAX, FORMAT, Limits, Uuid};
 
 /// The level of a group whose ballot has a configuration.
@@ -22,7 +25,9 @@ pub const STORE_BALLOT_FORMAT: u32 = 3;
 /// The format of a compressed group's ballot.
 const COMPRESSED_BALLOT_FORMAT: u32 = 4;
 /// The format of a retired group's ballot. A release that knows no retirement cannot read it, and so cannot serve.
-pub(super) const RETIRED_BALLOT_FORMAT: u32 = 5;
+const RETIRED_BALLOT_FORMAT: u32 = 5;
+/// The format of a ballot with priorities. A release that does not know them would let a copy lead, and drop them.
+pub(super) const PRIORITY_BALLOT_FORMAT: u32 = 6;
 /// The maximum number of members of a group.
 pub const MEMBERS_MAX: usize = 7;
 /// The largest state limit without a snapshot store. A snapshot in ZooKeeper has a bounded number of chunks, and
@@ -97,6 +102,9 @@ pub struct Configuration {
     #[prost(bool, tag = "28")]
     pub is_copy: bool,
     // Tag 29 is reserved.
+    /// The members' [priorities](priority::Priorities).
+    #[prost(btree_map = "uint64, uint32", tag = "30")]
+    pub priorities: BTreeMap<u64, u32>,
 }
 
 impl Configuration {
@@ -114,6 +122,7 @@ impl Configuration {
             ("revision", self.revision <= COUNT_MAX),
             ("tombstones", self.tombstones.iter().all(|uuid| Uuid::from_slice(uuid).is_some())),
             ("successor", self.successor.as_ref().is_none_or(|successor| successor.is_valid())),
+            ("priorities", priority::has_candidate(&self.priorities, members)),
             ("earlier_epoch", self.earlier_epoch <= EPOCH_MAX),
         ];
         checks.into_iter().find(|(_, is_valid)| !is_valid).map(|(field, _)| field)
@@ -126,6 +135,12 @@ impl Configuration {
         }
         // A retired group has the same format whatever its other settings are.
         if self.retirement.is_some() {
+            return None;
+        }
+        if self.priorities.is_empty() == (format == PRIORITY_BALLOT_FORMAT) {
+            return Some("priorities");
+        }
+        if !self.priorities.is_empty() {
             return None;
         }
         if self.is_compressed != (format == COMPRESSED_BALLOT_FORMAT) {
@@ -159,6 +174,8 @@ impl Ballot {
     fn required_format(&self) -> u32 {
         if self.retirement().is_some() {
             RETIRED_BALLOT_FORMAT
+        } else if self.has_priorities() {
+            PRIORITY_BALLOT_FORMAT
         } else if self.is_compressed() {
             COMPRESSED_BALLOT_FORMAT
         } else if self.snapshot_store().is_some() {
@@ -195,6 +212,16 @@ impl Ballot {
     /// Whether the group's segments and chunks may be compressed.
     pub fn is_compressed(&self) -> bool {
         self.config.as_ref().is_some_and(|config| config.is_compressed)
+    }
+
+    /// A member's priority.
+    pub fn priority(&self, node: u64) -> u32 {
+        self.config.as_ref().map_or(PRIORITY_DEFAULT, |config| priority::of(&config.priorities, node))
+    }
+
+    /// Whether a member has another priority than the default.
+    pub fn has_priorities(&self) -> bool {
+        self.config.as_ref().is_some_and(|config| !config.priorities.is_empty())
     }
 
     /// The number of changes since the group was created.

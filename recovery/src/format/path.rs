@@ -7,9 +7,11 @@ use crate::format::record::Uuid;
 /// The maximum number of segments and end markers in a bucket.
 pub const BUCKET_SEGMENTS: u64 = 256;
 
+/// The cluster's record.
+pub const ROOT: &str = "/";
 /// Parent of the nodes' registrations.
 pub const NODES: &str = "/nodes";
-/// Parent of the groups.
+/// Parent of the groups. It holds the last [announcement](crate::announcement).
 pub const GROUPS: &str = "/groups";
 /// The id under which an administrator or a starting process writes a liveness probe. No node has it.
 pub const OUTSIDER: u64 = 0;

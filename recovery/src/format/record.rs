@@ -4,11 +4,13 @@
 //! last five bytes are field 15, a `fixed32` CRC32C of everything before it. Any protobuf reader can thus decode a
 //! record, while this module verifies the checksum before it decodes any field. A record of a newer format is rejected.
 
+use std::collections::BTreeMap;
+
 use bytes::{BufMut, Bytes};
 use prost::Message;
 
 use crate::format::catalog::{CATALOG_FORMAT, StoredExtent};
-use crate::format::configuration::{Configuration, RETIRED_BALLOT_FORMAT};
+use crate::format::configuration::{Configuration, PRIORITY_BALLOT_FORMAT};
 use crate::format::entry::{Entry, Position};
 use crate::format::path::valid_group_name;
 
@@ -289,6 +291,9 @@ records! {
         /// Whom the cluster is meant to admit. Read it with [`recorded_access`](Self::recorded_access).
         #[prost(uint32, tag = "3")]
         access: u32,
+        /// By API label, the version holds for new groups. Read them with [`version_hold`](Self::version_hold).
+        #[prost(btree_map = "string, uint32", tag = "4")]
+        version_holds: BTreeMap<String, u32>,
     }
     /// A node's registration, which also says what its process supports.
     Registration("registration" [incarnation]) {
@@ -359,7 +364,7 @@ records! {
         api: Option<String>,
     }
     /// The ballot, which names the only leader that may write, and its term.
-    Ballot("ballot" [term incarnation], max = RETIRED_BALLOT_FORMAT, check = Ballot::invalid_configuration) {
+    Ballot("ballot" [term incarnation], max = PRIORITY_BALLOT_FORMAT, check = Ballot::invalid_configuration) {
         /// Raft term.
         #[prost(uint64, tag = "3")]
         term: u64,

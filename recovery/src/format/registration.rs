@@ -37,6 +37,11 @@ impl Registration {
         self.has_started() && self.release.is_empty()
     }
 
+    /// Whether the node was last started with release 0.1.8 or an earlier one. Those have no peer key.
+    pub fn is_at_most_0_1_8(&self) -> bool {
+        self.has_started() && self.peer_key.is_empty()
+    }
+
     /// The highest level that the process supports.
     pub fn level_max(&self) -> u32 {
         self.level.max(1)

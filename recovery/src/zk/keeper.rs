@@ -44,6 +44,13 @@ pub enum Op {
         /// The data version it must have.
         version: i32,
     },
+    /// Like [`Op::Set`], at any version. Only for hints: safety never depends on what it writes.
+    Overwrite {
+        /// The znode.
+        path: String,
+        /// Its new content.
+        data: Bytes,
+    },
     /// Deletes a znode without children whose data version is exactly `version` (`None`: any).
     Delete {
         /// The znode.
@@ -60,6 +67,7 @@ impl Op {
             Self::Check { path, .. }
             | Self::Create { path, .. }
             | Self::Set { path, .. }
+            | Self::Overwrite { path, .. }
             | Self::Delete { path, .. } => path,
         }
     }
@@ -69,7 +77,7 @@ impl Op {
         // An upper bound on an operation's header, length fields and ACL.
         const OVERHEAD: usize = 96;
         let data = match self {
-            Self::Create { data, .. } | Self::Set { data, .. } => data.len(),
+            Self::Create { data, .. } | Self::Set { data, .. } | Self::Overwrite { data, .. } => data.len(),
             Self::Check { .. } | Self::Delete { .. } => 0,
         };
         OVERHEAD + self.path().len() + data

@@ -58,7 +58,7 @@ fn records() -> Vec<(&'static str, Bytes)> {
     let chunks = vec![ChunkName { hash: Bytes::from_static(&[0xaa; 32]), length: 4096 }];
     let hash = end.hash.to_bytes();
     vec![
-        ("cluster", seal(&Cluster { format, uuid: uuid.clone(), access: 0 })),
+        ("cluster", seal(&Cluster { format, uuid: uuid.clone(), ..Cluster::default() })),
         ("registration", seal(&registration)),
         ("challenge", seal(&Challenge { format, uuid: uuid.clone(), nonce: 5, incarnation: 7, doubts })),
         ("answer", seal(&Answer { format, uuid: uuid.clone(), nonce: 5, testimonies })),
@@ -121,7 +121,7 @@ fn every_flipped_bit_of_every_record_is_refused() {
 
 #[test]
 fn a_newer_format_is_refused_with_the_newest_that_is_understood() {
-    let newer = seal(&Cluster { format: FORMAT + 1, uuid: UUID.to_bytes(), access: 0 });
+    let newer = seal(&Cluster { format: FORMAT + 1, uuid: UUID.to_bytes(), ..Cluster::default() });
     let expected = RecordError::UnsupportedFormat { kind: "cluster", found: FORMAT + 1, max: FORMAT };
     assert_eq!(open::<Cluster>(&newer, None), Err(expected));
 }

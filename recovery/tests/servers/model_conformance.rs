@@ -60,6 +60,7 @@ impl Script {
         match self.random.random_range(0..10) {
             0..=1 => Op::Check { path, version },
             2..=5 => Op::Create { path, data, ephemeral: self.random.random_bool(0.2) },
+            7 if self.random.random_bool(0.3) => Op::Overwrite { path, data },
             6..=7 => Op::Set { path, data, version },
             // Anyone who may change the parent could delete the locked znode, and recreate it without its ACL.
             _ if path == LOCKED => Op::Check { path, version },

@@ -119,7 +119,7 @@ fn subject(answer: &Answer, index: usize) -> (&'static str, &str) {
     match (answer.ops.get(index), answer.reads.get(index)) {
         (Some(Op::Check { path, .. }), _) => ("check", path),
         (Some(Op::Create { path, .. }), _) => ("create", path),
-        (Some(Op::Set { path, .. }), _) => ("set", path),
+        (Some(Op::Set { path, .. } | Op::Overwrite { path, .. }), _) => ("set", path),
         (Some(Op::Delete { path, .. }), _) => ("delete", path),
         (None, Some(Request::Get { path, .. } | Request::Exists { path, .. })) => ("read", path),
         (None, Some(Request::Children { path, .. })) => ("list", path),

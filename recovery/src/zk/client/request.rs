@@ -254,6 +254,7 @@ fn add(writer: &mut MultiWriter<'_>, acls: Acls<'_>, op: &Op) -> Result<(), Erro
             writer.add_create(path, data, &mode.with_acls(acls))
         }
         Op::Set { path, data, version } => writer.add_set_data(path, data, Some(*version)),
+        Op::Overwrite { path, data } => writer.add_set_data(path, data, None),
         Op::Delete { path, version } => writer.add_delete(path, *version),
     }
 }
@@ -268,7 +269,7 @@ fn check_limits(chroot: &str, ops: &[Op]) -> Result<(), (usize, Reason)> {
     let unchecked = |op: &Op| match op {
         Op::Check { version, .. } | Op::Set { version, .. } => *version == ANY_VERSION,
         Op::Delete { version, .. } => *version == Some(ANY_VERSION),
-        Op::Create { .. } => false,
+        Op::Create { .. } | Op::Overwrite { .. } => false,
     };
     if let Some(index) = ops.iter().position(unchecked) {
         return Err((index, Reason::BadArguments));
@@ -299,7 +300,7 @@ pub fn frame_bytes(chroot: usize, ops: &[Op]) -> usize {
     let op_bytes = |op: &Op| {
         let content = match op {
             Op::Create { data, .. } => LENGTH + data.len() + ACL,
-            Op::Set { data, .. } => LENGTH + data.len(),
+            Op::Set { data, .. } | Op::Overwrite { data, .. } => LENGTH + data.len(),
             Op::Check { .. } | Op::Delete { .. } => 0,
         };
         OP_HEADER + LENGTH + chroot + op.path().len() + content + VERSION_OR_FLAGS

@@ -32,7 +32,7 @@ impl ZooModel {
     pub fn refuse(&mut self, id: SessionId) {
         let Some(server) = self.attached(id) else { return };
         let Some((request_id, Request::Multi(ops))) = self.session(id).pipe.front() else { return };
-        let grows = |op: &Op| matches!(op, Op::Create { .. } | Op::Set { .. });
+        let grows = |op: &Op| matches!(op, Op::Create { .. } | Op::Set { .. } | Op::Overwrite { .. });
         let Some(op) = ops.iter().position(grows) else { return };
         let request_id = *request_id;
         let refusal = Refusal { op, reason: Reason::QuotaExceeded };

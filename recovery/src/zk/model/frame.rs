@@ -25,7 +25,9 @@ pub fn frame_bytes(request: &Request, chroot: usize) -> usize {
         OP_HEADER
             + match op {
                 Op::Create { path: at, data, .. } => path(at) + buffer(data.len()) + ACL + INT,
-                Op::Set { path: at, data, .. } => path(at) + buffer(data.len()) + INT,
+                Op::Set { path: at, data, .. } | Op::Overwrite { path: at, data } => {
+                    path(at) + buffer(data.len()) + INT
+                }
                 Op::Check { path: at, .. } | Op::Delete { path: at, .. } => path(at) + INT,
             }
     };

@@ -27,7 +27,7 @@ impl PathHistory {
             match op {
                 Op::Create { path, .. } => self.record_creation(path),
                 Op::Delete { path, .. } => self.record_deletion(path),
-                Op::Check { .. } | Op::Set { .. } => {}
+                Op::Check { .. } | Op::Set { .. } | Op::Overwrite { .. } => {}
             }
         }
     }

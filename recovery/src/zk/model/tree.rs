@@ -219,12 +219,16 @@ impl Tree {
                 }
                 Ok(())
             }
-            // The client refuses a write at any version.
+            // The client refuses a `Set` at any version.
             Op::Set { version: -1, .. } => Err(Reason::BadArguments),
             Op::Set { version, .. } => {
                 let znode = self.nodes.get(path).ok_or(Reason::NoNode)?;
                 self.allowed(path)?;
                 same_version(znode, Some(*version))
+            }
+            Op::Overwrite { .. } => {
+                self.nodes.get(path).ok_or(Reason::NoNode)?;
+                self.allowed(path)
             }
             Op::Delete { version, .. } => {
                 if let Some(parent) = parent(path) {
@@ -251,7 +255,7 @@ impl Tree {
                 self.insert(path, data.clone(), ephemeral.then_some(session), zxid);
                 Some(Touched { path: path.clone(), kind: Kind::Created })
             }
-            Op::Set { path, data, .. } => {
+            Op::Set { path, data, .. } | Op::Overwrite { path, data } => {
                 let znode = self.nodes.get_mut(path)?;
                 znode.data = data.clone();
                 znode.version = znode.version.wrapping_add(1);
