@@ -87,6 +87,7 @@ pub enum Payload {
 ///
 /// They are plain values, so a client can use them to retry the request on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[cfg_attr(feature = "node-lite", derive(serde::Serialize, serde::Deserialize))]
 pub struct SessionRequest {
     /// The session's ID.
     pub session: u64,

@@ -12,7 +12,7 @@ pub use crate::state_machine::files::{CopyJob, CouldNotCheck, Error, Received, R
 pub use crate::state_machine::traits::FlushJob;
 
 use crate::state_machine::files::machine_error;
-use crate::{JoinContext, JoinError, Node, TypedClient};
+use crate::{Hosted, JoinContext, JoinError, Node, TypedClient};
 
 /// A handle for typed writes and reads of a [`DurableStateMachine`], on any node.
 pub type DurableClient<M> = TypedClient<Durable<M>>;
@@ -32,4 +32,18 @@ pub async fn join<M: DurableStateMachine>(
 ) -> std::result::Result<DurableClient<M>, JoinError> {
     let open = |context: &JoinContext| Ok(Durable::new(open(context).map_err(machine_error)?, context.dir()));
     Ok(TypedClient::unchecked(node.join_api(name, api, open).await?.client()))
+}
+
+/// Runs every group that has the API label `api` and this node as a member; see [`Node::host`]. `open` is as for
+/// [`join`].
+///
+/// # Errors
+/// As for [`Node::host`].
+pub fn host<M: DurableStateMachine>(
+    node: &Node,
+    api: &str,
+    open: impl Fn(&JoinContext) -> Result<M> + Send + Sync + 'static,
+) -> std::result::Result<Hosted<DurableClient<M>>, JoinError> {
+    let open = move |context: &JoinContext| Ok(Durable::new(open(context).map_err(machine_error)?, context.dir()));
+    Ok(node.host(api, open)?.typed())
 }

@@ -93,9 +93,45 @@ pub enum ProposeError {
         /// The UUID of the group that the request was addressed to.
         found: Uuid,
     },
+    /// The command needs a higher [version](crate::StateMachine::command_version) than the group has. It had no effect.
+    #[error(
+        "command needs a newer version: needed={needed} version={version}; upgrade and start every member, and release any version hold"
+    )]
+    #[non_exhaustive]
+    VersionTooLow {
+        /// The version that the command needs.
+        needed: u32,
+        /// The group's version.
+        version: u32,
+    },
 }
 
 impl ProposeError {
+    /// Returns whether the write may have taken effect, or still may. That is true only for [`Unknown`](Self::Unknown).
+    ///
+    /// It describes this call. If you repeat a session's request, an earlier attempt may have been applied all the same.
+    pub fn may_have_applied(&self) -> bool {
+        matches!(self, Self::Unknown)
+    }
+
+    /// Returns whether the write had no effect, and may succeed later or on another node.
+    ///
+    /// It is false for [`Unknown`](Self::Unknown), after which only a session's request can be repeated safely.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::NotLeader { .. } | Self::Busy { .. } | Self::ShuttingDown => true,
+            Self::Stopped(cause) => !matches!(cause, GroupError::Deleted { .. }),
+            Self::Unknown
+            | Self::ProposalTooLarge { .. }
+            | Self::SessionGone { .. }
+            | Self::SequenceReused { .. }
+            | Self::Superseded { .. }
+            | Self::BadSessionRequest { .. }
+            | Self::OtherGroup { .. }
+            | Self::VersionTooLow { .. } => false,
+        }
+    }
+
     /// Returns the cause of a [`Busy`](Self::Busy) error, and `None` for any other error.
     pub fn busy_cause(&self) -> Option<BusyCause> {
         let Self::Busy { reason } = self else { return None };
@@ -141,6 +177,11 @@ pub enum ReadError {
 }
 
 impl ReadError {
+    /// Returns whether the read may succeed later, or on another node.
+    pub fn is_retryable(&self) -> bool {
+        !matches!(self, Self::Query { .. } | Self::Stopped(GroupError::Deleted { .. }))
+    }
+
     /// Returns the cause of a [`Busy`](Self::Busy) error, and `None` for any other error.
     pub fn busy_cause(&self) -> Option<BusyCause> {
         let Self::Busy { reason } = self else { return None };
@@ -167,6 +208,15 @@ impl GroupError {
     /// Returns the error for a znode that is not the one that was created with the group.
     pub(crate) fn recreated(what: &'static str, seen: String, found: &str) -> Self {
         Self::WentBackwards { what, seen, found: format!("{found} {RECREATED}") }
+    }
+
+    /// Removes the text of a state machine's panic, which may quote another client's data.
+    #[cfg(feature = "node-lite")]
+    pub(crate) fn for_clients(mut self) -> Self {
+        if let Self::Failed { message } = &mut self {
+            *message = crate::state_machine::applier::without_panic_text(message).unwrap_or(message).to_owned();
+        }
+        self
     }
 
     /// Returns the error for the group with this ballot, if it is retired.

@@ -84,6 +84,20 @@ pub fn client_frames(data: &[u8]) -> bool {
     repaired != data
 }
 
+/// Decodes `data` as a producer's request, and as the response to an empty one. Returns whether it is either.
+#[cfg(feature = "node-lite")]
+pub fn producer_messages(data: &[u8]) -> bool {
+    use prost::Message;
+
+    use crate::client::remote::{Request, Response};
+
+    let request = Request::decode(data).ok().filter(|request| request.call.is_some());
+    if let Some(request) = &request {
+        assert_eq!(Request::decode(&request.encode_to_vec()[..]).as_ref(), Ok(request));
+    }
+    request.is_some() || Response::open(b"", Bytes::copy_from_slice(data)).is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use prost::Message;
@@ -126,6 +140,13 @@ mod tests {
             b"\x41\x87\x9d\x29\xad\x17\x18\x60\x7f",
         ];
         replay("client_frames", client_frames, &blocks.map(request));
+    }
+
+    #[cfg(feature = "node-lite")]
+    #[test]
+    fn the_corpus_of_producer_messages_is_decoded_without_a_panic() {
+        let seeds = ["0a00", "120b08091002180120032a0163", "097f498d4624c3016012050807120161", "3c68746d6c3e"];
+        replay("producer_messages", producer_messages, &seeds.map(|seed| hex::decode(seed).expect("hex")));
     }
 
     #[test]

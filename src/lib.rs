@@ -51,10 +51,13 @@
 //! A typed state lives in memory. To keep the state on disk, implement [`durable::DurableStateMachine`] instead. To choose
 //! the encoding and the snapshot format yourself, implement [`StateMachine`], whose [`Client`] exchanges bytes.
 //!
+//! For a service with many groups, [`Node::host`] joins and leaves them as they come and go.
+//!
 //! # Errors and retries
 //!
 //! An indeterminate write returns [`ProposeError::Unknown`], never success or failure. To retry safely, use a
-//! [`session`]: its requests take effect at most once, even across failovers.
+//! [`session`]: its requests take effect at most once, even across failovers. A process without a node writes through a
+//! [`session::Producer`].
 //!
 //! # Monitoring
 //!
@@ -168,10 +171,11 @@ pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Sna
 #[doc(inline)]
 pub use {
     bequest_recovery::record::Limits,
+    client::messages::{Messages, TypedError},
+    client::typed_client::TypedClient,
     client::{changes, forward::Committed, group::Group, handle::Client, session},
-    client::{messages::TypedError, typed_client::TypedClient},
     node::error::{JoinError, OpenError},
-    node::{builder::NodeBuilder, running::Node},
+    node::{builder::NodeBuilder, host::Hosted, running::Node},
     ops::{admin::Admin, backup},
     replica::status::{ReplicaRole, Status},
     state_machine::join_context::JoinContext,

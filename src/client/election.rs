@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::time::{Duration, Instant};
 
+use bequest_recovery::priority::PRIORITY_OF_COPY;
 use bequest_recovery::record::Addresses;
 use tokio::sync::{oneshot, watch};
 
@@ -91,6 +92,8 @@ pub enum ElectionError {
 pub struct Member {
     /// The member's id.
     pub node: NodeId,
+    /// Its [priority](crate::admin::GroupBuilder::priority), which is 0 if it never leads.
+    pub priority: u32,
     /// Its last known addresses, or `None` if it has never started.
     pub addresses: Option<Addresses>,
     /// Whether its replica has not stopped, and its node is connected to this one and was heard within a second (or two
@@ -109,7 +112,8 @@ pub struct Member {
 /// This node's part in the election of a group's leader. Created by [`Client::election`](crate::Client::election).
 ///
 /// A node is a candidate from the start, unless it was opened with [`candidate(false)`](crate::NodeBuilder::candidate).
-/// Candidates have no order, and a new one does not displace a working leader.
+/// A candidate displaces a working leader only if it has a higher [priority](crate::admin::GroupBuilder::priority), or
+/// the nodes place their leaders.
 ///
 /// ```no_run
 /// # async fn serve(fencing_token: u64) {}
@@ -178,10 +182,12 @@ impl Election {
         links.sort_by_key(|link| link.node);
         let leader = self.leader().map(|leader| leader.node);
         let silence_max = SILENCE_MIN.max(self.group.shared.election_timeout * 2);
-        let member = |MemberLink { node, addresses, silent_for, stopped, version_max, takeover_time, .. }| {
-            let is_alive = stopped.is_none() && silent_for.is_some_and(|silence| silence < silence_max);
-            Member { node, addresses, is_alive, is_leader: leader == Some(node), stopped, version_max, takeover_time }
-        };
+        let member =
+            |MemberLink { node, priority, addresses, silent_for, stopped, version_max, takeover_time, .. }| {
+                let is_alive = stopped.is_none() && silent_for.is_some_and(|silence| silence < silence_max);
+                let is_leader = leader == Some(node);
+                Member { node, priority, addresses, is_alive, is_leader, stopped, version_max, takeover_time }
+            };
         Ok(links.into_iter().map(member).collect())
     }
 
@@ -190,7 +196,7 @@ impl Election {
     /// It first waits for up to 5 s until the target is less than a second behind, and refuses otherwise.
     ///
     /// # Errors
-    /// See [`ElectionError`]. A target that is no candidate gives `NotElected`.
+    /// See [`ElectionError`]. A copy gives `TargetNotReady`, and a target that is no candidate gives `NotElected`.
     pub async fn transfer_to(&self, node: u64) -> Result<(), ElectionError> {
         let members = self.members_once_running(node).await?;
         let Some(target) = members.iter().find(|member| member.node.0 == node) else {
@@ -204,6 +210,9 @@ impl Election {
             return Ok(());
         } else if before.role != ReplicaRole::Leader {
             return Err(ElectionError::NotLeader { leader: before.serving_leader().cloned() });
+        } else if target.priority == PRIORITY_OF_COPY {
+            let cause = "is a copy, which never leads; raise its priority first".to_owned();
+            return Err(ElectionError::TargetNotReady { node, cause });
         } else if let Some(cause) = target.stopped.clone() {
             return Err(ElectionError::TargetStopped { node, cause });
         } else if !target.is_alive {
@@ -379,7 +388,7 @@ impl Leadership {
 }
 
 fn is_withdrawn(link: &MemberLink) -> bool {
-    matches!(link.unready, Some(Unready::Withdrawn | Unready::NoCandidate))
+    link.is_copy() || matches!(link.unready, Some(Unready::Withdrawn | Unready::NoCandidate))
 }
 
 async fn with_timeout<T>(request: impl Future<Output = Result<T, ElectionError>>) -> Result<T, ElectionError> {

@@ -14,6 +14,7 @@ use tokio::sync::oneshot::{self, error::RecvError};
 
 use super::admission::{DEFAULT_TIMEOUT, Flow, Refusal, Request, Waiting};
 use super::group::Group;
+use super::version_guard;
 use crate::busy::Busy;
 use crate::command::{Command, Control};
 use crate::driver::apply::ProposeAnswer;
@@ -69,6 +70,12 @@ pub(super) async fn close_session(group: &Group, caller: Caller, session: u64) -
 pub(super) async fn write(group: &Group, caller: Caller, command: Command) -> Result<Committed, ProposeError> {
     let count = |error: &ProposeError| group.write_failed(error);
     let caller = Caller { flow: caller.flow.of_command(&command), ..caller };
+    let needed = match &command {
+        Command::Plain(bytes) | Command::InSession(_, bytes) => version_guard::needed(group, bytes),
+        Command::OpenSession | Command::OpenSessionAs(_) | Command::Internal => 0,
+    };
+    let waited = version_guard::wait(group, needed, caller.timeout).await.inspect_err(count)?;
+    let caller = Caller { timeout: caller.timeout.saturating_sub(waited), ..caller };
     let data = group.encode(command).inspect_err(count)?;
     let Committed { index, answer } = write_encoded(group, caller, data).await.inspect_err(count)?;
     Ok(Committed { index, answer: answer.into_result().inspect_err(count)? })

@@ -15,6 +15,7 @@ use super::peer_wait::{POLL_INTERVAL, READY_TIMEOUT, REPORT_TIMEOUT};
 use super::quota::Quota;
 use super::replica_calls::ReplicaCalls;
 use super::reporter::Reporter;
+use super::version_guard;
 use crate::busy::{Busy, BusyCause};
 use crate::command::{COMMAND_OVERHEAD_BYTES_MAX, Command};
 use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
@@ -104,6 +105,10 @@ impl Group {
         self.stopped()
     }
 
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.shared.status.borrow().role() == ReplicaRole::Stopped
+    }
+
     /// Requests a rebuild, and retries for a while if the peer is missing or catching up. The core judges that by the
     /// peer's last report, which may be about to change, and its refusal has no effect.
     pub(super) async fn rebuild(&self) -> Result<u64, RebuildError> {
@@ -166,6 +171,7 @@ impl Group {
     }
 
     async fn propose_as_leader(&self, command: Bytes) -> Result<Bytes, ProposeError> {
+        version_guard::check(self, version_guard::needed(self, &command))?;
         let (waiting, answered) = self.submit(command)?;
         if waiting.was_queued() {
             return Box::pin(self.wait_while_leading(waiting, answered)).await;

@@ -43,7 +43,7 @@ use crate::replica::status::Status;
 #[derive(Clone, Debug)]
 pub struct Client {
     group: Group,
-    caller: Caller,
+    pub(super) caller: Caller,
 }
 
 impl Group {
@@ -82,7 +82,7 @@ impl Client {
     /// - `Unknown`: while it was in flight, the timeout passed, or this replica stopped or had to restore a snapshot.
     /// - `Busy`: it could not start in time. [`busy_cause`](ProposeError::busy_cause) says why.
     /// - `NotLeader`: no leader served before the timeout, or the named one is unreachable.
-    /// - `ProposalTooLarge`, `Stopped` and `ShuttingDown`: see [`ProposeError`].
+    /// - `ProposalTooLarge`, `VersionTooLow`, `Stopped` and `ShuttingDown`: see [`ProposeError`].
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Committed, ProposeError> {
         forward::write(&self.group, self.caller, Command::Plain(command.into())).await
     }

@@ -60,6 +60,22 @@ pub enum KvClientError {
     WrongMachine,
 }
 
+impl KvClientError {
+    /// Returns whether a write may have taken effect; see [`ProposeError::may_have_applied`].
+    pub fn may_have_applied(&self) -> bool {
+        matches!(self, Self::Propose(ProposeError::Unknown) | Self::WrongMachine)
+    }
+
+    /// Returns whether the call had no effect, and may succeed later or on another node.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Propose(error) => error.is_retryable(),
+            Self::Read(error) => error.is_retryable(),
+            Self::Conflict { .. } | Self::StateFull { .. } | Self::Invalid { .. } | Self::WrongMachine => false,
+        }
+    }
+}
+
 impl KvClient {
     /// Wraps the client of a group from [`Node::join_key_value`](crate::Node::join_key_value), and keeps its timeout.
     pub fn new(client: Client) -> Self {

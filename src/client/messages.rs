@@ -10,7 +10,10 @@ use crate::state_machine::durable::adapter::Durable;
 use crate::state_machine::typed::TypedStateMachine;
 use crate::state_machine::typed::codec::{self, CodecError};
 
-/// The types that a typed client exchanges with its group. Not exported, so that nothing else implements it.
+/// The types that a [`TypedClient`](crate::TypedClient) exchanges with its group.
+///
+/// Every [`TypedStateMachine`] and every [`Durable`] has them. Use it as a bound for code that serves both kinds. Do not
+/// implement it.
 pub trait Messages {
     /// A change to the state.
     type Command: Serialize + DeserializeOwned;
@@ -20,6 +23,9 @@ pub trait Messages {
     type Query: Serialize;
     /// The result of a query.
     type QueryAnswer: DeserializeOwned;
+
+    /// Returns the lowest version that knows this command.
+    fn needed_version(command: &Self::Command) -> u32;
 }
 
 impl<M: TypedStateMachine> Messages for M {
@@ -27,6 +33,10 @@ impl<M: TypedStateMachine> Messages for M {
     type Answer = M::Answer;
     type Query = M::Query;
     type QueryAnswer = M::QueryAnswer;
+
+    fn needed_version(command: &M::Command) -> u32 {
+        M::version_of(command)
+    }
 }
 
 impl<M: DurableStateMachine> Messages for Durable<M> {
@@ -34,6 +44,10 @@ impl<M: DurableStateMachine> Messages for Durable<M> {
     type Answer = M::Answer;
     type Query = M::Query;
     type QueryAnswer = M::QueryAnswer;
+
+    fn needed_version(command: &M::Command) -> u32 {
+        M::version_of(command)
+    }
 }
 
 /// An error from a [`TypedClient`](crate::TypedClient).
@@ -63,6 +77,32 @@ pub enum TypedError {
         /// The name of the requested type.
         expected: &'static str,
     },
+    /// The nodes have refused the write of a [`Producer`](crate::session::Producer), or none was reached. It had no effect.
+    #[error("{cause}")]
+    #[non_exhaustive]
+    Remote {
+        /// The last node that was tried, and its error or that of the transport.
+        cause: String,
+        /// Whether the write may succeed later.
+        is_retryable: bool,
+    },
+}
+
+impl TypedError {
+    /// Returns whether a write has taken effect, or may have; see [`ProposeError::may_have_applied`].
+    pub fn may_have_applied(&self) -> bool {
+        matches!(self, Self::Propose(ProposeError::Unknown) | Self::AnswerLost { .. })
+    }
+
+    /// Returns whether the call had no effect, and may succeed later or on another node.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Propose(error) => error.is_retryable(),
+            Self::Read(error) => error.is_retryable(),
+            Self::Remote { is_retryable, .. } => *is_retryable,
+            Self::Codec(_) | Self::AnswerLost { .. } | Self::WrongMachine { .. } => false,
+        }
+    }
 }
 
 pub(super) fn decode_answer<A: DeserializeOwned>(written: Committed) -> Result<Committed<A>, TypedError> {

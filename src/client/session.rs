@@ -1,8 +1,10 @@
 //! Client sessions, for retrying a write safely. [`Client::open_session`](crate::Client::open_session) opens one.
+//!
+//! A [`Producer`] does the same for a process that has no node.
 
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -10,13 +12,19 @@ use super::admission::Flow;
 use super::forward::{self, Caller, Committed};
 use super::group::Group;
 use super::messages::{Messages, TypedError, decode_answer};
+pub use super::producer::Producer;
 use super::sequence::Sequences;
 use crate::busy::Busy;
 use crate::command::Command;
 #[doc(inline)]
 pub use crate::command::SessionRequest;
+use crate::driver::runtime;
 use crate::error::ProposeError;
 use crate::state_machine::typed::codec;
+
+/// How long a write in a session is repeated to learn its outcome.
+pub(super) const RETRY_TIME: Duration = Duration::from_secs(30);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A client session, whose requests take effect at most once even if they are retried.
 ///
@@ -154,6 +162,34 @@ impl<M: Messages> TypedSession<M> {
     /// Returns the next request's sequence number; see [`Session::next_sequence`].
     pub fn next_sequence(&self) -> u64 {
         self.session.next_sequence()
+    }
+
+    /// Replicates a command at most once, and repeats it while its outcome is unknown.
+    ///
+    /// Each attempt has the client's timeout. After the first unknown outcome, further attempts begin for 30 s.
+    ///
+    /// # Errors
+    /// As for [`TypedRequest::send`]. After any error but `Unknown` and `AnswerLost`, no attempt has taken effect. `Unknown`
+    /// remains if the time has run out, this replica has stopped, or the session was lost meanwhile. Calling this again
+    /// makes a new request, which could apply the command twice.
+    pub async fn propose(&self, command: M::Command) -> Result<Committed<M::Answer>, TypedError> {
+        let request = self.request(command)?;
+        match request.send().await {
+            Err(TypedError::Propose(ProposeError::Unknown)) => {}
+            outcome => return outcome,
+        }
+        let deadline = Instant::now() + RETRY_TIME;
+        while Instant::now() < deadline {
+            match request.send().await {
+                Err(TypedError::Propose(
+                    ProposeError::Unknown | ProposeError::NotLeader { .. } | ProposeError::Busy { .. },
+                )) => {}
+                Err(TypedError::Propose(_)) => break,
+                outcome => return outcome,
+            }
+            runtime::sleep(RETRY_PAUSE).await;
+        }
+        Err(ProposeError::Unknown.into())
     }
 
     /// Encodes and numbers a command, which can then be sent repeatedly; see [`Session::request`].

@@ -4,12 +4,16 @@ use std::any::type_name;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::changes::TypedChanges;
 use super::forward::Committed;
 use super::handle::Client;
 use super::messages::{Messages, TypedError, decode_answer};
+use super::remote;
 use super::session::{SessionRequest, TypedSession};
-use crate::error::ReadError;
+use crate::error::{GroupError, ReadError};
+use crate::replica::status::Status;
 use crate::state_machine::typed::{TYPE_QUERY, codec};
 
 /// A handle for typed writes and reads on any node, with the guarantees of [`Client`].
@@ -46,7 +50,7 @@ impl<M: Messages> TypedClient<M> {
         Self::unchecked(self.client.with_timeout(timeout))
     }
 
-    /// Returns the underlying client, for the status and the election.
+    /// Returns the underlying client, for example for the election.
     pub fn client(&self) -> &Client {
         &self.client
     }
@@ -89,6 +93,14 @@ impl<M: Messages> TypedClient<M> {
         decode_answer(self.client.propose_in_session(request, command).await?)
     }
 
+    /// Serves one request of a [`Producer`](crate::session::Producer), and returns the response to send back.
+    ///
+    /// The response also carries any error. A request that is malformed, or is no command of `M`, has no effect. Whoever can
+    /// reach this call can propose every command, so authenticate its callers and limit the size of their requests.
+    pub async fn answer_producer(&self, request: impl Into<Bytes>) -> Bytes {
+        remote::answer::<M>(&self.client, request.into()).await
+    }
+
     /// Runs a linearizable query; see [`Client::read`].
     ///
     /// # Errors
@@ -115,6 +127,24 @@ impl<M: Messages> TypedClient<M> {
         let query = codec::encode(&query)?;
         let (index, answer) = self.client.read_stale(query).await?;
         Ok((index, codec::decode(&answer)?))
+    }
+
+    /// Waits until this node's state reflects every acknowledged command, and returns its index; see [`Client::barrier`].
+    ///
+    /// # Errors
+    /// `Read`.
+    pub async fn barrier(&self) -> Result<u64, TypedError> {
+        Ok(self.client.barrier().await?)
+    }
+
+    /// Returns the status of this node's replica; see [`Client::status`].
+    pub fn status(&self) -> Status {
+        self.client.status()
+    }
+
+    /// Waits until this node's replica has stopped, and returns the cause; see [`Client::ended`].
+    pub async fn ended(&self) -> Option<GroupError> {
+        self.client.ended().await
     }
 
     /// Returns a stream of the commands that this node applies at index `from` or later; see [`Client::changes`].

@@ -48,7 +48,7 @@ impl Etcd {
     /// As for [`Node::join`]. [`JoinError::OtherApi`] if the group was not created for this API, and
     /// [`JoinError::Thread`] outside a runtime.
     pub async fn join(node: &Node, name: &str) -> Result<Self, JoinError> {
-        let tokens = node.settings.credentials.secret.iter().map(Tokens::from_secret);
+        let tokens = node.parts.settings.credentials.secret.iter().map(Tokens::from_secret);
         let port = tokens.fold(ClientPort::default(), ClientPort::with_tokens);
         Self::join_with(node, name, with_login(ServerConfig::default(), &port)).await
     }
@@ -76,9 +76,9 @@ impl Etcd {
             group,
             router: server.router(),
             server,
-            zookeeper: node.requester.clone(),
-            secret: node.settings.credentials.secret.clone(),
-            own_names: node.settings.own_names(),
+            zookeeper: node.parts.requester.clone(),
+            secret: node.parts.settings.credentials.secret.clone(),
+            own_names: node.parts.settings.own_names(),
         };
         let watcher = etcd.clone();
         tokio::spawn(async move {

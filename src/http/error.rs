@@ -1,21 +1,24 @@
-//! The HTTP status of each error of a call. The matches have no wildcard, so that a new error needs a decision here.
+//! The HTTP status of each error of a call. Those of reads and writes have no wildcard, so that a new one needs a
+//! decision here.
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 #[cfg(feature = "node")]
 use crate::KvClientError;
+use crate::admin::{AdminError, BootstrapError};
 use crate::busy::BusyCause;
 use crate::state_machine::applier::without_panic_text;
-use crate::{GroupError, ProposeError, ReadError, TypedError};
+use crate::{GroupError, JoinError, ProposeError, ReadError, TypedError};
 
 /// A failed request. Return it from a handler, in which `?` then converts the errors of every client.
 ///
 /// | Status | Errors | Did a write take effect? |
 /// |---|---|---|
 /// | 400 | `BadSessionRequest`, `Codec`, `Query`, `Invalid` | No |
+/// | 404 | A [hosted](crate::Hosted::get) group that does not exist | No |
 /// | 409 | `SessionGone`, `Superseded`, `SequenceReused`, `OtherGroup` | Not this attempt |
-/// | 412 | `Conflict` | No |
+/// | 412 | `Conflict`, `VersionTooLow` | No |
 /// | 413 | `ProposalTooLarge` | No |
 /// | 500 | `AnswerLost` | Yes, so it must not be repeated |
 /// | 500 | `WrongMachine` | Possibly |
@@ -23,6 +26,9 @@ use crate::{GroupError, ProposeError, ReadError, TypedError};
 /// | 503 | `NotLeader`, `Busy`, `Stopped`, `ShuttingDown`, `Unreadable`, an empty [slot](super::ClientSlot) | No |
 /// | 504 | `Unknown` | Possibly |
 /// | 507 | `StateFull` | No |
+///
+/// An error of [`Admin`](crate::Admin) is 400 for an invalid argument, 404 for a missing group, 409 for a group that differs
+/// from the request, 504 without an answer from ZooKeeper, and otherwise 500.
 ///
 /// The response is the message as one line of plain text, without the text of a state machine's panic. It has
 /// `Retry-After` for `Busy` and for an empty slot. For another format, build your own from [`status`](Self::status) and `to_string`.
@@ -62,11 +68,8 @@ impl HttpError {
     }
 
     /// `error` makes the call's error from the cause of the stop.
-    fn stopped<E: ToString>(error: impl FnOnce(GroupError) -> E, mut cause: GroupError) -> Self {
-        if let GroupError::Failed { message } = &mut cause {
-            *message = without_panic_text(message).unwrap_or(message).to_owned();
-        }
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, error(cause).to_string())
+    fn stopped<E: ToString>(error: impl FnOnce(GroupError) -> E, cause: GroupError) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error(cause.for_clients()).to_string())
     }
 
     pub(super) fn starting() -> Self {
@@ -94,6 +97,7 @@ impl From<ProposeError> for HttpError {
             | ProposeError::Superseded { .. }
             | ProposeError::SequenceReused { .. }
             | ProposeError::OtherGroup { .. } => StatusCode::CONFLICT,
+            ProposeError::VersionTooLow { .. } => StatusCode::PRECONDITION_FAILED,
             ProposeError::BadSessionRequest { .. } => StatusCode::BAD_REQUEST,
             ProposeError::ProposalTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
         };
@@ -123,8 +127,46 @@ impl From<TypedError> for HttpError {
         let status = match error {
             TypedError::Propose(error) => return error.into(),
             TypedError::Read(error) => return error.into(),
-            TypedError::Codec(_) => StatusCode::BAD_REQUEST,
+            TypedError::Remote { is_retryable: true, .. } => StatusCode::SERVICE_UNAVAILABLE,
+            TypedError::Codec(_) | TypedError::Remote { .. } => StatusCode::BAD_REQUEST,
             TypedError::AnswerLost { .. } | TypedError::WrongMachine { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+impl From<JoinError> for HttpError {
+    fn from(error: JoinError) -> Self {
+        let status = if error.is_not_found() { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
+        Self::new(status, error.for_clients())
+    }
+}
+
+impl From<AdminError> for HttpError {
+    fn from(error: AdminError) -> Self {
+        let status = match error {
+            AdminError::Name { .. } | AdminError::Api { .. } | AdminError::NodeId { .. } | AdminError::Limit { .. } => {
+                StatusCode::BAD_REQUEST
+            }
+            AdminError::NoSuchGroup { .. } | AdminError::Deleted { .. } => StatusCode::NOT_FOUND,
+            AdminError::OtherGroup { .. } | AdminError::Conflict { .. } => StatusCode::CONFLICT,
+            AdminError::NoAnswer { .. } => StatusCode::GATEWAY_TIMEOUT,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+impl From<BootstrapError> for HttpError {
+    fn from(error: BootstrapError) -> Self {
+        use BootstrapError::*;
+        let status = match error {
+            Name { .. } | Api { .. } | Voters { .. } | Priorities { .. } | Limit { .. } => StatusCode::BAD_REQUEST,
+            OtherApi { .. } | OtherVoters { .. } | OtherPriorities { .. } | OtherLimits { .. } | OtherStore { .. } => {
+                StatusCode::CONFLICT
+            }
+            NoAnswer { .. } => StatusCode::GATEWAY_TIMEOUT,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, error.to_string())
     }

@@ -39,12 +39,12 @@ pub fn with_exposed_port(mut builder: NodeBuilder, address: Option<SocketAddr>) 
 /// # Errors
 /// If strangers could use the node, and its cluster is closed.
 pub async fn check_access(node: &Node) -> Result<(), AccessError> {
-    let refusal = match node.settings.exposed_port {
+    let refusal = match node.parts.settings.exposed_port {
         Some(address) => AccessError::ClientPort(address),
-        None if node.is_anonymous_on_network => AccessError::ZooKeeper,
+        None if node.parts.is_anonymous_on_network => AccessError::ZooKeeper,
         None => return Ok(()),
     };
-    match admin::access(&node.requester).await? {
+    match admin::access(&node.parts.requester).await? {
         Some(ClusterAccess::Closed) => Err(refusal),
         _ => Ok(()),
     }

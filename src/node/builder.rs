@@ -86,7 +86,7 @@ impl NodeBuilder {
     ///
     /// | Route | Without `?group=NAME` |
     /// |---|---|
-    /// | `GET /health`, `GET /readyz` | Pass if every required group does, and there is one |
+    /// | `GET /health`, `GET /readyz` | Pass if every required group does, and there is one or the node [hosts](Node::host) a label |
     /// | `GET /health?balancer` | Passes unless clients would be better off on another node |
     /// | `GET /livez` | Passes unless every group has stopped or stalled |
     /// | `GET /status` | Lists each group's status under `groups` |
@@ -95,7 +95,8 @@ impl NodeBuilder {
     /// | `POST /leader/transfer`, `POST /rebuild` | Always name their group in the body |
     ///
     /// A group is required if the node is its member when it opens, or begins to join it. That ends when the node
-    /// [leaves](Node::leave) it or is removed from it, or the group is deleted.
+    /// [leaves](Node::leave) it or is removed from it, or the group is deleted. A group that the node first meets while it
+    /// runs counts only once it has served, or its join has failed.
     ///
     /// `bequest doctor`, `drill` and `rebuild` look for the routes at the [`client_address`](Self::client_address).
     /// That defaults to this port; for a wildcard, on the host that peers dial.
@@ -273,6 +274,7 @@ impl NodeBuilder {
     /// Sets whether this node may lead the groups that it joins. The default is `true`.
     ///
     /// With `false`, it never leads a group before [`Election::enter`](crate::election::Election::enter) is called for it.
+    /// For a member that must never lead, whatever its settings, use the [priority](crate::admin::GroupBuilder::priority) 0.
     #[must_use]
     pub fn candidate(mut self, is_candidate: bool) -> Self {
         self.settings.is_candidate = is_candidate;
@@ -281,7 +283,7 @@ impl NodeBuilder {
 
     /// Moves the leadership to the node whose ZooKeeper transactions are clearly faster. Off by default.
     ///
-    /// It takes effect between nodes that both have it on. Each of them then sends four empty transactions per second.
+    /// It takes effect between members of equal priority that both have it on. Each of them then sends four empty transactions per second.
     ///
     /// A follower compares its ZooKeeper latency with the leader's fastest transaction. If the leader has been so busy
     /// since it connected that every transaction has waited behind others, it looks more distant than it is. It can
@@ -294,7 +296,7 @@ impl NodeBuilder {
 
     /// Transfers leaderships to ready standbys until the nodes lead equally many groups, within one. Off by default.
     ///
-    /// It takes effect between nodes that both have it on. [`open`](Self::open) fails if
+    /// It takes effect between members of equal priority that both have it on. [`open`](Self::open) fails if
     /// [`lead_near_zookeeper`](Self::lead_near_zookeeper) is on too.
     ///
     /// If you transfer a leadership by hand, the nodes move other groups to restore the balance. To take all
@@ -396,8 +398,8 @@ impl NodeBuilder {
 #[cfg(feature = "http")]
 async fn open_with_http(mut settings: Settings, port: HttpPort) -> Result<Node, OpenError> {
     let server = HttpServer::start(port, &mut settings).await?;
-    let mut node = Node::start(settings).await?;
-    server.opened(node.id(), node.monitor(), node.requester.clone()).await;
-    node.http = Some(AssertUnwindSafe(Box::new(server)));
+    let node = Node::start(settings).await?;
+    server.opened(node.id(), node.monitor(), node.parts.requester.clone()).await;
+    *crate::driver::sync::lock(&node.owner.http) = Some(Arc::new(server));
     Ok(node)
 }

@@ -64,7 +64,7 @@ pub enum OpenError {
     },
 }
 
-/// An error from [`Node::join`](crate::Node::join) or [`Node::leave`](crate::Node::leave).
+/// An error from [`Node::join`](crate::Node::join), [`Node::leave`](crate::Node::leave) or [`Hosted::get`](crate::Hosted::get).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
@@ -91,8 +91,22 @@ pub enum JoinError {
         name: String,
     },
     /// The group name is invalid.
-    #[error("bad group name: name={name}; 1 to 64 letters, digits, _ - . and no dot first")]
+    #[error("bad group name: name={name:?}; 1 to 64 letters, digits, _ - . and no dot first")]
     Name {
+        /// The name.
+        name: String,
+    },
+    /// The text cannot be an API label.
+    #[error("bad API label: api={api:?}; 1 to 64 letters, digits, _ - . and no dot first")]
+    #[non_exhaustive]
+    Api {
+        /// The label.
+        api: String,
+    },
+    /// The replica of a [hosted](crate::Node::host) group has not started in time. Its join goes on.
+    #[error("group is still starting on this node: name={name}; try again later, or use another node")]
+    #[non_exhaustive]
+    Starting {
         /// The name.
         name: String,
     },
@@ -132,4 +146,28 @@ pub enum JoinError {
         /// The kind of the group.
         found: GroupKind,
     },
+}
+
+impl JoinError {
+    /// Whether no node has a group of this name that the caller could use.
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(
+            self,
+            Self::Name { .. }
+                | Self::OtherApi { .. }
+                | Self::Group(GroupError::NoSuchGroup { .. } | GroupError::Deleted { .. })
+        )
+    }
+
+    /// The message for a remote client.
+    pub(crate) fn for_clients(&self) -> String {
+        match self {
+            // An operator's remedies would mislead a client that has only asked for a name.
+            Self::Group(GroupError::NoSuchGroup { .. } | GroupError::Deleted { .. }) => {
+                "no such group; check the name, or create it".to_owned()
+            }
+            Self::Group(cause) => cause.clone().for_clients().to_string(),
+            error => error.to_string(),
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! A node: [`builder`] collects its [`settings`], [`open`] starts its parts, and [`running`] joins groups.
+//! A node: [`builder`] collects its [`settings`], [`open`] starts its parts, [`running`] owns them, and [`join`] and [`host`] start its replicas.
 
 pub(crate) mod access;
 pub(crate) mod builder;
@@ -6,8 +6,10 @@ mod cleaner;
 pub(crate) mod cluster;
 pub(crate) mod error;
 mod history;
+pub(crate) mod host;
 #[cfg(feature = "http")]
 pub(crate) mod http;
+mod join;
 mod join_budget;
 mod kind;
 pub mod listen;

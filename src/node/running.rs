@@ -1,60 +1,31 @@
-//! [`Node`]: joins and leaves groups, and shuts down.
+//! [`Node`]: starts, leaves groups, and shuts down.
 
-use std::future::Future;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use bequest_recovery::backup;
-use bequest_recovery::path::valid_group_name;
-use bequest_recovery::record::{Genesis, Uuid};
-use bequest_storage::unstable::machines;
+use bequest_storage::Store;
 use tokio::sync::watch;
 
 use super::cleaner::{Cleaner, find_deleted};
-use super::cluster::Metadata;
 use super::error::{JoinError, OpenError};
 #[cfg(feature = "http")]
 use super::http::HttpServer;
-use super::join_budget::{JoinBudget, Loaded};
-use super::kind::{self, Runs};
+use super::join_budget::JoinBudget;
 use super::open::{Components, open};
-use super::replicas::{Replicas, Reserved};
-use super::served::ServedFile;
+use super::replicas::Replicas;
 use super::settings::Settings;
+use super::standby;
 use super::threads::Threads;
-use super::{cluster, history, local_store, standby};
-use crate::client::admission::{Admission, Load, common_origin};
 use crate::client::gate::Gate;
-use crate::client::group::{Group, Shared};
-use crate::client::quota::Quota;
-use crate::client::replica_calls::ReplicaCalls;
-use crate::client::typed_client::TypedClient;
-use crate::driver::monitor::health::Observations;
-use crate::driver::runtime;
-use crate::ops::monitor::handle::Monitor;
-use crate::replica::{GroupNumber, Join, LocalGroup};
-use crate::state_machine::join_context::JoinContext;
-use crate::state_machine::kind::Joiner;
-#[cfg(feature = "node")]
-use crate::state_machine::kv::KeyValue;
-
-use crate::client::reporter::Reporter;
-use crate::command::LARGE_PROPOSAL_BYTES_MAX;
-use crate::driver::apply::{Machine, Machines, Recovery, Safekeeping, Started};
-use crate::driver::event_loop::call::{Call, NewReplica};
+use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::event_loop::state::NodeState;
 use crate::driver::inbox::Inbox;
-use crate::driver::monitor::publisher::Publisher;
-use crate::driver::report_file::ReportFile;
 use crate::driver::requester::Requester;
+use crate::driver::runtime;
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
-use crate::limits::default_limits;
-use crate::replica::status::ReplicaRole;
-use crate::state_machine::audit::SessionAudit;
-use crate::state_machine::traits::{MachineError, StateMachine};
-use crate::state_machine::typed::{Typed, TypedStateMachine};
+use crate::ops::monitor::handle::Monitor;
 
 // Time allowed for leadership transfers in a graceful shutdown. After it the node stops as in a crash.
 const SHUT_DOWN_LIMIT: Duration = Duration::from_secs(5);
@@ -63,36 +34,48 @@ const DROP_LIMIT: Duration = Duration::from_secs(2);
 
 /// A member of a cluster, which hosts replicas of one or more groups.
 ///
-/// Dropping a node stops it immediately, like a crash: no acknowledged write is lost, and another node takes over. The
-/// drop blocks for up to 2 s while the node's threads exit. [`shutdown`](Self::shutdown) transfers leadership first.
+/// Clones refer to the same node. Dropping the last one stops it immediately, like a crash: no acknowledged write is
+/// lost, and another node takes over. The drop blocks for up to 2 s while the node's threads exit.
+/// [`shutdown`](Self::shutdown) transfers leadership first.
+///
+/// If the routes of the node's own HTTP port hold a clone, the node runs until it is shut down.
+#[derive(Clone)]
 pub struct Node {
-    pub(crate) settings: Box<Settings>,
+    pub(crate) parts: Arc<Parts>,
+    pub(super) owner: Arc<Owner>,
+}
+
+/// A node's parts. Its own tasks hold these, which does not keep the node running.
+pub(crate) struct Parts {
+    pub(crate) settings: Settings,
     peer_address: String,
-    inbox: Inbox,
-    calls: Calls,
-    gate: Arc<Gate>,
-    join_budget: JoinBudget,
-    monitor: Monitor,
+    pub(super) inbox: Inbox,
+    pub(super) calls: Calls,
+    pub(super) gate: Arc<Gate>,
+    pub(super) join_budget: JoinBudget,
+    pub(super) monitor: Monitor,
     pub(crate) requester: Requester,
     /// Whether the node reaches ZooKeeper beyond loopback without any identity.
     pub(super) is_anonymous_on_network: bool,
     state: watch::Receiver<NodeState>,
-    replicas: Arc<Replicas>,
-    cleaner: Arc<Cleaner>,
-    threads: Mutex<Threads>,
-    store: bequest_storage::Store,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) cleaner: Arc<Cleaner>,
+    pub(super) threads: Mutex<Threads>,
+    /// Taken when the node ends, to release the data directory.
+    store: Mutex<Option<Store>>,
     stopping_since: OnceLock<Instant>,
-    #[cfg(feature = "http")]
-    pub(super) http: Option<std::panic::AssertUnwindSafe<Box<HttpServer>>>,
+    /// Set once the node has begun to stop its replicas, so that none is joined again.
+    is_closing: watch::Sender<bool>,
 }
 
-/// A replica that is ready for the event loop.
-struct Prepared {
-    number: GroupNumber,
-    machine: Machine,
-    recovery: Recovery,
-    local: Option<Box<LocalGroup>>,
-    loaded: Option<Loaded>,
+/// Stops the node when its last handle is dropped.
+pub(super) struct Owner {
+    parts: Arc<Parts>,
+    /// Lets one shutdown run at a time.
+    shutdown: tokio::sync::Mutex<()>,
+    /// A shutdown takes it, because its routes may hold the node.
+    #[cfg(feature = "http")]
+    pub(super) http: Mutex<Option<Arc<HttpServer>>>,
 }
 
 impl std::fmt::Debug for Node {
@@ -124,14 +107,13 @@ impl Node {
             data_dir: settings.data_dir.clone(),
             store: Arc::new(Mutex::new(Some(store.clone()))),
         });
-        // Built before the wait below, so that dropping this future stops the threads.
-        let node = Self {
+        let parts = Arc::new(Parts {
             gate: Arc::new(Gate::new(
                 settings.proposals_in_flight + settings.reads_in_flight,
                 settings.proposal_bytes_in_flight,
             )),
             join_budget: JoinBudget::new(settings.log_memory()),
-            settings: Box::new(settings),
+            settings,
             peer_address,
             inbox,
             calls,
@@ -142,404 +124,45 @@ impl Node {
             replicas: cleaner.replicas.clone(),
             cleaner,
             threads: Mutex::new(threads),
-            store,
+            store: Mutex::new(Some(store)),
             stopping_since: OnceLock::new(),
+            is_closing: watch::Sender::new(false),
+        });
+        // Built before the wait below, so that dropping this future stops the threads.
+        let owner = Arc::new(Owner {
+            parts: parts.clone(),
+            shutdown: Default::default(),
             #[cfg(feature = "http")]
-            http: None,
-        };
+            http: Mutex::default(),
+        });
         if has_event_loop {
             let registered = state.wait_for(|state| *state != NodeState::Starting).await.map(|state| state.clone());
             if let Ok(NodeState::Failed(error)) = registered {
                 return Err(OpenError::Node(error));
             }
-            for (name, uuid) in find_deleted(&node.requester, node.cleaner.stored_without_replica()).await {
-                node.cleaner.erase(&name, uuid).await?;
+            for (name, uuid) in find_deleted(&parts.requester, parts.cleaner.stored_without_replica()).await {
+                parts.cleaner.erase(&name, uuid).await?;
             }
         }
-        runtime::spawn(node.cleaner.clone().run(node.requester.clone()));
-        Ok(node)
+        runtime::spawn(parts.cleaner.clone().run(parts.requester.clone()));
+        Ok(Self { parts, owner })
     }
 
     /// This node's id.
     pub fn id(&self) -> u64 {
-        self.settings.id
+        self.parts.settings.id
     }
 
     /// Returns the `host:port` that peers dial. A configured port 0 is replaced by the bound port.
     pub fn peer_address(&self) -> &str {
-        &self.peer_address
+        &self.parts.peer_address
     }
 
-    /// Returns the address that the [HTTP port](crate::NodeBuilder::http) is bound to, if the node has one.
+    /// Returns the address that the [HTTP port](crate::NodeBuilder::http) is bound to, if the node has one, and has not
+    /// been shut down.
     #[cfg(feature = "http")]
     pub fn http_address(&self) -> Option<std::net::SocketAddr> {
-        self.http.as_ref().map(|server| server.address)
-    }
-
-    /// Starts this node's replica of an existing group, and replays from ZooKeeper what it lacks.
-    ///
-    /// Write and read through the returned group's [`client`](Group::client).
-    ///
-    /// Returns once the replica is a follower or the leader. Waits for ZooKeeper without a timeout. If the future is
-    /// dropped, the replica may still start, and runs without a handle until the next join or [`leave`](Self::leave).
-    ///
-    /// Never creates a group. A join that fails may be retried. A group that was left or has [ended](Group::ended) can
-    /// be joined again: the call waits until the previous state machine is dropped, and continues from the local log.
-    ///
-    /// The first join records the group's [kind](crate::Admin::kind), after which the key-value store cannot join it.
-    ///
-    /// # Errors
-    /// See [`JoinError`].
-    pub async fn join(&self, name: &str, machine: impl StateMachine) -> Result<Group, JoinError> {
-        let reserved = self.reserve(name).await?;
-        let runs = Runs::Application { is_typed: machine.has_typed_commands() };
-        let (uuid, genesis) = self.begin_join(name, runs).await?;
-        let machine = Box::new(machine);
-        self.start_replica(reserved, (uuid, genesis), runs, machine, Some(uuid), LARGE_PROPOSAL_BYTES_MAX).await
-    }
-
-    /// Joins a group that has this [API label](crate::admin::GroupBuilder::api), with the state machine that `open`
-    /// returns.
-    ///
-    /// `open` may block. It is called once the label has been checked, and may keep files in [`JoinContext::dir`].
-    ///
-    /// # Errors
-    /// As for [`join`](Self::join). The join may be retried if `open` fails.
-    pub async fn join_api<M: StateMachine>(
-        &self,
-        name: &str,
-        api: &str,
-        open: impl FnOnce(&JoinContext) -> Result<M, MachineError> + Send + 'static,
-    ) -> Result<Group, JoinError> {
-        let reserved = self.reserve(name).await?;
-        let (uuid, genesis) = self.begin_join(name, Runs::Api(api)).await?;
-        let store = self.store.clone();
-        let label = api.to_owned();
-        let initial_limits = genesis.limits.clone().unwrap_or_else(default_limits);
-        let opening = reserved.machine_opening();
-        let opened = runtime::spawn_blocking(move || {
-            let dir = machines::create_dir(&store, uuid.0, &label).map_err(|error| error.to_string())?;
-            let machine = open(&JoinContext { uuid, initial_limits, dir }).map_err(|error| error.to_string())?;
-            Ok((machine, opening))
-        });
-        let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
-        let opened = opened.map_err(|message| GroupError::Failed { message });
-        let (machine, _) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
-        self.start_replica(
-            reserved,
-            (uuid, genesis),
-            Runs::Api(api),
-            Box::new(machine),
-            Some(uuid),
-            LARGE_PROPOSAL_BYTES_MAX,
-        )
-        .await
-    }
-
-    /// Returns a group's [API label](crate::admin::GroupBuilder::api), to choose how to join it.
-    ///
-    /// Waits for ZooKeeper without a timeout.
-    ///
-    /// # Errors
-    /// As for [`join`](Self::join): if the group does not exist, this node is not a member, or it has joined already.
-    pub async fn group_api(&self, name: &str) -> Result<Option<String>, JoinError> {
-        let _reserved = self.reserve(name).await?;
-        Ok(self.unless_ended(Box::pin(self.find_group(name))).await?.genesis.api)
-    }
-
-    /// Joins a group that runs a [`TypedStateMachine`]. `initial` is the state before the group's first command.
-    ///
-    /// # Errors
-    /// As for [`join`](Self::join).
-    pub async fn join_typed<M: TypedStateMachine>(&self, name: &str, initial: M) -> Result<TypedClient<M>, JoinError> {
-        Ok(TypedClient::unchecked(self.join(name, Typed::new(initial)).await?.client()))
-    }
-
-    /// Begins a join: checks that the group runs this state machine. The join can still be retried if this fails.
-    async fn begin_join(&self, name: &str, runs: Runs<'_>) -> Result<(Uuid, Genesis), JoinError> {
-        self.monitor.require(name);
-        let error = match self.unless_ended(Box::pin(self.admit(name, runs))).await {
-            Ok(admitted) => return Ok(admitted),
-            Err(error) => error,
-        };
-        match &error {
-            JoinError::Group(cause) if cause.releases_node() => self.monitor.release(name),
-            _ => self.monitor.remove_group(name, error.to_string()),
-        }
-        Err(error)
-    }
-
-    async fn admit(&self, name: &str, runs: Runs<'_>) -> Result<(Uuid, Genesis), JoinError> {
-        let Metadata { uuid, genesis, view } = self.find_group(name).await?;
-        if genesis.api.as_deref() != runs.api() {
-            let given = runs.api().map(str::to_owned);
-            return Err(JoinError::OtherApi { name: name.to_owned(), given, found: genesis.api });
-        }
-        let Some(view) = view else { return Ok((uuid, genesis)) };
-        let stored = self.cleaner.stored(name);
-        // Such a join fails later, with the more general mistake, and must change nothing.
-        if view.is_recreated {
-            return Ok((uuid, genesis));
-        }
-        let served = ServedFile::new(&self.settings.data_dir, name);
-        let ballot = view.ballot.clone();
-        let no_thread = |error: tokio::task::JoinError| JoinError::Thread { message: error.to_string() };
-        if let Some(local) = stored.filter(|local| *local != uuid) {
-            let node = self.id();
-            return match runtime::spawn_blocking(move || served.rollback(local, &ballot, node))
-                .await
-                .map_err(no_thread)?
-            {
-                Some(evidence) => Err(cluster::retire_rolled_back(&self.requester, &view, evidence).await.into()),
-                None => Ok((uuid, genesis)),
-            };
-        }
-        runtime::spawn_blocking(move || served.admit(&ballot)).await.map_err(no_thread)??;
-        if let Some(kind) = runs.kind() {
-            let joiner = Joiner { kind, is_typed: runs.is_typed(), has_log: stored.is_some() };
-            kind::admit(&self.requester, &self.settings.credentials, &view, joiner).await?;
-        }
-        cluster::migrate(&self.requester, &view).await?;
-        Ok((uuid, genesis))
-    }
-
-    async fn unless_ended<T>(&self, work: impl Future<Output = Result<T, JoinError>>) -> Result<T, JoinError> {
-        tokio::select! {
-            result = work => result,
-            why = self.why_ended() => Err(why),
-        }
-    }
-
-    async fn find_group(&self, name: &str) -> Result<Metadata, JoinError> {
-        let Some(view) = cluster::read_group(&self.requester, name).await else {
-            return cluster::read_metadata(&self.requester, name).await;
-        };
-        let stored = match self.cleaner.stored(name) {
-            Some(uuid) if view.ballot.has_tombstone(uuid) => {
-                self.cleaner.erase(name, uuid).await?;
-                None
-            }
-            stored => stored,
-        };
-        cluster::check_membership(&view, self.id(), stored)?;
-        Ok(Metadata { uuid: view.uuid, genesis: view.genesis.clone(), view: Some(Box::new(view)) })
-    }
-
-    /// Erases the groups that were deleted while they were hosted. The node's threads must have exited.
-    async fn erase_deleted_groups(&self) {
-        for (name, cause) in self.replicas.deleted_or_removed() {
-            if let GroupError::Deleted { uuid, .. } = cause {
-                self.cleaner.erase_or_warn(&name, uuid).await;
-            }
-        }
-    }
-
-    async fn start_replica(
-        &self,
-        reserved: Reserved,
-        (uuid, genesis): (Uuid, Genesis),
-        runs: Runs<'_>,
-        machine: Box<dyn StateMachine>,
-        bind_to: Option<Uuid>,
-        command_bytes_max: usize,
-    ) -> Result<Group, JoinError> {
-        let name = reserved.name.clone();
-        let prepared = self.prepare(&reserved, uuid, machine, bind_to).await;
-        let Prepared { number, machine, recovery, local, loaded } =
-            prepared.inspect_err(|error| self.monitor.remove_group(&name, error.to_string()))?;
-        let Recovery { applied, audit, uses_time } = recovery;
-        let limits = genesis.limits.unwrap_or_else(default_limits);
-        let publisher = Publisher::new(&name, uuid, limits.clone());
-        let description = backup::Metadata {
-            name: name.clone(),
-            uuid: uuid.to_bytes(),
-            api: runs.api().map(str::to_owned),
-            members: genesis.voters,
-            initial_limits: limits.clone(),
-            limits: limits.clone(),
-            ..backup::Metadata::default()
-        };
-        let status = publisher.subscribe();
-        let role_changed = publisher.role_changed();
-        reserved.replica_started(status.clone());
-        lock(&self.cleaner.stored).insert(name.clone(), uuid.0);
-        if let Some(loaded) = loaded {
-            loaded.release_when_applied(status.clone());
-        }
-        self.monitor.add_group(&name, status.clone());
-        let safekeeping = Safekeeping::new(&self.settings.data_dir, self.id(), description.with_kind(runs.kind()));
-        let reporter = Reporter::of(ReportFile::new(&self.settings.data_dir, &name, &uuid.0));
-        let join = Join {
-            group: number,
-            name: name.clone(),
-            uuid,
-            limits,
-            local: local.map(|local| *local),
-            applied,
-            versions: machine.declared().versions.clone(),
-            uses_time,
-            is_candidate: self.settings.is_candidate,
-            report: None,
-        };
-        let new_replica = |report_file, report| NewReplica {
-            join,
-            audit,
-            machine: machine.clone(),
-            status: publisher,
-            safekeeping,
-            report_file,
-            report,
-        };
-        let replica = (ReplicaCalls::new(self.calls.clone(), status.clone()), number);
-        let send = |file, report| self.calls.send(Call::Join(Box::new(new_replica(file, report))));
-        let is_queued = reporter.join(replica, send);
-        if !is_queued {
-            return Err(self.why_ended().await);
-        }
-        // A candidate does not count as started, because it may not have read the WAL yet.
-        let started = |seen: &Observations| {
-            matches!(seen.role(), ReplicaRole::Follower | ReplicaRole::Leader | ReplicaRole::Stopped)
-        };
-        let stopped = status.clone().wait_for(started).await.map(|seen| seen.status().stopped);
-        let Ok(stopped) = stopped else { return Err(self.why_ended().await) };
-        match stopped {
-            None => {}
-            Some(GroupError::Node(error)) => return Err(JoinError::Node(error)),
-            Some(error) => return Err(JoinError::Group(error)),
-        }
-        reserved.joined();
-        let bytes = self.settings.proposal_bytes_in_flight;
-        let admission =
-            |calls, origin| Admission::new(self.calls.clone(), status.clone(), Load { calls, bytes }, origin);
-        let group = Group::new(Shared {
-            name,
-            uuid,
-            number,
-            calls: ReplicaCalls::new(self.calls.clone(), status.clone()),
-            gate: self.gate.clone(),
-            // The limits of admission equal those of the core, so the core has room for every admitted call.
-            writes: admission(self.settings.proposals_in_flight, Some(common_origin())),
-            // Queries load only this node, so their probes need no schedule that all nodes share.
-            reads: admission(self.settings.reads_in_flight, None),
-            reads_at: Quota::new(self.settings.reads_in_flight, bytes),
-            has_rate_cap: self.settings.rate_cap.is_on(),
-            election_timeout: self.settings.election_timeout,
-            machine,
-            command_bytes_max,
-            stale_reads: Group::stale_reads(),
-            status,
-            role_changed,
-            reporter,
-        });
-        self.monitor.add_handle(&group);
-        Ok(group)
-    }
-
-    /// Recovers the state machine, and loads the local log.
-    async fn prepare(
-        &self,
-        reserved: &Reserved,
-        uuid: Uuid,
-        machine: Box<dyn StateMachine>,
-        bind_to: Option<Uuid>,
-    ) -> Result<Prepared, JoinError> {
-        let name = &reserved.name;
-        let pool = self.start_threads()?;
-        let stored = self.cleaner.stored(name);
-        // Report a foreign data directory before a foreign state, because it is the more general mistake.
-        if let Some(local) = stored.filter(|local| *local != uuid) {
-            return Err(GroupError::OtherGroup { name: name.clone(), local, found: uuid }.into());
-        }
-        let (number, has_history) = reserved.begin();
-        let started = Machine::start(&pool, number, name, machine, bind_to, self.inbox.clone());
-        drop(pool);
-        let Started { machine, ended, recovered } =
-            started.map_err(|error| JoinError::Thread { message: error.to_string() })?;
-        reserved.machine_started(ended);
-        machine.retain_changes(self.settings.change_history(has_history));
-        let message = "the thread that recovers the state machine ended";
-        let recovery = recovered.await.map_err(|_| JoinError::Thread { message: message.to_owned() })??;
-        let (local, mut loaded) = match stored {
-            Some(uuid) => self.join_budget.load(local_store::load_group(&self.store, uuid.0, recovery.applied)).await?,
-            None => (None, None),
-        };
-        if let Some(audit) = &recovery.audit {
-            // An audit can wait for the snapshot store, and must not hold up other joins, so free the budget first.
-            loaded = None;
-            self.audit(audit, name, uuid, local.as_deref()).await?;
-        }
-        Ok(Prepared { number, machine, recovery, local, loaded })
-    }
-
-    /// Joins a group that runs the built-in key-value store: put, delete, compare-and-set, get and scan.
-    ///
-    /// [`KvClient`](crate::KvClient) has a method for each of them. For a plain [`Client`](crate::Client), the
-    /// commands, queries and responses are the messages in [`storage`](crate::storage). Requires the `node` feature.
-    ///
-    /// # Errors
-    /// As for [`join`](Self::join).
-    #[cfg(feature = "node")]
-    pub async fn join_key_value(&self, name: &str) -> Result<Group, JoinError> {
-        // Reserve first: only one state machine may have the state open.
-        let reserved = self.reserve(name).await?;
-        let (uuid, genesis) = self.begin_join(name, Runs::KeyValue).await?;
-        let store = self.store.clone();
-        let opening = reserved.machine_opening();
-        let opened = runtime::spawn_blocking(move || {
-            KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, opening, genesis))
-        });
-        let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
-        let (machine, _, genesis) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
-        let bytes_max = crate::limits::PROPOSAL_BYTES_MAX;
-        // The store keys each state by its group's UUID and always keeps rows, so it needs no binding.
-        self.start_replica(reserved, (uuid, genesis), Runs::KeyValue, Box::new(machine), None, bytes_max).await
-    }
-
-    /// Checks a durable state that is not bound to a group against this group's history.
-    async fn audit(
-        &self,
-        audit: &SessionAudit,
-        name: &str,
-        uuid: Uuid,
-        log: Option<&LocalGroup>,
-    ) -> Result<(), JoinError> {
-        tracing::warn!(
-            group = name,
-            "durable state has no current group row; expected once after an upgrade, otherwise check that \
-             StateMachine::commit and Restore::finish store `rows`"
-        );
-        if let Some(log) = log {
-            history::audit_local_log(audit, &self.store, log).await?;
-        }
-        tokio::select! {
-            result = history::audit_snapshots(audit, &self.requester, &self.settings.credentials, name, uuid, log) => result,
-            why = self.why_ended() => Err(why),
-        }
-    }
-
-    /// Reserves a name for a join, and stops what an earlier join has left behind.
-    async fn reserve(&self, name: &str) -> Result<Reserved, JoinError> {
-        if !valid_group_name(name) {
-            return Err(JoinError::Name { name: name.to_owned() });
-        }
-        let reserved = self.replicas.reserve_for_join(name).await.filter(|reserved| !reserved.is_in_use());
-        let reserved = reserved.ok_or_else(|| JoinError::AlreadyJoined { name: name.to_owned() })?;
-        reserved.stop(&self.calls).await;
-        if reserved.is_deleted_or_removed() {
-            self.cleaner.dismiss(&reserved, None).await;
-        }
-        Ok(reserved)
-    }
-
-    /// Starts the event loop if it has been waiting for the cluster. Returns the state machines' pool.
-    fn start_threads(&self) -> Result<Arc<Machines>, JoinError> {
-        let mut threads = lock(&self.threads);
-        let Some(pool) = threads.pool.clone() else { return Err(JoinError::ShutDown) };
-        if let Some((raft_thread, driver)) = threads.waiting.take() {
-            let begun = raft_thread.begin(driver).map_err(|error| JoinError::Thread { message: error.to_string() })?;
-            threads.raft = Some(begun);
-        }
-        Ok(pool)
+        lock(&self.owner.http).as_ref().map(|server| server.address)
     }
 
     /// Stops this node's replica of a group. The node stays a member, keeps its data, and may join the group again.
@@ -552,7 +175,8 @@ impl Node {
     /// Returns once the state machine has been dropped, so it waits for a call into it that hangs. It also waits for a
     /// join of the group that is in progress. If the future is dropped, the replica may still stop.
     ///
-    /// The node's readiness no longer depends on the group, even if it was never joined.
+    /// The node's readiness no longer depends on the group, even if it was never joined. [Hosting](Self::host) does not
+    /// join it again before the node restarts.
     ///
     /// `Client::ended` can return before the state machine is dropped, so call this before you open the state's files.
     ///
@@ -560,40 +184,30 @@ impl Node {
     /// `NotJoined` if this node has never joined the group, which it knows until it has joined 1,024 names. Leaving
     /// twice is no error.
     pub async fn leave(&self, name: &str) -> Result<(), JoinError> {
-        let reserved = self.replicas.reserve(name).await;
-        self.monitor.release(name);
-        standby::wait_for_all(self.replicas.statuses(Some(name)), Instant::now()).await;
-        if self.replicas.has_never_joined(name) {
+        let reserved = self.parts.replicas.reserve(name).await;
+        self.parts.monitor.release(name);
+        standby::wait_for_all(self.parts.replicas.statuses(Some(name)), Instant::now()).await;
+        if self.parts.replicas.has_never_joined(name) {
             return Err(JoinError::NotJoined { name: name.to_owned() });
         }
-        self.cleaner.dismiss(&reserved, None).await;
-        self.monitor.forget_dismissed();
+        self.parts.cleaner.dismiss(&reserved, None).await;
+        self.parts.monitor.forget_dismissed();
         Ok(())
-    }
-
-    /// Waits until the node has stopped, and returns the cause as a join error.
-    async fn why_ended(&self) -> JoinError {
-        self.ended().await.map_or_else(JoinError::Node, |()| JoinError::ShutDown)
     }
 
     /// Returns a handle to the node's metrics and status page.
     pub fn monitor(&self) -> Monitor {
-        self.monitor.clone()
+        self.parts.monitor.clone()
     }
 
-    /// Waits until the node has stopped. [`Group::ended`] waits for one group.
+    /// Waits until the node has stopped. [`Group::ended`](crate::Group::ended) waits for one group.
     ///
-    /// After a failure, the data directory is released once the node is dropped and its last write has returned.
+    /// After a failure, the data directory is released once the node is dropped or shut down, and its last write has returned.
     ///
     /// # Errors
     /// The cause, unless it was [`shutdown`](Self::shutdown). Fix it and reopen the node.
     pub async fn ended(&self) -> Result<(), NodeError> {
-        let mut state = self.state.clone();
-        let ended = state.wait_for(NodeState::has_ended).await.map(|state| state.clone());
-        match ended {
-            Ok(NodeState::Failed(error)) => Err(error),
-            _ => Ok(()),
-        }
+        self.parts.ended().await
     }
 
     /// Shuts down gracefully: rejects new proposals, drains those in flight and transfers every leadership.
@@ -603,20 +217,57 @@ impl Node {
     ///
     /// It first keeps serving for up to 10 s while a group that it leads has only standbys that lag. The rest takes at
     /// most about seven seconds, after which the node stops as in a crash. On return the data directory is
-    /// released, unless a state machine is still busy or a join was in progress.
+    /// released, unless a state machine is still busy or a join was in progress. It stops the node for all clones.
     ///
     /// # Errors
     /// The cause, if the node had already failed.
     pub async fn shutdown(self) -> Result<(), NodeError> {
+        let _alone = self.owner.shutdown.lock().await;
         #[cfg(feature = "http")]
-        if let Some(server) = &self.http {
+        let server = lock(&self.owner.http).take();
+        #[cfg(feature = "http")]
+        if let Some(server) = &server {
             server.stopping();
         }
         wait_for_standbys(&self).await;
         #[cfg(feature = "http")]
-        if let Some(server) = &self.http {
+        if let Some(server) = &server {
             server.drain().await;
         }
+        let result = self.parts.stop().await;
+        self.parts.release();
+        result
+    }
+}
+
+impl Parts {
+    /// Returns the local store, until the node has ended.
+    pub(super) fn store(&self) -> Result<Store, JoinError> {
+        lock(&self.store).clone().ok_or(JoinError::ShutDown)
+    }
+
+    pub(super) async fn ended(&self) -> Result<(), NodeError> {
+        let mut state = self.state.clone();
+        let ended = state.wait_for(NodeState::has_ended).await.map(|state| state.clone());
+        match ended {
+            Ok(NodeState::Failed(error)) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until the node has failed, or has begun to stop its replicas. Returns the cause as a join error.
+    pub(super) async fn closing(&self) -> JoinError {
+        let mut is_closing = self.is_closing.subscribe();
+        tokio::select! {
+            biased;
+            Err(error) = self.ended() => error.into(),
+            _ = is_closing.wait_for(|is_closing| *is_closing) => JoinError::ShutDown,
+        }
+    }
+
+    /// Stops the replicas gracefully, and waits for the threads.
+    async fn stop(&self) -> Result<(), NodeError> {
+        self.is_closing.send_replace(true);
         let began = Instant::now();
         // A node that is waiting for its cluster has no event loop yet.
         if lock(&self.threads).waiting.is_none() {
@@ -645,17 +296,33 @@ impl Node {
     fn take_threads(&self) -> Threads {
         Threads { machines: self.replicas.close(), ..std::mem::take(&mut *lock(&self.threads)) }
     }
-}
 
-/// The first step of [`Node::shutdown`], for a server that must close its port after it.
-pub async fn wait_for_standbys(node: &Node) {
-    standby::wait_for_all(node.replicas.statuses(None), *node.stopping_since.get_or_init(Instant::now)).await;
-}
+    /// Erases the groups that were deleted while they were hosted. The node's threads must have exited.
+    async fn erase_deleted_groups(&self) {
+        for (name, cause) in self.replicas.deleted_or_removed() {
+            if let GroupError::Deleted { uuid, .. } = cause {
+                self.cleaner.erase_or_warn(&name, uuid).await;
+            }
+        }
+    }
 
-impl Drop for Node {
-    fn drop(&mut self) {
+    /// Stops the node at once, unless it has stopped, and releases its data directory.
+    fn release(&self) {
+        self.is_closing.send_replace(true);
         // The send fails only if the Raft thread has already exited.
         self.calls.send(Call::Abort);
         Threads { store: self.cleaner.store.clone(), ..self.take_threads() }.join(DROP_LIMIT);
+        drop(lock(&self.store).take());
+    }
+}
+
+/// The first step of [`Node::shutdown`], for a server that must close its port after it.
+pub async fn wait_for_standbys(Node { parts, .. }: &Node) {
+    standby::wait_for_all(parts.replicas.statuses(None), *parts.stopping_since.get_or_init(Instant::now)).await;
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.parts.release();
     }
 }

@@ -1,5 +1,6 @@
 //! Before a leader stops, it gives a lagging standby time to catch up, and transfers its leadership.
 
+use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -49,7 +50,8 @@ pub async fn transfer_before_stop(group: &Group) {
     let transfer = async {
         let links = election.links().await?;
         let is_ready = |link: &MemberLink| link.readiness().is_some_and(|peer| peer.meets(Need::Transfer));
-        match links.iter().find(|link| link.node != own.node && is_ready(link)) {
+        let standbys = links.iter().filter(|link| link.node != own.node && is_ready(link));
+        match standbys.min_by_key(|link| Reverse(link.priority)) {
             Some(standby) => election.transfer_to(standby.node.0).await,
             None => Ok(()),
         }
@@ -65,7 +67,12 @@ fn shortest_lag(seen: &Observations) -> Option<Duration> {
         return None;
     }
     let own = seen.status().leader?.node;
-    let peers = seen.statistics.members.iter().filter(|link| link.node != own).filter_map(|link| link.readiness());
+    let peers = seen
+        .statistics
+        .members
+        .iter()
+        .filter(|link| link.node != own && !link.is_copy())
+        .filter_map(|link| link.readiness());
     let standbys: Vec<_> = peers.filter(|peer| peer.meets(Need::LastResort)).collect();
     // Waiting helps only against lag, so any other reason why a standby is unready is ignored.
     let has_caught_up = |standby: &Readiness| Readiness { unready: None, ..*standby }.meets(Need::Transfer);

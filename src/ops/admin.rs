@@ -114,7 +114,8 @@ impl Admin {
     ///
     /// Call it at installation, not at every start: there it would turn a mistyped path into a new, empty group. It is
     /// atomic and safe to repeat. An existing group must have these members and limits, or have been created with them.
-    /// Without [`GroupBuilder::limits`], any limits up to the defaults are accepted.
+    /// Without [`GroupBuilder::limits`], any limits up to the defaults are accepted. It keeps its priorities, and must have the
+    /// given ones unless it has been changed since.
     ///
     /// Default limits are lowered to fit a hard quota on the group's path, beside the other groups there. A warning is
     /// logged if the limits do not fit, or the quota cannot be read.
@@ -206,13 +207,31 @@ impl Admin {
         self.grow(name, Change::Add(node)).await
     }
 
+    /// Adds a member that has this [priority](GroupBuilder::priority) from the start. An existing member gets it too.
+    ///
+    /// # Errors
+    /// As for [`add_member`](Self::add_member) and [`set_priority`](Self::set_priority).
+    pub async fn add_member_with_priority(&self, name: &str, node: u64, priority: u32) -> Result<bool, AdminError> {
+        self.grow(name, Change::AddWithPriority(node, priority)).await
+    }
+
+    /// Sets the [priority](GroupBuilder::priority) of a member. With 0, it can no longer lead once this returns.
+    ///
+    /// No member has to run, so this also promotes a copy that is the last node left.
+    ///
+    /// # Errors
+    /// If the node is no member, no member could lead afterwards, or one runs release 0.1.8.
+    pub async fn set_priority(&self, name: &str, node: u64, priority: u32) -> Result<bool, AdminError> {
+        self.change(name, Change::SetPriority(node, priority)).await
+    }
+
     /// Removes a member, which can no longer lead once this returns.
     ///
     /// Its replica stops with [`GroupError::Removed`](crate::GroupError::Removed) and keeps its data. No write is lost
     /// even if no other member is running, but the group is then unavailable.
     ///
     /// # Errors
-    /// If the id is invalid, or the node is the last member.
+    /// If the id is invalid, or the node is the last member that may lead.
     pub async fn remove_member(&self, name: &str, node: u64) -> Result<bool, AdminError> {
         self.change(name, Change::Remove(node)).await
     }
@@ -297,6 +316,15 @@ impl Admin {
     /// If the version is 0, or the group has been deleted.
     pub async fn hold_version(&self, name: &str, version: impl Into<Option<u32>>) -> Result<bool, AdminError> {
         admin::hold_version(&self.connection.operation(), name, version.into()).await
+    }
+
+    /// Like [`hold_version`](Self::hold_version), for all groups with the [API label](GroupBuilder::api) `api`, or else for
+    /// all groups of the cluster. It also covers those that are created or restored later, until you pass `None`.
+    ///
+    /// # Errors
+    /// If an argument is invalid, or a group cannot be changed. The others then have the hold: repeat the call.
+    pub async fn hold_versions(&self, api: Option<&str>, version: impl Into<Option<u32>>) -> Result<bool, AdminError> {
+        Box::pin(admin::hold_versions(&self.connection.operation(), api, version.into())).await
     }
 
     /// Declares that a member has the right state, during a [divergence](crate::Status::divergence).

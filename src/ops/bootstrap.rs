@@ -12,6 +12,7 @@ use bequest_recovery::backup::Metadata;
 use bequest_recovery::genesis::{self, cluster_parents};
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::path::{GroupPaths, valid_group_name};
+use bequest_recovery::priority::{self, Priorities};
 use bequest_recovery::record::{Cluster, Genesis, Limits, Record, Uuid, is_valid_api, open, seal};
 use bequest_recovery::store::Location;
 use bequest_recovery::zookeeper::{Config, acl};
@@ -97,11 +98,19 @@ fn check_voters(voters: &[u64]) -> Result<Vec<u64>, BootstrapError> {
     if valid { Ok(sorted) } else { Err(BootstrapError::Voters { voters: voters.to_vec() }) }
 }
 
+fn check_priorities(given: &Priorities, members: &[u64]) -> Result<Priorities, BootstrapError> {
+    if !given.keys().all(|node| members.contains(node)) || !priority::has_candidate(given, members) {
+        return Err(BootstrapError::Priorities { given: given.clone(), members: members.to_vec() });
+    }
+    Ok(priority::trimmed(given, members))
+}
+
 /// A validated request for a group.
 pub(crate) struct NewGroup<'a> {
     name: &'a str,
     uuid: Uuid,
     voters: Vec<u64>,
+    priorities: Priorities,
     limits: Limits,
     /// The limits that satisfy the request. An earlier call may have chosen others than this one would.
     range: LimitRange,
@@ -133,6 +142,7 @@ impl<'a> NewGroup<'a> {
             return Err(BootstrapError::Api { api: api.to_owned() });
         }
         let voters = check_voters(&group.members)?;
+        let priorities = check_priorities(&group.priorities, &voters)?;
         match store {
             Some(_) => admin::check_limits_with_store(&limits).map_err(bad_limit)?,
             None => check_limits(&limits)?,
@@ -142,7 +152,7 @@ impl<'a> NewGroup<'a> {
         // With a store, the WAL is the buffer for its outages, whatever the size of the state.
         let limits = if store.is_some() { limits } else { range.scaled_to_state() };
         let wants_compression = group.wants_compression;
-        Ok(Self { name, uuid: random_uuid(), voters, limits, range, api, store, wants_compression })
+        Ok(Self { name, uuid: random_uuid(), voters, priorities, limits, range, api, store, wants_compression })
     }
 
     /// Describes the group as a backup would. Equal requests give equal descriptions, so a restore can be repeated.
@@ -152,6 +162,7 @@ impl<'a> NewGroup<'a> {
             uuid: Uuid([0; 16]).to_bytes(),
             api: self.api.map(str::to_owned),
             members: self.voters,
+            priorities: self.priorities,
             initial_limits: self.limits.clone(),
             limits: self.limits,
             snapshot_store: self.store.as_ref().map(Location::to_string),
@@ -224,9 +235,10 @@ impl<'a> NewGroup<'a> {
         let path = zk.path(GroupPaths::new(self.name).genesis());
         loop {
             let Some((data, _)) = get(zk, &path).await? else {
-                match zk.multi(zk.below_root(self.describe().transaction(self.name))).await {
+                match zk.multi(zk.below_root(self.describe(zk).await?.transaction(self.name))).await {
                     Ok(()) => return Ok(Bootstrapped::Created),
-                    Err(Refusal { reason: Reason::NodeExists, .. }) => continue,
+                    // Another call has created the group, or has changed the cluster's record.
+                    Err(Refusal { reason: Reason::NodeExists | Reason::BadVersion, .. }) => continue,
                     Err(refusal) => return Err(refused(&path, refusal)),
                 }
             };
@@ -237,11 +249,12 @@ impl<'a> NewGroup<'a> {
                 // This call created the group, by an attempt whose reply was lost or by reusing the name.
                 Ok(view) if view.uuid == self.uuid => return Ok(Bootstrapped::Created),
                 Ok(view) if view.ballot.is_deleted() => {
-                    let group = self.describe();
+                    let group = self.describe(zk).await?;
                     admin::reuse_name(&operation, &view, &group).await.map_err(|error| from_admin(zk, error))?;
                 }
                 Ok(view) => {
                     self.compare_store(&view)?;
+                    self.compare_priorities(&view)?;
                     return self.compare(&view.genesis, view.members(), Some(view.limits()));
                 }
                 Err(error @ AdminError::NoAnswer { .. }) => return Err(from_admin(zk, error)),
@@ -252,12 +265,24 @@ impl<'a> NewGroup<'a> {
     }
 
     /// Returns what to create.
-    fn describe(&self) -> genesis::NewGroup {
+    async fn describe(&self, zk: &Connection) -> Result<genesis::NewGroup, BootstrapError> {
         let mut group = genesis::NewGroup::new(self.uuid, &self.voters, self.limits.clone());
         group.api = self.api.map(str::to_owned);
         group.config.snapshot_store = self.store.as_ref().map(Location::to_string).unwrap_or_default();
         group.config.is_compressed = self.wants_compression;
-        group
+        group.config.priorities = self.priorities.clone();
+        let inherited = admin::inherited_hold(&zk.operation(), self.api).await;
+        group.inherited = Some(inherited.map_err(|error| from_admin(zk, error))?);
+        Ok(group)
+    }
+
+    /// Accepts any priorities if the group has been changed, because its original ones are not kept.
+    fn compare_priorities(&self, view: &GroupView) -> Result<(), BootstrapError> {
+        let found = view.ballot.config.as_ref().map(|config| config.priorities.clone()).unwrap_or_default();
+        if self.priorities.is_empty() || self.priorities == found || view.ballot.revision() > 0 {
+            return Ok(());
+        }
+        Err(BootstrapError::OtherPriorities { name: self.name.to_owned(), given: self.priorities.clone(), found })
     }
 
     /// Accepts a request without a store if the group can have been created without one, and moved since.

@@ -39,7 +39,6 @@ pub(super) struct Connection {
     /// `None` for an in-process ZooKeeper.
     config: Option<Arc<Config>>,
     state: Arc<Mutex<State>>,
-    changed: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -56,8 +55,7 @@ struct State {
 }
 
 impl State {
-    /// Records an event, and returns whether a watch has fired or the connection has changed.
-    fn observe(&mut self, event: KeeperEvent) -> bool {
+    fn observe(&mut self, event: KeeperEvent) {
         match event {
             KeeperEvent::Connected { session, timeout_ms, .. } => {
                 self.session = session.0;
@@ -68,16 +66,13 @@ impl State {
                 self.request_failure = lasting.or(self.request_failure.take());
             }
             KeeperEvent::Disconnected { .. } | KeeperEvent::Expired { .. } => self.disconnects += 1,
-            KeeperEvent::Changed { .. } => {}
             KeeperEvent::Trouble(cause) => {
                 let since = self.rejected_since.unwrap_or_else(Instant::now);
                 self.rejected_since = (cause.fault == Some(Fault::Authentication)).then_some(since);
                 self.connection_failure = Some(cause);
-                return false;
             }
-            KeeperEvent::Outcome { .. } => return false,
+            KeeperEvent::Changed { .. } | KeeperEvent::Outcome { .. } => {}
         }
-        true
     }
 }
 
@@ -104,16 +99,14 @@ impl Connection {
 
     /// Uses the ZooKeeper client that `start` returns.
     pub(super) fn on_client(start: impl FnOnce(Sink) -> Arc<dyn Keeper>) -> Self {
-        let (waiting, state, changed) = <(Arc<Waiting>, Arc<Mutex<State>>, Arc<Notify>)>::default();
+        let waiting = Arc::<Waiting>::default();
+        let state = Arc::<Mutex<State>>::default();
         let sink = {
             let waiting = waiting.clone();
             let state = state.clone();
-            let changed = changed.clone();
             move |event| {
-                let Some(event) = waiting.intercept(event) else { return };
-                let has_changed = lock(&state).observe(event);
-                if has_changed {
-                    changed.notify_one();
+                if let Some(event) = waiting.intercept(event) {
+                    lock(&state).observe(event);
                 }
             }
         };
@@ -128,7 +121,6 @@ impl Connection {
             credentials: Credentials::new(),
             config: None,
             state,
-            changed,
         }
     }
 
@@ -155,9 +147,9 @@ impl Connection {
         lock(&self.state).disconnects
     }
 
-    /// Waits until a watch has fired or the connection has changed since the previous call.
-    pub(super) async fn changed(&self) {
-        self.changed.notified().await;
+    /// See [`Requester::notify_on_change`].
+    pub(super) fn notify_on_change(&self, path: &str, changed: &Arc<Notify>) {
+        self.requester.notify_on_change(path, changed);
     }
 
     pub(super) fn root(&self) -> &str {
@@ -174,8 +166,11 @@ impl Connection {
 
     /// Makes the paths of these operations absolute.
     pub(super) fn below_root(&self, mut ops: Vec<Op>) -> Vec<Op> {
-        for Op::Check { path, .. } | Op::Create { path, .. } | Op::Set { path, .. } | Op::Delete { path, .. } in
-            &mut ops
+        for Op::Check { path, .. }
+        | Op::Create { path, .. }
+        | Op::Set { path, .. }
+        | Op::Overwrite { path, .. }
+        | Op::Delete { path, .. } in &mut ops
         {
             *path = self.path(path);
         }

@@ -1,5 +1,6 @@
 //! The description of a new group.
 
+use bequest_recovery::priority::Priorities;
 use bequest_recovery::record::Limits;
 use bequest_recovery::store::{Location, LocationError};
 
@@ -18,8 +19,9 @@ use bequest_recovery::store::{Location, LocationError};
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct GroupBuilder {
-    pub(super) name: String,
+    pub(crate) name: String,
     pub(super) members: Vec<u64>,
+    pub(super) priorities: Priorities,
     pub(super) limits: Option<Limits>,
     /// How far `limits` may be lowered.
     pub(super) limits_min: Limits,
@@ -39,6 +41,7 @@ impl GroupBuilder {
         Self {
             name,
             members,
+            priorities: Priorities::new(),
             limits: None,
             limits_min: Limits::default(),
             api: None,
@@ -46,6 +49,19 @@ impl GroupBuilder {
             wants_compression: true,
             wal_bytes_min: 0,
         }
+    }
+
+    /// Sets the *priority* of a member. The default is 1.
+    ///
+    /// The ready member with the highest priority leads. No failover waits for it: any member takes over, and transfers
+    /// the leadership once the preferred one is ready. If that keeps failing, the pause between such transfers doubles from
+    /// 5 s to 10 minutes. A leadership that you transfer yourself stays for five minutes.
+    ///
+    /// A member with the priority 0 is a *copy*. It applies the log and answers clients, but never leads. At least one
+    /// member must be no copy. Release 0.1.8 cannot run a group with priorities.
+    pub fn priority(mut self, node: u64, priority: u32) -> Self {
+        self.priorities.insert(node, priority);
+        self
     }
 
     /// Sets the limits. The default is [`default_limits`](crate::limits::default_limits), or
@@ -57,7 +73,7 @@ impl GroupBuilder {
 
     /// Sets the *API label*, which names the group's state machine and never changes. It has the form of a group's name.
     ///
-    /// Only [`Node::join_api`](crate::Node::join_api) with the same label can join the group, so no node applies its
+    /// Only [`Node::join_api`](crate::Node::join_api) and [`Node::host`](crate::Node::host) with the same label can join the group, so no node applies its
     /// log to another state machine.
     pub fn api(self, label: impl Into<String>) -> Self {
         Self { api: Some(label.into()), ..self }

@@ -173,7 +173,7 @@ pub(crate) struct LeadRequest {
     /// The receiver's ballots that the sender is ready to take.
     #[prost(message, repeated, tag = "1")]
     pub(crate) ballots: Vec<GroupVersion>,
-    /// The median duration of the sender's ZooKeeper transactions, or the maximum if it spreads leaders.
+    /// The median duration of the sender's ZooKeeper transactions, or the maximum if it asks for another reason.
     #[prost(uint64, tag = "2")]
     pub(crate) median_latency_micros: u64,
     /// How many ballots the sender holds or is taking.

@@ -1,5 +1,7 @@
 //! What one node or administrator presents to ZooKeeper and to snapshot stores.
 
+use std::sync::Arc;
+
 use std::fmt;
 
 #[cfg(feature = "object-store")]
@@ -18,6 +20,8 @@ pub struct Credentials {
     zookeeper: ZooKeeperSecurity,
     #[cfg(feature = "object-store")]
     store: Option<StoreSettings>,
+    /// Clones share it until their settings for ZooKeeper change. It is `None` without such settings.
+    identity: Option<Arc<()>>,
 }
 
 impl Credentials {
@@ -31,12 +35,14 @@ impl Credentials {
     /// Whatever else you set for ZooKeeper or for that port replaces the corresponding part of the secret.
     pub fn secret(mut self, secret: Secret) -> Self {
         self.secret = Some(secret);
+        self.identity = Some(Arc::new(()));
         self
     }
 
     /// Sets the TLS settings and credentials for ZooKeeper. Credentials in the address are used in addition.
     pub fn zookeeper(mut self, security: ZooKeeperSecurity) -> Self {
         self.zookeeper = security;
+        self.identity = Some(Arc::new(()));
         self
     }
 
@@ -50,6 +56,11 @@ impl Credentials {
     /// Returns the settings for ZooKeeper, with those from the secret.
     pub(crate) fn for_zookeeper(&self) -> ZooKeeperSecurity {
         self.secret.iter().fold(self.zookeeper.clone(), ZooKeeperSecurity::with_secret)
+    }
+
+    /// Whether both have no settings for ZooKeeper, or have them from the same value.
+    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
+        self.identity.as_ref().map(Arc::as_ptr) == other.identity.as_ref().map(Arc::as_ptr)
     }
 
     /// Returns the part of the settings for ZooKeeper that an untrusted server may see.

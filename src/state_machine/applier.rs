@@ -98,6 +98,7 @@ pub struct Applier {
     time: GroupTime,
     uses_time: bool,
     uses_stamps: bool,
+    command_version: Option<fn(&[u8]) -> u32>,
     version: GroupVersion,
     /// A rebirth should not begin below this index. It is kept until it is reported.
     snapshot_floor: Option<u64>,
@@ -140,6 +141,7 @@ impl Applier {
         let time = GroupTime { row: TIME_ROW.take_from(&mut recovered.rows)? };
         let uses_time = guard("uses_time", || machine.uses_time())?;
         let uses_stamps = guard("uses_stamps", || machine.uses_stamps())?;
+        let command_version = guard("command_version", || machine.command_version())?;
         let supported = guard("supported_versions", || machine.supported_versions())?;
         let version = GroupVersion::take_from(&mut recovered.rows, recovered.applied, supported)?;
         let sessions = SessionTable::from_rows(&recovered.rows, recovered.applied).map_err(|error| failure(&error))?;
@@ -158,6 +160,7 @@ impl Applier {
             time,
             uses_time,
             uses_stamps,
+            command_version,
             version,
             snapshot_floor: has_found_data.then_some(1),
             digests: None,
@@ -189,6 +192,10 @@ impl Applier {
     /// Returns whether the state machine needs group time.
     pub fn uses_time(&self) -> bool {
         self.uses_time
+    }
+
+    pub(crate) fn command_version(&self) -> Option<fn(&[u8]) -> u32> {
+        self.command_version
     }
 
     pub(crate) fn uses_stamps(&self) -> bool {

@@ -7,12 +7,18 @@ use bequest_recovery::record::{Limits, Uuid};
 /// The group that is being joined, and a directory for its state. See [`Node::join_api`](crate::Node::join_api).
 #[derive(Debug)]
 pub struct JoinContext {
+    pub(crate) name: String,
     pub(crate) uuid: Uuid,
     pub(crate) initial_limits: Limits,
     pub(crate) dir: PathBuf,
 }
 
 impl JoinContext {
+    /// The group's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The group's UUID, which is the same on every node.
     pub fn uuid(&self) -> Uuid {
         self.uuid

@@ -124,6 +124,18 @@ pub trait StateMachine: Send + 'static {
         1..=1
     }
 
+    /// Returns a function that gives the lowest [version](Self::supported_versions) that knows a command.
+    ///
+    /// A command that needs more than the group's version is then refused with
+    /// [`VersionTooLow`](crate::ProposeError::VersionTooLow), instead of stopping the replicas that run older code. A
+    /// `Client` first waits for the rise, within its timeout, unless a hold or a member's release prevents that.
+    ///
+    /// Called once, after [`recover`](Self::recover). The function runs in the proposing task, and only while the group is
+    /// below the highest supported version.
+    fn command_version(&self) -> Option<fn(&[u8]) -> u32> {
+        None
+    }
+
     /// Migrates the state from the previous version to `version`, whose behaviour applies from the next command on.
     ///
     /// Called once for each version from 2 on, at the same index on every replica and in every replay. It is not repeated
@@ -336,6 +348,10 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn supported_versions(&self) -> RangeInclusive<u32> {
         (**self).supported_versions()
+    }
+
+    fn command_version(&self) -> Option<fn(&[u8]) -> u32> {
+        (**self).command_version()
     }
 
     fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {

@@ -15,7 +15,8 @@ use crate::driver::runtime::{sleep, spawn_blocking, timeout};
 use crate::durable::{Durable, DurableClient, DurableStateMachine};
 use crate::limits::default_limits;
 use crate::{
-    Client, Group, JoinError, Limits, Node, NodeBuilder, OpenError, StateMachine, Typed, TypedClient, TypedStateMachine,
+    Client, Group, Hosted, JoinError, Limits, Node, NodeBuilder, OpenError, StateMachine, Typed, TypedClient,
+    TypedStateMachine,
 };
 
 const GROUP: &str = "test";
@@ -47,17 +48,17 @@ pub enum ClusterError {
     #[error(transparent)]
     Join(#[from] JoinError),
     /// The cluster has no group of this name.
-    #[error("no such group: name={0}; add it with `ClusterBuilder::group`")]
+    #[error("no such group: name={0}; add it with `ClusterBuilder::group`, or its label with `ClusterBuilder::host`")]
     NoSuchGroup(String),
 }
 
-type OpenMachine = Box<dyn Fn(u64, &Path) -> Box<dyn StateMachine> + Send + Sync>;
+type OpenMachine = Arc<dyn Fn(u64, &Path) -> Box<dyn StateMachine> + Send + Sync>;
 
 fn boxed<M: StateMachine>(open: impl Fn(u64, &Path) -> M + Send + Sync + 'static) -> OpenMachine {
-    Box::new(move |node, dir| Box::new(open(node, dir)))
+    Arc::new(move |node, dir| Box::new(open(node, dir)))
 }
 
-/// A group, and the state machine that each node runs for it.
+/// A group or a hosted API label, and the state machine that each node runs for it.
 struct Service {
     name: String,
     open: OpenMachine,
@@ -65,10 +66,21 @@ struct Service {
     upgrades: BTreeMap<u64, OpenMachine>,
 }
 
+impl Service {
+    fn new<N: StateMachine>(name: &str, open: impl Fn(u64, &Path) -> N + Send + Sync + 'static) -> Self {
+        Self { name: name.to_owned(), open: boxed(open), upgrades: BTreeMap::new() }
+    }
+
+    fn open_on(&self, node: u64) -> &OpenMachine {
+        self.upgrades.get(&node).unwrap_or(&self.open)
+    }
+}
+
 struct Running {
     node: Node,
-    /// In the order of [`ClusterBuilder::services`].
-    groups: Vec<Group>,
+    /// By their positions in [`ClusterBuilder::services`], the groups of which the node is a member.
+    groups: BTreeMap<usize, Group>,
+    hosted: Vec<Hosted>,
 }
 
 /// Configures and starts a test [`Cluster`].
@@ -76,8 +88,10 @@ struct Running {
 pub struct ClusterBuilder<M> {
     /// The first is the main group, whose state machine is an `M` until it is upgraded.
     services: Vec<Service>,
+    labels: Vec<Service>,
     machine: PhantomData<fn() -> M>,
     configure: Box<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>,
+    configure_node: Box<dyn Fn(u64, NodeBuilder) -> NodeBuilder + Send + Sync>,
     members: Vec<u64>,
     limits: Limits,
 }
@@ -94,7 +108,18 @@ impl<M: StateMachine> ClusterBuilder<M> {
         name: &str,
         open_machine: impl Fn(u64, &Path) -> N + Send + Sync + 'static,
     ) -> Self {
-        self.services.push(Service { name: name.to_owned(), open: boxed(open_machine), upgrades: BTreeMap::new() });
+        self.services.push(Service::new(name, open_machine));
+        self
+    }
+
+    /// Makes every node [host](Node::host) the groups of an API label. Create and delete them through [`Cluster::admin`], and
+    /// reach them with [`Cluster::hosted`]. `open_machine` is as for [`Cluster::builder`], with a directory for each group.
+    pub fn host<N: StateMachine>(
+        mut self,
+        api: &str,
+        open_machine: impl Fn(u64, &Path) -> N + Send + Sync + 'static,
+    ) -> Self {
+        self.labels.push(Service::new(api, open_machine));
         self
     }
 
@@ -106,6 +131,11 @@ impl<M: StateMachine> ClusterBuilder<M> {
     /// Adjusts every node's settings. The cluster sets the ZooKeeper address, the listen address and the directory.
     pub fn configure(self, configure: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static) -> Self {
         Self { configure: Box::new(configure), ..self }
+    }
+
+    /// Adjusts the settings of each node by its id, at every start. It runs after [`configure`](Self::configure).
+    pub fn configure_node(self, configure: impl Fn(u64, NodeBuilder) -> NodeBuilder + Send + Sync + 'static) -> Self {
+        Self { configure_node: Box::new(configure), ..self }
     }
 
     /// Creates the groups and starts their members.
@@ -128,7 +158,8 @@ impl<M: StateMachine> ClusterBuilder<M> {
 
 /// Real nodes in this process, on an in-memory ZooKeeper.
 ///
-/// Calls that take no group's name refer to the main group, which runs `M`. [`ClusterBuilder::group`] adds others.
+/// Calls that take no group's name refer to the main group, which runs `M`. [`ClusterBuilder::group`],
+/// [`ClusterBuilder::host`] and [`add_group`](Self::add_group) add others.
 ///
 /// The nodes use threads, loopback ports, temporary directories and the real clock, so do not pause Tokio's time. The
 /// ZooKeeper model keeps every transaction in memory. Dropping the cluster stops the nodes and deletes their data.
@@ -148,7 +179,9 @@ impl<M: StateMachine> Cluster<M> {
         ClusterBuilder {
             services: Vec::new(),
             machine: PhantomData,
+            labels: Vec::new(),
             configure: Box::new(|builder| builder),
+            configure_node: Box::new(|_, builder| builder),
             members: vec![1, 2],
             limits: default_limits(),
         }
@@ -178,7 +211,7 @@ impl<M: StateMachine> Cluster<M> {
     /// # Errors
     /// If the node is not running.
     pub fn group(&self, node: u64) -> Result<Group, ClusterError> {
-        Ok(self.running(node)?.groups[0].clone())
+        self.replica(GROUP, node).cloned()
     }
 
     /// Returns a client on a node.
@@ -189,13 +222,45 @@ impl<M: StateMachine> Cluster<M> {
         Ok(self.group(node)?.client())
     }
 
-    /// Like [`client`](Self::client), for any group.
+    /// Like [`client`](Self::client), for any group that is not hosted.
     ///
     /// # Errors
-    /// If the group is unknown, or the node is not running.
+    /// If the group is unknown, or the node is not running or is no member.
     pub fn client_in(&self, group: &str, node: u64) -> Result<Client, ClusterError> {
-        let position = self.position(group)?;
-        Ok(self.running(node)?.groups[position].client())
+        Ok(self.replica(group, node)?.client())
+    }
+
+    /// Returns a node's groups of a [hosted](ClusterBuilder::host) label. They stop working when the node is killed or
+    /// restarted.
+    ///
+    /// # Errors
+    /// If the label is not hosted, or the node is not running.
+    pub fn hosted(&self, api: &str, node: u64) -> Result<Hosted, ClusterError> {
+        let position = self.settings.labels.iter().position(|label| label.name == api);
+        let position = position.ok_or_else(|| ClusterError::NoSuchGroup(api.to_owned()))?;
+        Ok(self.running(node)?.hosted[position].clone())
+    }
+
+    /// Creates a group without an API label. Its members join it now if they run, and again at every start.
+    ///
+    /// # Errors
+    /// If the group cannot be created, or a node cannot join it within 30 seconds.
+    pub async fn add_group<N: StateMachine>(
+        &mut self,
+        group: GroupBuilder,
+        open_machine: impl Fn(u64, &Path) -> N + Send + Sync + 'static,
+    ) -> Result<(), ClusterError> {
+        let service = Service::new(&group.name, open_machine);
+        self.admin().create(group).await?;
+        let services = &mut self.settings.services;
+        let position = services.iter().position(|known| known.name == service.name).unwrap_or(services.len());
+        services.splice(position..services.len().min(position + 1), [service]);
+        for id in Vec::from_iter(self.running.keys().copied()) {
+            let joining = Box::pin(self.join_if_member(self.node(id)?, position));
+            let joined = timeout(TIMEOUT, joining).await.map_err(|_| ClusterError::Timeout("a node to join"))??;
+            self.running.entry(id).and_modify(|running| running.groups.extend(joined.map(|group| (position, group))));
+        }
+        Ok(())
     }
 
     /// Waits until a running node holds the ballot and serves, and returns its id.
@@ -211,11 +276,14 @@ impl<M: StateMachine> Cluster<M> {
     /// # Errors
     /// If the group is unknown, or has no leader within 30 seconds.
     pub async fn leader_in(&self, group: &str) -> Result<u64, ClusterError> {
-        self.position(group)?;
         let admin = self.admin();
+        if self.position(group).is_err() && !admin.group(group).await.is_ok_and(|group| group.api.is_some()) {
+            return Err(ClusterError::NoSuchGroup(group.to_owned()));
+        }
         let serves = |node: &u64| {
-            self.world.reaches_zookeeper(*node)
-                && self.client_in(group, *node).is_ok_and(|client| client.status().is_serving_leader())
+            let hosted = || self.running.get(node)?.hosted.iter().find_map(|hosted| hosted.running(group));
+            let client = self.client_in(group, *node).ok().or_else(hosted);
+            self.world.reaches_zookeeper(*node) && client.is_some_and(|client| client.status().is_serving_leader())
         };
         let wait = async {
             loop {
@@ -248,20 +316,26 @@ impl<M: StateMachine> Cluster<M> {
     }
 
     /// Starts a member, killing it first if it is running. This also starts one that [`Self::admin`] has added to
-    /// every group.
+    /// the main group. It skips other groups of which it is no member, or that were deleted.
     ///
     /// # Errors
     /// If the node cannot open or join, or is cut off from ZooKeeper for 30 seconds.
     pub async fn restart(&mut self, node: u64) -> Result<(), ClusterError> {
         self.kill(node).await;
-        let builder = (self.settings.configure)(Node::builder(node))
+        let builder = (self.settings.configure_node)(node, (self.settings.configure)(Node::builder(node)))
             .sandbox(Arc::new(self.world.clone()))
             .listen("127.0.0.1:0")
             .data_dir(self.node_dir(node).join("node"));
         let start = Box::pin(async {
-            let mut running = Running { node: builder.open().await?, groups: Vec::new() };
-            for position in 0..self.settings.services.len() {
-                running.groups.push(self.join(&running.node, position).await?);
+            let mut running = Running { node: builder.open().await?, groups: BTreeMap::new(), hosted: Vec::new() };
+            running.groups.insert(0, self.join(&running.node, 0).await?);
+            for position in 1..self.settings.services.len() {
+                let joined = self.join_if_member(&running.node, position).await?;
+                running.groups.extend(joined.map(|group| (position, group)));
+            }
+            for label in &self.settings.labels {
+                let open = label.open_on(node).clone();
+                running.hosted.push(running.node.host(&label.name, move |context| Ok(open(node, context.dir())))?);
             }
             Ok::<_, ClusterError>(running)
         });
@@ -284,7 +358,7 @@ impl<M: StateMachine> Cluster<M> {
         self.upgrade_in(GROUP, node, open_machine).await
     }
 
-    /// Like [`upgrade`](Self::upgrade), for any group.
+    /// Like [`upgrade`](Self::upgrade), for any group or hosted label.
     ///
     /// # Errors
     /// As for [`upgrade`](Self::upgrade), or if the group is unknown.
@@ -294,8 +368,9 @@ impl<M: StateMachine> Cluster<M> {
         node: u64,
         open_machine: impl Fn(u64, &Path) -> N + Send + Sync + 'static,
     ) -> Result<(), ClusterError> {
-        let position = self.position(group)?;
-        self.settings.services[position].upgrades.insert(node, boxed(open_machine));
+        let ClusterBuilder { services, labels, .. } = &mut self.settings;
+        let service = services.iter_mut().chain(labels).find(|service| service.name == group);
+        service.ok_or_else(|| ClusterError::NoSuchGroup(group.to_owned()))?.upgrades.insert(node, boxed(open_machine));
         self.restart(node).await
     }
 
@@ -313,7 +388,7 @@ impl<M: StateMachine> Cluster<M> {
             self.join(running, position).await
         });
         let joined = timeout(TIMEOUT, rejoin).await.map_err(|_| ClusterError::Timeout("a node to join"))??;
-        self.running.entry(node).and_modify(|running| running.groups[position] = joined);
+        self.running.entry(node).and_modify(|running| running.groups.extend([(position, joined)]));
         Ok(())
     }
 
@@ -333,11 +408,24 @@ impl<M: StateMachine> Cluster<M> {
     }
 
     async fn join(&self, node: &Node, position: usize) -> Result<Group, ClusterError> {
-        let Service { name, open, upgrades } = &self.settings.services[position];
+        let service @ Service { name, .. } = &self.settings.services[position];
         let id = node.id();
         let dir = self.node_dir(id).join(if position == 0 { "machine".to_owned() } else { format!("machine-{name}") });
         std::fs::create_dir_all(&dir)?;
-        Ok(node.join(name, upgrades.get(&id).unwrap_or(open)(id, &dir)).await?)
+        Ok(node.join(name, service.open_on(id)(id, &dir)).await?)
+    }
+
+    async fn join_if_member(&self, node: &Node, position: usize) -> Result<Option<Group>, ClusterError> {
+        match self.join(node, position).await {
+            Err(ClusterError::Join(JoinError::Group(cause))) if cause.releases_node() => Ok(None),
+            joined => joined.map(Some),
+        }
+    }
+
+    fn replica(&self, group: &str, node: u64) -> Result<&Group, ClusterError> {
+        let position = self.position(group)?;
+        let joined = self.running(node)?.groups.get(&position);
+        joined.ok_or_else(|| JoinError::NotJoined { name: group.to_owned() }.into())
     }
 
     fn position(&self, group: &str) -> Result<usize, ClusterError> {

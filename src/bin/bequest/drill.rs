@@ -93,7 +93,14 @@ impl Nodes<'_> {
         check_group(found).with_context(|| format!("group {}", self.group))?;
         let mut slow = None;
         let mut causes = Vec::new();
-        for follower in targets.iter().filter(|member| !member.is_leader && to.is_none_or(|to| to == member.node)) {
+        let mut followers =
+            Vec::from_iter(targets.iter().filter(|member| !member.is_leader && to.is_none_or(|to| to == member.node)));
+        followers.sort_by_key(|member| std::cmp::Reverse(member.priority));
+        for follower in followers {
+            if follower.is_copy() {
+                causes.push(format!("node {} is a copy, which never leads", follower.node));
+                continue;
+            }
             let checked = async {
                 let status = check_node(self, found, follower).await?;
                 check(follower, &status).await.map(|()| status)

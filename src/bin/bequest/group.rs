@@ -1,7 +1,7 @@
 //! `bequest group` and `bequest upgrade`: list, resize, move, compress, retire, delete and upgrade groups.
 
 use anyhow::{Result, bail, ensure};
-use bequest::admin::{GroupInfo, GroupKind};
+use bequest::admin::{AdminError, GroupInfo, GroupKind};
 use bequest::monitor::inspect;
 
 use crate::keys::Keys;
@@ -15,7 +15,10 @@ pub(crate) async fn group(command: Group, keys: &Keys) -> Result<()> {
     match command {
         Group::List { cluster, format } => list(cluster, format, keys).await,
         Group::Limits { place, limits } => set_limits(place, limits, keys).await,
-        Group::Version { place, hold, release, all_groups } => version(place, hold, release, all_groups, keys).await,
+        Group::Version { place, hold, release, all_groups: true, api } => {
+            versions(place.cluster, api.as_deref(), hold, release, keys).await
+        }
+        Group::Version { place, hold, release, .. } => version(place, hold, release, keys).await,
         Group::Accept(member) => accept(member, keys).await,
         Group::Kind { kind, force, place } => set_kind(place, kind, force, keys).await,
         Group::Store(options) => store::store(options, keys).await,
@@ -90,37 +93,43 @@ async fn set_limits(Place { cluster, group }: Place, options: LimitOptions, keys
     Ok(())
 }
 
-async fn version(
-    Place { cluster, group }: Place,
-    hold: Option<u32>,
-    release: bool,
-    all_groups: bool,
-    keys: &Keys,
-) -> Result<()> {
+async fn versions(cluster: Cluster, api: Option<&str>, hold: Option<u32>, release: bool, keys: &Keys) -> Result<()> {
     let admin = keys.admin(&cluster.zk).await?;
-    let apply = async |name: &str| {
-        if release || hold.is_some() {
+    let is_change = release || hold.is_some();
+    // The rows below name the groups that could not be changed.
+    let changed = if is_change { admin.hold_versions(api, hold).await } else { Ok(false) };
+    if let Err(error @ (AdminError::NoAnswer { .. } | AdminError::Api { .. })) = changed {
+        return Err(error.into());
+    }
+    let mut names = Vec::new();
+    for name in if is_change { admin.group_names().await? } else { all_groups::names(&admin).await? } {
+        if api.is_none() || admin.group(&name).await.ok().is_none_or(|group| group.api.as_deref() == api) {
+            names.push(name);
+        }
+    }
+    let outcome = match hold {
+        Some(_) => "held",
+        None if release => "released",
+        None => "read",
+    };
+    let report = async |name: &str| {
+        if changed.is_err() {
             admin.hold_version(name, hold).await?;
         }
-        inspect(&admin, name).await
+        let found = inspect(&admin, name).await?;
+        Ok(Row(vec![("name", name.into()), ("version", found.version().into()), ("hold", found.version_hold.into())]))
     };
-    if all_groups {
-        let outcome = match hold {
-            Some(_) => "held",
-            None if release => "released",
-            None => "read",
-        };
-        let report = async |name: &str| {
-            let found = apply(name).await?;
-            Ok(Row(vec![
-                ("name", name.into()),
-                ("version", found.version().into()),
-                ("hold", found.version_hold.into()),
-            ]))
-        };
-        return all_groups::run(&all_groups::names(&admin).await?, outcome, false, report).await;
+    all_groups::run(&names, outcome, false, report).await?;
+    changed?;
+    Ok(())
+}
+
+async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bool, keys: &Keys) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
+    if release || hold.is_some() {
+        admin.hold_version(&group, hold).await?;
     }
-    let found = apply(&group).await?;
+    let found = inspect(&admin, &group).await?;
     let current =
         found.version().map_or("has no running node".to_owned(), |version| format!("is at version {version}"));
     print(&match found.version_hold {

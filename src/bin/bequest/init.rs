@@ -81,6 +81,9 @@ fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
             bequest::etcd::group_builder(group, &voters)
         }
     };
+    for (node, priority) in options.priorities.iter().flatten() {
+        builder = builder.priority(*node, *priority);
+    }
     if let Some(url) = &options.snapshot_store {
         builder = builder.snapshot_store(url);
     }

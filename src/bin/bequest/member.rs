@@ -1,7 +1,10 @@
-//! `bequest member`: adds, removes and lists a group's nodes.
+//! `bequest member`: adds, removes and lists a group's nodes, and sets their priorities.
 
-use anyhow::Result;
-use bequest::admin::{Admin, MemberInfo};
+use std::cell::Cell;
+
+use anyhow::{Result, ensure};
+use bequest::admin::{Admin, AdminError, MemberInfo};
+use bequest_recovery::priority::PRIORITY_DEFAULT;
 use serde_json::Value;
 
 use crate::all_groups;
@@ -12,7 +15,8 @@ use crate::output::{Row, print_list};
 
 pub(crate) async fn member(command: Member, keys: &Keys) -> Result<()> {
     match command {
-        Member::Add { change, all_groups } => add(change, all_groups, keys).await,
+        Member::Add { change, priority, all_groups } => add(change, priority, all_groups, keys).await,
+        Member::Priority { change, priority, all_groups } => set_priority(change, priority, all_groups, keys).await,
         Member::Remove { change, all_groups } => remove(change, all_groups, keys).await,
         Member::List { place, format } => list(place, format, keys).await,
     }
@@ -20,18 +24,50 @@ pub(crate) async fn member(command: Member, keys: &Keys) -> Result<()> {
 
 async fn add(
     MemberChange { node, place: Place { cluster, group } }: MemberChange,
+    priority: Option<u32>,
+    all_groups: bool,
+    keys: &Keys,
+) -> Result<()> {
+    let admin = keys.admin(&cluster.zk).await?;
+    let add = async |group: &str| match priority {
+        Some(priority) => Ok(admin.add_member_with_priority(group, node, priority).await?),
+        None => Ok(admin.add_member(group, node).await?),
+    };
+    if all_groups {
+        return change_all(&admin, &format!("node {node} is a member of"), add).await;
+    }
+    print(&if add(&group).await? {
+        format!("added node {node} to group {group}; start it with `bequest serve --node {node}`")
+    } else {
+        format!("node {node} is already a member of group {group}; nothing changed")
+    });
+    Ok(())
+}
+
+async fn set_priority(
+    MemberChange { node, place: Place { cluster, group } }: MemberChange,
+    priority: u32,
     all_groups: bool,
     keys: &Keys,
 ) -> Result<()> {
     let admin = keys.admin(&cluster.zk).await?;
     if all_groups {
-        let add = async |group: &str| Ok(admin.add_member(group, node).await?);
-        return change_all(&admin, &format!("node {node} is a member of"), add).await;
+        let has_group = Cell::new(false);
+        let set = async |group: &str| match admin.set_priority(group, node, priority).await {
+            Err(AdminError::NotAMember { .. }) => Ok(false),
+            result => {
+                has_group.set(true);
+                Ok(result?)
+            }
+        };
+        change_all(&admin, "finished", set).await?;
+        ensure!(has_group.get(), "node {node} is a member of no group; check its ID with `bequest status`");
+        return Ok(());
     }
-    print(&if admin.add_member(&group, node).await? {
-        format!("added node {node} to group {group}; start it with `bequest serve --node {node}`")
+    print(&if admin.set_priority(&group, node, priority).await? {
+        format!("node {node} now has the priority {priority} in group {group}")
     } else {
-        format!("node {node} is already a member of group {group}; nothing changed")
+        format!("node {node} has that priority in group {group}; nothing changed")
     });
     Ok(())
 }
@@ -67,8 +103,15 @@ pub(crate) async fn change_all(admin: &Admin, outcome: &str, change: impl AsyncF
 /// Warns if no remaining member is running. The removal is already durable, so a failure of this check must not fail
 /// the command.
 async fn warn_if_unavailable(admin: &Admin, group: &str) {
-    if admin.members(group).await.is_ok_and(|members| !members.iter().any(MemberInfo::is_running)) {
-        tracing::warn!(group, "no remaining member is running; the group is unavailable until one starts");
+    if admin
+        .members(group)
+        .await
+        .is_ok_and(|members| !members.iter().any(|member| member.is_running() && !member.is_copy()))
+    {
+        tracing::warn!(
+            group,
+            "no remaining member is running that may lead; the group is unavailable until one starts"
+        );
     }
 }
 
@@ -89,7 +132,8 @@ pub(crate) fn row(member: MemberInfo) -> Row {
         ("client", client.into()),
         ("peer", peer.into()),
     ]);
-    let reported: [(_, Value); 4] = [
+    let reported: [(_, Value); 5] = [
+        ("priority", (member.priority != PRIORITY_DEFAULT).then_some(member.priority).into()),
         ("version_max", replica.map(|report| report.version_max).filter(|highest| *highest > 1).into()),
         ("diverged_index", replica.and_then(|report| report.diverged_index).map(|index| index.to_string()).into()),
         ("diverged_peer", replica.and_then(|report| report.diverged_peer).into()),

@@ -9,6 +9,7 @@ mod gateway;
 mod maintenance;
 mod monitor;
 mod place;
+mod priority;
 pub(crate) mod recipes;
 mod security;
 mod time;

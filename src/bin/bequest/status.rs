@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use bequest::admin::MemberInfo;
 use bequest::monitor::{Inspection, SnapshotInfo, inspect, inspect_all};
-use bequest::unstable::{DIVERGED_REMEDY, HELD_BACK_REMEDY};
+use bequest::unstable::{DIVERGED_REMEDY, HELD_BACK_REMEDY, ONLY_COPIES_REMEDY, only_copies_run};
 use serde_json::{Value, json};
 
 use crate::group::api_name;
@@ -52,12 +52,15 @@ fn problems(found: &Inspection) -> Vec<String> {
     let mut problems = Vec::from_iter(members().filter_map(|member| Some(check_release(member).err()?.to_string())));
     problems.extend(found.group.retirement.iter().map(|cause| format!("the group is retired: {cause}")));
     if !stopped.is_empty() {
-        let effect = match members().filter(|member| member.is_running()).count() {
-            0 => "no replica is running, so no node could take over: ",
-            1 => "no node could take over: ",
+        let effect = match members().filter(|member| member.is_running() && !member.is_copy()).count() {
+            0 if !members().any(MemberInfo::is_running) => "no replica is running, so no node could take over: ",
+            0 | 1 => "no node could take over: ",
             _ => "",
         };
         problems.push(format!("{effect}nodes {stopped:?} have stopped"));
+    }
+    if only_copies_run(&found.members) {
+        problems.push(format!("only copies are running, which never lead; {ONLY_COPIES_REMEDY}"));
     }
     problems.extend(found.failures.iter().map(|(node, cause)| format!("node {node} has failed: {cause}")));
     for (node, report) in members().filter_map(|member| Some((member.node, member.replica.as_ref()?))) {

@@ -101,6 +101,7 @@ impl Machine {
             shared.declared.get_or_init(|| Declared {
                 versions: applier.supported_versions(),
                 uses_stamps: applier.uses_stamps(),
+                command_version: applier.command_version(),
             });
             let sent = recovery_sender.send(Ok(Recovery {
                 applied: applier.applied(),

@@ -117,6 +117,7 @@ pub(super) struct Shared {
 pub(crate) struct Declared {
     pub(crate) versions: RangeInclusive<u32>,
     pub(crate) uses_stamps: bool,
+    pub(crate) command_version: Option<fn(&[u8]) -> u32>,
 }
 
 impl Shared {

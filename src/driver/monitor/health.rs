@@ -64,6 +64,10 @@ impl Observations {
         }
     }
 
+    pub(crate) fn version(&self) -> u32 {
+        self.reported.version
+    }
+
     pub(crate) fn role(&self) -> ReplicaRole {
         self.reported.role
     }

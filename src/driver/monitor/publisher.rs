@@ -149,6 +149,7 @@ impl Publisher {
     pub(crate) fn group_stopped(&self, error: &GroupError) {
         match error {
             GroupError::Left => tracing::info!(group = self.name, "left the group"),
+            GroupError::Deleted { uuid, .. } => tracing::info!(group = self.name, %uuid, "group was deleted"),
             _ => tracing::error!(group = self.name, %error, "group stopped"),
         }
         self.stop(|status| {

@@ -137,7 +137,8 @@ impl RescueJob {
         check_limits_with_store(&limits).map_err(bad_limit)?;
         background::run(observer, move |reporter| {
             let uuid = Uuid(copy.log.meta.uuid);
-            let context = JoinContext { uuid, initial_limits: limits.clone(), dir: copy.machine_dir.clone() };
+            let name = copy.log.meta.name.clone();
+            let context = JoinContext { name, uuid, initial_limits: limits.clone(), dir: copy.machine_dir.clone() };
             let machine = open(&context).map_err(unreadable)?;
             let (mut applier, _) = Applier::recover_bound(Box::new(machine), Some(uuid)).map_err(unreadable)?;
             let applied = check_state(&applier, &copy, &limits)?;

@@ -1,5 +1,7 @@
 //! The error from creating a group.
 
+use std::collections::BTreeMap;
+
 use bequest_recovery::address::AddressError;
 use bequest_recovery::admin::{AdminError, limit_remedy};
 use bequest_recovery::keeper::Reason;
@@ -28,6 +30,28 @@ pub enum BootstrapError {
     Voters {
         /// The nodes.
         voters: Vec<u64>,
+    },
+    /// A priority names no member, or every member would be a copy.
+    #[error("bad priorities: given={given:?} members={members:?}; name only members, and leave one above 0")]
+    #[non_exhaustive]
+    Priorities {
+        /// The priorities, by node.
+        given: BTreeMap<u64, u32>,
+        /// The members.
+        members: Vec<u64>,
+    },
+    /// The group exists, with other priorities.
+    #[error(
+        "group has other priorities: name={name} given={given:?} found={found:?}; pass those, or change them with `bequest member priority`"
+    )]
+    #[non_exhaustive]
+    OtherPriorities {
+        /// The name.
+        name: String,
+        /// The priorities asked for, other than 1.
+        given: BTreeMap<u64, u32>,
+        /// The priorities it has, other than 1.
+        found: BTreeMap<u64, u32>,
     },
     /// A limit is out of range.
     #[error("bad limit: {what}={given}; {min} to {max}{}", limit_remedy(what, *.given, *.max))]

@@ -1,6 +1,6 @@
 //! Derives the leader from the ballot, its holder's `live` znode and its holder's registration.
 
-use bequest_recovery::path::{self, GroupPaths};
+use bequest_recovery::path::{self, GroupPaths, valid_group_name};
 use bequest_recovery::record::{self, Addresses, Ballot, RecordError, Registration};
 use bequest_recovery::replicas;
 
@@ -28,8 +28,11 @@ pub(super) struct Lookup {
 }
 
 impl Lookup {
-    pub(super) fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), newest: None, is_rolled_back: false }
+    pub(super) fn new(name: &str) -> Result<Self, DetectError> {
+        if !valid_group_name(name) {
+            return Err(DetectError::Name { name: name.to_owned() });
+        }
+        Ok(Self { name: name.to_owned(), newest: None, is_rolled_back: false })
     }
 
     /// Returns the leader, and watches every znode on which the result depends.

@@ -11,7 +11,6 @@ use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use bequest_recovery::path::valid_group_name;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -21,6 +20,7 @@ use lookup::Lookup;
 use session::{Failure, Session};
 
 use crate::driver::runtime;
+use crate::ops::admin::Admin;
 use crate::security::ClusterAddress;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
@@ -49,7 +49,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// # }
 /// ```
 ///
-/// Clones share one ZooKeeper session, which is closed when the last of them is dropped.
+/// Detectors with the same address and timeout share one ZooKeeper session, if they have no credentials or clones of the
+/// same. It is closed when the last of them is dropped. [`Admin::detector`] uses the session of that handle.
 #[derive(Clone, Debug)]
 pub struct LeaderDetector {
     state: watch::Receiver<State>,
@@ -63,6 +64,17 @@ enum State {
     Connected(Option<DetectedLeader>),
     CutOff,
     Failed(DetectError),
+}
+
+impl Admin {
+    /// Starts to follow the leader of a group, on this handle's ZooKeeper session.
+    ///
+    /// # Errors
+    /// [`DetectError::Name`].
+    pub fn detector(&self, group: &str) -> Result<LeaderDetector, DetectError> {
+        let lookup = Lookup::new(group)?;
+        Ok(LeaderDetector::start(Session::on(self.connection.clone(), SESSION_TIMEOUT), lookup))
+    }
 }
 
 impl LeaderDetector {
@@ -85,14 +97,14 @@ impl LeaderDetector {
     ) -> Result<Self, DetectError> {
         let ClusterAddress { address, credentials } = address.into();
         let address = address.parse()?;
-        if !valid_group_name(group) {
-            return Err(DetectError::Name { name: group.to_owned() });
-        }
+        let lookup = Lookup::new(group)?;
         if !SESSION_TIMEOUTS.contains(&timeout) {
             return Err(DetectError::SessionTimeout { given: timeout });
         }
-        let session = Session::connect(address, timeout, &credentials);
-        let lookup = Lookup::new(group);
+        Ok(Self::start(Session::connect(address, timeout, credentials), lookup))
+    }
+
+    fn start(session: Session, lookup: Lookup) -> Self {
         let (publisher, state) = watch::channel(State::Starting);
         runtime::spawn(async move {
             tokio::select! {
@@ -100,7 +112,7 @@ impl LeaderDetector {
                 () = publisher.closed() => {}
             }
         });
-        Ok(Self { state, reported: None })
+        Self { state, reported: None }
     }
 
     /// Waits until the leader or its term differs from the previous result. `None` means that there is no leader.
@@ -158,7 +170,7 @@ async fn follow(
         expiry = valid_until;
         state.send_replace(State::Connected(leader));
         let pause = (session.timeout() / POLLS_PER_TIMEOUT).min(expiry.saturating_duration_since(Instant::now()));
-        let _ = timeout(pause, session.connection.changed()).await;
+        let _ = timeout(pause, session.changed.notified()).await;
     }
 }
 

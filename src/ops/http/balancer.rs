@@ -34,6 +34,7 @@ fn judge(operator: &Operator, group: Option<&str>) -> Result<(), &'static str> {
     }
     let services = monitor.services(group).map_err(ReasonCode::as_str)?;
     match group {
+        None if monitor.is_ready_to_host() && !monitor.needs_a_group() => Ok(()),
         Some(_) => BalancerCheck::default().judge(&services),
         None => operator.balancer.judge(&services),
     }

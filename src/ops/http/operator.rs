@@ -72,6 +72,8 @@ pub(super) struct Replica {
     pub(super) group: Option<Group>,
     /// For a required group that does not run: its name, and the error if it has failed.
     pub(super) missing: Option<(String, Option<String>)>,
+    /// It stands for a node that hosts a label, and need not run any group yet.
+    pub(super) is_idle_host: bool,
 }
 
 /// The condition that the routes report for a group that is not joined.
@@ -168,6 +170,9 @@ impl Operator {
                 NotJoined { mode: Mode::Fenced, code: ReasonCode::Stopped, reason: format!("group {name}: {cause}") }
             }
             Some((name, None)) => starting(format!("group {name}: not joined yet; {UNUSED_REMEDY}")),
+            None if replica.is_idle_host => {
+                NotJoined { mode: Mode::Full, code: ReasonCode::Ok, reason: "no group to host yet".to_owned() }
+            }
             None if self.monitor.get().is_some() => starting("joining the group".to_owned()),
             None => {
                 let reason = format!("waiting for zookeeper at {}", self.zookeeper_address);
@@ -188,11 +193,22 @@ impl Operator {
     /// Like [`Self::select`], with the groups on which the node's health and readiness depend.
     pub(super) fn select_required(&self, uri: &Uri) -> Result<Vec<Replica>, Refusal> {
         let is_whole_node = self.sole.is_none() && parameter(uri, "group").is_empty();
-        let missing = if is_whole_node { self.monitor.get().and_then(Monitor::first_missing) } else { None };
-        let runs = |replica: &Replica| replica.status().is_some_and(|status| status.stopped.is_none());
-        let (mut required, others): (Vec<_>, Vec<_>) = self.select(uri)?.into_iter().partition(runs);
+        let monitor = if is_whole_node { self.monitor.get() } else { None };
+        let missing = monitor.and_then(Monitor::first_missing);
+        // The replicas are sampled after this, so none that has left the set shows its earlier condition.
+        let warming_up = monitor.map(Monitor::warming_up).unwrap_or_default();
+        let counts = |replica: &Replica| {
+            replica
+                .overview
+                .as_ref()
+                .is_some_and(|group| group.status.stopped.is_none() && !warming_up.contains(&group.name))
+        };
+        let (mut required, others): (Vec<_>, Vec<_>) = self.select(uri)?.into_iter().partition(counts);
         if missing.is_some() {
             required.push(Replica { missing, ..Replica::default() });
+        }
+        if required.is_empty() && monitor.is_some_and(Monitor::is_ready_to_host) {
+            required.push(Replica { is_idle_host: true, ..Replica::default() });
         }
         Ok(if required.is_empty() { others } else { required })
     }
@@ -222,7 +238,7 @@ impl Operator {
         let replica = |(overview, group)| Replica {
             overview: Some(overview),
             group: if is_served { group } else { None },
-            missing: None,
+            ..Replica::default()
         };
         found.into_iter().map(replica).collect()
     }

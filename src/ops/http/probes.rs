@@ -8,6 +8,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use bequest_recovery::priority::PRIORITY_OF_COPY;
 use serde_json::json;
 
 use super::operator::{Operator, Replica, parameter};
@@ -60,6 +61,7 @@ impl Check {
     ///
     /// | Condition | Applies to | Result |
     /// |---|---|---|
+    /// | The node hosts a label, and need not run any group yet. | Every check | Passes |
     /// | The core has stalled, or the replica has stopped. | Every check | The reason code |
     /// | The store of the node's sole group is unusable. | All but `Alive` | `corrupt` |
     /// | The replica is not healthy. | `Healthy` | The reason code |
@@ -69,6 +71,9 @@ impl Check {
     /// | It is a serving leader. | `GroupRead` | Passes |
     /// | It is configured to take over, but could not. | `GroupRead` | `cannot_take_over` |
     pub(super) fn judge(self, operator: &Operator, replica: &Replica) -> Result<(), &'static str> {
+        if replica.is_idle_host {
+            return Ok(());
+        }
         let status = replica.status();
         let sole = operator.sole.as_ref();
         let code = status.map_or_else(|| operator.why_not_joined(replica).code, |status| status.reason_code);
@@ -76,6 +81,8 @@ impl Check {
         let is_healthy = replica.group.is_some() && status.is_some_and(Status::is_healthy);
         // The reason code covers a recovery and a lag, and is more recent than `unready`.
         let could_take_over = matches!(unready, None | Some(Unready::Recovering | Unready::Lagging));
+        let mut members = replica.overview.iter().flat_map(|overview| &overview.members);
+        let is_copy = members.any(|member| member.is_local && member.priority == PRIORITY_OF_COPY);
         match self {
             _ if matches!(code, ReasonCode::CoreStalled | ReasonCode::Stopped) => Err(code.as_str()),
             Self::Alive => Ok(()),
@@ -93,7 +100,7 @@ impl Check {
             _ if !is_healthy => Err(code.as_str()),
             _ if status.is_some_and(Status::is_serving_leader) => Ok(()),
             // A rolling restart must not go on to the leader while this follower could not take over.
-            _ if operator.is_candidate && !could_take_over => Err("cannot_take_over"),
+            _ if operator.is_candidate && !is_copy && !could_take_over => Err("cannot_take_over"),
             Self::GroupRead => Ok(()),
         }
     }

@@ -186,6 +186,7 @@ fn add_members(body: &mut Value, group: &GroupOverview) {
     let members = group.members.iter().map(|member| {
         json!({
             "node": member.node,
+            "priority": member.priority,
             "connected": member.silent_for.is_some(),
             "stopped": member.stopped,
             "version_max": member.version_max,

@@ -29,3 +29,7 @@ pub(crate) fn holding_back(version: u32, members: impl Iterator<Item = (u64, Opt
     }
     others.into_iter().map(|(node, _)| node).collect()
 }
+
+/// What to do if the members that may lead are all down.
+pub const ONLY_COPIES_REMEDY: &str =
+    "start a member that may lead, or promote a copy with `bequest member priority ID 1`";

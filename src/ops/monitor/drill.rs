@@ -154,6 +154,7 @@ async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u
         let commit = group.client().status().commit_index;
         let mut followers = election.links().await?;
         followers.retain(|link| link.node.0 != own && wanted.is_none_or(|wanted| wanted == link.node.0));
+        followers.sort_by_key(|link| std::cmp::Reverse(link.priority));
         let mut found = Vec::new();
         for link in &followers {
             let obstacle = link.readiness().and_then(|readiness| readiness.obstacle(Need::Drill));

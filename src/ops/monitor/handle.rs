@@ -1,6 +1,6 @@
 //! [`Monitor`]: reads a node's statistics without involving its Raft thread.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use bequest_recovery::address::Address;
@@ -21,7 +21,7 @@ use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::driver::net::counters::Counters;
 use crate::driver::sync::lock;
 #[cfg(feature = "http")]
-use crate::replica::status::{ReasonCode, service::Service};
+use crate::replica::status::{ReasonCode, ReplicaRole, service::Service};
 
 /// Bounds the memory of a node that joins and leaves groups without end.
 const ABSENT_MAX: usize = 256;
@@ -37,6 +37,10 @@ struct Groups {
     absent: VecDeque<(String, String)>,
     /// The groups that the node must run to be ready, each with the error of its latest join if that has failed.
     required: BTreeMap<String, Option<String>>,
+    /// Those of `required` that were new to the running node, and may not have served yet.
+    newcomers: HashSet<String>,
+    /// The node hosts a label, and has looked for its groups.
+    is_host: bool,
     /// The arguments of [`Monitor::dismiss`] for the replica that is still shown.
     dismissed: Option<(String, Option<String>)>,
 }
@@ -53,20 +57,42 @@ struct Missing<'a> {
 
 impl Groups {
     #[cfg(feature = "http")]
-    fn missing(&self) -> impl Iterator<Item = Missing<'_>> {
+    fn missing(&self) -> Vec<Missing<'_>> {
         let joined: HashMap<_, _> = self.joined.iter().map(|(name, seen)| (name, seen)).collect();
-        self.required.iter().filter_map(move |(name, failure)| {
-            let missing = |failure, last| Missing { name, failure, last };
-            let Some(seen) = joined.get(name) else { return Some(missing(failure.clone(), Service::default())) };
-            let seen = seen.borrow();
-            match seen.status().stopped? {
-                // A new join has removed the old replica's handle.
-                cause if cause.releases_node() => {
-                    (!self.handles.contains_key(name)).then(|| missing(None, seen.service))
+        let required = self
+            .required
+            .iter()
+            .filter(|(name, failure)| failure.is_some() || !self.is_warming_up(name, joined.get(name).copied()));
+        required
+            .filter_map(|(name, failure)| {
+                let missing = |failure, last| Missing { name, failure, last };
+                let Some(seen) = joined.get(name) else { return Some(missing(failure.clone(), Service::default())) };
+                let seen = seen.borrow();
+                match seen.status().stopped? {
+                    // A new join has removed the old replica's handle.
+                    cause if cause.releases_node() => {
+                        (!self.handles.contains_key(name)).then(|| missing(None, seen.service))
+                    }
+                    cause => Some(missing(Some(cause.to_string()), seen.service)),
                 }
-                cause => Some(missing(Some(cause.to_string()), seen.service)),
-            }
-        })
+            })
+            .collect()
+    }
+
+    /// Whether a group is new to this node, and has neither served nor stopped. All its members meet it at once, so it
+    /// must not make them unready.
+    #[cfg(feature = "http")]
+    fn is_warming_up(&self, name: &str, seen: Option<&watch::Receiver<Observations>>) -> bool {
+        let has_begun = |seen: &watch::Receiver<Observations>| {
+            let seen = seen.borrow();
+            seen.role() == ReplicaRole::Stopped || (seen.service.has_served && self.handles.contains_key(name))
+        };
+        self.newcomers.contains(name) && !seen.is_some_and(has_begun)
+    }
+
+    fn release(&mut self, name: &str) {
+        self.required.remove(name);
+        self.newcomers.remove(name);
     }
 
     /// Forgets a group's replica and its handle. With a cause, the group is then reported as absent.
@@ -148,14 +174,17 @@ impl Monitor {
     #[cfg(feature = "http")]
     pub(crate) fn services(&self, only: Option<&str>) -> Result<Vec<Service>, ReasonCode> {
         let groups = lock(&self.groups);
-        let selected = groups.joined.iter().filter(|(name, _)| only.is_none_or(|only| only == name));
+        let selected = groups.joined.iter().filter(|(name, seen)| match only {
+            Some(only) => only == name,
+            None => !groups.is_warming_up(name, Some(seen)),
+        });
         let found = Vec::from_iter(selected.map(|(_, seen)| seen.borrow().service()));
         let mut services = Vec::from_iter(found.iter().flatten().copied());
         if let (Some(Err(code)), []) = (found.first(), &services[..]) {
             return Err(*code);
         }
         if only.is_none() {
-            services.extend(groups.missing().map(|Missing { failure, last, .. }| match failure {
+            services.extend(groups.missing().into_iter().map(|Missing { failure, last, .. }| match failure {
                 Some(_) => last.stopped(),
                 None => Service::default(),
             }));
@@ -176,12 +205,13 @@ impl Monitor {
 
     /// Forgets a group that the node need not run any more. Only a deleted one has no `cause` to report.
     ///
-    /// The last replica is shown until the next join or leave, because a node without any seems to be starting.
+    /// The last replica is shown until the next join or leave, because a node without any seems to be starting, unless it
+    /// hosts a label.
     pub(crate) fn dismiss(&self, name: &str, cause: Option<String>) {
         let mut groups = lock(&self.groups);
-        groups.required.remove(name);
+        groups.release(name);
         match &groups.joined[..] {
-            [(last, _)] if last == name => groups.dismissed = Some((name.to_owned(), cause)),
+            [(last, _)] if last == name && !groups.is_host => groups.dismissed = Some((name.to_owned(), cause)),
             _ => groups.forget(name, cause),
         }
     }
@@ -191,25 +221,67 @@ impl Monitor {
     }
 
     /// Makes the node unready while it does not run this group.
+    #[cfg(feature = "http")]
     pub(crate) fn require(&self, name: &str) {
+        lock(&self.groups).required.insert(name.to_owned(), None);
+    }
+
+    /// Requires a group whose join begins. If the node has never needed it and has no data of it, that waits until the
+    /// group has served.
+    pub(crate) fn begin_join(&self, name: &str, has_no_data: bool) {
         let mut groups = lock(&self.groups);
-        groups.required.insert(name.to_owned(), None);
+        let was_required = groups.required.insert(name.to_owned(), None).is_some();
+        if has_no_data && !was_required {
+            groups.newcomers.insert(name.to_owned());
+        } else {
+            groups.newcomers.remove(name);
+        }
         groups.handles.remove(name);
     }
 
-    /// Undoes [`Self::require`].
+    /// Records that the node has found the groups of a label that it hosts. It is then ready even without any.
+    pub(crate) fn hosts_a_label(&self) {
+        lock(&self.groups).is_host = true;
+    }
+
+    /// Whether the node hosts a label, and could join a group now.
+    #[cfg(feature = "http")]
+    pub(crate) fn is_ready_to_host(&self) -> bool {
+        lock(&self.groups).is_host && self.zookeeper().session_timeout.is_some()
+    }
+
+    /// Whether any group counts for the node's readiness.
+    #[cfg(feature = "http")]
+    pub(crate) fn needs_a_group(&self) -> bool {
+        let groups = lock(&self.groups);
+        let runs = |seen: &watch::Receiver<Observations>| seen.borrow().role() != ReplicaRole::Stopped;
+        groups.joined.iter().any(|(name, seen)| runs(seen) && !groups.is_warming_up(name, Some(seen)))
+            || !groups.missing().is_empty()
+    }
+
+    /// Returns the groups that do not count for the node's readiness yet.
+    #[cfg(feature = "http")]
+    pub(crate) fn warming_up(&self) -> HashSet<String> {
+        let groups = lock(&self.groups);
+        let joined = groups.joined.iter().filter(|(name, seen)| groups.is_warming_up(name, Some(seen)));
+        joined.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Lets the node be ready without this group.
     pub(crate) fn release(&self, name: &str) {
-        lock(&self.groups).required.remove(name);
+        lock(&self.groups).release(name);
     }
 
     /// Returns the first required group that has no running replica, and the error if it has failed.
     #[cfg(feature = "http")]
     pub(crate) fn first_missing(&self) -> Option<(String, Option<String>)> {
-        lock(&self.groups).missing().next().map(|missing| (missing.name.to_owned(), missing.failure))
+        lock(&self.groups).missing().into_iter().next().map(|missing| (missing.name.to_owned(), missing.failure))
     }
 
+    /// Whether the node has no replica, and would not join a new group by itself.
     pub(super) fn has_no_replica(&self) -> bool {
-        lock(&self.groups).joined.is_empty()
+        let groups = lock(&self.groups);
+        groups.joined.is_empty() && !groups.is_host
     }
 
     pub(super) fn reports(&self) -> Vec<(String, ReplicaReport)> {

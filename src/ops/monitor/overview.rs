@@ -85,6 +85,7 @@ impl GroupOverview {
         let statistics = &seen.statistics;
         let member = |link: &MemberLink| MemberOverview {
             node: link.node.0,
+            priority: link.priority,
             is_local: link.node.0 == node,
             addresses: link.addresses.clone(),
             silent_for: link.silent_for,
@@ -138,6 +139,8 @@ impl GroupOverview {
 pub struct MemberOverview {
     /// The member's id.
     pub node: u64,
+    /// Its [priority](crate::admin::GroupBuilder::priority), which is 0 if it never leads.
+    pub priority: u32,
     /// Whether it is this node.
     pub is_local: bool,
     /// Its last known addresses, or `None` if it has never started.

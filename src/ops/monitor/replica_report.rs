@@ -21,7 +21,8 @@ pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
     let readiness = own
         .and_then(MemberLink::readiness)
         .filter(|own| !matches!(own.unready, Some(Unready::Recovering | Unready::NoCandidate)));
-    let need = if status.is_serving_leader() { Need::Working } else { Need::Standby };
+    let need =
+        if status.is_serving_leader() || own.is_some_and(MemberLink::is_copy) { Need::Working } else { Need::Standby };
     report.unready = match status.reason_code {
         ReasonCode::Stopped => None,
         ReasonCode::Starting | ReasonCode::AwaitingRepair => Some(Unready::Recovering.to_string()),

@@ -33,6 +33,14 @@ impl Shared {
         self.health.peers_for(&self.protocol, &self.integrity, cx, need)
     }
 
+    /// Those of the `chosen` peers that meet the need, and have the highest priority among them.
+    pub(super) fn best_peers_for(&self, cx: &Context<'_>, need: Need, chosen: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+        let mut peers = Vec::from_iter(self.peers_for(cx, need).filter(chosen));
+        let highest = peers.iter().map(|peer| self.protocol.priority(*peer)).max();
+        peers.retain(|peer| Some(self.protocol.priority(*peer)) == highest);
+        peers
+    }
+
     /// Makes known what a step has changed: to the notes, to the peers, and to the node's callers.
     ///
     /// The notes come first, because the report to the peers and the status both describe them.

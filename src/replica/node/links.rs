@@ -165,9 +165,10 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
         Some(Body::Heartbeat(heartbeat)) => {
             state.setup = LinkSetup::default();
             state.fast_timeout = heartbeat.fast_timeout_micros.map(Duration::from_micros);
+            let previous = state.echo.received();
             state.echo.receive(env.facts.heartbeat_number, heartbeat.number, heartbeat.echo);
             state.jitter.record_heartbeat(env.now, interval, env.config.election_timeout);
-            placement.heartbeat(&mut env.context(), replicas, peer, &heartbeat);
+            placement.heartbeat(&mut env.context(), replicas, peer, &heartbeat, previous);
             for (ballot, news) in holder_news(&heartbeat) {
                 replicas.with_uuid(env, &ballot.group, |replica, cx| replica.heartbeat(cx, peer, ballot.version, news));
             }

@@ -171,7 +171,7 @@ impl Registry {
         let may_be_old = match outcome {
             Outcome::Ok(Reply::Data(Some((bytes, _)))) => {
                 let found = record::open::<Registration>(bytes, self.cluster);
-                !found.is_ok_and(|found| !found.has_started() || !found.peer_key.is_empty())
+                found.ok().is_none_or(|found| found.is_at_most_0_1_8())
             }
             Outcome::Ok(_) => false,
             Outcome::Refused(_) => true,

@@ -13,6 +13,8 @@ use crate::node_id::NodeId;
 pub struct MemberLink {
     /// The member.
     pub node: NodeId,
+    /// Its priority, which is 0 if it is a copy.
+    pub priority: u32,
     /// Its addresses, unless it has never registered.
     pub addresses: Option<Addresses>,
     /// The time since its last message, or `None` without a link. It is zero for this node.
@@ -35,6 +37,10 @@ pub struct MemberLink {
 
 #[cfg(feature = "node-lite")]
 impl MemberLink {
+    pub(crate) fn is_copy(&self) -> bool {
+        self.priority == bequest_recovery::priority::PRIORITY_OF_COPY
+    }
+
     /// The member's readiness, or `None` if it has no link or has stopped.
     pub(crate) fn readiness(&self) -> Option<super::Readiness> {
         if self.silent_for.is_none() || self.stopped.is_some() {

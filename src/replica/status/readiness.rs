@@ -22,7 +22,7 @@ pub enum Unready {
     Diverged = 6,
     /// Its disk or its state machine hung while it led, and still does.
     Stalled = 7,
-    /// Its node was opened as no candidate. It is no standby, but that is intended and leaves the group healthy.
+    /// It is a copy, or its node was opened as no candidate. It is no standby, but that is intended and leaves the group healthy.
     NoCandidate = 8,
 }
 

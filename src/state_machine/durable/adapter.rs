@@ -265,6 +265,10 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
         self.machine().supported_versions()
     }
 
+    fn command_version(&self) -> Option<fn(&[u8]) -> u32> {
+        Some(|command| codec::decode(command).map_or(1, |command| M::version_of(&command)))
+    }
+
     fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {
         self.check_usable()?;
         self.machine().upgrade_to(version).map_err(machine_error)

@@ -125,8 +125,8 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// The snapshot is tried again later.
     fn snapshot(&mut self, to: PathBuf) -> Result<CopyJob>;
 
-    /// Returns the kind of copy that [`snapshot`](Self::snapshot) makes. It is asked whenever a copy is opened, so it
-    /// must also be true of those that earlier releases of your service have stored.
+    /// Returns the kind of copy that [`snapshot`](Self::snapshot) makes. It is asked of each opened copy, and not of
+    /// the running state, so it must also be true of those that earlier releases of your service have stored.
     fn copy_kind(&self) -> CopyKind {
         CopyKind::View
     }
@@ -193,6 +193,12 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// Returns the versions that this code can run. See [`StateMachine::supported_versions`].
     fn supported_versions(&self) -> RangeInclusive<u32> {
         1..=1
+    }
+
+    /// Returns the lowest version that knows this command. See [`StateMachine::command_version`].
+    fn version_of(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
     }
 
     /// Switches to `version` as part of the current batch, and records that. See [`StateMachine::upgrade_to`].

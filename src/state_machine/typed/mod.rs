@@ -87,6 +87,12 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
         1..=1
     }
 
+    /// Returns the lowest version that knows this command. See [`StateMachine::command_version`].
+    fn version_of(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
+    }
+
     /// Migrates the state to the next version. See [`StateMachine::upgrade_to`].
     fn upgrade_to(&mut self, version: u32) {
         let _ = version;
@@ -195,6 +201,10 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
 
     fn supported_versions(&self) -> RangeInclusive<u32> {
         self.0.supported_versions()
+    }
+
+    fn command_version(&self) -> Option<fn(&[u8]) -> u32> {
+        Some(|command| codec::decode(command).map_or(1, |command| M::version_of(&command)))
     }
 
     fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {

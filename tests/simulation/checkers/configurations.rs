@@ -2,6 +2,7 @@
 
 use bequest_recovery::admin::Change;
 use bequest_recovery::ballot::Configuration;
+use bequest_recovery::priority;
 use bequest_recovery::record::Ballot;
 
 #[derive(Debug)]
@@ -35,6 +36,7 @@ impl Configurations {
         if ballot.config == self.stored {
             assert!(ballot.vacant || ballot.retirement().is_none(), "a node sealed a retired group: {ballot:?}");
             assert!(ballot.vacant || self.current().members.contains(&ballot.node), "a non-member sealed: {ballot:?}");
+            assert!(ballot.vacant || ballot.priority(ballot.node) > 0, "a copy sealed: {ballot:?}");
             return false;
         }
         assert!(ballot.vacant, "a seal changed the configuration: {ballot:?}");
@@ -51,17 +53,20 @@ impl Configurations {
 
     /// Checks a change that was reported as successful. `revision` was current when the call started.
     pub fn check_success(&self, change: &Change, id: u64, revision: u64) {
-        let settings = |config: &Configuration| (config.members.clone(), config.limits.clone());
+        let settings =
+            |config: &Configuration| (config.members.clone(), config.limits.clone(), config.priorities.clone());
         let apply = |config: &Configuration| {
-            let (mut members, mut limits) = settings(config);
+            let (mut members, mut limits, mut priorities) = settings(config);
             match change {
                 Change::Add(node) if !members.contains(node) => members.push(*node),
                 Change::Remove(node) => members.retain(|member| member != node),
                 Change::SetLimits(new) => limits = new.clone(),
+                Change::SetPriority(node, priority) => drop(priorities.insert(*node, *priority)),
                 _ => {}
             }
             members.sort_unstable();
-            (members, limits)
+            let priorities = priority::trimmed(&priorities, &members);
+            (members, limits, priorities)
         };
         assert!(self.since(revision).any(|config| apply(config) == settings(config)), "a change was lost: {change:?}");
         assert!(self.current().is_compressed || *change != Change::Compress, "the compression was lost");

@@ -86,7 +86,8 @@ impl World {
         self.step(leader);
         let Some(process) = self.processes.get(&leader) else { return };
         let Some(update) = &process.replicas[0].update else { return };
-        let mut peers = update.members.iter().flatten().filter(|member| member.node.0 != process.place.node);
+        let mut peers =
+            update.members.iter().flatten().filter(|member| member.node.0 != process.place.node && member.priority > 0);
         let has_standby = peers.any(|peer| {
             let is_ready = peer.silent_for.is_some() && peer.stopped.is_none() && peer.unready.is_none();
             // `ok` vouches for every peer except one that was opened as no candidate.

@@ -309,6 +309,7 @@ impl Mirror {
                 Op::Create { data, .. } if is_rewrite => self.rewritten(data, counts),
                 Op::Create { data, .. } => self.created(path, data, first, counts),
                 Op::Delete { .. } => self.deleted(path, ops, counts),
+                Op::Overwrite { .. } => panic!("I2: a write of the group checks no version: {transaction:?}"),
                 Op::Set { .. } | Op::Check { .. } => {}
             }
             assert!(

@@ -106,6 +106,7 @@ impl World {
             _ if deletes => Change::Delete(bootstrap::uuid(0)),
             1..9 if compresses => Change::Compress,
             0 => Change::SetLimits(Limits { wal_bytes: 64 << 10, wal_segments: 100, state_bytes: node << 20 }),
+            5..7 if configurations.current().members.contains(&node) => Change::SetPriority(node, revision as u32 % 3),
             1..7 => Change::Add(node),
             _ => Change::Remove(node),
         };
@@ -151,7 +152,9 @@ impl World {
                 assert!(mirror.is_deleted || !matches!(change, Change::Delete(_)), "a deletion was lost");
                 mirror.configurations.check_success(change, *id, *revision);
             }
-            Err(AdminError::LastMember { .. }) => assert!(!took_effect, "a rejected change took effect: {change:?}"),
+            Err(AdminError::LastMember { .. } | AdminError::OnlyCopies { .. } | AdminError::NotAMember { .. }) => {
+                assert!(!took_effect, "a rejected change took effect: {change:?}")
+            }
             Err(AdminError::Conflict { .. } | AdminError::Refused { .. }) => self.counts.one("admin: gave up"),
             Err(AdminError::Deleted { .. } | AdminError::OtherGroup { .. }) if mirror.is_deleted => {}
             Err(error) => panic!("an administrator failed: {error}, in {change:?}"),

@@ -241,6 +241,8 @@ impl World {
             proposal_bytes_in_flight: mix.proposals_in_flight.1,
             proposals_in_flight: mix.proposals_in_flight.0,
             reads_in_flight: 8,
+            // A node without a key counts as release 0.1.8.
+            peer_key: "key".into(),
             log_cache_bytes: mix.log_cache_bytes,
             compression_bytes_min: Some(COMPRESSION_BYTES_MIN),
             ..Config::new(NodeId(place.node))

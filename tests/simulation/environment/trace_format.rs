@@ -26,6 +26,7 @@ fn request(request: &Request) -> String {
                     Op::Check { path, version } => format!("check {path}@{version}"),
                     Op::Create { path, data, .. } => format!("create {path} ({} bytes)", data.len()),
                     Op::Set { path, version, .. } => format!("set {path}@{version}"),
+                    Op::Overwrite { path, .. } => format!("set {path}"),
                     Op::Delete { path, .. } => format!("delete {path}"),
                 })
                 .collect();

@@ -27,6 +27,7 @@ mod outdated;
 mod passes;
 mod paths;
 mod placement;
+mod priorities;
 mod readiness;
 mod reads;
 mod repair;
@@ -166,6 +167,14 @@ schedules! {
     placement::a_node_whose_disk_hung_does_not_ask_for_the_leadership,
     placement::a_node_without_the_store_does_not_ask_for_the_leadership,
     placement::many_groups_move_with_one_measurement,
+    priorities::the_preferred_member_gets_the_leadership_back_without_failing_a_call,
+    priorities::no_failover_waits_for_the_preferred_member,
+    priorities::a_member_that_keeps_failing_gets_the_leadership_ever_more_rarely,
+    priorities::a_copy_never_leads_until_it_is_promoted,
+    priorities::a_demoted_member_does_not_win_with_a_delayed_seal,
+    priorities::a_priority_outranks_the_nodes_policies,
+    priorities::a_shutdown_transfers_to_the_highest_priority,
+    priorities::a_new_priority_takes_effect_at_once_after_a_requested_transfer,
     spread::leaders_spread_again_after_a_rolling_restart_and_a_rebirth,
     spread::an_odd_group_stays_where_it_is,
     spread::slow_seals_cause_no_further_round,

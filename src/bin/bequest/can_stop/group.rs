@@ -19,6 +19,14 @@ pub(super) async fn obstacles(nodes: &Nodes<'_>, found: &Inspection, stopping: &
     if others.is_empty() {
         return vec!["it has no node on another host; add one with `bequest member add`".to_owned()];
     }
+    // The group needs no copy to keep serving, and none could take over.
+    let (copies, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|member| member.is_copy());
+    if others.is_empty() {
+        let copies = Vec::from_iter(copies.iter().map(|member| member.node));
+        return vec![format!(
+            "only the copies {copies:?} would remain, which never lead; promote one with `bequest member priority ID 1`"
+        )];
+    }
     let mut obstacles = Vec::new();
     let mut statuses = Vec::new();
     for (member, status) in others.iter().zip(join_all(others.iter().map(|node| check_node(nodes, found, node))).await)

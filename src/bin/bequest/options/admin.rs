@@ -1,11 +1,13 @@
 //! Options of the commands that create, inspect and change groups.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bequest::admin::GroupKind;
 use clap::{Arg, ArgAction, Args, Subcommand};
 
 use super::place::{Cluster, Place};
+use super::priority::{priorities, priority};
 use super::security::Insecure;
 use super::time::duration;
 use super::values::{self, format_size};
@@ -18,6 +20,10 @@ pub(crate) struct Init {
     /// IDs of the group's nodes, such as 1,2.
     #[arg(long, value_name = "IDS", required = true, value_parser = values::node_ids, env = "BEQUEST_VOTERS")]
     pub(crate) voters: Vec<values::NodeIds>,
+    /// Priorities of nodes, such as 1=2,3=0. The ready node with the highest one leads, and a node with 0 is a copy that
+    /// never leads [default: 1 for each]
+    #[arg(long, value_name = "ID=PRIORITY", value_parser = priorities, env = "BEQUEST_PRIORITIES")]
+    pub(crate) priorities: Option<BTreeMap<u64, u32>>,
     #[command(flatten)]
     pub(crate) limits: LimitOptions,
     /// Level of a new group. It must be 2.
@@ -91,7 +97,21 @@ pub(crate) enum Member {
     Add {
         #[command(flatten)]
         change: MemberChange,
+        /// Its priority. With 0, it is a copy that never leads [default: 1, or the one that it has]
+        #[arg(long, value_name = "PRIORITY", value_parser = priority)]
+        priority: Option<u32>,
         /// Add it to every group of the cluster, one after another.
+        #[arg(long)]
+        all_groups: bool,
+    },
+    /// Set a node's priority. The ready node with the highest one leads. No node has to run. Safe to repeat.
+    Priority {
+        #[command(flatten)]
+        change: MemberChange,
+        /// The default is 1. With 0, the node is a copy that never leads.
+        #[arg(value_name = "PRIORITY", value_parser = priority)]
+        priority: u32,
+        /// Set it in every group of which the node is a member, one after another.
         #[arg(long)]
         all_groups: bool,
     },
@@ -150,9 +170,12 @@ pub(crate) enum Group {
         /// Let it rise as soon as every member supports a higher one.
         #[arg(long, conflicts_with = "hold")]
         release: bool,
-        /// Do so for every group of the cluster, one after another.
+        /// Do so for every group of the cluster. A hold then also covers the groups that are created later.
         #[arg(long)]
         all_groups: bool,
+        /// With --all-groups: only for the groups with this API label.
+        #[arg(long, value_name = "LABEL", requires = "all_groups", value_parser = values::text)]
+        api: Option<String>,
     },
     /// Set the kind of state machine of a group without an API label, if one is given, then print it. Safe to repeat.
     #[command(after_help = "The first join records the kind. Set it only if the wrong program has joined first.")]

@@ -3,7 +3,7 @@
 use bequest_recovery::admin::{AdminError, MemberInfo};
 
 use super::report::{Check, Diagnosis, Finding};
-use crate::ops::monitor::advice::{HELD_BACK_REMEDY, STOPPED_REMEDY, UNREADY_REMEDY};
+use crate::ops::monitor::advice::{HELD_BACK_REMEDY, ONLY_COPIES_REMEDY, STOPPED_REMEDY, UNREADY_REMEDY};
 use crate::ops::monitor::inspect::{version, version_held_back_by};
 
 pub(super) fn check(group: &str, members: &[MemberInfo]) -> Vec<Finding> {
@@ -32,6 +32,7 @@ pub(super) fn check(group: &str, members: &[MemberInfo]) -> Vec<Finding> {
             findings.push(check("snapshots").error(format!("node {} reports: {problem}", member.node), remedy));
         }
     }
+    findings.extend(priorities(&check("priorities"), members));
     findings.extend(group_version(&check("group_version"), members));
     findings
 }
@@ -58,11 +59,12 @@ pub fn add_missing_links(diagnosis: &mut Diagnosis, group: &str, members: &[Memb
 /// Returns a finding for each stopped replica. They are errors if no replica is left.
 fn stopped(check: &Check, members: &[MemberInfo]) -> Vec<Finding> {
     let left = members.iter().filter(|member| member.is_running()).count();
+    let candidates_left = members.iter().filter(|member| member.is_running() && !member.is_copy()).count();
     let finding = |member: &MemberInfo| {
         let what = format!("node {} has stopped: {}", member.node, member.stopped()?);
         Some(match left {
             0 => check.error(format!("no replica is running, so no node could take over: {what}"), STOPPED_REMEDY),
-            1 => check.warning(format!("no node could take over: {what}"), STOPPED_REMEDY),
+            _ if candidates_left <= 1 => check.warning(format!("no node could take over: {what}"), STOPPED_REMEDY),
             _ => check.warning(what, STOPPED_REMEDY),
         })
     };
@@ -75,15 +77,48 @@ fn running(check: &Check, members: &[MemberInfo]) -> Option<Finding> {
     let start = "start them with `bequest serve`, or remove retired ones with `bequest member remove`";
     Some(match members.iter().find(|member| member.is_leader && member.is_running()) {
         _ if down.len() == members.len() => check.warning(format!("none of the nodes {down:?} is running"), start),
+        None if only_copies_run(members) => {
+            check.error("only copies are running, which never lead", ONLY_COPIES_REMEDY)
+        }
         None if members.iter().any(MemberInfo::is_running) => {
             check.warning("no running node leads", "if this outlasts a failover, check /status on the nodes")
         }
         _ if !down.is_empty() => check.warning(format!("nodes {down:?} are not running"), start),
         Some(_) if members.len() == 1 => check.warning("no other node can take over", "run `bequest member add`"),
+        Some(_) if members.iter().filter(|member| !member.is_copy()).count() == 1 => check.warning(
+            "no other node can take over, because copies never lead",
+            "run `bequest member add`, or promote a copy with `bequest member priority ID 1`",
+        ),
         Some(leader) if members.iter().all(MemberInfo::is_running) => {
             check.ok(format!("all {} nodes are running, and node {} leads", members.len(), leader.node))
         }
         _ => return None,
+    })
+}
+
+/// Returns whether some members run, but none that may lead.
+pub fn only_copies_run(members: &[MemberInfo]) -> bool {
+    let mut running = members.iter().filter(|member| member.is_running()).peekable();
+    running.peek().is_some() && running.all(MemberInfo::is_copy)
+}
+
+/// Compares the leader with the running member of the highest priority. Returns `None` if all priorities are equal.
+fn priorities(check: &Check, members: &[MemberInfo]) -> Option<Finding> {
+    let running = || members.iter().filter(|member| member.is_running());
+    let leader = running().find(|member| member.is_leader)?;
+    if members.iter().all(|member| member.priority == leader.priority) {
+        return None;
+    }
+    let preferred = running().filter(|member| member.priority > leader.priority).max_by_key(|member| member.priority);
+    Some(match preferred {
+        None => check.ok(format!("node {} leads, and no running node has a higher priority", leader.node)),
+        Some(MemberInfo { node, .. }) => check.warning(
+            format!("node {} leads, although node {node} has a higher priority", leader.node),
+            format!(
+                "wait until node {node} is ready. After a transfer, or if it keeps failing, that takes up to 10 minutes; \
+                 `bequest transfer --to {node}` does not wait"
+            ),
+        ),
     })
 }
 

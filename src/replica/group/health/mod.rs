@@ -45,6 +45,7 @@ use bequest_recovery::store;
 use super::integrity::{Integrity, Mismatch};
 use super::protocol::detector::Cause;
 use super::protocol::state::Protocol;
+use super::protocol::stored::ballot::VersionedBallot;
 use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::message::{EntryDigests, ReplicaReport, StoreCheck, TransferRequest};
@@ -232,22 +233,28 @@ impl Health {
 
     // Placement.
 
-    pub(crate) fn asked_to_lead(&mut self, cx: &Context<'_>, from: NodeId, request: &TransferRequest) {
-        self.placement.asked_to_lead(cx, from, request);
+    pub(crate) fn asked_to_lead(
+        &mut self,
+        protocol: &Protocol,
+        cx: &Context<'_>,
+        from: NodeId,
+        request: &TransferRequest,
+    ) {
+        self.placement.asked_to_lead(cx, protocol.ballot().current(), from, request);
     }
 
-    /// Records a transfer of this version of the ballot for placement, unless it is too early. Returns whether it did.
-    pub(crate) fn try_placement_transfer(&mut self, cx: &Context<'_>, version: i32) -> bool {
-        self.placement.try_transfer(cx, version)
+    /// Records a transfer of the current ballot for placement, unless it is too early. Returns whether it did.
+    pub(crate) fn try_placement_transfer(&mut self, protocol: &Protocol, cx: &Context<'_>) -> bool {
+        self.placement.try_transfer(cx, protocol.ballot().current())
     }
 
     pub(crate) fn is_placement_transfer(&self, version: i32) -> bool {
         self.placement.is_transferring(version)
     }
 
-    /// Why this node seals this version of the ballot, given the failure detector's cause.
-    pub(crate) fn cause_of_seal(&self, cx: &Context<'_>, cause: Cause, version: i32) -> Cause {
-        self.placement.refine(cx, cause, version)
+    /// Why this node seals this ballot, given the failure detector's cause.
+    pub(crate) fn cause_of_seal(&self, cx: &Context<'_>, cause: Cause, ballot: &VersionedBallot) -> Cause {
+        self.placement.refine(cx, cause, ballot)
     }
 
     // Peers.

@@ -39,7 +39,7 @@ impl Health {
         protocol.info().linked_peers(cx).filter(|peer| self.reports.stopped(cx.facts, *peer).is_none())
     }
 
-    /// The peers that meet the need.
+    /// The peers that meet a need for a leader. A copy never does, whatever it reports.
     pub(crate) fn peers_for<'a>(
         &'a self,
         protocol: &'a Protocol,
@@ -48,7 +48,8 @@ impl Health {
         need: Need,
     ) -> impl Iterator<Item = NodeId> + 'a {
         let readiness = |peer| self.reports.readiness(cx.facts, integrity, peer);
-        protocol.info().peers(cx.config.node).filter(move |peer| readiness(*peer).is_some_and(|it| it.meets(need)))
+        let candidates = protocol.info().peers(cx.config.node).filter(|peer| !protocol.is_copy(*peer));
+        candidates.filter(move |peer| readiness(*peer).is_some_and(|it| it.meets(need)))
     }
 
     /// The readiness of this replica. Its peers receive it in its reports.
@@ -70,7 +71,7 @@ impl Health {
             (self.watchdog.stall(cx).is_some(), Unready::Stalled),
             (!cx.facts.connected, Unready::Disconnected),
             (!protocol.apply().machine_would_lead(), Unready::Declining),
-            (self.was_never_candidate, Unready::NoCandidate),
+            (self.was_never_candidate || protocol.is_copy(cx.config.node), Unready::NoCandidate),
             (!protocol.is_willing(cx.facts), Unready::Withdrawn),
         ];
         let unready = causes.into_iter().find_map(|(holds, cause)| holds.then_some(cause));

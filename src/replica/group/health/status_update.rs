@@ -96,6 +96,7 @@ impl Health {
             let shows_readiness = role.error().is_none();
             return MemberLink {
                 node,
+                priority: protocol.priority(node),
                 addresses: Some(cx.config.addresses.clone()),
                 silent_for: Some(Duration::ZERO),
                 lag: None,
@@ -111,6 +112,7 @@ impl Health {
         let peer = cx.facts.peers.get(&node);
         MemberLink {
             node,
+            priority: protocol.priority(node),
             addresses: peer.and_then(|peer| peer.addresses.clone()),
             silent_for: peer.filter(|peer| peer.link.is_some()).map(|peer| cx.now.since(peer.heard)),
             lag: if role.kind() == ReplicaRole::Leader { protocol.lag_of(node) } else { None },

@@ -144,7 +144,8 @@ impl FailureDetector {
             return Decision::Wait;
         }
         if ballot.vacant {
-            let is_due = ballot.served || asked || cx.now >= self.unserved_ballot_due(cx);
+            let is_due =
+                ballot.served || asked || is_first_choice(cx, ballot) || cx.now >= self.unserved_ballot_due(cx);
             return if is_due { Decision::Seal(Cause::Vacant) } else { Decision::Wait };
         }
         if holder == cx.config.node {
@@ -386,6 +387,13 @@ impl FailureDetector {
         self.own_claim = Some(new);
         has_changed
     }
+}
+
+/// Whether the group has never had a leader, and no member has a higher priority than this node.
+fn is_first_choice(cx: &Context<'_>, ballot: &Ballot) -> bool {
+    let own = ballot.priority(cx.config.node.0);
+    let mut members = ballot.config.iter().flat_map(|config| &config.members);
+    ballot.node == 0 && ballot.has_priorities() && members.all(|member| ballot.priority(*member) <= own)
 }
 
 /// Whether the holder's node is known to run a later incarnation than the ballot names.

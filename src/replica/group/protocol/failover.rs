@@ -64,7 +64,7 @@ impl Failover {
         let Shared { protocol, health, .. } = shared;
         let own = cx.facts.registered.expect("only a registered node decides to seal");
         let old = protocol.ballot.current();
-        let cause = health.cause_of_seal(cx, cause, old.version);
+        let cause = health.cause_of_seal(cx, cause, old);
         let new = Ballot {
             term: old.term.max(protocol.log.term()) + 1,
             node: cx.config.node.0,

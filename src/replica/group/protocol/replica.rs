@@ -2,6 +2,7 @@
 //!
 //! Roles never import each other; only [`transitions`](super::transitions) knows them all.
 
+use std::cmp::Ordering;
 use std::ops::ControlFlow::Break;
 
 use bequest_recovery::entry::Entry;
@@ -384,9 +385,14 @@ impl Replica {
         let Shared { protocol, health, .. } = &mut self.shared;
         if protocol.ballot.names(peer, request.version) {
             protocol.detector.asked_to_lead(peer, request.version);
-            health.asked_to_lead(cx, peer, request);
+            health.asked_to_lead(protocol, cx, peer, request);
             self.check_leader(cx);
         }
+    }
+
+    /// Compares the priority of a follower with that of the leader.
+    pub(crate) fn compare_priorities(&self, follower: NodeId, leader: NodeId) -> Ordering {
+        self.shared.protocol.priority(follower).cmp(&self.shared.protocol.priority(leader))
     }
 
     /// Whether to ask the peer, which placement has chosen, for this version of the ballot.
@@ -400,10 +406,10 @@ impl Replica {
     pub(crate) fn leadership_requested(&mut self, cx: &mut Context<'_>, peer: NodeId, version: i32) -> bool {
         let starts = self.role.held_ballot().is_some_and(|held| held.version == version)
             && self.role.is_steady()
-            && self.shared.peers_for(cx, Need::Automatic).any(|ready| ready == peer)
+            && self.shared.best_peers_for(cx, Need::Automatic, |_| true).contains(&peer)
             && self.role.kind() == ReplicaRole::Leader
             && self.shared.protocol.lag_of(peer).is_some_and(|lag| lag < CAUGHT_UP_ENTRIES)
-            && self.shared.health.try_placement_transfer(cx, version);
+            && self.shared.health.try_placement_transfer(&self.shared.protocol, cx);
         if starts {
             self.deliver(cx, RoleEvent::TransferTo(peer));
         }

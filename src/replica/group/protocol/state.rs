@@ -1,6 +1,7 @@
 //! The part of the protocol's state that outlives roles. Each field guards its own rules; [`Protocol`] adds the
 //! operations that span several.
 
+use bequest_recovery::priority::{PRIORITY_DEFAULT, PRIORITY_OF_COPY};
 use bequest_recovery::{planted, store};
 
 use super::condition::Condition;
@@ -339,10 +340,20 @@ impl Protocol {
         self.forwarding_term().is_some() && self.log.last_index() < self.apply.applied() + CAUGHT_UP_ENTRIES
     }
 
-    /// Whether this replica may seal. Only members do, and the seal compares the version of the ballot that the members
-    /// were read from.
+    /// Whether this replica may seal. Only members that are no copies do, and the seal compares the version of the ballot
+    /// that the members were read from.
     pub(super) fn may_lead(&self, cx: &Context<'_>) -> bool {
-        self.info.is_member(cx) && self.is_willing(cx.facts)
+        self.info.is_member(cx) && !self.is_copy(cx.config.node) && self.is_willing(cx.facts)
+    }
+
+    /// A member's priority, or the default until the ballot has been read.
+    pub(crate) fn priority(&self, node: NodeId) -> u32 {
+        self.ballot.get().map_or(PRIORITY_DEFAULT, |ballot| ballot.priority(node.0))
+    }
+
+    /// Whether a member never leads.
+    pub(crate) fn is_copy(&self, node: NodeId) -> bool {
+        self.priority(node) == PRIORITY_OF_COPY
     }
 
     /// Whether the application lets this replica lead, and neither the node nor the replica is about to stop.

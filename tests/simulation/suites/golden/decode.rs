@@ -196,7 +196,7 @@ impl Decoder {
         match op {
             Op::Check { path, .. } => format!("check {}", self.path(path)),
             Op::Create { path, data, .. } => format!("create {}", self.content(path, data)),
-            Op::Set { path, data, .. } => format!("set {}", self.content(path, data)),
+            Op::Set { path, data, .. } | Op::Overwrite { path, data } => format!("set {}", self.content(path, data)),
             Op::Delete { path, .. } => format!("delete {}", self.path(path)),
         }
     }

@@ -43,7 +43,7 @@ impl Stage {
         assert_eq!(self.update(node).failover_cause, Some(FailoverCause::NearZooKeeper));
     }
 
-    fn must_stay(&mut self, commands: &str) {
+    pub(super) fn must_stay(&mut self, commands: &str) {
         let term = self.term();
         self.play(commands);
         assert_eq!(self.term(), term, "leadership moved during: {commands}");

@@ -47,8 +47,8 @@ impl Transfer {
         Self::new(cx, target, cause.unwrap_or(StepDownCause::Requested))
     }
 
-    /// Chooses the ready follower with the longest log, or else any follower, and asks it to seal once it has been sent
-    /// every entry. Without a follower, the leader resigns.
+    /// Chooses the ready follower with the highest priority and then the longest log, or else any follower, and asks it
+    /// to seal once it has been sent every entry. Without a follower, the leader resigns.
     pub(super) fn advance(
         &mut self,
         shared: &Shared,
@@ -59,7 +59,9 @@ impl Transfer {
         let is_target = |peer: &NodeId| self.target.is_none_or(|target| target == *peer);
         let needs = [Need::Automatic, Need::Standby, Need::Rebuild, Need::LastResort];
         let needs = if planted!(LaggingStandbyIsChosen) { &needs[3..] } else { &needs[..] };
-        let best = needs.iter().find_map(|need| engine.most_caught_up(shared.peers_for(cx, *need).filter(is_target)));
+        let best = needs
+            .iter()
+            .find_map(|need| engine.most_caught_up(shared.best_peers_for(cx, *need, is_target).into_iter()));
         let Some((peer, sent)) = best else { return Err(Exit::Resign(Condition::HandedOver)) };
         // The request follows the entries on the same link, so it need not wait for their acknowledgement.
         if sent == engine.last() && self.asked_at.is_none() {
