@@ -35,10 +35,16 @@ fn anchor(line: &str) -> Option<String> {
 fn rust_code_is_an_excerpt_of_compiled_code() {
     let read = |path: &PathBuf| std::fs::read_to_string(path).expect("a readable file");
     let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
-    let files =
-        ["examples", "examples/append_log", "examples/rocksdb/src", "examples/sqlite/src", "tests/system/cli/tutorial"]
-            .map(|folder| files_in(folder, "rs"))
-            .concat();
+    let files = [
+        "examples",
+        "examples/append_log",
+        "examples/queue/src",
+        "examples/rocksdb/src",
+        "examples/sqlite/src",
+        "tests/system/cli/tutorial",
+    ]
+    .map(|folder| files_in(folder, "rs"))
+    .concat();
     let sources: Vec<String> = files.iter().map(|file| unindented(&read(file))).collect();
     let mut checked = 0;
     for page in pages() {

@@ -9,6 +9,7 @@ mod etcd;
 mod executors;
 mod groups;
 mod health;
+mod hosting;
 mod kind;
 mod level;
 mod lives;

@@ -2,6 +2,7 @@
 
 mod embedded;
 mod ensemble;
+mod priorities;
 mod survivor;
 
 use std::net::{IpAddr, SocketAddr};

@@ -9,7 +9,7 @@ use bequest::backup::{BackupJob, RestoreJob};
 use bequest::election::LeaderDetector;
 use bequest::etcd::{self, Etcd};
 use bequest::testkit::{Cluster, check_state_machine};
-use bequest::{Admin, KvClient, Node, ProposeError, Typed, TypedError, TypedStateMachine};
+use bequest::{Admin, KvClient, Node, Typed, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
@@ -123,13 +123,7 @@ async fn one_node_runs_every_kind_of_group() -> TestResult {
     assert_eq!(counter.read_at(written.index, ()).await?, 5);
 
     let session = counter.open_session().await?;
-    let request = session.request(10)?;
-    let retried = loop {
-        match request.send().await {
-            Err(TypedError::Propose(ProposeError::Unknown)) => continue,
-            outcome => break outcome?,
-        }
-    };
+    let retried = session.propose(10).await?;
     assert_eq!(retried.answer, 15);
 
     let status = counter.client().status();
