@@ -80,6 +80,7 @@ impl Node {
             openings: Semaphore::new(OPENINGS_MAX),
             groups: Mutex::default(),
         });
+        self.parts.monitor.begin_hosting();
         host.spawn(discovery::run(host.clone()));
         Ok(Hosted { host, wrap: |client| client })
     }

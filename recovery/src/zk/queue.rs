@@ -99,17 +99,10 @@ impl<T> Queue<T> {
         Some(Parcel { owners, request: Request::Multi(ops), bundle: Some(bundle) })
     }
 
-    /// Removes the next request if it is a get without a watch whose path is `wanted`. Returns its owner and path.
-    pub fn pop_get(&mut self, room: bool, wanted: impl Fn(&str) -> bool) -> Option<(T, String)> {
-        let first = self.first(room)?;
-        match &first.front()?.request {
-            Request::Get { path, watch: false } if wanted(path) => {}
-            _ => return None,
-        }
-        match first.pop_front() {
-            Some(Waiting { owner, request: Request::Get { path, .. }, .. }) => Some((owner, path)),
-            _ => None,
-        }
+    /// Removes the next request if it is `wanted` and not a shared transaction.
+    pub fn pop_if(&mut self, room: bool, wanted: impl Fn(&Request) -> bool) -> Option<(T, Request)> {
+        let Waiting { owner, request, .. } = self.first(room)?.pop_front_if(|waiting| wanted(&waiting.request))?;
+        Some((owner, request))
     }
 
     /// Removes up to `max` consecutive reads without watches from the front of the urgent queue.
@@ -207,10 +200,11 @@ mod tests {
         queue.push(3, Urgency::Normal, read());
         queue.push(4, Urgency::Normal, Request::Get { path: "/".to_owned(), watch: true });
         queue.push(5, Urgency::Normal, read());
-        let got = |queue: &mut Queue<u32>, room| queue.pop_get(room, |path| path == "/").map(|(owner, _)| owner);
+        let got =
+            |queue: &mut Queue<u32>, room| queue.pop_if(room, |request| *request == read()).map(|(owner, _)| owner);
         assert_eq!(got(&mut queue, true), Some(1));
         assert_eq!(got(&mut queue, true), None, "a transaction came before it");
-        assert_eq!(queue.pop_get(false, |_| false).map(|(owner, _)| owner), None, "it is not wanted");
+        assert_eq!(queue.pop_if(false, |_| false).map(|(owner, _)| owner), None, "it is not wanted");
         assert_eq!(got(&mut queue, false), Some(3), "which is not to be sent yet");
         assert_eq!(got(&mut queue, false), None, "this one leaves a watch");
         assert_eq!(sent(&mut queue, true), [vec![2], vec![4], vec![5]]);

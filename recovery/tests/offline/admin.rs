@@ -204,7 +204,7 @@ fn an_invalid_or_newer_ballot_is_refused() {
     assert_eq!(bare(2), malformed("configuration"));
     let at_format_1 = record::seal(&Ballot { format: 1, ..ballot(&[1], &[]) });
     assert_eq!(record::open::<Ballot>(&at_format_1, None), malformed("configuration"));
-    assert_eq!(bare(6), Err(RecordError::UnsupportedFormat { kind: "ballot", found: 6, max: 5 }));
+    assert_eq!(bare(7), Err(RecordError::UnsupportedFormat { kind: "ballot", found: 7, max: 6 }));
 }
 
 /// Returns a fixture with three random bytes and a valid checksum.

@@ -51,7 +51,7 @@ pub(super) async fn run(host: Arc<Host>) {
 async fn consider_all(host: &Arc<Host>) -> Result<(), AdminError> {
     let names = admin::group_names(&host.node.requester).await?;
     stream::iter(names).for_each_concurrent(GROUPS_AT_ONCE, |name| consider(host, name)).await;
-    host.node.monitor.hosts_a_label();
+    host.node.monitor.end_listing();
     Ok(())
 }
 

@@ -32,9 +32,11 @@ fn judge(operator: &Operator, group: Option<&str>) -> Result<(), &'static str> {
     if operator.sole.as_ref().is_some_and(|sole| !sole.has_caught_up()) {
         return Err(starting);
     }
+    if group.is_none() && monitor.is_ready_to_host() && !monitor.needs_a_group() {
+        return Ok(());
+    }
     let services = monitor.services(group).map_err(ReasonCode::as_str)?;
     match group {
-        None if monitor.is_ready_to_host() && !monitor.needs_a_group() => Ok(()),
         Some(_) => BalancerCheck::default().judge(&services),
         None => operator.balancer.judge(&services),
     }

@@ -17,6 +17,7 @@ use super::refusal::Refusal;
 use super::security::Security;
 use crate::client::group::Group;
 use crate::config::Address;
+use crate::error::GroupError;
 use crate::ops::monitor::handle::Monitor;
 use crate::ops::monitor::metrics::encode_text;
 use crate::ops::monitor::overview::GroupOverview;
@@ -211,6 +212,16 @@ impl Operator {
             required.push(Replica { is_idle_host: true, ..Replica::default() });
         }
         Ok(if required.is_empty() { others } else { required })
+    }
+
+    /// Like [`Self::select`], with the groups on which the node's liveness depends. A host outlives those that it loses.
+    pub(super) fn select_live(&self, uri: &Uri) -> Result<Vec<Replica>, Refusal> {
+        let mut replicas = self.select(uri)?;
+        if parameter(uri, "group").is_empty() && self.monitor.get().is_some_and(Monitor::is_host) {
+            let cause = |replica: &Replica| replica.status()?.stopped.as_ref().map(GroupError::releases_node);
+            replicas.retain(|replica| cause(replica) != Some(true));
+        }
+        Ok(if replicas.is_empty() { vec![Replica::default()] } else { replicas })
     }
 
     pub(super) fn replica(&self, name: &str) -> Result<Replica, Refusal> {

@@ -109,7 +109,7 @@ impl Check {
 /// `GET /livez` and `GET /readyz`, or one of their checks as a sub-path.
 pub(super) async fn probe(State(operator): State<Arc<Operator>>, uri: Uri) -> Response {
     let (all, replicas): (&[_], _) = if uri.path().starts_with("/livez") {
-        (&LIVENESS, operator.select(&uri))
+        (&LIVENESS, operator.select_live(&uri))
     } else {
         (&READINESS, operator.select_required(&uri))
     };

@@ -39,8 +39,10 @@ struct Groups {
     required: BTreeMap<String, Option<String>>,
     /// Those of `required` that were new to the running node, and may not have served yet.
     newcomers: HashSet<String>,
-    /// The node hosts a label, and has looked for its groups.
+    /// The node hosts a label.
     is_host: bool,
+    /// It has also looked for the label's groups.
+    has_listed: bool,
     /// The arguments of [`Monitor::dismiss`] for the replica that is still shown.
     dismissed: Option<(String, Option<String>)>,
 }
@@ -239,15 +241,28 @@ impl Monitor {
         groups.handles.remove(name);
     }
 
+    /// Records that the node joins and leaves groups by itself.
+    pub(crate) fn begin_hosting(&self) {
+        let mut groups = lock(&self.groups);
+        groups.is_host = true;
+        groups.forget_dismissed();
+    }
+
     /// Records that the node has found the groups of a label that it hosts. It is then ready even without any.
-    pub(crate) fn hosts_a_label(&self) {
-        lock(&self.groups).is_host = true;
+    pub(crate) fn end_listing(&self) {
+        lock(&self.groups).has_listed = true;
+    }
+
+    /// Whether the node hosts a label.
+    #[cfg(feature = "http")]
+    pub(crate) fn is_host(&self) -> bool {
+        lock(&self.groups).is_host
     }
 
     /// Whether the node hosts a label, and could join a group now.
     #[cfg(feature = "http")]
     pub(crate) fn is_ready_to_host(&self) -> bool {
-        lock(&self.groups).is_host && self.zookeeper().session_timeout.is_some()
+        lock(&self.groups).has_listed && self.zookeeper().session_timeout.is_some()
     }
 
     /// Whether any group counts for the node's readiness.

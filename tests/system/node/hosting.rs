@@ -82,12 +82,12 @@ async fn a_node_hosts_a_restored_group_with_its_priorities_and_one_that_nobody_h
     eventually("the group", async || require(hosted.names(), |names| *names == ["a"])).await;
     hosted.get("a").await?.with_timeout(TIMEOUT).propose(7).await?;
     let file = cluster.scratch.path().join("a.backup");
-    check(command(zk, "backup --group a --output").arg(&file), 0, "").await;
+    check(command(zk, "backup --group a").arg("--output").arg(&file), 0, "").await;
     let admin = cluster.admin().await?;
     admin.delete_group("a", admin.group("a").await?.uuid).await?;
     eventually("the deletion", async || require(hosted.names(), Vec::is_empty)).await;
     check(command(zk, "group version --all-groups --api sums --hold 1"), 0, "held 0 of 0 groups").await;
-    check(command(zk, "restore --group a --epoch 1 --input").arg(&file), 0, "").await;
+    check(command(zk, "restore --group a --epoch 1").arg("--input").arg(&file), 0, "").await;
     eventually("the restore", async || require(hosted.names(), |names| *names == ["a"])).await;
     let restored = hosted.get("a").await?.with_timeout(TIMEOUT);
     assert_eq!((restored.read(()).await?, restored.status().version_hold), (7, Some(1)));

@@ -12,7 +12,7 @@ use super::request::{chroot_bytes, empty_transaction, frame_bytes};
 use super::search::{Ensemble, Outage, Search};
 use super::security::Changes;
 use super::session::{Outstanding, SessionEvent};
-use super::siblings::parent;
+use super::siblings::{TOGETHER_MAX, is_small, parent};
 use super::survey::Survey;
 use super::ticket::{Dispatcher, Submission, Ticket};
 use super::transport::Target;
@@ -381,33 +381,47 @@ impl Connection {
         }
         let window = self.config.window.max(1);
         while outstanding.len() < window {
-            if outstanding.ends_with_transaction() {
-                let reads = self.queue.pop_urgent_reads((window - outstanding.len()).min(BEHIND_MAX));
-                if !reads.is_empty() {
-                    if let Some(survey) = &mut self.survey {
-                        survey.note_read();
-                    }
-                    outstanding.launch_reads(None, reads).await;
-                    continue;
-                }
-            }
             let room = outstanding.shared() < self.config.window_shared.max(1);
-            if let Some((ticket, path)) = self.queue.pop_get(room, |_| true) {
-                let above = parent(&path).to_owned();
-                let more = (1..outstanding.together(&above, self.config.window))
-                    .map_while(|_| self.queue.pop_get(room, |path| parent(path) == above));
-                let gets = [(ticket, path)].into_iter().chain(more);
-                let gets = gets.map(|(ticket, path)| (ticket, Request::Get { path, watch: false })).collect();
+            let (above, reads) = self.pop_reads(outstanding, window, room);
+            if !reads.is_empty() {
                 if let Some(survey) = &mut self.survey {
                     survey.note_read();
                 }
-                outstanding.launch_reads(Some(above), gets).await;
+                outstanding.launch_reads(above, reads).await;
                 continue;
             }
             let chroot = chroot_bytes(client.path());
             let Some(parcel) = self.queue.pop(room, |ops| frame_bytes(chroot, ops)) else { break };
             outstanding.launch(parcel).await;
         }
+    }
+
+    /// Removes the next requests if they are reads that can be sent together. Also returns their parent, if they are
+    /// siblings.
+    fn pop_reads(
+        &mut self,
+        outstanding: &Outstanding,
+        window: usize,
+        room: bool,
+    ) -> (Option<String>, Vec<(Ticket, Request)>) {
+        if outstanding.ends_with_transaction() {
+            let behind = self.queue.pop_urgent_reads((window - outstanding.len()).min(BEHIND_MAX));
+            if !behind.is_empty() {
+                return (None, behind);
+            }
+        }
+        let small = Vec::from_iter((0..TOGETHER_MAX).map_while(|_| self.queue.pop_if(room, is_small)));
+        if !small.is_empty() {
+            return (None, small);
+        }
+        let Some(first) = self.queue.pop_if(room, |request| parent_of_get(request).is_some()) else {
+            return (None, Vec::new());
+        };
+        let above = parent_of_get(&first.1).unwrap_or_default().to_owned();
+        let is_sibling = |request: &Request| parent_of_get(request) == Some(&above);
+        let more = (1..outstanding.together(&above, window)).map_while(|_| self.queue.pop_if(room, is_sibling));
+        let siblings = [first].into_iter().chain(more).collect();
+        (Some(above), siblings)
     }
 
     /// Ends a session that did not regain a stable connection in time.
@@ -487,6 +501,14 @@ impl Connection {
             self.outage = Some(outage);
             self.dispatcher.emit(KeeperEvent::Trouble(cause));
         }
+    }
+}
+
+/// The [`parent`] of the znode that a request gets without a watch.
+fn parent_of_get(request: &Request) -> Option<&str> {
+    match request {
+        Request::Get { path, watch: false } => Some(parent(path)),
+        _ => None,
     }
 }
 

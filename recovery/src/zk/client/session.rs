@@ -4,7 +4,7 @@ use super::diagnostics::Diagnostics;
 use super::new_acl::NewAcl;
 use super::refusals::Refusals;
 use super::request::{Answer, chroot_bytes, frame_bytes, poll_guarded, read_together, send_request};
-use super::siblings::Siblings;
+use super::siblings::{Siblings, weight};
 use super::ticket::Ticket;
 use super::watches::Watches;
 use crate::zk::bundle::Bundle;
@@ -28,6 +28,8 @@ struct Flight {
     transaction_bytes: Option<usize>,
     // The parent of the znodes that are read, if their sizes are to be recorded.
     parent: Option<String>,
+    /// Its share of the window. A bundle counts as one request, and reads by their [`weight`].
+    weight: usize,
     state: State,
 }
 
@@ -42,12 +44,7 @@ enum State {
 impl Flight {
     fn new(owners: Vec<Ticket>, answer: Pin<Box<Answering>>) -> Self {
         let tickets = owners.into_iter().map(Some).collect();
-        Self { tickets, bundle: None, transaction_bytes: None, parent: None, state: State::Pending(answer) }
-    }
-
-    /// Its share of the window. A bundle counts as one request, while reads count individually.
-    fn weight(&self) -> usize {
-        if self.bundle.is_some() { 1 } else { self.tickets.len() }
+        Self { tickets, bundle: None, transaction_bytes: None, parent: None, weight: 1, state: State::Pending(answer) }
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -152,10 +149,11 @@ impl Outstanding {
     /// Like [`launch`](Self::launch), for reads without watches. With a `parent`, the sizes of the results are
     /// recorded.
     pub(super) async fn launch_reads(&mut self, parent: Option<String>, reads: Vec<(Ticket, Request)>) {
-        let (owners, requests) = reads.into_iter().unzip();
+        let (owners, requests): (_, Vec<_>) = reads.into_iter().unzip();
+        let weight = weight(&requests);
         // Even a single read is a multiRead: servers cache their last 400 getData responses, also of deleted znodes.
         let answer = Box::pin(read_together(Arc::clone(&self.client), requests));
-        self.start_flight(Flight { parent, ..Flight::new(owners, answer) }).await;
+        self.start_flight(Flight { parent, weight, ..Flight::new(owners, answer) }).await;
     }
 
     // The library queues a request when its method is called, which happens when the future is first polled.
@@ -166,7 +164,7 @@ impl Outstanding {
             Poll::Ready(())
         })
         .await;
-        self.weight += flight.weight();
+        self.weight += flight.weight;
         self.flights.push_back(flight);
     }
 
@@ -182,7 +180,7 @@ impl Outstanding {
             path = watches.fired() => return SessionEvent::Fired(path),
         }
         let Some(flight) = self.pop_oldest() else { return SessionEvent::Answered(Vec::new()) };
-        self.weight -= flight.weight();
+        self.weight -= flight.weight;
         let Flight { tickets, bundle, parent, state: State::Ready(answer), .. } = flight else {
             return SessionEvent::Answered(Vec::new());
         };
