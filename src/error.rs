@@ -454,7 +454,10 @@ pub enum GroupError {
 #[non_exhaustive]
 pub enum RebuildError {
     /// No other member is running, linked to this node and free of a corruption report. The call had no effect.
-    #[error("no other working member to rebuild from; start one, wait until it is healthy, and try again")]
+    #[error(
+        "no other working member to rebuild from; start one, wait until it is healthy, and try again. A leader needs one \
+         that may lead, so promote a copy first with `bequest member priority ID 1`"
+    )]
     NoPeer,
     /// The other member runs, but has not caught up in time. The call had no effect.
     #[error("node {node} is still catching up; wait until it is healthy, and try again")]

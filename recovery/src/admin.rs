@@ -32,7 +32,7 @@ pub use holds::{hold_versions, inherited_hold};
 pub use kind::{StoredKind, replace_kind, stored_kind};
 pub use migration::{MoveProgress, move_progress};
 pub use notes::{accept_state, hold_version, notes};
-pub use reconfigure::change;
+pub use reconfigure::{change, check_priorities};
 pub use rules::{BadLimit, Change, check_limits, check_limits_with_store};
 pub use sample::{Walk, walk_snapshot, walk_wal};
 pub use transport::Transport;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message;
+use tokio::sync::MutexGuard;
 
 use super::forward::{Committed, TIMEOUT_MAX};
 use super::messages::{Messages, TypedError, decode_answer};
@@ -140,8 +141,11 @@ impl<M: Messages> Producer<M> {
             Ok(Done { number, answer }) => return decode_answer(Committed { index: number, answer }),
             Err(failure) => failure,
         };
-        if matches!(last, TypedError::Propose(ProposeError::SessionGone { .. })) {
-            self.shared.session.lock().await.take_if(|current| Arc::ptr_eq(current, &session));
+        // A call that holds the lock for long is opening a new session, so this one is forgotten already.
+        if matches!(last, TypedError::Propose(ProposeError::SessionGone { .. }))
+            && let Ok(mut current) = self.lock_session(deadline).await
+        {
+            current.take_if(|current| Arc::ptr_eq(current, &session));
         }
         if is_in_doubt {
             tracing::warn!(session = session.id, sequence, cause = %Printable(&last), "outcome of a write is unknown");
@@ -156,14 +160,18 @@ impl<M: Messages> Producer<M> {
     /// `Remote`. The group then evicts the session eventually.
     pub async fn close(&self) -> Result<(), TypedError> {
         let deadline = Instant::now() + self.timeout;
-        let Some(session) = self.shared.session.lock().await.take() else { return Ok(()) };
+        let Some(session) = self.lock_session(deadline).await?.take() else { return Ok(()) };
         self.call(Call::Close(session.id), deadline).await.map(drop).map_err(|failure| failure.last)
+    }
+
+    async fn lock_session(&self, deadline: Instant) -> Result<MutexGuard<'_, Option<Arc<Session>>>, TypedError> {
+        let late = |_| remote("timed out waiting for the session to open".to_owned(), true);
+        runtime::timeout_at(deadline, self.shared.session.lock()).await.map_err(late)
     }
 
     /// Returns the session, which it opens if necessary. A lost attempt only leaves a session unused.
     async fn session(&self, deadline: Instant) -> Result<Arc<Session>, TypedError> {
-        let late = |_| remote("timed out waiting for the session to open".to_owned(), true);
-        let mut current = runtime::timeout_at(deadline, self.shared.session.lock()).await.map_err(late)?;
+        let mut current = self.lock_session(deadline).await?;
         if let Some(session) = &*current {
             return Ok(session.clone());
         }

@@ -3,6 +3,7 @@
 //! Producers and nodes are upgraded separately, so the tags must not change.
 
 use std::fmt::Display;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
@@ -122,12 +123,23 @@ async fn execute<M: Messages>(client: &Client, call: Call) -> Result<Done, Outco
             Ok(Done::default())
         }
         Call::Write(Write { session, sequence, lowest_open, version, command }) => {
-            version_guard::wait(client.group(), version, client.caller.timeout).await?;
+            check_version(client, version).await?;
             // Bytes that are no command would stop every replica. The original ones are proposed, because a retry must be equal.
             codec::decode::<M::Command>(&command).and_then(|decoded| codec::encode(&decoded)).map_err(refused)?;
             let written = client.propose_in_session(SessionRequest { session, sequence, lowest_open }, command).await?;
             Ok(Done { number: written.index, answer: written.answer })
         }
+    }
+}
+
+/// Leaves the wait for a rise to the producer. It would have to take a late response for an unknown outcome.
+async fn check_version(client: &Client, needed: u32) -> Result<(), Outcome> {
+    let may_rise =
+        version_guard::check(client.group(), needed).is_err() && version_guard::may_rise(client.group(), needed);
+    match version_guard::wait(client.group(), needed, Duration::ZERO).await {
+        Ok(_) => Ok(()),
+        Err(error) if may_rise => Err(Outcome::Unavailable(error.to_string())),
+        Err(error) => Err(error.into()),
     }
 }
 

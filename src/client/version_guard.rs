@@ -57,7 +57,8 @@ pub(super) async fn wait(group: &Group, needed: u32, timeout: Duration) -> Resul
     Ok(began.elapsed())
 }
 
-fn may_rise(group: &Group, needed: u32) -> bool {
+/// Whether nothing is known to prevent a rise to the version `needed`.
+pub(super) fn may_rise(group: &Group, needed: u32) -> bool {
     if group.has_stopped() {
         return false;
     }

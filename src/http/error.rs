@@ -162,9 +162,12 @@ impl From<BootstrapError> for HttpError {
         use BootstrapError::*;
         let status = match error {
             Name { .. } | Api { .. } | Voters { .. } | Priorities { .. } | Limit { .. } => StatusCode::BAD_REQUEST,
-            OtherApi { .. } | OtherVoters { .. } | OtherPriorities { .. } | OtherLimits { .. } | OtherStore { .. } => {
-                StatusCode::CONFLICT
-            }
+            OtherApi { .. }
+            | OtherVoters { .. }
+            | OtherPriorities { .. }
+            | NoPriorities { .. }
+            | OtherLimits { .. }
+            | OtherStore { .. } => StatusCode::CONFLICT,
             NoAnswer { .. } => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };

@@ -186,7 +186,7 @@ impl Host {
 
     /// Checks that this node is to host a group, and returns its UUID.
     async fn check(&self, name: &str) -> Result<crate::Uuid, JoinError> {
-        let found = self.node.find_group(name).await?;
+        let found = self.node.look_up(name).await?;
         if found.genesis.api.as_ref() != Some(&self.api) {
             let given = Some(self.api.clone());
             return Err(JoinError::OtherApi { name: name.to_owned(), given, found: found.genesis.api });

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use bequest_recovery::admin::GroupView;
 use bequest_recovery::backup;
 use bequest_recovery::path::valid_group_name;
 use bequest_recovery::record::{Genesis, Uuid};
@@ -235,17 +236,26 @@ impl Parts {
         }
     }
 
-    pub(super) async fn find_group(&self, name: &str) -> Result<Metadata, JoinError> {
-        let Some(view) = cluster::read_group(&self.requester, name).await else {
-            return cluster::read_metadata(&self.requester, name).await;
-        };
-        let stored = match self.cleaner.stored(name) {
-            Some(uuid) if view.ballot.has_tombstone(uuid) => {
-                self.cleaner.erase(name, uuid).await?;
-                None
-            }
-            stored => stored,
-        };
+    /// Like [`Self::look_up`], and erases a deleted group of this name. The caller has reserved the name.
+    async fn find_group(&self, name: &str) -> Result<Metadata, JoinError> {
+        let view = cluster::read_group(&self.requester, name).await;
+        if let Some(uuid) = self.cleaner.stored(name)
+            && view.as_ref().is_some_and(|view| view.ballot.has_tombstone(uuid))
+        {
+            self.cleaner.erase(name, uuid).await?;
+        }
+        self.check_view(name, view).await
+    }
+
+    /// Reads a group, and checks that this node is one of its members. Changes nothing.
+    pub(super) async fn look_up(&self, name: &str) -> Result<Metadata, JoinError> {
+        let view = cluster::read_group(&self.requester, name).await;
+        self.check_view(name, view).await
+    }
+
+    async fn check_view(&self, name: &str, view: Option<GroupView>) -> Result<Metadata, JoinError> {
+        let Some(view) = view else { return cluster::read_metadata(&self.requester, name).await };
+        let stored = self.cleaner.stored(name).filter(|uuid| !view.ballot.has_tombstone(*uuid));
         cluster::check_membership(&view, self.settings.id, stored)?;
         Ok(Metadata { uuid: view.uuid, genesis: view.genesis.clone(), view: Some(Box::new(view)) })
     }

@@ -339,7 +339,7 @@ impl Admin {
     ///
     /// # Errors
     /// If the node is no member, the group has been deleted, or the member is just getting a new state
-    /// ([`AdminError::StateIsBeingReplaced`]).
+    /// ([`AdminError::StateIsBeingReplaced`]). Also if only a copy has that state: [promote](Self::set_priority) it first.
     pub async fn accept_state(&self, name: &str, node: u64) -> Result<bool, AdminError> {
         admin::accept_state(&self.connection.operation(), name, node).await
     }

@@ -271,6 +271,7 @@ impl<'a> NewGroup<'a> {
         group.config.snapshot_store = self.store.as_ref().map(Location::to_string).unwrap_or_default();
         group.config.is_compressed = self.wants_compression;
         group.config.priorities = self.priorities.clone();
+        admin::check_priorities(&zk.operation(), &group.config).await.map_err(|error| from_admin(zk, error))?;
         let inherited = admin::inherited_hold(&zk.operation(), self.api).await;
         group.inherited = Some(inherited.map_err(|error| from_admin(zk, error))?);
         Ok(group)
@@ -432,6 +433,7 @@ fn from_admin(zk: &Connection, error: AdminError) -> BootstrapError {
         AdminError::Address(error) => BootstrapError::Address(error),
         AdminError::NoAnswer { address, last } => BootstrapError::NoAnswer { address, last },
         AdminError::AmbiguousPath { existing, intended } => BootstrapError::AmbiguousPath { existing, intended },
+        AdminError::NoPriorities { node, .. } => BootstrapError::NoPriorities { node },
         error => BootstrapError::Replace(error),
     }
 }

@@ -1,8 +1,10 @@
 //! Commands that need a newer version, and holds for groups that do not exist yet.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use bequest::admin::{AdminError, GroupBuilder};
+use bequest::session::Producer;
 use bequest::testkit::Cluster;
 use bequest::{ProposeError, Typed, TypedClient, TypedError, TypedStateMachine};
 use serde::{Deserialize, Serialize};
@@ -88,5 +90,24 @@ async fn a_hold_covers_the_later_groups_of_its_label_and_no_others() -> TestResu
     assert_eq!(admin.hold_versions(Some("held"), None).await, Ok(true));
     assert_eq!(eventually("the rise", async || reused.propose(2).await).await.answer, 1);
     assert_eq!(create("last", "held").await?.propose(2).await?.answer, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_producer_knows_that_its_command_had_no_effect_while_a_member_keeps_a_new_group_from_rising() -> TestResult {
+    let release = |_, _: &_| Typed::new(Release::<2>::default());
+    let cluster = Cluster::builder(release).host("new", release).start().await?;
+    cluster.admin().create(GroupBuilder::new("a", &[1, 3]).api("new")).await?;
+    let client = TypedClient::<Release<2>>::new(cluster.hosted("new", 1)?.get("a").await?).await?;
+    let transport = move |_, request| {
+        let client = client.clone();
+        async move { Ok(client.answer_producer(request).await) }
+    };
+    let producer = Producer::<Release<2>>::new(["1"], transport).with_timeout(TIMEOUT);
+    assert_eq!(producer.propose(1).await?.answer, 1);
+    let error = producer.clone().with_timeout(Duration::from_secs(2)).propose(2).await.unwrap_err();
+    assert!(!error.may_have_applied() && error.to_string().contains("start every member"), "{error}");
+    cluster.admin().remove_member("a", 3).await?;
+    assert_eq!(producer.propose(2).await?.answer, 2);
     Ok(())
 }

@@ -190,6 +190,16 @@ pub enum AdminError {
         /// The members that would remain.
         copies: Vec<u64>,
     },
+    /// Only a copy has the state that was to be chosen, so nobody could lead.
+    #[error(
+        "node {node} is a copy, and no member that may lead is known to have its state; accept such a member, or first \
+         promote the copy with `bequest member priority {node} 1`"
+    )]
+    #[non_exhaustive]
+    StateOfCopy {
+        /// The copy.
+        node: u64,
+    },
     /// A running member could not read a group with priorities.
     #[error("node {node} runs a release that does not know priorities; upgrade it first")]
     #[non_exhaustive]

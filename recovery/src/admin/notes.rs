@@ -4,6 +4,7 @@ use super::error::AdminError;
 use super::transport::{Transport, get, transact};
 use super::view::{ATTEMPTS_MAX, GroupView, read};
 use crate::format::notes::Notes;
+use crate::format::priority::PRIORITY_OF_COPY;
 use crate::zk::keeper::Op;
 
 /// Returns notes that are at least as recent as `view`.
@@ -46,8 +47,8 @@ pub(super) fn check_hold(hold: Option<u32>) -> Result<(), AdminError> {
 /// Chooses the state of a member in a divergence, and ends any doubt about it. Returns whether that changed anything.
 ///
 /// # Errors
-/// If the node is no member or is getting a new state, the group or its notes cannot be read, or ZooKeeper refuses or
-/// does not answer.
+/// If the node is no member or is getting a new state, only copies have that state, the group or its notes cannot be
+/// read, or ZooKeeper refuses or does not answer.
 pub async fn accept_state(zk: &impl Transport, name: &str, node: u64) -> Result<bool, AdminError> {
     update(zk, name, |view, notes| {
         if !view.members().contains(&node) {
@@ -55,6 +56,10 @@ pub async fn accept_state(zk: &impl Transport, name: &str, node: u64) -> Result<
         }
         if !notes.accept(node) {
             return Err(AdminError::StateIsBeingReplaced { node });
+        }
+        let could_lead = |member: &u64| notes.may_lead(*member) && view.ballot.priority(*member) != PRIORITY_OF_COPY;
+        if !view.members().iter().any(could_lead) {
+            return Err(AdminError::StateOfCopy { node });
         }
         Ok(())
     })

@@ -7,7 +7,9 @@ use super::error::AdminError;
 use super::rules::Change;
 use super::transport::{Transport, conflict, get, refused_path};
 use super::view::{ATTEMPTS_MAX, GroupView, read, registration, unreadable};
+use crate::format::configuration::Configuration;
 use crate::format::path;
+use crate::format::priority;
 use crate::format::record::{self, Ballot, Cluster, Genesis, Registration};
 use crate::genesis::create_anchor;
 use crate::planted;
@@ -111,13 +113,36 @@ async fn require_support(zk: &impl Transport, node: u64, ballot: &Ballot) -> Res
     if found.is_outdated() && get(zk, &path::live(node)).await?.is_some() {
         return Err(AdminError::OlderRelease { node });
     }
-    if ballot.has_priorities() && found.is_at_most_0_1_8() && get(zk, &path::live(node)).await?.is_some() {
-        return Err(AdminError::NoPriorities { node });
+    if ballot.has_priorities() {
+        require_priorities(zk, node, &found).await?;
     }
     if found.has_started() && ballot.snapshot_store().is_some() && !found.has_store_client {
         return Err(AdminError::NoStoreClient { node });
     }
     Ok(vec![Op::Check { path: path::node(node), version }])
+}
+
+/// Checks that no running member of a new group would be unable to read its priorities.
+///
+/// # Errors
+/// If one would, or a registration cannot be read.
+pub async fn check_priorities(zk: &impl Transport, config: &Configuration) -> Result<(), AdminError> {
+    if priority::trimmed(&config.priorities, &config.members).is_empty() {
+        return Ok(());
+    }
+    for &node in &config.members {
+        if let Some((found, _)) = registration(zk, node).await? {
+            require_priorities(zk, node, &found).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn require_priorities(zk: &impl Transport, node: u64, found: &Registration) -> Result<(), AdminError> {
+    if found.is_at_most_0_1_8() && get(zk, &path::live(node)).await?.is_some() {
+        return Err(AdminError::NoPriorities { node });
+    }
+    Ok(())
 }
 
 /// Returns the operations that create the registration of a node that has never been started. ZooKeeper cannot check

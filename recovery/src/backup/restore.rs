@@ -436,6 +436,7 @@ impl Plan {
         loop {
             let view = match admin::read(zk, &self.name).await {
                 Err(AdminError::NoSuchGroup { .. }) => {
+                    admin::check_priorities(zk, &group.config).await?;
                     let ops = group.transaction(&self.name);
                     match transact(zk, &ops).await? {
                         Ok(()) | Err(Refusal { reason: Reason::NodeExists, .. }) => continue,
@@ -451,6 +452,7 @@ impl Plan {
                 _ if view.ballot.has_tombstone(uuid) => return Err(AdminError::Deleted { name: name() }.into()),
                 _ if view.ballot.is_deleted() => {
                     check_epoch(self.epoch, view.ballot.epoch_max())?;
+                    admin::check_priorities(zk, &group.config).await?;
                     admin::reuse_name(zk, &view, &group).await?;
                 }
                 _ if *id == group.config.restore_id[..ID_BYTES] => return Ok(view),

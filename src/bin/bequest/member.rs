@@ -36,7 +36,11 @@ async fn add(
     if all_groups {
         return change_all(&admin, &format!("node {node} is a member of"), add).await;
     }
-    print(&if add(&group).await? {
+    let was_member = priority.is_some() && admin.members(&group).await?.iter().any(|member| member.node == node);
+    let is_changed = add(&group).await?;
+    print(&if is_changed && was_member {
+        format!("node {node} is already a member of group {group}; changed its priority")
+    } else if is_changed {
         format!("added node {node} to group {group}; start it with `bequest serve --node {node}`")
     } else {
         format!("node {node} is already a member of group {group}; nothing changed")

@@ -77,8 +77,14 @@ impl Supervisor {
         let mut failures = 0;
         loop {
             let began = Instant::now();
-            let error = Box::pin(self.run_replica()).await;
+            // After a pause, the name may be that of a group with another label, whose own host may have joined it.
+            let checked = if failures > 0 { Box::pin(self.host.check(&self.name)).await.err() } else { None };
+            let error = match checked.filter(|error| matches!(error, JoinError::OtherApi { .. })) {
+                Some(dismissal) => dismissal,
+                None => Box::pin(self.run_replica()).await,
+            };
             if is_dismissal(&error) {
+                self.host.node.monitor.release_if_failed(&self.name);
                 match Box::pin(self.end_unless_needed(error)).await {
                     ControlFlow::Break(()) => return,
                     ControlFlow::Continue(()) => continue,

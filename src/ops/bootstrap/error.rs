@@ -186,6 +186,13 @@ pub enum BootstrapError {
         /// An unambiguous address of the path as it is read now, without the password.
         intended: String,
     },
+    /// A running member could not read a group with priorities. Nothing was created.
+    #[error("node {node} runs a release that does not know priorities; upgrade it first")]
+    #[non_exhaustive]
+    NoPriorities {
+        /// The node.
+        node: u64,
+    },
     /// The remains of a deleted group of this name are corrupt, or its objects have not been removed.
     #[error("cannot replace the deleted group: {0}")]
     Replace(AdminError),

@@ -287,6 +287,15 @@ impl Monitor {
         lock(&self.groups).release(name);
     }
 
+    /// Like [`Self::release`], but spares a group that is being joined or runs.
+    pub(crate) fn release_if_failed(&self, name: &str) {
+        let mut groups = lock(&self.groups);
+        if groups.required.get(name).is_some_and(Option::is_some) {
+            groups.release(name);
+            groups.forget(name, None);
+        }
+    }
+
     /// Returns the first required group that has no running replica, and the error if it has failed.
     #[cfg(feature = "http")]
     pub(crate) fn first_missing(&self) -> Option<(String, Option<String>)> {

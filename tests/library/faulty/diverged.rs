@@ -46,6 +46,23 @@ async fn only_the_state_that_led_serves_until_an_operator_chooses() -> Result<()
 }
 
 #[tokio::test]
+async fn the_state_of_a_copy_can_be_accepted_once_it_is_promoted() -> Result<()> {
+    let pair = Pair::start().await?;
+    let admin = pair.cluster.admin();
+    admin.set_priority("test", 2, 0).await?;
+    assert!(!admin.accept_state("test", 2).await?, "a healthy group is spared");
+    pair.diverge(1, 7).await?;
+    let refusal = admin.accept_state("test", 2).await.expect_err("nobody could lead").to_string();
+    assert!(refusal.contains("bequest member priority 2 1"), "{refusal}");
+    assert!(pair.read(1).await?.is_some(), "the group still serves");
+    admin.set_priority("test", 2, 1).await?;
+    assert!(admin.accept_state("test", 2).await?);
+    pair.codes_become([ReasonCode::Ok; 2]).await;
+    assert_eq!(pair.read(1).await?, Some(vec![7]));
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_rebirth_during_a_divergence_serves_once_a_state_is_accepted() -> Result<()> {
     let mut pair = Pair::start().await?;
     pair.diverge(1, 7).await?;

@@ -153,7 +153,7 @@ impl World {
                 mirror.configurations.check_success(change, *id, *revision);
             }
             Err(AdminError::LastMember { .. } | AdminError::OnlyCopies { .. } | AdminError::NotAMember { .. }) => {
-                assert!(!took_effect, "a rejected change took effect: {change:?}")
+                assert!(!took_effect, "a rejected change took effect: {change:?}");
             }
             Err(AdminError::Conflict { .. } | AdminError::Refused { .. }) => self.counts.one("admin: gave up"),
             Err(AdminError::Deleted { .. } | AdminError::OtherGroup { .. }) if mirror.is_deleted => {}

@@ -112,6 +112,28 @@ async fn a_node_hosts_a_restored_group_with_its_priorities_and_one_that_nobody_h
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_failing_group_whose_name_gets_another_label_no_longer_counts() -> TestResult {
+    let cluster = Cluster::start_with(GroupBuilder::new("unrelated", &[3])).await?;
+    let admin = cluster.admin().await?;
+    let (node, sums) = host(&cluster, 1).await?;
+    let port = node.http_address().expect("a port");
+    let broken = node.host("broken", |_| Err::<bequest::Typed<Sum>, _>(bequest::MachineError::new("no disk")))?;
+    for api in ["foreign", API] {
+        admin.create(GroupBuilder::new(api, &[1]).api("broken")).await?;
+    }
+    for api in ["foreign", API] {
+        assert!(broken.get(api).await.is_err_and(|error| error.to_string().contains("no disk")));
+        get_until(port, "/readyz", |response| response.status == 503).await;
+        admin.delete_group(api, admin.group(api).await?.uuid).await?;
+        admin.create(GroupBuilder::new(api, &[1]).api(api)).await?;
+    }
+    eventually("the dismissals", async || require(broken.names(), Vec::is_empty)).await;
+    get_until(port, "/readyz", |response| response.status == 200).await;
+    eventually("the other label's group", async || sums.get(API).await).await.with_timeout(TIMEOUT).propose(1).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_its_own_routes_hold_can_be_shut_down_and_opened_again() -> TestResult {
     let cluster = Cluster::start().await?;
     let address = crate::support::program::address();

@@ -207,7 +207,7 @@ impl Notes {
         } else {
             format!(
                 "nodes {serving:?} have the chosen state, and nodes {others:?} are rebuilt from it; that waits while \
-                 one of them is down, runs release 0.1.8, or has a state in doubt"
+                 one of them is down, runs release 0.1.8, or has a state in doubt, or while only copies have that state"
             )
         }
     }

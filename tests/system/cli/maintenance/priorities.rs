@@ -78,7 +78,12 @@ async fn priorities_wait_until_no_member_runs_release_0_1_8() -> TestResult {
     crate::support::wait::eventually("a session", async || zookeeper.create(&path::live(2), b"", &options).await).await;
     assert!(matches!(admin.set_priority(GROUP, 1, 2).await, Err(AdminError::NoPriorities { node: 2, .. })));
     assert_eq!(admin.add_member(GROUP, 3).await, Ok(true));
+    let new = |name| bequest::admin::GroupBuilder::new(name, &[1, 2]);
+    let refusal = admin.create(new("preferring").priority(1, 2)).await.expect_err("node 2 could not read it");
+    assert!(refusal.to_string().starts_with("node 2 runs a release"), "{refusal}");
+    admin.create(new("plain").priority(1, 1)).await?;
     zookeeper.delete(&path::live(2), None).await?;
+    admin.create(new("preferring").priority(1, 2)).await?;
     assert_eq!(admin.set_priority(GROUP, 1, 2).await, Ok(true));
     Ok(())
 }
