@@ -29,6 +29,7 @@ pub use bequest_recovery::record::RecordError;
 pub use bequest_recovery::replicas::ReplicaReport;
 
 pub use crate::error::RebuildError;
+pub use crate::node::host::Hosted;
 pub use crate::ops::admin::{Admin, GroupInfo};
 pub use crate::ops::backup::adopt::create_from;
 pub use crate::ops::bootstrap::{BootstrapError, Bootstrapped};

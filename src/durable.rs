@@ -11,8 +11,9 @@ pub use crate::state_machine::durable::{CopyKind, CopyOpener, DurableStateMachin
 pub use crate::state_machine::files::{CopyJob, CouldNotCheck, Error, Received, Result, Staging};
 pub use crate::state_machine::traits::FlushJob;
 
+use crate::admin::Hosted;
 use crate::state_machine::files::machine_error;
-use crate::{Hosted, JoinContext, JoinError, Node, TypedClient};
+use crate::{JoinContext, JoinError, Node, TypedClient};
 
 /// A handle for typed writes and reads of a [`DurableStateMachine`], on any node.
 pub type DurableClient<M> = TypedClient<Durable<M>>;

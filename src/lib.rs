@@ -135,7 +135,9 @@ mod wire;
 #[cfg(feature = "node-lite")]
 pub mod config {
     #[doc(inline)]
-    pub use bequest_recovery::address::{Address, AddressError};
+    pub use bequest_recovery::address::{
+        Address, AddressError, Credentials as ZooKeeperUser, Server as ZooKeeperServer,
+    };
     #[cfg(feature = "object-store")]
     #[doc(inline)]
     pub use bequest_recovery::store::Settings as StoreSettings;
@@ -171,11 +173,11 @@ pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Sna
 #[doc(inline)]
 pub use {
     bequest_recovery::record::Limits,
-    client::messages::{Messages, TypedError},
+    client::messages::TypedError,
     client::typed_client::TypedClient,
     client::{changes, forward::Committed, group::Group, handle::Client, session},
     node::error::{JoinError, OpenError},
-    node::{builder::NodeBuilder, host::Hosted, running::Node},
+    node::{builder::NodeBuilder, running::Node},
     ops::{admin::Admin, backup},
     replica::status::{ReplicaRole, Status},
     state_machine::join_context::JoinContext,

@@ -76,6 +76,7 @@ impl Server {
     ///
     /// # Panics
     /// Outside a Tokio runtime, or if the operating system cannot create a thread.
+    #[doc(hidden)]
     pub fn new(backend: Arc<dyn Backend>, reader: Reader, config: ServerConfig) -> Self {
         Self { replica: Arc::new(Replica::start(backend, reader, config)) }
     }

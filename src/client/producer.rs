@@ -32,7 +32,7 @@ type Transport = dyn Fn(String, Bytes) -> BoxFuture<'static, io::Result<Bytes>> 
 ///
 /// It opens a session, numbers the writes, tries the nodes in turn, and repeats a write until it knows the outcome. On each
 /// node, pass its requests to [`TypedClient::answer_producer`](crate::TypedClient::answer_producer) or
-/// [`Hosted::answer_producer`](crate::Hosted::answer_producer), and return the result.
+/// [`Hosted::answer_producer`](crate::admin::Hosted::answer_producer), and return the result.
 ///
 /// ```no_run
 /// # use bequest::{Bytes, TypedStateMachine, session::Producer};

@@ -16,7 +16,7 @@ use crate::{GroupError, JoinError, ProposeError, ReadError, TypedError};
 /// | Status | Errors | Did a write take effect? |
 /// |---|---|---|
 /// | 400 | `BadSessionRequest`, `Codec`, `Query`, `Invalid` | No |
-/// | 404 | A [hosted](crate::Hosted::get) group that does not exist | No |
+/// | 404 | A [hosted](crate::admin::Hosted::get) group that does not exist | No |
 /// | 409 | `SessionGone`, `Superseded`, `SequenceReused`, `OtherGroup` | Not this attempt |
 /// | 412 | `Conflict`, `VersionTooLow` | No |
 /// | 413 | `ProposalTooLarge` | No |

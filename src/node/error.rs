@@ -64,7 +64,7 @@ pub enum OpenError {
     },
 }
 
-/// An error from [`Node::join`](crate::Node::join), [`Node::leave`](crate::Node::leave) or [`Hosted::get`](crate::Hosted::get).
+/// An error from [`Node::join`](crate::Node::join), [`Node::leave`](crate::Node::leave) or [`Hosted::get`](crate::admin::Hosted::get).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {

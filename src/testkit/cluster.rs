@@ -10,13 +10,13 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use super::world::World;
+use crate::admin::Hosted;
 use crate::admin::{Admin, BootstrapError, GroupBuilder};
 use crate::driver::runtime::{sleep, spawn_blocking, timeout};
 use crate::durable::{Durable, DurableClient, DurableStateMachine};
 use crate::limits::default_limits;
 use crate::{
-    Client, Group, Hosted, JoinError, Limits, Node, NodeBuilder, OpenError, StateMachine, Typed, TypedClient,
-    TypedStateMachine,
+    Client, Group, JoinError, Limits, Node, NodeBuilder, OpenError, StateMachine, Typed, TypedClient, TypedStateMachine,
 };
 
 const GROUP: &str = "test";

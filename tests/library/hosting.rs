@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-use bequest::admin::GroupBuilder;
+use bequest::admin::{GroupBuilder, Hosted};
 use bequest::testkit::{Cluster, ClusterBuilder};
-use bequest::{GroupError, Hosted, JoinError, Typed, TypedClient};
+use bequest::{GroupError, JoinError, Typed, TypedClient};
 
 use crate::TestResult;
 use crate::sum::Sum;

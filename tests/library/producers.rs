@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bequest::session::Producer;
+use bequest::session::{Messages, Producer};
 use bequest::testkit::Cluster;
-use bequest::{Bytes, Messages, ProposeError, Typed, TypedClient, TypedError};
+use bequest::{Bytes, ProposeError, Typed, TypedClient, TypedError};
 use futures::future::try_join_all;
 
 use crate::TestResult;

@@ -2,10 +2,10 @@
 
 use axum::extract::{Path, State};
 use axum::{Json, Router, routing::put};
-use bequest::admin::GroupBuilder;
+use bequest::admin::{GroupBuilder, Hosted};
 use bequest::durable::DurableClient;
 use bequest::http::{ClientSlot, HttpError};
-use bequest::{Admin, Bytes, Hosted, Limits};
+use bequest::{Admin, Bytes, Limits};
 
 use crate::queue::Queue;
 

@@ -22,6 +22,7 @@ pub struct IndexError {
 
 impl IndexError {
     /// Describes why `index` cannot be used with `file`.
+    #[doc(hidden)]
     pub fn new(index: u64, available: Vec<RangeInclusive<u64>>, file: &FileSummary) -> Self {
         let remedy = if index > file.last {
             "the backup ends before it; choose an available index, or use a newer backup"

@@ -107,7 +107,9 @@ async fn versions(cluster: Cluster, api: Option<&str>, hold: Option<u32>, releas
             names.push(name);
         }
     }
-    if let Some(api) = api.filter(|_| names.is_empty()) {
+    if let Some(api) = api
+        && names.is_empty()
+    {
         tracing::warn!(api, "no group has this API label yet; check its spelling with `bequest group list`");
     }
     let outcome = match hold {

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 
 use axum::routing::get;
-use bequest::admin::GroupBuilder;
+use bequest::admin::{GroupBuilder, Hosted};
 use bequest::config::HttpPort;
 use bequest::election::LeaderDetector;
-use bequest::{Hosted, Node, TypedClient};
+use bequest::{Node, TypedClient};
 use bequest_recovery::path::GROUPS;
 
 use crate::support::TestResult;

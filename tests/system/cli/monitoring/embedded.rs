@@ -149,7 +149,7 @@ async fn a_stopped_group_fails_readiness_but_not_liveness_until_it_is_left() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_unready_while_a_group_opens_and_after_its_join_has_failed() -> TestResult {
+async fn a_node_is_unready_after_a_join_has_failed_and_while_the_group_opens_again() -> TestResult {
     let cluster = Cluster::start().await?.with_group(GroupBuilder::new("foreign", &[2])).await?;
     let node = open(&cluster, 1, HttpPort::new("127.0.0.1:0")).await?;
     node.join_typed(GROUP, Sum::default()).await?.propose(1).await?;
@@ -161,13 +161,17 @@ async fn a_node_is_unready_while_a_group_opens_and_after_its_join_has_failed() -
     let keeps_clients = async || get_until(port, "/health?balancer", |response| response.status == 200).await;
     keeps_clients().await;
     cluster.create(GroupBuilder::new("shard", &[1, 2]).api("sum")).await?;
-    let ((began, opening), (finish, finished)) = (tokio::sync::oneshot::channel(), std::sync::mpsc::channel::<()>());
-    let joining = node.join_api::<Typed<Sum>>("shard", "sum", move |_| {
-        let _ = (began.send(()), finished.recv());
-        Err(MachineError::new("a bad page"))
-    });
-    let probing = async { (opening.await, probes(&node).await, keeps_clients().await, finish.send(())).1 };
-    assert_eq!([tokio::join!(joining, probing).1, probes(&node).await], [UNREADY; 2]);
+    // Only the first attempt at a new group is spared, because all its members make it at once.
+    for while_opening in [READY, UNREADY] {
+        let ((began, opening), (finish, finished)) =
+            (tokio::sync::oneshot::channel(), std::sync::mpsc::channel::<()>());
+        let joining = node.join_api::<Typed<Sum>>("shard", "sum", move |_| {
+            let _ = (began.send(()), finished.recv());
+            Err(MachineError::new("a bad page"))
+        });
+        let probing = async { (opening.await, probes(&node).await, keeps_clients().await, finish.send(())).1 };
+        assert_eq!([tokio::join!(joining, probing).1, probes(&node).await], [while_opening, UNREADY]);
+    }
     let health = send(node.http_address().expect("a port"), "GET", "/health", &[], b"").await;
     assert!(health.json()["reason_code"] == "stopped" && health.text().contains("a bad page"), "{}", health.text());
     node.leave("shard").await?;
