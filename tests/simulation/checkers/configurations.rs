@@ -62,6 +62,7 @@ impl Configurations {
                 Change::Remove(node) => members.retain(|member| member != node),
                 Change::SetLimits(new) => limits = new.clone(),
                 Change::SetPriority(node, priority) => drop(priorities.insert(*node, *priority)),
+                Change::Delete(_) => priorities.clear(),
                 _ => {}
             }
             members.sort_unstable();
