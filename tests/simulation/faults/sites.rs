@@ -98,14 +98,18 @@ impl World {
         }
     }
 
-    /// After the last fault, every group's leadership must reach a member that is nearest to ZooKeeper, and stay there.
+    /// After the last fault, every group's leadership must reach a member that is nearest to ZooKeeper among those
+    /// with the highest priority, and stay there.
     pub fn must_settle(&mut self) {
         let is_placed = |world: &mut Self| {
-            let distance = |pid: &Pid| world.ensemble.distances[&world.processes[pid].place.node];
-            let nearest = world.processes.keys().map(distance).min();
             (0..world.groups.len()).all(|group| {
-                let term = world.groups[group].mirror.ballot.0.term;
-                world.leaders(group).iter().any(|(pid, its)| *its == term && Some(distance(pid)) == nearest)
+                let ballot = &world.groups[group].mirror.ballot.0;
+                let rank = |pid: &Pid| {
+                    let node = world.processes[pid].place.node;
+                    (std::cmp::Reverse(ballot.priority(node)), world.ensemble.distances[&node])
+                };
+                let best = world.processes.keys().map(rank).min();
+                world.leaders(group).iter().any(|(pid, term)| *term == ballot.term && Some(rank(pid)) == best)
             })
         };
         // The faults' late requests and silent connections may still depose a leader.
