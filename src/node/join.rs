@@ -437,7 +437,7 @@ impl Parts {
     }
 
     /// Starts the event loop if it has been waiting for the cluster. Returns the state machines' pool.
-    fn start_threads(&self) -> Result<Arc<Machines>, JoinError> {
+    pub(super) fn start_threads(&self) -> Result<Arc<Machines>, JoinError> {
         let mut threads = lock(&self.threads);
         let Some(pool) = threads.pool.clone() else { return Err(JoinError::ShutDown) };
         if let Some((raft_thread, driver)) = threads.waiting.take() {

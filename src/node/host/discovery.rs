@@ -50,6 +50,8 @@ pub(super) async fn run(host: Arc<Host>) {
 
 async fn consider_all(host: &Arc<Host>) -> Result<(), AdminError> {
     let names = admin::group_names(&host.node.requester).await?;
+    // A node that was opened before its cluster existed is not ready until its event loop runs. A join reports a failure.
+    drop(host.node.start_threads());
     stream::iter(names).for_each_concurrent(GROUPS_AT_ONCE, |name| consider(host, name)).await;
     host.node.monitor.end_listing();
     Ok(())

@@ -77,8 +77,10 @@ async fn a_node_hosts_a_restored_group_with_its_priorities_and_one_that_nobody_h
     let cluster = Cluster::empty().await;
     // The node opens before its cluster exists.
     let (_node, hosted) = host(&cluster, 1).await?;
+    let (idle, _) = host(&cluster, 3).await?;
     let zk = &cluster.url;
     check(command(zk, "init --group a --api sums --voters 1,2 --priorities 2=0"), 0, "is created").await;
+    get_until(idle.http_address().expect("a port"), "/readyz", |response| response.status == 200).await;
     eventually("the group", async || require(hosted.names(), |names| *names == ["a"])).await;
     hosted.get("a").await?.with_timeout(TIMEOUT).propose(7).await?;
     let file = cluster.scratch.path().join("a.backup");
