@@ -5,7 +5,6 @@
 
 mod answer;
 mod auth;
-mod barrier;
 mod budget;
 mod call;
 mod caller;
@@ -21,9 +20,11 @@ mod lease;
 mod lock;
 mod maintenance;
 mod memory;
+mod owners;
 mod queue;
 mod read;
 mod replica;
+mod rounds;
 mod stats;
 mod watch;
 mod wire;

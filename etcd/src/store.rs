@@ -34,6 +34,7 @@ mod directory;
 mod draft;
 mod error;
 mod events;
+mod histories;
 mod index;
 mod keyspace;
 mod leases;
@@ -41,12 +42,16 @@ mod limits;
 mod machine;
 mod plan;
 mod published;
+mod range;
 mod reader;
+mod remainders;
 mod retention;
 mod rows;
 mod saved;
+mod selection;
 mod snapshot;
 mod state;
+mod sweep;
 mod view;
 
 use std::path::Path;
@@ -206,7 +211,12 @@ impl Store {
             self.database().begin_flush()?;
         }
         // Sweeping faster than versions are added bounds the backlog, and no commit waits for a whole compaction.
-        self.published.begin_sweep().map_or(Ok(()), |(state, horizon)| state.sweep_some(horizon, 1 + 2 * changes))
+        self.sweep(1 + 2 * changes)
+    }
+
+    /// Makes commits keep compacted rows on disk until [`Reader::end_replay`], within the bound on retained history.
+    pub fn begin_replay(&mut self) {
+        self.published.set_replaying(true);
     }
 
     /// Returns a job that makes all commits so far durable. It can run on another thread, and keeps the database open.
@@ -233,6 +243,15 @@ impl Store {
     pub fn restore(&mut self) -> Result<Restore<'_>, Fault> {
         let database = self.directory.create_next()?;
         Ok(Restore { store: self, database, chunks: ChunkReader::default(), loader: Loader::default() })
+    }
+
+    fn sweep(&self, count: usize) -> Result<(), Fault> {
+        let Some((state, horizon)) = self.published.begin_sweep() else { return Ok(()) };
+        let Some(mut sweeper) = state.idle_sweeper() else { return Ok(()) };
+        if !self.published.is_replaying() {
+            return sweeper.sweep(&state, horizon, count);
+        }
+        sweeper.sweep_in_replay(&state, horizon, count, retention::bytes_max(self.machine.keys.state_bytes_max))
     }
 
     fn database(&self) -> &Database {

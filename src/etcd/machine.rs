@@ -17,7 +17,9 @@ impl EtcdMachine {
         Store::open(dir, state_bytes_max).map(Self).map_err(failed)
     }
 
-    pub(super) fn reader(&self) -> Reader {
+    /// Returns the reader for a server, whose first barrier ends the replay that begins here.
+    pub(super) fn reader_for_server(&mut self) -> Reader {
+        self.0.begin_replay();
         self.0.reader()
     }
 }

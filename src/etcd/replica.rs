@@ -63,9 +63,9 @@ impl Etcd {
         }
         let (sender, opened) = mpsc::channel();
         let open = move |context: &JoinContext| {
-            let machine = EtcdMachine::open(context.dir(), context.initial_state_limit())?;
+            let mut machine = EtcdMachine::open(context.dir(), context.initial_state_limit())?;
             // Fails only if the join was cancelled.
-            let _ = sender.send((machine.reader(), context.uuid()));
+            let _ = sender.send((machine.reader_for_server(), context.uuid()));
             Ok(machine)
         };
         let group = node.join_api(name, API, open).await?;

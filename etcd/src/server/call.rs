@@ -198,11 +198,7 @@ impl Call {
             let Reply { message, memory } = before(deadline, handler(caller, request)).await?.into_reply(small);
             let size = prost::Message::encoded_len(&message);
             let lane = if memory.lane.is_some() { Lane::LargeRead } else { Lane::OrdinaryRead };
-            let encode = move || {
-                let encoded = wire.encode(&message, size);
-                drop(message);
-                memory.fill(encoded)
-            };
+            let encode = move || wire.encode(Reply { message, memory }, size);
             Ok(wire.success(match size {
                 ..=INLINE_ENCODING_BYTES_MAX => encode(),
                 // The call may have had its effect, so the error must leave that open.

@@ -8,6 +8,7 @@ use tonic::{Code, Status};
 
 use super::caller::{Caller, Effort};
 use super::memory::{Purpose, Reply, Reservation};
+use super::owners::{self, Search};
 use super::queue::{self, Queue};
 use super::replica::revision_of;
 use super::wire::{Messages, Replies};
@@ -58,7 +59,8 @@ pub(super) fn observe(caller: Caller, request: LeaderRequest) -> Replies<LeaderR
         Ok(queue) => queue,
         Err(refusal) => return Box::pin(stream::iter([Err(refusal)])),
     };
-    let observer = Observer { caller, queue, leader: None, memory: None, changes: None, events: VecDeque::new() };
+    let observer =
+        Observer { caller, queue, leader: None, memory: None, search: None, changes: None, events: VecDeque::new() };
     Box::pin(stream::try_unfold(observer, |mut observer| async move {
         observer.next().await.map(|response| Some((response, observer)))
     }))
@@ -84,6 +86,8 @@ struct Observer {
     leader: Option<KeyValue>,
     /// That of the last read, which covers the value until its response has memory of its own.
     memory: Option<Reservation>,
+    /// The last one, which slower observers can still share.
+    search: Option<Search>,
     /// `None` at first, and after a compaction has overtaken the watch.
     changes: Option<Messages<WatchResponse>>,
     events: VecDeque<Event>,
@@ -123,12 +127,8 @@ impl Observer {
             if kind == EventType::Put && self.leader.is_some() {
                 return Ok((Some(changed), revision));
             }
-            let then = RangeRequest { revision, serializable: true, ..self.queue.owner() };
-            match kv::range(self.caller.clone(), then).await {
-                Ok(Reply { mut message, memory }) => {
-                    self.memory = Some(memory);
-                    return Ok((message.kvs.pop(), revision));
-                }
+            match self.leader_at(revision).await {
+                Ok(leader) => return Ok((leader, revision)),
                 Err(compacted) if compacted.code() == Code::OutOfRange => break,
                 Err(status) => return Err(status),
             }
@@ -139,5 +139,14 @@ impl Observer {
         self.events.clear();
         self.changes = Some(queue::follow(&self.caller, vec![self.queue.changes(revision + 1)]));
         Ok((response.kvs.pop(), revision))
+    }
+
+    async fn leader_at(&mut self, revision: i64) -> Result<Option<KeyValue>, Status> {
+        let search = self.search.insert(owners::search(&self.caller.replica, &self.queue, revision)).clone();
+        let Some(key) = search.await? else { return Ok(None) };
+        let read = RangeRequest { key, revision, serializable: true, ..RangeRequest::default() };
+        let Reply { mut message, memory } = kv::range(self.caller.clone(), read).await?;
+        self.memory = Some(memory);
+        Ok(message.kvs.pop())
     }
 }

@@ -131,6 +131,9 @@ async fn poll(backend: Arc<dyn Backend>, reader: Reader, state: watch::Sender<St
     while backend.barrier().await.is_err() && !backend.status().has_diverged {
         sleep(POLL_INTERVAL).await;
     }
+    let replayed = reader.clone();
+    // A store that fails in this stops its replica.
+    tokio::task::spawn_blocking(move || replayed.end_replay());
     let is_usable = || reader.alarms().is_ok_and(|all| all.alarms.iter().all(|one| one.alarm() != AlarmType::Corrupt));
     let mut leader_seen = Instant::now();
     loop {

@@ -1,5 +1,7 @@
 //! The Lease service. Renewals go through the log, so they survive failovers.
 
+use std::sync::Arc;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use ring::rand::SystemRandom;
 use tonic::Status;
@@ -13,10 +15,12 @@ use crate::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::store::{Answer, Command, LeaseRenewRequest};
+use crate::store::{Answer, Command, LeaseRenewRequest, LeaseRenewResponse};
 
 /// The renewals of one stream that share a command.
 const RENEWAL_BATCH_MAX: usize = 256;
+/// A stream with more renewals at hand proposes them itself, so that they wait in their own connection's queue.
+const SHARED_BATCH_MAX: usize = 8;
 
 pub(super) async fn grant(caller: Caller, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     // The store would derive the ID from the log index, which other groups have too.
@@ -52,13 +56,25 @@ pub(super) fn keep_alive(caller: Caller, requests: Messages<LeaseKeepAliveReques
 }
 
 async fn renew(caller: Caller, requests: Vec<LeaseKeepAliveRequest>) -> Result<Vec<LeaseKeepAliveResponse>, Status> {
-    let ids = requests.iter().map(|request| request.id).collect();
-    let Answer::LeaseRenew(renewed) = caller.propose(Command::LeaseRenew(LeaseRenewRequest { ids })).await? else {
-        return Err(errors::mismatched_answer());
+    caller.check_write()?;
+    let replica = caller.replica.clone();
+    let ids = requests.iter().map(|request| request.id);
+    let (first, renewed) = if requests.len() > SHARED_BATCH_MAX {
+        (0, propose_renewals(caller, ids.collect()).await)
+    } else {
+        replica.renewals.join(ids, |ids| propose_renewals(caller, ids)).await.ok_or_else(errors::stopped)?
     };
-    let header = caller.replica.complete(renewed.header);
-    let respond = |(LeaseKeepAliveRequest { id }, ttl)| LeaseKeepAliveResponse { header: header.clone(), id, ttl };
-    Ok(requests.into_iter().zip(renewed.ttls).map(respond).collect())
+    let renewed = renewed?;
+    let header = replica.complete(renewed.header.clone());
+    let respond = |(LeaseKeepAliveRequest { id }, &ttl)| LeaseKeepAliveResponse { header: header.clone(), id, ttl };
+    Ok(requests.into_iter().zip(renewed.ttls.iter().skip(first)).map(respond).collect())
+}
+
+async fn propose_renewals(caller: Caller, ids: Vec<i64>) -> Result<Arc<LeaseRenewResponse>, Status> {
+    match caller.propose(Command::LeaseRenew(LeaseRenewRequest { ids })).await? {
+        Answer::LeaseRenew(renewed) => Ok(Arc::new(renewed)),
+        _ => Err(errors::mismatched_answer()),
+    }
 }
 
 pub(super) async fn time_to_live(

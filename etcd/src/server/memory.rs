@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
-pub(super) use self::account::{Account, Pieces, Reservation};
+pub(super) use self::account::{Account, BLOCK_BYTES, Pieces, Reservation};
 use self::pool::Pool;
 
 /// What a call reserves if its response has no keys.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::barrier::Barriers;
 use super::budget::Budget;
 use super::caller::Access;
 use super::config::ServerConfig;
@@ -18,10 +18,12 @@ use super::health::Health;
 use super::hub::Watches;
 use super::lane::{Gate, LANE_WIDTHS, Lane, LargeThreads};
 use super::memory::ResponseMemory;
+use super::owners::Owners;
+use super::rounds::Rounds;
 use super::stats::Counters;
 use crate::proto::ResponseHeader;
 use crate::store::admission::{self, DELETIONS_MAX};
-use crate::store::{Command, Reader};
+use crate::store::{Command, LeaseRenewResponse, Reader};
 use crate::{Backend, BackendError};
 
 /// How long a call that also works without a leader waits for a barrier.
@@ -46,7 +48,10 @@ pub(super) struct Replica {
     readers: Budgets,
     pub(super) response_memory: ResponseMemory,
     pub(super) threads: LargeThreads,
-    barriers: Arc<Barriers>,
+    /// Its items are the IDs of leases.
+    pub(super) renewals: Arc<Rounds<i64, Result<Arc<LeaseRenewResponse>, Status>>>,
+    pub(super) owners: Owners,
+    barriers: Arc<Rounds<(), Result<(), BackendError>>>,
     lanes: [Gate; LANE_WIDTHS.len()],
 }
 
@@ -80,7 +85,9 @@ impl Replica {
             watches: Watches::start(reader.clone(), &config, counters.clone()),
             writers: Budgets::new(&config),
             readers: Budgets::new(&config),
-            barriers: Barriers::new(backend.clone()),
+            renewals: Rounds::new(),
+            owners: Owners::default(),
+            barriers: Rounds::new(),
             threads: LargeThreads::new(),
             lanes: LANE_WIDTHS.map(Gate::new),
             response_memory: ResponseMemory::start(config.response_memory_bytes_max),
@@ -154,7 +161,9 @@ impl Replica {
     /// Returns once the store has every write that was acknowledged before the call.
     pub(super) async fn barrier(&self) -> Result<(), Status> {
         self.recover().await?;
-        self.await_backend(self.barriers.pass()).await
+        let backend = self.backend.clone();
+        let round = self.barriers.join([], |_| async move { backend.barrier().await });
+        self.await_backend(round.map(|ended| ended.map_or(Err(BackendError::Stopped), |(_, outcome)| outcome))).await
     }
 
     /// Returns once the store is at least as new as anything that this node has shown before.

@@ -6,6 +6,7 @@
 mod gateway;
 mod grpc;
 
+use std::any::Any;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -21,7 +22,8 @@ use tonic::Status;
 use super::budget::{Budget, Charge};
 use super::config::REQUEST_BYTES_MAX;
 use super::errors;
-use super::memory::{Account, Pieces, Purpose, Reply};
+use super::memory::{Account, BLOCK_BYTES, Pieces, Purpose, Reply};
+use crate::proto::RangeResponse;
 use crate::proto::json::Json;
 
 /// Requests up to this size are not charged, so that large writes cannot crowd out reads and lease renewals.
@@ -63,11 +65,17 @@ impl Wire {
     }
 
     /// Encodes the response of a unary call. `size` is its size in protobuf.
-    pub(super) fn encode(self, message: &impl Message, size: usize) -> Vec<u8> {
-        match self {
-            Self::Grpc => grpc::encode(message, size),
-            Self::Json => gateway::encode(message, self.encoded_bytes(size)),
-        }
+    pub(super) fn encode(self, Reply { mut message, memory }: Reply<impl Message>, size: usize) -> Pieces {
+        let list = (&mut message as &mut dyn Any).downcast_mut::<RangeResponse>();
+        let encoded = match (self, list) {
+            (Self::Grpc, Some(list)) if size > BLOCK_BYTES => {
+                return memory.fill_blocks(grpc::encode_list(std::mem::take(list), size));
+            }
+            (Self::Grpc, _) => grpc::encode(&message, size),
+            (Self::Json, _) => gateway::encode(&message, self.encoded_bytes(size)),
+        };
+        drop(message);
+        memory.fill(encoded)
     }
 
     pub(super) fn success(self, encoded: Pieces) -> Response {

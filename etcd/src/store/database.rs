@@ -9,16 +9,18 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBPinnableSlice, ErrorKind, LogLevel, properties};
-use rocksdb::{DB, FlushOptions, Options, ReadOptions, WriteBatch, WriteOptions};
+use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, FlushOptions, Options, ReadOptions, WriteBatch, WriteOptions};
 
 use super::error::Fault;
 
 const WRITE_BUFFER_BYTES: usize = 32 << 20;
-const BLOCK_CACHE_BYTES: usize = 64 << 20;
+pub(super) const BLOCK_CACHE_BYTES: usize = 64 << 20;
 /// Files that wait for a compaction before writes stall.
 const LEVEL_0_FILES_MAX: i32 = 36;
 /// Stepping over this many rows costs less than a seek.
 const STEPS_BEFORE_SEEK: usize = 4;
+/// RocksDB looks up this many rows together, and holds their blocks meanwhile.
+const LOOKUPS_MAX: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 /// A write that stalls for this long after a background error is waiting for room on a full disk.
 const STALL_MAX: Duration = Duration::from_secs(2);
@@ -30,6 +32,14 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(2);
 pub(super) enum Caching {
     Fill,
     Bypass,
+}
+
+impl Caching {
+    fn options(self) -> ReadOptions {
+        let mut options = ReadOptions::default();
+        options.fill_cache(self == Self::Fill);
+        options
+    }
 }
 
 /// An open database. After its first fault, every call returns that fault.
@@ -61,7 +71,8 @@ impl Database {
         let mut options = options();
         options.create_if_missing(create);
         options.set_error_if_exists(create);
-        let rocks = DB::open(&options, &files.path).map_err(|error| match classify(&error) {
+        let family = [(DEFAULT_COLUMN_FAMILY_NAME, options.clone())];
+        let rocks = DB::open_cf_with_opts(&options, &files.path, family).map_err(|error| match classify(&error) {
             Fault::Disk(text) if !create && (text.contains("No such file") || text.contains("does not exist")) => {
                 Fault::Corrupt(text)
             }
@@ -104,9 +115,8 @@ impl Database {
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, E>,
     ) -> Result<(), E> {
         self.check()?;
-        let mut options = ReadOptions::default();
+        let mut options = caching.options();
         options.set_iterate_upper_bound(end);
-        options.fill_cache(caching == Caching::Fill);
         let mut rows = self.rocks.raw_iterator_opt(options);
         rows.seek(start);
         while let Some((key, value)) = rows.item() {
@@ -118,16 +128,15 @@ impl Database {
         Ok(rows.status().map_err(|error| self.fail(classify(&error)))?)
     }
 
-    /// Visits the rows with these ascending keys, which must exist. It bypasses the cache.
+    /// Visits the rows with these ascending keys, which must exist. It suits rows that lie close together.
     pub(super) fn get_ascending<E: From<Fault>>(
         &self,
         keys: impl Iterator<Item = impl AsRef<[u8]>>,
+        caching: Caching,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.check()?;
-        let mut options = ReadOptions::default();
-        options.fill_cache(false);
-        let mut rows = self.rocks.raw_iterator_opt(options);
+        let mut rows = self.rocks.raw_iterator_opt(caching.options());
         for key in keys {
             let key = key.as_ref();
             for _ in 0..STEPS_BEFORE_SEEK {
@@ -141,9 +150,35 @@ impl Database {
             }
             rows.status().map_err(|error| self.fail(classify(&error)))?;
             let row = rows.item().filter(|(found, _)| *found == key);
-            visit(key, row.ok_or_else(|| self.fail(Fault::corrupt("a history row is missing")))?.1)?;
+            visit(key, row.ok_or_else(|| self.missing_row())?.1)?;
         }
         Ok(())
+    }
+
+    /// Like [`get_ascending`](Self::get_ascending), for rows that lie far apart.
+    pub(super) fn get_scattered<E: From<Fault>>(
+        &self,
+        mut keys: impl Iterator<Item = impl AsRef<[u8]>>,
+        caching: Caching,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.check()?;
+        let family = self.rocks.cf_handle(DEFAULT_COLUMN_FAMILY_NAME).expect("it was opened by name");
+        let options = caching.options();
+        loop {
+            let batch = Vec::from_iter(keys.by_ref().take(LOOKUPS_MAX));
+            if batch.is_empty() {
+                return Ok(());
+            }
+            for (key, row) in batch.iter().zip(self.rocks.batched_multi_get_cf_opt(family, &batch, true, &options)) {
+                let row = row.map_err(|error| self.fail(classify(&error)))?;
+                visit(key.as_ref(), &row.ok_or_else(|| self.missing_row())?)?;
+            }
+        }
+    }
+
+    fn missing_row(&self) -> Fault {
+        self.fail(Fault::corrupt("a history row is missing"))
     }
 
     /// Writes a batch atomically. RocksDB consumes a batch that it rejects, so `fill` may be called again.

@@ -105,14 +105,16 @@ impl<'a> Draft<'a> {
     ) -> Result<DeleteRangeResponse, Failure> {
         let view = self.view();
         let mut keys = Vec::new();
-        let mut prev_kvs = Vec::new();
+        let mut previous = Vec::new();
         view.scan((&request.key, &request.range_end), budget, |key, version, budget| {
             if request.prev_kv {
-                prev_kvs.push(view.key_value(key.clone(), &version, budget)?);
+                budget.add_key_value(&key, &version)?;
+                previous.push((key.clone(), version));
             }
             keys.push(key);
             Ok(())
         })?;
+        let prev_kvs = view.key_values(previous)?;
         keys.iter().for_each(|key| self.delete(key));
         Ok(DeleteRangeResponse { header: header(self.revision()), deleted: keys.len() as i64, prev_kvs })
     }
@@ -184,6 +186,12 @@ impl<'a> Draft<'a> {
     }
 
     fn view(&self) -> View<'_> {
-        View { state: self.state, revision: self.revision(), compacted: self.meta.compacted, pending: self.pending }
+        View {
+            state: self.state,
+            revision: self.revision(),
+            compacted: self.meta.compacted,
+            pending: self.pending,
+            is_reader: false,
+        }
     }
 }

@@ -9,6 +9,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::histories::{Histories, Slot};
 use super::rows::{Position, Version};
 
 /// The newest deletions are not buried, for reads that began just before them.
@@ -24,11 +25,12 @@ pub(super) struct Change {
     pub(super) previous: Option<Version>,
     /// Empty while the index is loaded.
     pub(super) value: Bytes,
+    slot: Slot,
 }
 
 /// A version that compaction can discard: a superseded put, or a deletion.
 struct Retired {
-    key: Bytes,
+    slot: Slot,
     position: Position,
     /// The lowest compacted revision at which it is obsolete.
     obsolete_at: i64,
@@ -38,10 +40,11 @@ struct Retired {
 
 #[derive(Default)]
 pub(super) struct Index {
-    /// Each key has at least one version, oldest first.
-    keys: BTreeMap<Bytes, VecDeque<Version>>,
+    histories: Histories,
+    /// The order of the keys. Only ranges, new keys and deletions descend these trees.
+    keys: BTreeMap<Bytes, Slot>,
     /// Deleted keys that have left `keys`, so that only ranges of older revisions step over them.
-    buried: BTreeMap<Bytes, VecDeque<Version>>,
+    buried: BTreeMap<Bytes, Slot>,
     /// No buried key exists from this revision on.
     buried_at: i64,
     /// The deletions that [`Self::bury`] has yet to handle, oldest first.
@@ -58,12 +61,8 @@ pub(super) struct Index {
 impl Index {
     /// Returns the key as of `revision`, if it existed.
     pub(super) fn get(&self, key: &[u8], revision: i64) -> Option<(&Bytes, Version)> {
-        let (key, versions) = self.find(key)?;
-        Some((key, as_of(versions, revision)?))
-    }
-
-    fn find(&self, key: &[u8]) -> Option<(&Bytes, &VecDeque<Version>)> {
-        self.keys.get_key_value(key).or_else(|| self.buried.get_key_value(key))
+        let history = self.histories.find(key)?;
+        Some((&history.key, history.as_of(revision)?))
     }
 
     /// Lists the keys in a range, each with its version as of `revision` if it existed. The range must not be reversed.
@@ -77,13 +76,18 @@ impl Index {
         let mut buried = buried.unwrap_or_default().peekable();
         std::iter::from_fn(move || {
             let earlier = buried.next_if(|(key, _)| keys.peek().is_none_or(|(other, _)| key < other));
-            earlier.or_else(|| keys.next()).map(|(key, versions)| (key, as_of(versions, revision)))
+            earlier.or_else(|| keys.next()).map(|(key, slot)| (key, self.histories.get(*slot).as_of(revision)))
         })
     }
 
     /// An upper bound on the number of keys that exist at any readable revision.
     pub(super) fn key_count(&self) -> usize {
-        self.keys.len() + self.buried.len()
+        self.histories.len()
+    }
+
+    /// About the number of versions.
+    pub(super) fn version_count(&self) -> usize {
+        self.keys.len() + self.retired.len()
     }
 
     /// How many deletions are due for [`Self::bury`].
@@ -94,7 +98,7 @@ impl Index {
     /// Moves up to `count` deleted keys out of the way of ranges. It changes no result.
     pub(super) fn bury(&mut self, count: usize) {
         for (key, revision) in self.unburied.drain(..count.min(self.to_bury())) {
-            let newest = self.keys.get(&key).and_then(VecDeque::back);
+            let newest = self.histories.find(&key).map(|history| history.newest);
             if newest.is_some_and(|newest| newest.is_deletion() && newest.revision == revision) {
                 self.buried.extend(self.keys.remove_entry(&key));
                 self.buried_at = revision;
@@ -105,45 +109,47 @@ impl Index {
 
     /// Adds the newest version of a key. It must then be passed to [`seal`](Self::seal) or [`undo`](Self::undo).
     pub(super) fn push(&mut self, key: &[u8], version: Version, value: Bytes) -> Change {
-        let mut from_key = self.keys.range_mut::<[u8], _>((Bound::Included(key), Bound::Unbounded));
-        if let Some((key, versions)) = from_key.next().filter(|(found, _)| *found == key) {
-            let previous = versions.back().copied().filter(|previous| !previous.is_deletion());
-            if versions.len() == 1 {
-                // Most keys never have a third version, and the default growth would make room for four.
-                versions.reserve_exact(1);
-            }
-            versions.push_back(version);
-            return Change { key: key.clone(), version, previous, value };
+        let change = self.push_unordered(key, version, value);
+        if change.previous.is_none() {
+            self.buried.remove(key);
+            self.keys.insert(change.key.clone(), change.slot);
         }
-        // Copied, because a slice of a command would pin the whole log buffer.
-        let new = || (Bytes::copy_from_slice(key), VecDeque::with_capacity(1));
-        let (key, mut versions) = self.buried.remove_entry(key).unwrap_or_else(new);
-        versions.push_back(version);
-        self.keys.insert(key.clone(), versions);
-        Change { key, version, previous: None, value }
+        change
+    }
+
+    /// Like [`push`](Self::push), but ranges lack the key until [`order`](Self::order) is called.
+    pub(super) fn push_unordered(&mut self, key: &[u8], version: Version, value: Bytes) -> Change {
+        let (slot, last) = self.histories.push(key, version);
+        let previous = last.filter(|last| !last.is_deletion());
+        Change { key: self.histories.get(slot).key.clone(), version, previous, value, slot }
+    }
+
+    /// Orders all keys of a new index. One sort costs less than an insertion of each key.
+    pub(super) fn order(&mut self) {
+        self.keys = self.histories.iter().map(|(slot, history)| (history.key.clone(), slot)).collect();
     }
 
     /// Removes the changes of an unsealed revision.
     pub(super) fn undo(&mut self, changes: &[Change]) {
         for change in changes.iter().rev() {
-            self.remove(&change.key, change.version.position());
+            self.remove(change.slot, change.version.position());
         }
     }
 
     /// Accounts for all changes of one revision.
     pub(super) fn seal(&mut self, changes: &[Change]) {
-        for Change { key, version, previous, .. } in changes {
+        for change @ Change { key, version, previous, .. } in changes {
             if !version.is_deletion() {
                 self.live_bytes += version.size(key);
             }
             if let Some(previous) = previous {
                 self.live_bytes -= previous.size(key);
-                self.retire(key, previous, version.revision);
+                self.retire(change, previous, version.revision);
             }
         }
         // A watch that starts at the compacted revision must still see that revision's deletions.
-        for Change { key, version, .. } in changes.iter().filter(|change| change.version.is_deletion()) {
-            self.retire(key, version, version.revision + 1);
+        for change @ Change { key, version, .. } in changes.iter().filter(|change| change.version.is_deletion()) {
+            self.retire(change, version, version.revision + 1);
             self.unburied.push_back((key.clone(), version.revision));
         }
     }
@@ -157,10 +163,15 @@ impl Index {
     pub(super) fn history_bytes(&self, compacted: i64) -> u64 {
         // The usual case, once the sweep has caught up, needs no search.
         if !self.has_obsolete(compacted) {
-            return self.retired_bytes - self.swept_bytes;
+            return self.unswept_bytes();
         }
         let obsolete = self.retired.partition_point(|retired| retired.obsolete_at <= compacted);
         self.retired_bytes - self.retired[obsolete - 1].total_bytes
+    }
+
+    /// The size of the other versions, whether obsolete or not.
+    pub(super) fn unswept_bytes(&self) -> u64 {
+        self.retired_bytes - self.swept_bytes
     }
 
     /// The lowest compacted revision that leaves at most `bytes` of history. There must be more than that now.
@@ -176,11 +187,10 @@ impl Index {
 
     /// Whether the version of `key` at `position` is obsolete at `compacted`, or has been swept.
     pub(super) fn is_obsolete(&self, key: &[u8], position: Position, compacted: i64) -> bool {
-        let Some((_, versions)) = self.find(key) else { return true };
-        match versions.binary_search_by_key(&position, Version::position) {
-            Ok(at) if versions[at].is_deletion() => position.revision < compacted,
-            Ok(at) => versions.get(at + 1).is_some_and(|next| next.revision <= compacted),
-            Err(_) => true,
+        match self.histories.find(key).and_then(|history| history.at(position)) {
+            Some((version, _)) if version.is_deletion() => position.revision < compacted,
+            Some((_, next)) => next.is_some_and(|next| next.revision <= compacted),
+            None => true,
         }
     }
 
@@ -192,40 +202,28 @@ impl Index {
     pub(super) fn sweep(&mut self, compacted: i64, count: usize) -> Vec<Position> {
         let mut swept = Vec::new();
         while swept.len() < count && self.has_obsolete(compacted) {
-            let Some(Retired { key, position, total_bytes, .. }) = self.retired.pop_front() else { break };
-            self.remove(&key, position);
+            let Some(Retired { slot, position, total_bytes, .. }) = self.retired.pop_front() else { break };
+            self.remove(slot, position);
             self.swept_bytes = total_bytes;
             swept.push(position);
         }
         swept
     }
 
-    fn retire(&mut self, key: &Bytes, version: &Version, obsolete_at: i64) {
-        self.retired_bytes += version.size(key);
-        let key = key.clone();
+    /// Retires a version of the changed key.
+    fn retire(&mut self, change: &Change, version: &Version, obsolete_at: i64) {
+        self.retired_bytes += version.size(&change.key);
         let position = version.position();
-        self.retired.push_back(Retired { key, position, obsolete_at, total_bytes: self.retired_bytes });
+        self.retired.push_back(Retired { slot: change.slot, position, obsolete_at, total_bytes: self.retired_bytes });
     }
 
-    fn remove(&mut self, key: &[u8], position: Position) {
-        let keys = if self.buried.contains_key(key) { &mut self.buried } else { &mut self.keys };
-        let versions = keys.get_mut(key).expect("a version is removed only once");
-        let at = versions.binary_search_by_key(&position, Version::position).expect("a version is removed only once");
-        versions.remove(at);
-        if versions.is_empty() {
-            keys.remove(key);
-        } else if versions.len() * 4 < versions.capacity() {
-            versions.shrink_to(versions.len() * 2);
+    fn remove(&mut self, slot: Slot, position: Position) {
+        if let Some(key) = self.histories.remove(slot, position)
+            && self.buried.remove(&key).is_none()
+        {
+            self.keys.remove(&key);
         }
     }
-}
-
-fn as_of(versions: &VecDeque<Version>, revision: i64) -> Option<Version> {
-    let version = match versions.back() {
-        Some(newest) if newest.revision <= revision => newest,
-        _ => &versions[versions.partition_point(|version| version.revision <= revision).checked_sub(1)?],
-    };
-    (!version.is_deletion()).then_some(*version)
 }
 
 #[cfg(test)]

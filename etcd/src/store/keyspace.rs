@@ -126,7 +126,7 @@ impl Keyspace {
         self.meta.revision += 1;
         self.meta.full = false;
         self.state.index_mut().seal(changes);
-        for Change { key, version, previous, value } in changes {
+        for Change { key, version, previous, value, .. } in changes {
             let previous_lease = previous.map_or(0, |previous| previous.lease);
             if previous_lease != version.lease {
                 self.state.leases_mut().move_key(key, previous_lease, version.lease);

@@ -30,6 +30,7 @@ struct Inner {
     head: Head,
     /// The number of pins at each revision.
     pins: BTreeMap<i64, usize>,
+    is_replaying: bool,
 }
 
 #[derive(Clone)]
@@ -38,7 +39,12 @@ pub(super) struct Published(Arc<Mutex<Inner>>);
 impl Published {
     pub(super) fn new(state: &Arc<State>, meta: &Meta, size_bytes: u64) -> Self {
         let head = Self::first_head(meta, size_bytes);
-        Self(Arc::new(Mutex::new(Inner { state: Some(state.clone()), head, pins: BTreeMap::new() })))
+        Self(Arc::new(Mutex::new(Inner {
+            state: Some(state.clone()),
+            head,
+            pins: BTreeMap::new(),
+            is_replaying: false,
+        })))
     }
 
     /// Shows a later commit of the same state.
@@ -58,6 +64,14 @@ impl Published {
         let mut inner = self.lock();
         inner.state = Some(state.clone());
         inner.head = Self::first_head(meta, size_bytes);
+    }
+
+    pub(super) fn is_replaying(&self) -> bool {
+        self.lock().is_replaying
+    }
+
+    pub(super) fn set_replaying(&self, is_replaying: bool) {
+        self.lock().is_replaying = is_replaying;
     }
 
     pub(super) fn close(&self) {
@@ -139,7 +153,13 @@ pub(super) struct Reading {
 
 impl Reading {
     pub(super) fn view(&self) -> View<'_> {
-        View { state: &self.state, revision: self.head.meta.revision, compacted: self.head.oldest, pending: &[] }
+        View {
+            state: &self.state,
+            revision: self.head.meta.revision,
+            compacted: self.head.oldest,
+            pending: &[],
+            is_reader: true,
+        }
     }
 
     /// Returns the error for the client. A fault also stops the replica, so that it reopens its database.

@@ -13,6 +13,7 @@ use super::events::{self, Events, Feed, Interest};
 use super::limits::ANSWER_BYTES_MAX;
 use super::plan::{Operation, Plan};
 use super::published::Published;
+use super::range;
 use super::rows::header;
 use super::snapshot::Snapshot;
 use super::view::{Budget, View};
@@ -23,6 +24,9 @@ use crate::proto::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
 /// The most that group time is assumed to have advanced since it last changed. Beyond that it has paused.
 const TIME_LAG_MAX: Duration = Duration::from_secs(1);
+
+/// Rows that are deleted in a few milliseconds.
+const DELETED_STEP: usize = 16_384;
 
 /// Reads this replica's last commit. Calls may block on the disk, but do not hold up commands.
 ///
@@ -102,7 +106,7 @@ impl Reader {
             if !request.range_end.is_empty() {
                 budget.allow_full_scan(view);
             }
-            view.range_with(request, budget, reserve)
+            range::read(view, request, budget, reserve)
         })
     }
 
@@ -152,7 +156,7 @@ impl Reader {
                 budget.page_bytes_max = bytes_max.checked_div(ranges.get());
             }
             let response = plan.run(&mut |operation| match operation {
-                Operation::Range(range) => Ok(Response::ResponseRange(view.range_with(range, budget, reserve)?)),
+                Operation::Range(request) => Ok(Response::ResponseRange(range::read(view, request, budget, reserve)?)),
                 Operation::Put(_) | Operation::Delete(_) => {
                     Err(StoreError::other(Code::InvalidArgument, "a transaction that writes must be proposed").into())
                 }
@@ -226,9 +230,24 @@ impl Reader {
     /// Deletes the compacted history that no read still needs, and returns its disk space. It may take seconds.
     pub fn defragment(&self) -> Result<(), StoreError> {
         let (state, horizon) = self.published.begin_sweep().ok_or(StoreError::Stopped)?;
-        state.sweep_all(horizon).map_err(|_| StoreError::Stopped)?;
+        state.sweeper().sweep(&state, horizon, usize::MAX).map_err(|_| StoreError::Stopped)?;
         state.database.shrink();
         Ok(())
+    }
+
+    /// Deletes the rows that were kept since [`Store::begin_replay`](super::Store::begin_replay). It may take seconds.
+    pub fn end_replay(&self) -> Result<(), StoreError> {
+        self.published.set_replaying(false);
+        self.published.read()?.state.sweeper().sort();
+        // In steps, so that a store that is dropped meanwhile closes its database soon.
+        loop {
+            let state = self.published.read()?.state;
+            let mut sweeper = state.sweeper();
+            if !sweeper.has_rows() {
+                return Ok(());
+            }
+            sweeper.delete_rows(&state, DELETED_STEP).map_err(|_| StoreError::Stopped)?;
+        }
     }
 
     /// Takes a consistent view of the whole state.

@@ -17,7 +17,7 @@ const RESOLUTION: Duration = Duration::from_secs(1);
 const VERSIONS_MAX: usize = 1_000_000;
 
 /// Bounds the history on disk. It has room for the deletion of a full store.
-fn bytes_max(state_bytes_max: u64) -> u64 {
+pub(super) fn bytes_max(state_bytes_max: u64) -> u64 {
     state_bytes_max.saturating_add(state_bytes_max / 4).clamp(64 << 20, 2 << 30)
 }
 

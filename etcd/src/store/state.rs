@@ -1,18 +1,27 @@
 //! A database with its in-memory tables, and how the tables are built from its rows.
 
-use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::ops::Bound::{self, Excluded, Unbounded};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 
-use super::database::{Caching, Database};
+use super::database::{BLOCK_CACHE_BYTES, Caching, Database};
 use super::error::Fault;
 use super::index::{Change, Index};
 use super::leases::Leases;
+use super::remainders::Remainders;
 use super::rows::{HISTORY, LEASE, LIBRARY, Lifetime, META, Meta, Position, Record, Version};
+use super::sweep::Sweeper;
 
 /// Keys or versions that are handled while the index is locked once. It bounds how long a writer or reader waits.
 pub(super) const LOCKED_STEP: usize = 256;
+
+/// Counting a key takes far less time than changing one.
+const COUNTED_STEP: usize = 8 * LOCKED_STEP;
+/// A read of more rows bypasses the cache, unless that can hold the whole state.
+const CACHED_ROWS_MAX: usize = 1024;
+/// An iterator beats lookups if it needs at least one in this many rows of the database.
+const DENSE_ROWS: usize = 4;
 
 /// What the state machine shares with readers. A restore replaces it as a whole.
 ///
@@ -22,8 +31,8 @@ pub(super) struct State {
     pub(super) database: Database,
     index: RwLock<Index>,
     leases: RwLock<Leases>,
-    /// Keeps deletions in the database in the index's order.
-    sweeping: Mutex<()>,
+    remainders: Mutex<Remainders>,
+    sweeper: Mutex<Sweeper>,
 }
 
 impl State {
@@ -54,6 +63,47 @@ impl State {
         self.leases.write().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn remainders(&self) -> MutexGuard<'_, Remainders> {
+        self.remainders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts the keys that exist at `revision`. The range must not be reversed.
+    pub(super) fn count(&self, (start, end): (Bound<&[u8]>, Bound<&[u8]>), revision: i64) -> usize {
+        let mut count = 0;
+        let mut resume = None::<Bytes>;
+        loop {
+            let index = self.index();
+            let mut keys = index.range((resume.as_deref().map_or(start, Excluded), end), revision);
+            count += keys.by_ref().take(COUNTED_STEP).filter(|(_, version)| version.is_some()).count();
+            let Some((key, version)) = keys.next() else { return count };
+            count += usize::from(version.is_some());
+            resume = Some(key.clone());
+        }
+    }
+
+    /// Visits the values of committed versions, whose positions must ascend.
+    pub(super) fn values<E: From<Fault>>(
+        &self,
+        positions: impl ExactSizeIterator<Item = Position>,
+        mut visit: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let rows = positions.len();
+        if rows == 0 {
+            return Ok(());
+        }
+        let index = self.index();
+        let is_cached = rows <= CACHED_ROWS_MAX || index.live_bytes() <= BLOCK_CACHE_BYTES as u64;
+        let is_dense = rows * DENSE_ROWS >= index.version_count();
+        drop(index);
+        let caching = if is_cached { Caching::Fill } else { Caching::Bypass };
+        let keys = positions.map(Position::row_key);
+        let visit = |row_key: &[u8], row: &[u8]| visit(Record::decode(row_key, row)?.value);
+        match is_dense {
+            true => self.database.get_ascending(keys, caching, visit),
+            false => self.database.get_scattered(keys, caching, visit),
+        }
+    }
+
     /// Reads the value of a committed version.
     pub(super) fn value(&self, version: &Version) -> Result<Bytes, Fault> {
         if version.value_bytes == 0 {
@@ -73,7 +123,7 @@ impl State {
     ) -> Result<(), E> {
         // Most older rows can be retained history, which must not add to the cost of a snapshot.
         let survivors = self.survivors(compacted);
-        self.database.get_ascending(survivors.into_iter().map(|position| position.row_key()), &mut visit)?;
+        self.database.get_ascending(survivors.into_iter().map(Position::row_key), Caching::Bypass, &mut visit)?;
         let [start, end] = [compacted.max(0), revision + 1].map(|revision| Position::first_of(revision).row_key());
         self.database.scan((&start, &end), Caching::Bypass, |row_key, row| {
             let Record { key, version, .. } = Record::decode(row_key, row)?;
@@ -112,27 +162,13 @@ impl State {
         }
     }
 
-    /// Deletes about `count` versions that are obsolete at `compacted`, unless another thread is deleting.
-    pub(super) fn sweep_some(&self, compacted: i64, count: usize) -> Result<(), Fault> {
-        self.sweeping.try_lock().map_or(Ok(()), |_turn| self.sweep(compacted, count))
+    pub(super) fn sweeper(&self) -> MutexGuard<'_, Sweeper> {
+        self.sweeper.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Deletes all versions that are obsolete at `compacted`.
-    pub(super) fn sweep_all(&self, compacted: i64) -> Result<(), Fault> {
-        let _turn = self.sweeping.lock();
-        self.sweep(compacted, usize::MAX)
-    }
-
-    /// `compacted` must have been committed, or a crash could leave a readable revision without its rows.
-    fn sweep(&self, compacted: i64, count: usize) -> Result<(), Fault> {
-        for _ in 0..count.div_ceil(LOCKED_STEP) {
-            if !self.index().has_obsolete(compacted) {
-                break;
-            }
-            let swept = self.index_mut().sweep(compacted, LOCKED_STEP);
-            self.database.write(|batch| swept.iter().for_each(|position| batch.delete(position.row_key())))?;
-        }
-        Ok(())
+    /// Returns `None` while another thread sweeps.
+    pub(super) fn idle_sweeper(&self) -> Option<MutexGuard<'_, Sweeper>> {
+        self.sweeper.try_lock().ok()
     }
 }
 
@@ -161,7 +197,7 @@ impl Loader {
                     self.index.seal(&self.unsealed);
                     self.unsealed.clear();
                 }
-                self.unsealed.push(self.index.push(key, version, Bytes::new()));
+                self.unsealed.push(self.index.push_unordered(key, version, Bytes::new()));
             }
             [LEASE, ..] => {
                 let (id, lifetime) = Lifetime::decode(row_key, row)?;
@@ -180,6 +216,7 @@ impl Loader {
             return Err(Fault::corrupt("the history is ahead of the revision"));
         }
         self.index.seal(&self.unsealed);
+        self.index.order();
         self.index.bury(usize::MAX);
         for (key, version) in self.index.range((Unbounded, Unbounded), meta.revision) {
             let Some(Version { lease, .. }) = version.filter(|version| version.lease != 0) else { continue };
@@ -188,6 +225,6 @@ impl Loader {
         }
         let index = RwLock::new(self.index);
         let leases = RwLock::new(self.leases);
-        Ok((State { database, index, leases, sweeping: Mutex::new(()) }, meta))
+        Ok((State { database, index, leases, remainders: Mutex::default(), sweeper: Mutex::default() }, meta))
     }
 }

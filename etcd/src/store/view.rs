@@ -1,7 +1,8 @@
 //! Reads of keys at a revision, for readers and for transactions that write.
 
 use std::cmp::Ordering;
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use tonic::Code;
@@ -10,10 +11,10 @@ use super::allowance::{Fit, Reserve};
 use super::error::{Failure, Fault, StoreError};
 use super::index::Change;
 use super::limits::WORK_MAX;
-use super::rows::{Version, header};
+use super::range;
+use super::rows::{Position, Version};
 use super::state::{LOCKED_STEP, State};
 use crate::proto::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::range_request::{SortOrder, SortTarget};
 use crate::proto::{Compare, KeyValue, RangeRequest, RangeResponse};
 
 /// An upper bound on the encoded size of a [`KeyValue`] without its key and value.
@@ -56,7 +57,28 @@ impl Budget {
         Ok(())
     }
 
-    fn add_work(&mut self, work: usize) -> Result<(), StoreError> {
+    /// Adds to the answer, and returns whether there is memory for all of that.
+    pub(super) fn reserve(&mut self, bytes: usize, reserve: Reserve<'_>) -> Result<bool, StoreError> {
+        self.add_to_answer(bytes)?;
+        self.is_denied = self.is_denied || !reserve(self.answer_bytes);
+        Ok(!self.is_denied)
+    }
+
+    /// Adds a version with its key and value to the answer.
+    pub(super) fn add_key_value(&mut self, key: &[u8], version: &Version) -> Result<(), StoreError> {
+        self.add_to_answer(FRAMING_BYTES + key.len() + version.value_bytes as usize)
+    }
+
+    /// Adds the work of reading a value that is not for the answer.
+    pub(super) fn add_read(&mut self, version: &Version) -> Result<(), StoreError> {
+        self.add_work(version.value_bytes as usize / 64)
+    }
+
+    pub(super) fn answer_bytes_max(&self) -> usize {
+        self.answer_bytes_max
+    }
+
+    pub(super) fn add_work(&mut self, work: usize) -> Result<(), StoreError> {
         self.work += work;
         if self.work > self.work_max {
             let limit = self.work_max;
@@ -66,7 +88,7 @@ impl Budget {
         Ok(())
     }
 
-    fn too_large(&self) -> StoreError {
+    pub(super) fn too_large(&self) -> StoreError {
         StoreError::ResponseTooLarge { bytes_max: self.answer_bytes_max }
     }
 }
@@ -79,6 +101,8 @@ pub(super) struct View<'a> {
     pub(super) compacted: i64,
     /// The changes that the database does not have yet, oldest first.
     pub(super) pending: &'a [Change],
+    /// Whether it is of a commit, and decides no command.
+    pub(super) is_reader: bool,
 }
 
 impl View<'_> {
@@ -87,21 +111,57 @@ impl View<'_> {
     }
 
     pub(super) fn value(&self, version: &Version, budget: &mut Budget) -> Result<Bytes, Failure> {
-        budget.add_work(version.value_bytes as usize / 64)?;
+        budget.add_read(version)?;
         Ok(self.unmetered_value(version)?)
     }
 
     /// Reads a version for the answer.
     pub(super) fn key_value(&self, key: Bytes, version: &Version, budget: &mut Budget) -> Result<KeyValue, Failure> {
-        budget.add_to_answer(FRAMING_BYTES + key.len() + version.value_bytes as usize)?;
+        budget.add_key_value(&key, version)?;
         Ok(version.key_value(key, self.unmetered_value(version)?))
     }
 
-    fn unmetered_value(&self, version: &Version) -> Result<Bytes, Fault> {
-        match self.pending.binary_search_by_key(&version.position(), |change| change.version.position()) {
-            Ok(at) => Ok(self.pending[at].value.clone()),
-            Err(_) => self.state.value(version),
+    /// Reads versions that the budget has counted already.
+    pub(super) fn key_values(&self, found: Vec<(Bytes, Version)>) -> Result<Vec<KeyValue>, Fault> {
+        if let [(key, version)] = &found[..] {
+            return Ok(vec![version.key_value(key.clone(), self.unmetered_value(version)?)]);
         }
+        // Allocated in the order in which they are encoded and freed, so that the encoding can reuse their memory.
+        let mut values =
+            Vec::from_iter(found.iter().map(|(_, version)| Vec::with_capacity(version.value_bytes as usize)));
+        self.visit_values(found.iter().map(|(_, version)| version.position()).collect(), |at, value| {
+            values[at].extend_from_slice(value);
+            Ok::<_, Fault>(())
+        })?;
+        Ok(found.into_iter().zip(values).map(|((key, version), value)| version.key_value(key, value.into())).collect())
+    }
+
+    /// Visits the value of each version with its place in `positions`, in the order that is cheapest to read.
+    pub(super) fn visit_values<E: From<Fault>>(
+        &self,
+        positions: Vec<Position>,
+        mut visit: impl FnMut(usize, &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut stored = Vec::with_capacity(positions.len());
+        for (at, position) in positions.into_iter().enumerate() {
+            match self.pending_value(position) {
+                Some(value) => visit(at, value)?,
+                None => stored.push((position, at)),
+            }
+        }
+        stored.sort_unstable();
+        let mut places = stored.iter().map(|(_, at)| *at);
+        let rows = stored.iter().map(|(position, _)| *position);
+        self.state.values(rows, |value| visit(places.next().expect("each row has a place"), value))
+    }
+
+    fn unmetered_value(&self, version: &Version) -> Result<Bytes, Fault> {
+        self.pending_value(version.position()).map_or_else(|| self.state.value(version), |value| Ok(value.clone()))
+    }
+
+    fn pending_value(&self, position: Position) -> Option<&Bytes> {
+        let at = self.pending.binary_search_by_key(&position, |change| change.version.position()).ok()?;
+        Some(&self.pending[at].value)
     }
 
     /// Checks that a revision is readable.
@@ -118,19 +178,29 @@ impl View<'_> {
     /// Visits the keys of one of etcd's ranges in ascending order. The index is not locked during a visit.
     pub(super) fn scan(
         &self,
-        (key, range_end): (&[u8], &[u8]),
+        range: (&[u8], &[u8]),
         budget: &mut Budget,
         mut visit: impl FnMut(Bytes, Version, &mut Budget) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let end = match range_end {
-            [] => {
-                let found = self.state.index().get(key, self.revision).map(|(key, version)| (key.clone(), version));
-                return found.map_or(Ok(()), |(key, version)| visit(key, version, budget));
-            }
-            [0] => Unbounded,
-            end if end <= key => return Ok(()),
-            end => Excluded(end),
-        };
+        self.scan_until(range, budget, |key, version, budget| visit(key, version, budget).map(ControlFlow::Continue))
+            .map(drop)
+    }
+
+    /// Like [`scan`](Self::scan), until a visit breaks with its key. Returns that key if others can follow it.
+    pub(super) fn scan_until(
+        &self,
+        (key, range_end): (&[u8], &[u8]),
+        budget: &mut Budget,
+        mut visit: impl FnMut(Bytes, Version, &mut Budget) -> Result<ControlFlow<Bytes>, Failure>,
+    ) -> Result<Option<Bytes>, Failure> {
+        if range_end.is_empty() {
+            let found = self.state.index().get(key, self.revision).map(|(key, version)| (key.clone(), version));
+            return found.map_or(Ok(None), |(key, version)| visit(key, version, budget).map(|_| None));
+        }
+        let end = end_bound(range_end);
+        if matches!(end, Excluded(end) if end <= key) {
+            return Ok(None);
+        }
         let mut step = Vec::new();
         let mut resume = None::<Bytes>;
         loop {
@@ -141,64 +211,21 @@ impl View<'_> {
             drop(index);
             resume = step.get(LOCKED_STEP - 1).map(|(key, _)| key.clone());
             for (key, version) in step.drain(..) {
-                if let Some(version) = version {
-                    budget.add_work(1)?;
-                    visit(key, version, budget)?;
+                let Some(version) = version else { continue };
+                budget.add_work(1)?;
+                if let ControlFlow::Break(key) = visit(key, version, budget)? {
+                    return Ok(Some(key));
                 }
             }
             if resume.is_none() {
-                return Ok(());
+                return Ok(None);
             }
         }
     }
 
+    /// Answers a range of a command.
     pub(super) fn range(&self, request: &RangeRequest, budget: &mut Budget) -> Result<RangeResponse, Failure> {
-        self.range_with(request, budget, &mut |_| true)
-    }
-
-    /// Its response must pass [`Budget::fit`].
-    pub(super) fn range_with(
-        &self,
-        request: &RangeRequest,
-        budget: &mut Budget,
-        reserve: Reserve<'_>,
-    ) -> Result<RangeResponse, Failure> {
-        let revision = if request.revision > 0 { request.revision } else { self.revision };
-        self.check_revision(revision)?;
-        let mut selection = Selection::new(request);
-        let mut count = 0;
-        let page_bytes_max = budget.page_bytes_max.filter(|_| request.limit > 0);
-        let past = Self { revision, ..*self };
-        past.scan((&request.key, &request.range_end), budget, |key, version, budget| {
-            count += 1;
-            if !selection.wants(&version) {
-                return Ok(());
-            }
-            let value =
-                if selection.target == SortTarget::Value { self.value(&version, budget)? } else { Bytes::new() };
-            selection.add(Candidate { key, version, value });
-            // A selection holds about twice its limit at most. If it is this large, the answer cannot fit either.
-            if selection.bytes / 3 > budget.answer_bytes_max {
-                selection.shorten(page_bytes_max.ok_or_else(|| budget.too_large())?);
-            }
-            Ok(())
-        })?;
-        match page_bytes_max {
-            Some(bytes_max) => selection.shorten(bytes_max),
-            None => selection.prune(),
-        }
-        let more = selection.matches > selection.limit;
-        budget.add_to_answer(selection.candidates.iter().map(|candidate| candidate.answer_bytes(request)).sum())?;
-        if budget.is_denied || !reserve(budget.answer_bytes) {
-            budget.is_denied = true;
-            return Ok(RangeResponse::default());
-        }
-        let mut kvs = Vec::with_capacity(selection.candidates.len());
-        for Candidate { key, version, .. } in selection.candidates {
-            let value = if request.keys_only { Bytes::new() } else { self.unmetered_value(&version)? };
-            kvs.push(version.key_value(key, value));
-        }
-        Ok(RangeResponse { header: header(self.revision), kvs, more, count })
+        range::read(self, request, budget, &mut |_| true)
     }
 
     /// Evaluates a comparison. It must hold for every key in its range.
@@ -206,13 +233,38 @@ impl View<'_> {
         let of_values = compare.target == CompareTarget::Value as i32;
         let mut result = None;
         self.scan((&compare.key, &compare.range_end), budget, |_, version, budget| {
-            if result != Some(false) {
-                let value = if of_values { self.value(&version, budget)? } else { Bytes::new() };
-                result = Some(holds(compare, &version, &value));
+            if result == Some(false) {
+                return Ok(());
             }
+            if of_values {
+                budget.add_read(&version)?;
+            }
+            result = Some(match holds_by_length(compare, &version) {
+                Some(holds) => holds,
+                None if of_values => holds(compare, &version, &self.unmetered_value(&version)?),
+                None => holds(compare, &version, &[]),
+            });
             Ok(())
         })?;
         Ok(result.unwrap_or_else(|| !of_values && holds(compare, &Version::default(), &[])))
+    }
+}
+
+/// The upper bound of one of etcd's ranges that is not a single key.
+pub(super) fn end_bound(range_end: &[u8]) -> Bound<&[u8]> {
+    if range_end == [0] { Unbounded } else { Excluded(range_end) }
+}
+
+/// Decides a comparison of values for equality without a read, if their lengths differ.
+fn holds_by_length(compare: &Compare, version: &Version) -> Option<bool> {
+    let Some(TargetUnion::Value(operand)) = &compare.target_union else { return None };
+    if compare.target != CompareTarget::Value as i32 || operand.len() == version.value_bytes as usize {
+        return None;
+    }
+    match CompareResult::try_from(compare.result) {
+        Ok(CompareResult::Equal) => Some(false),
+        Ok(CompareResult::NotEqual) => Some(true),
+        _ => None,
     }
 }
 
@@ -237,107 +289,5 @@ fn holds(compare: &Compare, version: &Version, value: &[u8]) -> bool {
         Ok(CompareResult::Greater) => ordering.is_gt(),
         Ok(CompareResult::Less) => ordering.is_lt(),
         Err(_) => true,
-    }
-}
-
-struct Candidate {
-    key: Bytes,
-    version: Version,
-    /// Empty unless the range is sorted by value.
-    value: Bytes,
-}
-
-impl Candidate {
-    fn bytes(&self) -> usize {
-        FRAMING_BYTES + self.key.len() + self.value.len()
-    }
-
-    fn answer_bytes(&self, request: &RangeRequest) -> usize {
-        FRAMING_BYTES + self.key.len() + if request.keys_only { 0 } else { self.version.value_bytes as usize }
-    }
-}
-
-/// Filters, sorts and limits the keys of a range, which arrive in ascending order. Ties stay in that order.
-struct Selection<'a> {
-    request: &'a RangeRequest,
-    target: SortTarget,
-    descending: bool,
-    limit: usize,
-    /// Keys after this many matches are only counted.
-    matches_max: usize,
-    matches: usize,
-    candidates: Vec<Candidate>,
-    bytes: usize,
-}
-
-impl<'a> Selection<'a> {
-    fn new(request: &'a RangeRequest) -> Self {
-        let target = request.sort_target();
-        let order = request.sort_order();
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let filters = [
-            request.min_mod_revision,
-            request.max_mod_revision,
-            request.min_create_revision,
-            request.max_create_revision,
-        ];
-        let in_key_order = target == SortTarget::Key && order != SortOrder::Descend;
-        // Given a sort target but no order or filter, etcd sorts only the first keys.
-        let first_keys_suffice = in_key_order || (order == SortOrder::None && filters == [0; 4]);
-        let matches_max = if first_keys_suffice { limit.saturating_add(1) } else { usize::MAX };
-        let descending = order == SortOrder::Descend;
-        Self { request, target, descending, limit, matches_max, matches: 0, candidates: Vec::new(), bytes: 0 }
-    }
-
-    fn wants(&self, version: &Version) -> bool {
-        let within = |revision, min, max| revision >= min && (max == 0 || revision <= max);
-        let request = self.request;
-        !request.count_only
-            && self.matches < self.matches_max
-            && within(version.revision, request.min_mod_revision, request.max_mod_revision)
-            && within(version.create_revision, request.min_create_revision, request.max_create_revision)
-    }
-
-    fn add(&mut self, candidate: Candidate) {
-        self.matches += 1;
-        self.bytes += candidate.bytes();
-        self.candidates.push(candidate);
-        if self.candidates.len() / 2 >= self.limit {
-            self.prune();
-        }
-    }
-
-    /// Sorts the candidates and drops those beyond the limit.
-    fn prune(&mut self) {
-        let target = self.target;
-        let descending = self.descending;
-        self.candidates.sort_by(|left, right| {
-            let (left, right) = if descending { (right, left) } else { (left, right) };
-            match target {
-                SortTarget::Key => left.key.cmp(&right.key),
-                SortTarget::Version => left.version.number.cmp(&right.version.number),
-                SortTarget::Create => left.version.create_revision.cmp(&right.version.create_revision),
-                SortTarget::Mod => left.version.revision.cmp(&right.version.revision),
-                SortTarget::Value => left.value.cmp(&right.value),
-            }
-        });
-        self.candidates.truncate(self.limit);
-        self.bytes = self.candidates.iter().map(Candidate::bytes).sum();
-    }
-
-    /// Prunes, and lowers the limit to the keys whose answer fits into `bytes_max`, or to one.
-    fn shorten(&mut self, bytes_max: usize) {
-        self.prune();
-        let mut answer_bytes = 0;
-        let mut held_bytes = 0;
-        let excess = self.candidates.iter().position(|candidate| {
-            answer_bytes += candidate.answer_bytes(self.request);
-            held_bytes += candidate.bytes();
-            answer_bytes.max(held_bytes) > bytes_max
-        });
-        if let Some(fitting) = excess {
-            self.limit = fitting.max(1);
-            self.prune();
-        }
     }
 }

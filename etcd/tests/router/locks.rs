@@ -7,7 +7,7 @@ use axum::body::Body;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::Command;
 use bequest_etcd::{BackendError, ServerConfig};
-use futures::stream;
+use futures::{FutureExt, stream};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 use tower::ServiceExt;
@@ -245,6 +245,39 @@ async fn an_observer_sees_every_leader_and_proclamation() {
         assert_eq!(observed().await, value);
     }
     assert_eq!(node.call::<LeaderResponse>(path::LEADER, name).await.unwrap().kv.unwrap().value, "c");
+}
+
+#[tokio::test]
+async fn observers_that_share_their_searches_see_every_leader_at_their_own_pace() {
+    let node = Node::new();
+    let lead = async |value: String| {
+        let request = CampaignRequest { name: bytes("e"), lease: node.grant(0).await, value: value.into() };
+        node.call::<CampaignResponse>(path::CAMPAIGN, request).await.unwrap().leader
+    };
+    let mut leader = lead("0".into()).await;
+    let mut observers = Vec::new();
+    for _ in 0..20 {
+        let request = stream::iter([LeaderRequest { name: bytes("e") }]);
+        let mut observer = node.stream::<_, LeaderResponse>(path::OBSERVE, request).await.unwrap();
+        soon(observer.message()).await.unwrap();
+        observers.push((observer, 0));
+    }
+    for change in 1..=40 {
+        node.call::<ResignResponse>(path::RESIGN, ResignRequest { leader }).await.unwrap();
+        leader = lead(change.to_string()).await;
+        for (pace, (observer, seen)) in (1..).zip(&mut observers) {
+            // An observer that has begun a search and is not polled any more must not hold up the others.
+            if change % pace != 0 {
+                let early = observer.message().now_or_never();
+                *seen += i32::from(early.is_some());
+                continue;
+            }
+            while *seen < change {
+                *seen += 1;
+                assert_eq!(soon(observer.message()).await.unwrap().unwrap().kv.unwrap().value, seen.to_string());
+            }
+        }
+    }
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ mod health;
 mod limits;
 mod locks;
 mod pages;
+mod renewals;
 mod snapshots;
 mod unread;
 mod watches;

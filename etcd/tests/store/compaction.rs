@@ -4,6 +4,7 @@ use bequest_etcd::proto::event::EventType;
 use bequest_etcd::proto::request_op::Request as Operation;
 use bequest_etcd::proto::{DeleteRangeRequest, LeaseRevokeRequest, PutRequest};
 use bequest_etcd::store::{Command, Interest, StoreError};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::replica::{AMPLE, Replica, compact, delete, everything, grant, put, put_request, txn};
 
@@ -102,23 +103,53 @@ fn a_refused_compaction_leaves_the_retained_history() {
     assert_eq!(replica.keys_at(revision - 1), Err(StoreError::Compacted));
 }
 
+fn noise(random: &mut StdRng, bytes: usize) -> Vec<u8> {
+    let mut value = vec![0; bytes];
+    random.fill_bytes(&mut value);
+    value
+}
+
 #[test]
 fn compacted_rows_leave_the_disk() {
-    let mut replica = Replica::new(AMPLE);
-    let mut noise = 1_u32;
-    for _ in 0..200 {
-        let words = std::iter::repeat_with(|| {
-            noise = noise.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            noise.to_le_bytes()
-        });
-        replica.run(put("k", words.take(2_500).flatten().collect::<Vec<_>>()));
+    for is_replaying in [false, true] {
+        let (mut replica, mut random) = (Replica::new(AMPLE), StdRng::seed_from_u64(1));
+        if is_replaying {
+            replica.store.begin_replay();
+        }
+        (0..200).for_each(|_| drop(replica.run(put("k", noise(&mut random, 10_000)))));
+        replica.reader.defragment().expect("the store works");
+        let before = replica.reader.disk_bytes();
+        replica.run(compact(201));
+        replica.reader.defragment().expect("the store works");
+        let after = replica.reader.disk_bytes();
+        assert!(before > 1_900_000 && after < 100_000, "before={before} after={after}");
     }
-    replica.reader.defragment().expect("the store works");
-    let before = replica.reader.disk_bytes();
-    replica.run(compact(201));
-    replica.reader.defragment().expect("the store works");
-    let after = replica.reader.disk_bytes();
-    assert!(before > 1_900_000 && after < 100_000, "before={before} after={after}");
+}
+
+/// The rows of the history that the replica has when it is closed.
+fn stored_versions(replica: Replica) -> usize {
+    let dir = replica.close();
+    let entries = std::fs::read_dir(dir.path()).expect("a directory").map(|entry| entry.expect("an entry").path());
+    let path = entries.into_iter().find(|path| path.is_dir()).expect("a database");
+    let database = rocksdb::DB::open_default(path).expect("it opens");
+    database.iterator(rocksdb::IteratorMode::Start).filter(|row| row.as_ref().expect("a row").0[0] == b'h').count()
+}
+
+#[test]
+fn a_replay_keeps_compacted_rows_until_it_ends_or_they_reach_the_bound() {
+    // The bound is 64 MiB, and each version counts 1 MiB.
+    for (versions, ends, kept) in [(60, false, 60), (60, true, 1), (70, false, 6)] {
+        let mut replica = Replica::new(16 << 20);
+        replica.store.begin_replay();
+        for _ in 0..versions {
+            replica.run(put("k", vec![0; (1 << 20) - 129]));
+            replica.run(compact(replica.reader.revision()));
+        }
+        if ends {
+            replica.reader.end_replay().expect("the store works");
+        }
+        assert_eq!(stored_versions(replica), kept, "versions={versions} ends={ends}");
+    }
 }
 
 #[test]

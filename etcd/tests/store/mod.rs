@@ -5,6 +5,7 @@ mod formats;
 mod leases;
 mod limits;
 mod model;
+mod ranges;
 mod recovery;
 mod replica;
 mod requests;

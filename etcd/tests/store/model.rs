@@ -122,6 +122,8 @@ fn check_replicas_agree(seed: u64, steps: usize) {
             // This also flushes, so that a later crash finds a partly swept history.
             4 => restless.reader.defragment().expect(&context),
             5..10 if held.is_none() => held = Some((restless.store.snapshot().expect(&context), steady.chunks())),
+            10..14 => restless.store.begin_replay(),
+            14 => restless.reader.end_replay().expect(&context),
             _ => {}
         }
     }

@@ -21,8 +21,8 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 /// Responses are passed to the connection in pieces of this size, whose release shows its progress.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A response of more than two blocks is copied into blocks of this size, each of which is freed once it is sent.
-const BLOCK_BYTES: usize = 1 << 20;
+/// A response of more than two blocks is kept in blocks of about this size, each of which is freed once it is sent.
+pub(in crate::server) const BLOCK_BYTES: usize = 1 << 20;
 
 /// A connection with fewer open calls than this is never refused.
 const QUIET_CALLS: usize = 16;
@@ -146,15 +146,19 @@ impl Reservation {
     /// Charges the actual size of the response instead, and returns the memory as the connection drops its pieces.
     ///
     /// A large response takes twice its size meanwhile, so drop its message first.
-    pub(in crate::server) fn fill(mut self, encoded: Vec<u8>) -> Pieces {
-        let remaining_bytes = encoded.len();
-        let blocks = if remaining_bytes <= 2 * BLOCK_BYTES {
-            [self.hold(encoded)].into()
-        } else {
-            self.resize(remaining_bytes + remaining_bytes.div_ceil(BLOCK_BYTES) * OVERHEAD_BYTES);
-            let copy = |block: &[u8]| self.split_off(block.len() + OVERHEAD_BYTES).hold(block.to_vec());
-            encoded.chunks(BLOCK_BYTES).map(copy).collect()
-        };
+    pub(in crate::server) fn fill(self, encoded: Vec<u8>) -> Pieces {
+        if encoded.len() > 2 * BLOCK_BYTES {
+            return self.fill_blocks(encoded.chunks(BLOCK_BYTES).map(<[u8]>::to_vec).collect());
+        }
+        Pieces { offset: 0, remaining_bytes: encoded.len(), blocks: [self.hold(encoded)].into() }
+    }
+
+    /// Like [`fill`](Self::fill), for a response that is in blocks already.
+    pub(in crate::server) fn fill_blocks(mut self, blocks: Vec<Vec<u8>>) -> Pieces {
+        let remaining_bytes = blocks.iter().map(Vec::len).sum();
+        let charge = |block: &Vec<u8>| block.capacity() + OVERHEAD_BYTES;
+        self.resize(blocks.iter().map(charge).sum());
+        let blocks = blocks.into_iter().map(|block| self.split_off(charge(&block)).hold(block)).collect();
         Pieces { blocks, offset: 0, remaining_bytes }
     }
 

@@ -13,14 +13,14 @@ use http::{HeaderMap, HeaderValue};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::DecodeError;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, message, skip_field};
 use tonic::Status;
 
 use super::{Framing, Message, Replies};
-use crate::proto::TxnRequest;
+use crate::proto::{RangeResponse, TxnRequest};
 use crate::server::config::REQUEST_BYTES_MAX;
 use crate::server::errors;
-use crate::server::memory::{Pieces, Reply};
+use crate::server::memory::{BLOCK_BYTES, Pieces, Reply};
 use crate::store::{NESTED_OPERATIONS_MAX, NESTING_MAX, StoreError};
 
 const PREFIX_BYTES: usize = 5;
@@ -100,11 +100,37 @@ pub(super) fn encode(message: &impl Message, size: usize) -> Vec<u8> {
     out
 }
 
+/// Encodes a large response in blocks. It frees each value on the way, so the two together hardly exceed `size`.
+pub(super) fn encode_list(mut list: RangeResponse, size: usize) -> Vec<Vec<u8>> {
+    const KVS_TAG: u32 = 2;
+    let kvs = std::mem::take(&mut list.kvs);
+    let mut blocks = Vec::new();
+    let mut block = Vec::with_capacity(BLOCK_BYTES);
+    block.extend(prefix(size));
+    // Protobuf's fields may come in any order.
+    prost::Message::encode_raw(&list, &mut block);
+    for kv in kvs {
+        let bytes = message::encoded_len(KVS_TAG, &kv);
+        if block.len() + bytes > block.capacity() {
+            block.shrink_to_fit();
+            blocks.push(std::mem::replace(&mut block, Vec::with_capacity(bytes.max(BLOCK_BYTES))));
+        }
+        message::encode(KVS_TAG, &kv, &mut block);
+    }
+    block.shrink_to_fit();
+    blocks.push(block);
+    blocks
+}
+
 fn append(out: &mut Vec<u8>, message: &impl Message, size: usize) {
     out.reserve(PREFIX_BYTES + size);
-    out.push(0);
-    out.extend_from_slice(&u32::try_from(size).expect("responses are limited to less than 4 GiB").to_be_bytes());
+    out.extend(prefix(size));
     message.encode_raw(out);
+}
+
+fn prefix(size: usize) -> [u8; PREFIX_BYTES] {
+    let [a, b, c, d] = u32::try_from(size).expect("responses are limited to less than 4 GiB").to_be_bytes();
+    [0, a, b, c, d]
 }
 
 pub(super) fn success(encoded: Pieces) -> Response {
