@@ -18,6 +18,7 @@ pub use crate::{
     ops::monitor::doctor::nodes::{add_node_latencies, add_nodes_without_routes, add_store_report},
     ops::monitor::doctor::quorum::{ClientEndpoint, Ensemble},
     ops::monitor::drill::transfer_obstacle,
+    ops::monitor::inspect::{Sizes, inspect_all_with, inspect_with},
     security::credentials::zookeeper_security,
 };
 #[cfg(feature = "http")]

@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //!
-//! Comments cite invariants by name. `design.md` states W1, W2 and I1 to I10, and has an index of where I11 to I20 are
+//! Comments cite invariants by name. `design.md` states W1, W2 and I1 to I10, and has an index of where I11 to I28 are
 //! stated. To audit the protocol, follow the reading order in `group/protocol/mod.rs`.
 //!
 //! # One write

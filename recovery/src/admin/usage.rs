@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::future::try_join_all;
 
 use super::error::AdminError;
 use super::transport::{Transport, children, get};
@@ -15,7 +15,8 @@ use crate::format::record::{self, Manifest, Pointer, SnapshotName};
 use crate::format::segment;
 use crate::zk::keeper::{Outcome, Refusal, Reply, Request};
 
-const REQUESTS_IN_FLIGHT: usize = 64;
+/// A server stops reading from all its clients at 1,000 unanswered requests by default.
+const REQUESTS_IN_FLIGHT: usize = 256;
 
 /// A group's WAL in ZooKeeper.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -222,7 +223,12 @@ async fn last_index(zk: &impl Transport, view: &GroupView, segments: &[Listed]) 
 
 /// Returns the size of each znode that exists, in order.
 async fn sizes(zk: &impl Transport, paths: Vec<String>) -> Result<Vec<Option<u64>>, AdminError> {
-    stream::iter(paths).map(|path| size(zk, path)).buffered(REQUESTS_IN_FLIGHT).try_collect().await
+    let mut sizes = Vec::with_capacity(paths.len());
+    // A sliding window would send each request in a packet of its own, and wake three threads for it.
+    for wave in paths.chunks(REQUESTS_IN_FLIGHT) {
+        sizes.extend(try_join_all(wave.iter().map(|path| size(zk, path.clone()))).await?);
+    }
+    Ok(sizes)
 }
 
 async fn size(zk: &impl Transport, path: String) -> Result<Option<u64>, AdminError> {

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bequest::admin::MemberInfo;
-use bequest::monitor::{Inspection, inspect_all};
+use bequest::monitor::Inspection;
 use bequest::security::ClientCredentials;
-use bequest::unstable::{ClientEndpoint, Ensemble};
+use bequest::unstable::{ClientEndpoint, Ensemble, Sizes, inspect_all_with};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 
@@ -102,7 +102,7 @@ async fn judge(
 }
 
 async fn read_groups(zk: &str, only: Option<Part>, keys: &Keys) -> Result<Vec<Inspection>> {
-    let found: Result<_> = async { Ok(inspect_all(&keys.admin(zk).await?).await?) }.await;
+    let found: Result<_> = async { Ok(inspect_all_with(&keys.admin(zk).await?, Sizes::Skip).await?) }.await;
     if only == Some(Part::Zookeeper) {
         // An ensemble can be maintained before it has a cluster, and while a group is unreadable.
         let groups = found.unwrap_or_default();

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bequest::admin::MemberInfo;
-use bequest::monitor::{Inspection, inspect};
+use bequest::monitor::Inspection;
+use bequest::unstable::{Sizes, inspect_with};
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -28,7 +29,7 @@ pub(crate) struct Transfer {
 
 pub(crate) async fn drill(Drill { place, to, format, security }: Drill, keys: &Keys) -> Result<()> {
     let nodes = Nodes { group: &place.group, credentials: keys.client(&security)? };
-    let found = inspect(&keys.admin(&place.cluster.zk).await?, &place.group).await?;
+    let found = inspect_with(&keys.admin(&place.cluster.zk).await?, &place.group, Sizes::Skip).await?;
     let (leader, follower) = nodes.choose(&found, to).await.context("drill refused, nothing was changed")?;
     let mut transfers = Vec::new();
     for (from, to) in [(leader, follower), (follower, leader)] {

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use bequest::admin::{AdminError, GroupInfo, GroupKind};
-use bequest::monitor::inspect;
+use bequest::unstable::{Sizes, inspect_with};
 
 use crate::keys::Keys;
 use crate::limits::{self, Snapshots};
@@ -121,7 +121,7 @@ async fn versions(cluster: Cluster, api: Option<&str>, hold: Option<u32>, releas
         if changed.is_err() {
             admin.hold_version(name, hold).await?;
         }
-        let found = inspect(&admin, name).await?;
+        let found = inspect_with(&admin, name, Sizes::Skip).await?;
         Ok(Row(vec![("name", name.into()), ("version", found.version().into()), ("hold", found.version_hold.into())]))
     };
     all_groups::run(&names, outcome, false, report).await?;
@@ -134,7 +134,7 @@ async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bo
     if release || hold.is_some() {
         admin.hold_version(&group, hold).await?;
     }
-    let found = inspect(&admin, &group).await?;
+    let found = inspect_with(&admin, &group, Sizes::Skip).await?;
     let current =
         found.version().map_or("has no running node".to_owned(), |version| format!("is at version {version}"));
     print(&match found.version_hold {

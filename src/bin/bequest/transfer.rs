@@ -4,9 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bequest::admin::{Admin, MemberInfo};
-use bequest::monitor::inspect;
 use bequest::security::ClientCredentials;
-use bequest::unstable::{ClientEndpoint, Ensemble};
+use bequest::unstable::{ClientEndpoint, Ensemble, Sizes, inspect_with};
 use serde_json::Value;
 
 use crate::all_groups;
@@ -98,7 +97,7 @@ impl Goal {
         {
             bail!("{REFUSED}: every node of the group is on {host}; add a member on another host");
         }
-        let found = inspect(admin, group).await.context(REFUSED)?;
+        let found = inspect_with(admin, group, Sizes::Skip).await.context(REFUSED)?;
         let keeps_a_server = async |member: &MemberInfo, status: &Value| match &self.from {
             // Without a server on another host, no choice of a leader could do better.
             Some(host) if !self.remaining.is_empty() => servers::check(host, member, status, &self.remaining).await,

@@ -10,6 +10,15 @@ use super::advice::holding_back;
 use crate::ops::admin::{Admin, AdminError, GroupInfo, MemberInfo};
 use crate::ops::kind;
 
+/// Whether to describe the WAL and the snapshots, which takes a request for each of their znodes.
+#[derive(Clone, Copy, Debug)]
+pub enum Sizes {
+    /// Describe them.
+    Measure,
+    /// Leave them empty.
+    Skip,
+}
+
 /// A group as ZooKeeper shows it. Its parts are read one after another, so they can differ slightly under load.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -85,12 +94,20 @@ pub(super) fn failures(notes: &Notes, members: &[MemberInfo]) -> Vec<(u64, Strin
 /// # Errors
 /// If the group does not exist, has been deleted or cannot be read.
 pub async fn inspect(admin: &Admin, name: &str) -> Result<Inspection, AdminError> {
+    inspect_with(admin, name, Sizes::Measure).await
+}
+
+/// Like [`inspect`], but it can leave out the sizes.
+pub async fn inspect_with(admin: &Admin, name: &str, sizes: Sizes) -> Result<Inspection, AdminError> {
     let group = admin.group(name).await?;
     let members = admin.members(name).await?;
     let zk = admin.connection.operation();
     let view = admin::read(&zk, name).await?;
-    let wal = admin::wal_usage(&zk, &view).await?;
-    let snapshots = admin::snapshots(&zk, &view).await?;
+    let (wal, snapshots) = match sizes {
+        Sizes::Measure => (admin::wal_usage(&zk, &view).await?, admin::snapshots(&zk, &view).await?),
+        // A group without its pointer must still count as unreadable.
+        Sizes::Skip => admin::pointer(&zk, &view).await.map(|_| Default::default())?,
+    };
     let notes = admin::notes(&zk, &view).await?;
     let term = view.ballot.term;
     let diverged_index = divergences(&notes, &members).first().map(|(index, _)| *index);
@@ -107,9 +124,17 @@ pub async fn inspect(admin: &Admin, name: &str) -> Result<Inspection, AdminError
 /// # Errors
 /// If the cluster does not exist, or ZooKeeper refuses or does not answer.
 pub async fn inspect_all(admin: &Admin) -> Result<Vec<(String, Result<Inspection, AdminError>)>, AdminError> {
+    inspect_all_with(admin, Sizes::Measure).await
+}
+
+/// Like [`inspect_all`], but it can leave out the sizes.
+pub async fn inspect_all_with(
+    admin: &Admin,
+    sizes: Sizes,
+) -> Result<Vec<(String, Result<Inspection, AdminError>)>, AdminError> {
     let mut groups = Vec::new();
     for name in admin::list_groups(&admin.connection.operation()).await?.existing {
-        match inspect(admin, &name).await {
+        match inspect_with(admin, &name, sizes).await {
             Err(AdminError::Deleted { .. }) => {}
             Err(error @ AdminError::NoAnswer { .. }) => return Err(error),
             result => groups.push((name, result)),
