@@ -106,16 +106,12 @@ impl Changes {
     }
 
     async fn wait(&mut self) -> Result<(), ChangesError> {
-        let mut status = self.group.shared.status.clone();
-        let ended = async {
-            let seen = status.wait_for(|seen| seen.role() == ReplicaRole::Stopped || seen.has_diverged()).await;
-            seen.is_ok_and(|seen| seen.role() != ReplicaRole::Stopped)
-        };
+        let ended = self.group.shared.standing.wait_for(|now| now.role == ReplicaRole::Stopped || now.has_diverged);
         tokio::select! {
             biased;
             Ok(()) = self.log.changed() => Ok(()),
-            has_diverged = ended => Err(match self.group.stopped() {
-                _ if has_diverged => ChangesError::Diverged,
+            last = ended => Err(match self.group.stopped() {
+                _ if last.is_some_and(|last| last.role != ReplicaRole::Stopped) => ChangesError::Diverged,
                 Some(error) => ChangesError::Stopped(error),
                 None => ChangesError::ShutDown,
             }),

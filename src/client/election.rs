@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use bequest_recovery::priority::PRIORITY_OF_COPY;
 use bequest_recovery::record::Addresses;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::group::Group;
 use super::peer_wait::{POLL_INTERVAL, READY_TIMEOUT, REPORT_TIMEOUT};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::{Observations, Tenure};
+use crate::driver::monitor::standing::StandingWatch;
 use crate::driver::runtime;
 use crate::error::{GroupError, Leader};
 use crate::replica::status::{Need, Unready};
@@ -140,8 +141,10 @@ impl Election {
     /// # Errors
     /// `Stopped` or `ShutDown`.
     pub async fn leadership(&self) -> Result<Leadership, ElectionError> {
-        let tenure = self.wait_for(Observations::tenure).await?;
-        Ok(Leadership { tenure, status: self.group.shared.status.clone() })
+        let standing = self.group.shared.standing.clone();
+        let last = standing.wait_for(|now| now.tenure.is_some() || now.role == ReplicaRole::Stopped).await;
+        let tenure = last.and_then(|last| last.tenure).ok_or_else(|| self.why_stopped())?;
+        Ok(Leadership { tenure, standing })
     }
 
     /// Returns the serving leader, or `None` during a failover or without ZooKeeper. This is a routing hint, not a lock.
@@ -360,7 +363,7 @@ impl Election {
 #[derive(Clone, Debug)]
 pub struct Leadership {
     tenure: Tenure,
-    status: watch::Receiver<Observations>,
+    standing: StandingWatch,
 }
 
 impl Leadership {
@@ -375,7 +378,7 @@ impl Leadership {
 
     /// Returns whether [`lost`](Self::lost) would return now. Once true, it stays true.
     pub fn is_lost(&self) -> bool {
-        self.status.borrow().tenure() != Some(self.tenure)
+        self.standing.current().tenure != Some(self.tenure)
     }
 
     /// Waits until this node steps down, learns that it was replaced, or stops. Cancel safe.
@@ -383,7 +386,7 @@ impl Leadership {
     /// Also returns if the Raft thread is stalled for two seconds. If no other node has taken over when it resumes,
     /// [`Election::leadership`] returns the same token again.
     pub async fn lost(&self) {
-        drop(self.status.clone().wait_for(|seen| seen.tenure() != Some(self.tenure)).await);
+        self.standing.wait_for(|now| now.tenure != Some(self.tenure)).await;
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 use super::admission::{Admission, Flow, Refusal, Request, Waiting};
 use super::gate::Gate;
@@ -21,6 +21,7 @@ use crate::command::{COMMAND_OVERHEAD_BYTES_MAX, Command};
 use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::Observations;
+use crate::driver::monitor::standing::StandingWatch;
 use crate::driver::runtime;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
@@ -61,7 +62,7 @@ pub(crate) struct Shared {
     pub(crate) command_bytes_max: usize,
     pub(crate) stale_reads: Arc<Semaphore>,
     pub(crate) status: watch::Receiver<Observations>,
-    pub(crate) role_changed: Arc<Notify>,
+    pub(crate) standing: StandingWatch,
     pub(crate) reporter: Arc<Reporter>,
 }
 
@@ -101,7 +102,7 @@ impl Group {
     /// Other groups of the node keep running, unless the cause is [`GroupError::Node`]. The state machine may not have
     /// been dropped yet; [`Node::leave`](crate::Node::leave) waits for that. Cancel safe.
     pub async fn ended(&self) -> Option<GroupError> {
-        drop(self.shared.status.clone().wait_for(|seen| seen.role() == ReplicaRole::Stopped).await);
+        self.shared.standing.wait_for(|now| now.role == ReplicaRole::Stopped).await;
         self.stopped()
     }
 
@@ -186,17 +187,12 @@ impl Group {
         mut waiting: Waiting<'_>,
         mut answered: oneshot::Receiver<ProposeResult>,
     ) -> Result<Bytes, ProposeError> {
-        let result = loop {
-            // Created before the check, so that a change between the two is not missed.
-            let role_changed = self.shared.role_changed.notified();
-            if self.not_leading().is_some() {
-                break None;
-            }
-            tokio::select! {
-                biased;
-                result = &mut answered => break Some(result),
-                () = role_changed => {}
-            }
+        let deposed =
+            self.shared.standing.wait_for(|now| !matches!(now.role, ReplicaRole::Leader | ReplicaRole::Candidate));
+        let result = tokio::select! {
+            biased;
+            result = &mut answered => Some(result),
+            _ = deposed => None,
         };
         match (waiting.give_up(), result) {
             (Some(refusal), _) => Err(self.leader_only_refusal(refusal)),

@@ -286,7 +286,7 @@ impl Parts {
             ..backup::Metadata::default()
         };
         let status = publisher.subscribe();
-        let role_changed = publisher.role_changed();
+        let standing = publisher.watch_standing();
         reserved.replica_started(status.clone());
         lock(&self.cleaner.stored).insert(name.clone(), uuid.0);
         if let Some(loaded) = loaded {
@@ -355,7 +355,7 @@ impl Parts {
             command_bytes_max,
             stale_reads: Group::stale_reads(),
             status,
-            role_changed,
+            standing,
             reporter,
         });
         self.monitor.add_handle(&group);

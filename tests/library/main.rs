@@ -23,5 +23,6 @@ mod set;
 mod sum;
 #[path = "../system/support/wait.rs"]
 mod wait;
+mod wakeups;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;

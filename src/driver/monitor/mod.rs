@@ -11,6 +11,7 @@ pub(crate) mod notice_log;
 mod overload;
 pub(crate) mod publisher;
 mod restore_log;
+pub(crate) mod standing;
 pub(crate) mod statistics;
 pub(crate) mod store;
 pub(crate) mod watchdog;

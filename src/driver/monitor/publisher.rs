@@ -2,18 +2,19 @@
 //!
 //! Logging never happens under the channel's lock, so a blocked subscriber cannot block readers of the status.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bequest_recovery::record::{Limits, Uuid};
 use prometheus_client::metrics::histogram::Histogram;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use super::health::Observations;
 use super::notice_log::NoticeLog;
 use super::overload::Overload;
 use super::restore_log::RestoreLog;
+use super::standing::{Standing, StandingWatch};
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
 use crate::replica::notice::Notice;
@@ -29,7 +30,7 @@ pub(crate) struct Publisher {
     /// Shared with the observations, so that a write need not lock them.
     commit_latency: Histogram,
     sender: watch::Sender<Observations>,
-    role_changed: Arc<Notify>,
+    standing_changes: watch::Sender<()>,
 }
 
 impl Publisher {
@@ -42,7 +43,7 @@ impl Publisher {
             overload: Mutex::default(),
             commit_latency: observations.statistics.commit_latency.clone(),
             sender: watch::Sender::new(observations),
-            role_changed: Arc::default(),
+            standing_changes: watch::Sender::new(()),
         }
     }
 
@@ -50,10 +51,23 @@ impl Publisher {
         self.sender.subscribe()
     }
 
-    /// Wakes its waiters when the role changes. Thousands of writes may wait for that, and the status changes too often
-    /// for each of them to watch it.
-    pub(crate) fn role_changed(&self) -> Arc<Notify> {
-        self.role_changed.clone()
+    pub(crate) fn watch_standing(&self) -> StandingWatch {
+        StandingWatch { status: self.subscribe(), changes: self.standing_changes.subscribe() }
+    }
+
+    /// Changes the observations, and wakes their watches if `change` returns `true`. Every change that can affect the
+    /// [`Standing`] must be made here.
+    fn modify(&self, change: impl FnOnce(&mut Observations) -> bool) {
+        let mut has_new_standing = false;
+        self.sender.send_if_modified(|current| {
+            let before = Standing::of(current);
+            let wakes = change(current);
+            has_new_standing = Standing::of(current) != before;
+            wakes
+        });
+        if has_new_standing {
+            self.standing_changes.send_replace(());
+        }
     }
 
     /// Publishes a status from the core. Unless it is news, only a new version or divergence wakes watches.
@@ -64,8 +78,7 @@ impl Publisher {
         if is_news {
             self.log_news(&self.last(), &status);
         }
-        let has_new_role = self.sender.borrow().reported.role != status.role;
-        self.sender.send_if_modified(|current| {
+        self.modify(|current| {
             let previous = &current.reported;
             let wakes = is_news || (previous.version, previous.divergence) != (status.version, status.divergence);
             current.statistics.failovers.observe(&status, failover_cause);
@@ -84,9 +97,6 @@ impl Publisher {
             current.reported = status;
             wakes
         });
-        if has_new_role {
-            self.role_changed.notify_waiters();
-        }
     }
 
     fn log_progress(&self, status: &Status) {
@@ -142,7 +152,10 @@ impl Publisher {
 
     /// Publishes that the state machine has applied the first entry of a term that this node led.
     pub(crate) fn caught_up(&self, term: u64, first_index: u64) {
-        self.sender.send_modify(|current| current.caught_up = Some((term, first_index)));
+        self.modify(|current| {
+            current.caught_up = Some((term, first_index));
+            true
+        });
     }
 
     /// Publishes that the group has stopped on this node.
@@ -168,15 +181,15 @@ impl Publisher {
     }
 
     fn stop(&self, describe: impl FnOnce(&mut Status)) {
-        self.sender.send_modify(|Observations { reported, .. }| {
+        self.modify(|Observations { reported, .. }| {
             reported.reason_code = ReasonCode::Stopped;
             reported.role = ReplicaRole::Stopped;
             reported.mode = Mode::Fenced;
             reported.overload = None;
             reported.store = reported.store.take().map(|store| StoreStatus { url: store.url, ..Default::default() });
             describe(reported);
+            true
         });
-        self.role_changed.notify_waiters();
     }
 
     /// Publishes the size of the state. Does not wake watches.
@@ -208,7 +221,7 @@ impl Publisher {
     }
 
     pub(super) fn set_core_stalled(&self, stalled: bool) {
-        self.sender.send_if_modified(|current| {
+        self.modify(|current| {
             if stalled {
                 current.stalls += 1;
             }
