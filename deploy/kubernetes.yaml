@@ -73,7 +73,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: bequest
-          image: registry.example/bequest:0.1.8
+          image: registry.example/bequest:0.2.0
           args:
             - serve
             - --node=$(POD_INDEX)
