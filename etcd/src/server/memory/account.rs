@@ -21,7 +21,7 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 /// Responses are passed to the connection in pieces of this size, whose release shows its progress.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A response of more than two blocks is kept in blocks of about this size, each of which is freed once it is sent.
+/// A response of more than two blocks is kept in blocks of this size, each of which is freed once it is sent.
 pub(in crate::server) const BLOCK_BYTES: usize = 1 << 20;
 
 /// A connection with fewer open calls than this is never refused.

@@ -105,20 +105,17 @@ pub(super) fn encode_list(mut list: RangeResponse, size: usize) -> Vec<Vec<u8>> 
     const KVS_TAG: u32 = 2;
     let kvs = std::mem::take(&mut list.kvs);
     let mut blocks = Vec::new();
-    let mut block = Vec::with_capacity(BLOCK_BYTES);
-    block.extend(prefix(size));
+    let mut encoded = Vec::from(prefix(size));
     // Protobuf's fields may come in any order.
-    prost::Message::encode_raw(&list, &mut block);
+    prost::Message::encode_raw(&list, &mut encoded);
     for kv in kvs {
-        let bytes = message::encoded_len(KVS_TAG, &kv);
-        if block.len() + bytes > block.capacity() {
-            block.shrink_to_fit();
-            blocks.push(std::mem::replace(&mut block, Vec::with_capacity(bytes.max(BLOCK_BYTES))));
+        message::encode(KVS_TAG, &kv, &mut encoded);
+        while let Some(block) = encoded.get(..BLOCK_BYTES) {
+            blocks.push(block.to_vec());
+            encoded.drain(..BLOCK_BYTES);
         }
-        message::encode(KVS_TAG, &kv, &mut block);
     }
-    block.shrink_to_fit();
-    blocks.push(block);
+    blocks.extend(encoded.chunks(BLOCK_BYTES).map(<[u8]>::to_vec));
     blocks
 }
 
