@@ -1,6 +1,7 @@
 //! Who makes a call, and what they may do.
 
 use std::future::Future;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -57,6 +58,8 @@ pub(super) struct Caller {
     needs_leader: bool,
     pub(super) deadline: Option<Instant>,
     effort: Effort,
+    /// The connection in whose queue its commands wait.
+    queue: u64,
     /// In [detached](Self::detach) work: alive while the client waits for it.
     client: Weak<()>,
 }
@@ -73,6 +76,7 @@ impl Caller {
         let needs_https = request.extensions.get() == Some(&Scheme::HTTPS);
         Self {
             replica,
+            queue: account.id() as u64,
             account,
             wire,
             deadline,
@@ -87,6 +91,13 @@ impl Caller {
     /// The caller for work that the server must finish, to which the client's deadline does not apply.
     pub(super) fn with_effort(&self, effort: Effort) -> Self {
         Self { effort, deadline: None, ..self.clone() }
+    }
+
+    /// The caller for a command of many connections. It waits behind none of them, like the only command of a new one.
+    pub(super) fn for_many(self) -> Self {
+        // The ID of a connection is an address, and thus even.
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        Self { queue: NEXT.fetch_add(2, Relaxed), ..self }
     }
 
     /// Runs essential work in its own task, so that it goes on if the client leaves or the server's timeout passes.
@@ -158,8 +169,7 @@ impl Caller {
     fn proposer(&self, is_renewal: bool, timeout: Duration) -> Proposer {
         let is_essential = self.effort != Effort::Ordinary;
         let awaits_outcome = self.effort == Effort::Settle;
-        let connection = self.account.id() as u64;
-        Proposer { connection, is_renewal, is_essential, awaits_outcome, timeout }
+        Proposer { connection: self.queue, is_renewal, is_essential, awaits_outcome, timeout }
     }
 
     /// The time until the client's deadline or the server's timeout, whichever is first.

@@ -6,6 +6,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ring::rand::SystemRandom;
 use tonic::Status;
 
+use super::budget::Charge;
 use super::caller::{Caller, Effort};
 use super::errors;
 use super::memory::{Purpose, Reply};
@@ -19,8 +20,9 @@ use crate::store::{Answer, Command, LeaseRenewRequest, LeaseRenewResponse};
 
 /// The renewals of one stream that share a command.
 const RENEWAL_BATCH_MAX: usize = 256;
-/// A stream with more renewals at hand proposes them itself, so that they wait in their own connection's queue.
-const SHARED_BATCH_MAX: usize = 8;
+
+/// A lease's ID, and what its connection is charged until the entry has ended, even if the stream ends first.
+pub(super) type SharedRenewal = (i64, Arc<Charge>);
 
 pub(super) async fn grant(caller: Caller, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     // The store would derive the ID from the log index, which other groups have too.
@@ -59,15 +61,21 @@ async fn renew(caller: Caller, requests: Vec<LeaseKeepAliveRequest>) -> Result<V
     caller.check_write()?;
     let replica = caller.replica.clone();
     let ids = requests.iter().map(|request| request.id);
-    let (first, renewed) = if requests.len() > SHARED_BATCH_MAX {
-        (0, propose_renewals(caller, ids.collect()).await)
-    } else {
-        replica.renewals.join(ids, |ids| propose_renewals(caller, ids)).await.ok_or_else(errors::stopped)?
+    let (first, renewed) = match caller.account.shared_renewals.charge(requests.len()).map(Arc::new) {
+        Some(charge) => {
+            let round = replica.renewals.join(ids.map(|id| (id, charge.clone())), |all| propose_shared(caller, all));
+            round.await.ok_or_else(errors::stopped)?
+        }
+        None => (0, propose_renewals(caller, ids.collect()).await),
     };
     let renewed = renewed?;
     let header = replica.complete(renewed.header.clone());
     let respond = |(LeaseKeepAliveRequest { id }, &ttl)| LeaseKeepAliveResponse { header: header.clone(), id, ttl };
     Ok(requests.into_iter().zip(renewed.ttls.iter().skip(first)).map(respond).collect())
+}
+
+async fn propose_shared(caller: Caller, all: Vec<SharedRenewal>) -> Result<Arc<LeaseRenewResponse>, Status> {
+    propose_renewals(caller.for_many(), all.iter().map(|(id, _)| *id).collect()).await
 }
 
 async fn propose_renewals(caller: Caller, ids: Vec<i64>) -> Result<Arc<LeaseRenewResponse>, Status> {

@@ -17,6 +17,7 @@ use super::errors;
 use super::health::Health;
 use super::hub::Watches;
 use super::lane::{Gate, LANE_WIDTHS, Lane, LargeThreads};
+use super::lease::SharedRenewal;
 use super::memory::ResponseMemory;
 use super::owners::Owners;
 use super::rounds::Rounds;
@@ -48,8 +49,7 @@ pub(super) struct Replica {
     readers: Budgets,
     pub(super) response_memory: ResponseMemory,
     pub(super) threads: LargeThreads,
-    /// Its items are the IDs of leases.
-    pub(super) renewals: Arc<Rounds<i64, Result<Arc<LeaseRenewResponse>, Status>>>,
+    pub(super) renewals: Arc<Rounds<SharedRenewal, Result<Arc<LeaseRenewResponse>, Status>>>,
     pub(super) owners: Owners,
     barriers: Arc<Rounds<(), Result<(), BackendError>>>,
     lanes: [Gate; LANE_WIDTHS.len()],

@@ -101,11 +101,10 @@ impl Search<'_> {
     }
 
     fn read_values(&mut self, budget: &Budget) -> Result<(), Failure> {
-        let mut unread = std::mem::take(&mut self.unread);
-        let positions = unread.iter().map(|(_, version)| version.position()).collect();
+        let unread = std::mem::take(&mut self.unread);
         let view = self.view;
-        view.visit_values(positions, |at, value| {
-            let (key, version) = std::mem::take(&mut unread[at]);
+        view.visit_values(unread.iter().map(|(_, version)| *version), |at, value| {
+            let (key, version) = unread[at].clone();
             self.add(Candidate { key, version, value: Bytes::copy_from_slice(value) }, budget)
         })
     }

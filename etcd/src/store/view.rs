@@ -129,24 +129,25 @@ impl View<'_> {
         // Allocated in the order in which they are encoded and freed, so that the encoding can reuse their memory.
         let mut values =
             Vec::from_iter(found.iter().map(|(_, version)| Vec::with_capacity(version.value_bytes as usize)));
-        self.visit_values(found.iter().map(|(_, version)| version.position()).collect(), |at, value| {
+        self.visit_values(found.iter().map(|(_, version)| *version), |at, value| {
             values[at].extend_from_slice(value);
             Ok::<_, Fault>(())
         })?;
         Ok(found.into_iter().zip(values).map(|((key, version), value)| version.key_value(key, value.into())).collect())
     }
 
-    /// Visits the value of each version with its place in `positions`, in the order that is cheapest to read.
+    /// Visits the value of each version with its place in `versions`, in the order that is cheapest to read.
     pub(super) fn visit_values<E: From<Fault>>(
         &self,
-        positions: Vec<Position>,
+        versions: impl ExactSizeIterator<Item = Version>,
         mut visit: impl FnMut(usize, &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut stored = Vec::with_capacity(positions.len());
-        for (at, position) in positions.into_iter().enumerate() {
-            match self.pending_value(position) {
+        let mut stored = Vec::with_capacity(versions.len());
+        for (at, version) in versions.enumerate() {
+            match self.pending_value(version.position()) {
                 Some(value) => visit(at, value)?,
-                None => stored.push((position, at)),
+                None if version.value_bytes == 0 => visit(at, &[])?,
+                None => stored.push((version.position(), at)),
             }
         }
         stored.sort_unstable();

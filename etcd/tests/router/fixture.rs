@@ -45,6 +45,8 @@ pub(crate) struct Log {
     /// The cause that accompanies a `failure` of `Busy`.
     pub(crate) busy_cause: Mutex<Option<&'static str>>,
     pub(crate) overloads: AtomicUsize,
+    /// The connection of each proposal.
+    pub(crate) proposers: Mutex<Vec<u64>>,
     _directory: tempfile::TempDir,
 }
 
@@ -64,6 +66,7 @@ impl Log {
             next_failure: Mutex::default(),
             busy_cause: Mutex::default(),
             overloads: AtomicUsize::new(0),
+            proposers: Mutex::default(),
             _directory: directory,
         })
     }
@@ -102,7 +105,8 @@ impl Backend for Log {
         })
     }
 
-    fn propose_for(&self, _: Proposer, command: Bytes) -> BoxFuture<'_, Result<Bytes, ProposalError>> {
+    fn propose_for(&self, proposer: Proposer, command: Bytes) -> BoxFuture<'_, Result<Bytes, ProposalError>> {
+        self.proposers.lock().unwrap().push(proposer.connection);
         let explain = |kind: BackendError| self.busy_cause.lock().unwrap().map_or(kind.into(), ProposalError::busy);
         Box::pin(async move { self.propose(command).await.map_err(explain) })
     }

@@ -56,6 +56,20 @@ async fn an_entry_outlives_its_first_caller_and_has_a_bounded_size() {
 }
 
 #[tokio::test]
+async fn a_connection_has_a_bounded_share_and_no_shared_entry_waits_in_its_queue() {
+    let node = holding_node(1).await;
+    let own = node.log.proposers.lock().unwrap().remove(0);
+    let flood: Vec<_> = (0..300).map(|_| begin_renewal(node.clone(), 1)).collect();
+    until(async || node.log.barriers.load(Relaxed) == 45).await;
+    let quiet = begin_renewal(node.connect(), 1);
+    node.log.holds_barriers.send_replace(false);
+    assert_eq!((join_all(flood).await, quiet.await), (vec![Ok((1, 101)); 300], Ok((1, 101))));
+    let (in_own_queue, shared): (Vec<u64>, Vec<_>) =
+        node.log.proposers.lock().unwrap().iter().partition(|id| **id == own);
+    assert!(in_own_queue.len() == 44 && shared.len() == 2 && shared[0] != shared[1], "{shared:?}");
+}
+
+#[tokio::test]
 async fn a_read_only_caller_cannot_join_an_entry_and_no_renewal_survives_its_failure() {
     let node = holding_node(1).await;
     let writers = [(); 2].map(|()| begin_renewal(node.connect(), 1));

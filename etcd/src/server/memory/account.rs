@@ -27,11 +27,15 @@ pub(in crate::server) const BLOCK_BYTES: usize = 1 << 20;
 /// A connection with fewer open calls than this is never refused.
 const QUIET_CALLS: usize = 16;
 
+/// A connection's renewals in the entries that it shares with others. The rest wait in its own queue, and delay nobody else.
+const SHARED_RENEWALS_MAX: usize = 256;
+
 /// What a queued response or block takes beside its bytes.
 const OVERHEAD_BYTES: usize = 512;
 
 pub(in crate::server) struct Account {
     pub(in crate::server) calls: Arc<Budget>,
+    pub(in crate::server) shared_renewals: Arc<Budget>,
     lanes: [Semaphore; LANE_WIDTHS.len()],
     pools: Arc<Pools>,
     backlog: Mutex<Backlog>,
@@ -50,7 +54,8 @@ impl Account {
     pub(super) fn new(pools: Arc<Pools>, evicted: Option<watch::Sender<bool>>) -> Arc<Self> {
         let backlog = Mutex::new(Backlog { blocks: 0, since: Instant::now(), bytes_since: 0 });
         let lanes = LANE_WIDTHS.map(|width| Semaphore::new(if evicted.is_some() { width.div_ceil(2) } else { width }));
-        Arc::new(Self { calls: Budget::new(QUIET_CALLS), lanes, pools, backlog, evicted })
+        let shared_renewals = Budget::new(SHARED_RENEWALS_MAX);
+        Arc::new(Self { calls: Budget::new(QUIET_CALLS), shared_renewals, lanes, pools, backlog, evicted })
     }
 
     /// Differs between open connections.
