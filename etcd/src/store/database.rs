@@ -21,23 +21,29 @@ const LEVEL_0_FILES_MAX: i32 = 36;
 const STEPS_BEFORE_SEEK: usize = 4;
 /// RocksDB looks up this many rows together, and holds their blocks meanwhile.
 const LOOKUPS_MAX: usize = 32;
+const READAHEAD_BYTES: usize = 256 << 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 /// A write that stalls for this long after a background error is waiting for room on a full disk.
 const STALL_MAX: Duration = Duration::from_secs(2);
 /// How long an open waits for the last reads of a store that was just dropped.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Whether a scan should keep the blocks that it reads in the cache.
+/// Whether a read should keep its blocks in the cache.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caching {
     Fill,
     Bypass,
+    /// Bypasses the cache, and reads the files in large pieces. It suits a read that needs most blocks.
+    Stream,
 }
 
 impl Caching {
     fn options(self) -> ReadOptions {
         let mut options = ReadOptions::default();
         options.fill_cache(self == Self::Fill);
+        if self == Self::Stream {
+            options.set_readahead_size(READAHEAD_BYTES);
+        }
         options
     }
 }

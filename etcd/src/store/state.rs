@@ -39,7 +39,7 @@ impl State {
     /// Reads every row, which also verifies the database's checksums.
     pub(super) fn load(database: Database) -> Result<(Self, Meta), Fault> {
         let mut loader = Loader::default();
-        database.scan((&[], &[LIBRARY]), Caching::Bypass, |key, value| loader.add(key, value).map(|()| true))?;
+        database.scan((&[], &[LIBRARY]), Caching::Stream, |key, value| loader.add(key, value).map(|()| true))?;
         database.scan((&[LIBRARY], &[LIBRARY + 1]), Caching::Bypass, |_, _| Ok::<_, Fault>(true))?;
         if loader.last_key.is_empty() {
             loader.meta = Some(Meta::empty());
@@ -95,7 +95,11 @@ impl State {
         let is_cached = rows <= CACHED_ROWS_MAX || index.live_bytes() <= BLOCK_CACHE_BYTES as u64;
         let is_dense = rows * DENSE_ROWS >= index.version_count();
         drop(index);
-        let caching = if is_cached { Caching::Fill } else { Caching::Bypass };
+        let caching = match (is_cached, is_dense) {
+            (true, _) => Caching::Fill,
+            (false, true) => Caching::Stream,
+            (false, false) => Caching::Bypass,
+        };
         let keys = positions.map(Position::row_key);
         let visit = |row_key: &[u8], row: &[u8]| visit(Record::decode(row_key, row)?.value);
         match is_dense {
@@ -125,7 +129,7 @@ impl State {
         let survivors = self.survivors(compacted);
         self.database.get_ascending(survivors.into_iter().map(Position::row_key), Caching::Bypass, &mut visit)?;
         let [start, end] = [compacted.max(0), revision + 1].map(|revision| Position::first_of(revision).row_key());
-        self.database.scan((&start, &end), Caching::Bypass, |row_key, row| {
+        self.database.scan((&start, &end), Caching::Stream, |row_key, row| {
             let Record { key, version, .. } = Record::decode(row_key, row)?;
             let obsolete =
                 version.revision <= compacted && self.index().is_obsolete(key, version.position(), compacted);
