@@ -166,7 +166,7 @@ async fn a_write_is_applied_after_its_client_gave_up_a_silent_server() {
 }
 
 #[tokio::test]
-async fn one_shot_watches_survive_a_reconnection_and_the_librarys_persistent_ones_do_not() {
+async fn watches_of_each_kind_survive_a_reconnection() {
     for installation in installations() {
         let zk = shared(&installation).await;
         let proxy = proxy(zk).await;
@@ -187,13 +187,14 @@ async fn one_shot_watches_survive_a_reconnection_and_the_librarys_persistent_one
         watcher.wait_changed("/a", 1).await;
         let event = tokio::time::timeout(TIMEOUT, one_shot.changed()).await.expect("the one-shot watch fires");
         assert_eq!(event.event_type, EventType::NodeDataChanged);
-        // An event arrives before any response that reflects its change, so all events have arrived after this read.
-        assert_eq!(client.get_data("/c").await.expect("it exists").1.version, 1);
-        for watcher in [&mut persistent, &mut recursive] {
-            while let Ok(event) = tokio::time::timeout(Duration::ZERO, watcher.changed()).await {
-                let text = "the library renews persistent watches now; the design may use them";
-                assert_eq!(event.event_type, EventType::Session, "{text}: {event:?}");
-            }
+        for (watcher, path) in [(&mut persistent, "/b"), (&mut recursive, "/c")] {
+            let event = loop {
+                let event = tokio::time::timeout(TIMEOUT, watcher.changed()).await.expect("the persistent watch fires");
+                if event.event_type != EventType::Session {
+                    break event;
+                }
+            };
+            assert_eq!((event.event_type, event.path.as_str()), (EventType::NodeDataChanged, path));
         }
     }
 }
