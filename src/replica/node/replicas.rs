@@ -91,7 +91,7 @@ impl Replicas {
     /// I12: a running peer repeats its report, and so learns of a freed replica's stop even if a message was lost.
     pub(super) fn peer_report(&mut self, env: &mut Environment, peer: NodeId, report: ReplicaReport) {
         if let Some(group) = self.group_index.group(&report.group) {
-            self.with(env, group, |replica, _| replica.peer_report(peer, report));
+            self.with(env, group, |replica, cx| replica.peer_report(cx, peer, report));
         } else if report.stopped.is_none()
             && let Some((_, last)) = self.last_reports.iter().find(|(_, last)| last.group == report.group)
         {

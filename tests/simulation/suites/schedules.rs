@@ -137,6 +137,7 @@ schedules! {
     divergence::a_chosen_follower_does_not_answer_beside_a_leader_of_another_side,
     divergence::a_divergence_without_a_side_is_left_to_the_leader,
     divergence::a_rebuild_ends_a_divergence,
+    divergence::a_rebuilt_replica_repeats_the_calls_that_the_leader_has_ignored,
     divergence::a_discarded_state_does_not_return_from_an_old_disk,
     lifecycle::an_old_answer_completes_no_rebuild,
     lifecycle::a_rebuild_makes_way_whenever_the_leader_dies,

@@ -281,6 +281,10 @@ impl Health {
         self.reports.is_answering(cx.facts, peer) == Some(true)
     }
 
+    pub(crate) fn shows_newer_notes(&self, peer: NodeId, report: &ReplicaReport) -> bool {
+        self.reports.shows_newer_notes(peer, report)
+    }
+
     pub(crate) fn has_reported(&self, cx: &Context<'_>, peer: NodeId) -> bool {
         self.reports.has_reported(cx.facts, peer)
     }

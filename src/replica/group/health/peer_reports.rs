@@ -89,6 +89,12 @@ impl PeerReports {
         self.has_news = true;
     }
 
+    /// Whether the peer has seen a newer version of the notes since its last report on this link.
+    pub(crate) fn shows_newer_notes(&self, from: NodeId, report: &ReplicaReport) -> bool {
+        let last = self.peers.get(&from).and_then(|peer| peer.report.as_ref());
+        last.is_some_and(|last| report.standing.notes_version > last.standing.notes_version)
+    }
+
     pub(crate) fn received(&mut self, from: NodeId, report: ReplicaReport) {
         let peer = self.peers.entry(from).or_default();
         if report.wants_report {

@@ -329,9 +329,14 @@ impl Replica {
 
     // Peers.
 
-    pub(crate) fn peer_report(&mut self, peer: NodeId, report: ReplicaReport) {
+    pub(crate) fn peer_report(&mut self, cx: &Context<'_>, peer: NodeId, report: ReplicaReport) {
         let Shared { protocol, integrity, health } = &mut self.shared;
         integrity.notes_seen(report.standing.notes_version);
+        // A leader ignores the calls of a rebuilt replica until it has read the notes that record the rebuild.
+        let is_leader = protocol.ballot.holder().is_some_and(|ballot| ballot.node == peer.0);
+        if is_leader && health.shows_newer_notes(peer, &report) {
+            protocol.forwarder.repeat_now(cx);
+        }
         health.peer_report(protocol, peer, report);
     }
 
@@ -347,7 +352,7 @@ impl Replica {
         }
         if self.shared.protocol.ballot.names_process(peer, incarnation) {
             self.shared.protocol.detector.connection_accepted();
-            self.shared.protocol.forwarder.link_reset(cx);
+            self.shared.protocol.forwarder.repeat_now(cx);
         }
         // The incarnation may be newer than the ballot's.
         self.check_leader(cx);

@@ -269,6 +269,24 @@ pub fn a_rebuild_ends_a_divergence() {
     }
 }
 
+/// The replica does not wait for an election timeout, which may be long.
+pub fn a_rebuilt_replica_repeats_the_calls_that_the_leader_has_ignored() {
+    stage(&PLAIN, |stage| {
+        let answers = |stage: &Stage| [stage.count("acknowledged"), stage.count("read")];
+        stage.start_diverged();
+        stage.start_rebuild(2);
+        stage.await_rebuild(2).expect("the peer works");
+        assert!(!stage.stored_notes().serves(2), "the leader must not know of the rebuild");
+        stage.play("hold n1 requests; until n2 follows");
+        stage.until("the rebuild is noted", |stage| stage.stored_notes().serves(2));
+        let before = answers(stage);
+        stage.play("pass 2ms; submit n2; query n2; pass 3ms");
+        assert_eq!(answers(stage), before);
+        stage.play("release n1 requests; pass 30ms");
+        assert_eq!(answers(stage), before.map(|count| count + 1));
+    });
+}
+
 /// Node 3 is absent, so the divergence lasts.
 pub fn a_discarded_state_does_not_return_from_an_old_disk() {
     stage(&Mix { nodes: 3, ..DURABLE }, |stage| {

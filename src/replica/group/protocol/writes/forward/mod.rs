@@ -60,9 +60,9 @@ impl Forwarder {
         self.reads.reject_unconfirmed(cx, &ReadError::NotLeader { leader });
     }
 
-    /// The link to the leader is new, so messages may have been lost. Makes probes and repetitions due now, instead of
-    /// after their timeout.
-    pub(crate) fn link_reset(&mut self, cx: &Context<'_>) {
+    /// Messages to the leader may have been lost or ignored. Makes probes and repetitions due now, instead of after
+    /// their timeout.
+    pub(crate) fn repeat_now(&mut self, cx: &Context<'_>) {
         self.writes.probe_now(cx);
         self.reads.repeat_now(cx);
     }
