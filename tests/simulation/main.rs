@@ -45,6 +45,11 @@
 //! | I20 | Resuming a restore | `checkers/copies.rs` | `check_download` |
 //! | I21 | Rebirth of a group that is `ok` | `suites/misconfigured.rs` | `check`, `rebirth` |
 //! | I22 | A full store | `suites/misconfigured.rs` | `write` |
+//! | I23 | Retired groups | `suites/schedules/retirement.rs` | `no_node_serves_a_group_between_its_retirement_and_its_reinstatement` |
+//! | I25 | A cloned ZooKeeper | `suites/schedules/clones.rs` | `a_clone_deletes_no_object_of_the_original` |
+//! | I26 | Service during a divergence | `suites/operator.rs` | `settle` |
+//! | I27 | States in doubt | `suites/operator/latent.rs` | `descendant_of_a_reported_node` |
+//! | I28 | Accepted states | `suites/schedules/divergence.rs` | `a_state_that_is_being_replaced_is_not_accepted` |
 //! | W1 | Witnesses' acknowledgements | `checkers/history.rs` | `acknowledged` |
 //! | | | `environment/clients.rs` | `check_applied` |
 //! | W2 | Witnesses' votes | `checkers/history.rs` | `leads` |
@@ -54,7 +59,8 @@
 //! acknowledged beyond the log in ZooKeeper, a term has one leader, and its first segment continues that log.
 //!
 //! I11 and I15 to I18 need an operator or a corrupt state, I13 needs a lasting fault, I19 and I20 need slow copies, and
-//! I21 and I22 need a misconfigured store, so the ordinary random runs do not check them. Their own suites and mixes do.
+//! I21 and I22 need a misconfigured store, so the ordinary random runs do not check them. Their own suites and mixes do,
+//! as for I23 and I25 to I28. I24 concerns the restore tool, which the system tests check.
 //!
 //! # Selecting and replaying runs
 //!

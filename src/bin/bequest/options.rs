@@ -219,6 +219,7 @@ pub(crate) struct Serve {
     #[arg(env = "BEQUEST_WATCH_PROGRESS_INTERVAL")]
     pub(crate) watch_progress_interval: Duration,
     /// With etcd's API: limit on the response to a read and on one message of a watch, from 2MiB to 1GiB.
+    /// The default is 128MiB.
     #[arg(long, value_name = "SIZE", value_parser = response_bytes, env = "BEQUEST_RESPONSE_BYTES")]
     pub(crate) response_bytes: Option<usize>,
     #[command(flatten)]
