@@ -11,12 +11,18 @@ share_client_files() {
 }
 
 check_wrong_paste() {
-    local first
+    local first third
     say "== a host with another secret names it, and the others wait"
     on 3 'bequest secret new --dedicated-ensemble --output other-secret'
+    # Host 3 gives up as soon as it hears host 1, so host 1 must hear it first.
+    on 3 'ip rule add ipproto 6 dport 2889 blackhole'
     refuses 1 'wrong secret: zoo3' "$new_cluster --wait 45" &
     first=$!
-    refuses 3 'wrong secret: zoo1.*repeat this command' "$new_cluster --secret-file other-secret"
+    refuses 3 'wrong secret: zoo1.*repeat this command' "$new_cluster --secret-file other-secret" &
+    third=$!
+    eventually on 1 "grep -q 'wrong secret: zoo3' output"
+    on 3 'ip rule delete ipproto 6 dport 2889 blackhole'
+    wait "$third"
     wait "$first"
     on 1,3 'test ! -e /etc/bequest/secret'
 }
