@@ -243,6 +243,21 @@ fn a_tier_refuses_a_filter_instead_of_running_other_tests() {
 }
 
 #[test]
+fn each_test_runs_in_one_tier() {
+    let host = Host::new();
+    let listed =
+        ["endurance_checks_the_writes", "an_aged_group", "append_measures", "overload_offers", "steady_reports"];
+    let tests = listed.join(" ");
+    let list = format!(r#"for name in {tests}; do [[ " $* " != *" $name "* ]] || echo "$name: test"; done"#);
+    host.mock("run-0", &format!(r#"if [[ $1 == --list ]]; then {list}; else echo "$*"; fi"#));
+    let run = |tier| host.script(&format!("lib/run-tier {tier} run-0"), &[("CARGO_PKG_NAME", "bequest-bench")], 0);
+
+    assert_eq!(run("quick"), format!("--exact {}\n", listed[0]));
+    assert_eq!(run("long"), format!("--exact {}\n", listed[1..].join(" ")));
+    assert_eq!(run("rest"), format!("--exact --skip {}\n", listed.join(" --skip ")));
+}
+
+#[test]
 fn each_mode_of_the_nightly_script_reads_its_further_arguments() {
     let host = Host::new();
     host.mock("date", "echo 1");
