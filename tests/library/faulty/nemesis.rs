@@ -160,6 +160,23 @@ impl Nemesis {
         Ok(())
     }
 
+    /// A replica saves its state before the chosen one replaces it, and stops if that state is corrupt.
+    async fn discard_if_unsaved(&mut self, node: u64) -> Result<()> {
+        if !self.is_unsavable(node) {
+            return Ok(());
+        }
+        let has_settled = async || matches!(self.pair.status(node).reason_code, ReasonCode::Ok | ReasonCode::Stopped);
+        self.pair.until("the replica is rebuilt or has stopped", has_settled).await;
+        let status = self.pair.status(node);
+        if status.reason_code == ReasonCode::Stopped {
+            println!("node {node} is discarded");
+            assert!(status.reason.contains("state away"), "{}", status.reason);
+            self.pair.cluster.wipe(node).await?;
+            self.pair.cluster.restart(node).await?;
+        }
+        Ok(())
+    }
+
     fn is_unsavable(&self, node: u64) -> bool {
         node == self.victim && self.is_corrupt && self.dropped.is_some()
     }
@@ -196,7 +213,7 @@ impl Nemesis {
                 println!("node {wrong} is rebuilt: {:?}", self.pair.client(wrong).client().rebuild().await);
             }
             self.choose(right).await;
-            return Ok(());
+            return self.discard_if_unsaved(wrong).await;
         }
         println!("the backup of node {right} is restored");
         let restored = self.pair.restore(&self.pair.saved(right, "replaced").await?).await?.ok_or("it is corrupt")?;
