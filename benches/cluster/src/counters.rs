@@ -1,10 +1,9 @@
 //! Reads ZooKeeper's `mntr` and the nodes' Prometheus metrics. Both have a name and a number on each line.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use bequest_harness::{HttpClient, Method, ZooKeeperServer};
+use bequest_harness::{HttpClient, Method, Node, ZooKeeperServer};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -23,9 +22,10 @@ impl Counters {
         Ok(Self(server.ask("mntr").await?))
     }
 
-    pub(crate) async fn of_node(node: SocketAddr) -> Result<Self> {
-        let response = HttpClient::new(TIMEOUT).exchange(Method::GET, node, "/metrics", String::new()).await;
-        let response = response.map_err(|failure| anyhow!("cannot read the metrics of {node}: {failure:?}"))?;
+    pub(crate) async fn of_node(node: &Node) -> Result<Self> {
+        let client = HttpClient::with_credentials(TIMEOUT, &node.credentials);
+        let response = client.exchange(Method::GET, node.http, "/metrics", String::new()).await;
+        let response = response.map_err(|failure| anyhow!("cannot read the metrics of {}: {failure:?}", node.http))?;
         Ok(Self(String::from_utf8_lossy(&response.body).into_owned()))
     }
 

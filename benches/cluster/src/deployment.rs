@@ -166,6 +166,11 @@ impl<'a> Deployment<'a> {
         Ok(etcd)
     }
 
+    /// The secret of a closed cluster.
+    pub(crate) fn secret_file(&self) -> Option<PathBuf> {
+        self.security.secret_file()
+    }
+
     pub(crate) fn disks(&self) -> Option<&Disks> {
         match &*self.topology {
             Topology::Sites(disks) => Some(disks),

@@ -19,6 +19,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use crate::deployment::Deployment;
 use crate::load::library::{Library, Sharded};
 use crate::load::values::{SMALL_BYTES, Values};
 use crate::load::{self, Case, Target, Timing, parallel};
@@ -102,12 +103,7 @@ impl Options {
     }
 
     pub(crate) fn address(&self) -> Result<ClusterAddress> {
-        Ok(ClusterAddress::new(&self.keeper, self.credentials()?))
-    }
-
-    fn credentials(&self) -> Result<Credentials> {
-        let Some(file) = &self.secret_file else { return Ok(Credentials::new()) };
-        Ok(Credentials::new().secret(Secret::load(file)?))
+        Ok(ClusterAddress::new(&self.keeper, credentials(self.secret_file.as_deref())?))
     }
 
     /// Opens the node and joins its groups.
@@ -125,7 +121,7 @@ impl Options {
         if self.fast_failover {
             builder = builder.fast_failover(FAST_FAILOVER);
         }
-        builder = builder.credentials(self.credentials()?);
+        builder = builder.credentials(credentials(self.secret_file.as_deref())?);
         let (node, names) = (Arc::new(builder.open().await?), Arc::new(self.group_names()));
         let join = |(node, names): (Arc<Node>, Arc<Vec<String>>), at| async move {
             let name = &names[at as usize];
@@ -134,6 +130,11 @@ impl Options {
         let groups = parallel(&(node.clone(), names.clone()), 0..names.len() as u64, JOINERS, join).await?;
         Ok((node, groups))
     }
+}
+
+fn credentials(secret_file: Option<&Path>) -> Result<Credentials> {
+    let Some(file) = secret_file else { return Ok(Credentials::new()) };
+    Ok(Credentials::new().secret(Secret::load(file)?))
 }
 
 /// A node with the default settings, on a free loopback port.
@@ -154,11 +155,15 @@ pub(crate) async fn init_groups(address: ClusterAddress, names: Vec<String>, lim
 }
 
 /// Creates key-value groups, and opens two nodes with the default settings in this process. The first leads them all.
-pub(crate) async fn embed(url: &str, dir: &Path, names: &[&str]) -> Result<Vec<(Node, Vec<Group>)>> {
-    init_groups(url.into(), names.iter().map(ToString::to_string).collect(), bequest::limits::default_limits()).await?;
+pub(crate) async fn embed(deployment: &Deployment<'_>, url: &str, names: &[&str]) -> Result<Vec<(Node, Vec<Group>)>> {
+    let credentials = credentials(deployment.secret_file().as_deref())?;
+    let address = ClusterAddress::new(url, credentials.clone());
+    init_groups(address, names.iter().map(ToString::to_string).collect(), bequest::limits::default_limits()).await?;
     let mut nodes = Vec::new();
     for (id, role) in [(1, ReplicaRole::Leader), (2, ReplicaRole::Follower)] {
-        let (node, mut groups) = (builder(id, url, dir.join(format!("node-{id}")))?.open().await?, Vec::new());
+        let builder = builder(id, url, deployment.dir.join(format!("node-{id}")))?;
+        let node = builder.credentials(credentials.clone()).open().await?;
+        let mut groups = Vec::new();
         for name in names {
             groups.push(node.join_key_value(name).await?);
         }

@@ -17,6 +17,7 @@ use clap::Args;
 
 use crate::deployment::warm_up::Compilers;
 use crate::deployment::{Deployment, Topology, etcd_settings, zookeeper};
+use crate::load::bare::Entrances;
 use crate::load::values::{SMALL_BYTES, Values};
 use crate::load::zookeeper::Via;
 use crate::load::{self, Case, Kind, Timing};
@@ -97,14 +98,14 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     report.about(bystander::describe(plan.pages));
 
     let program = node_program(options.bequest.as_deref())?;
-    let deployment = Deployment::new(run, Topology::Loopback)?;
+    let deployment = Deployment::new(run, Topology::Loopback)?.closed()?;
     let etcd = deployment.etcd("etcd", settings).await?;
     let ensemble = deployment.zookeeper(3, Duration::ZERO).await?;
     let mut nodes = deployment.nodes("bequest", &ensemble, &program)?;
     nodes.launch(default_limits(), &["--api=etcd"]).await?;
     let values = Values::new(run.seed);
-    let ours = nodes.cluster.nodes.iter().filter_map(|node| Some((node.http, node.pid()?))).collect();
-    let theirs = etcd.members().iter().map(|member| (member.address(), member.process().pid())).collect();
+    let ours = nodes.cluster.nodes.iter().filter_map(|node| Some((node.into(), node.pid()?))).collect();
+    let theirs = etcd.members().iter().map(|member| (member.address().into(), member.process().pid())).collect();
     let systems =
         [System::connect(ours, connections, &values).await?, System::connect(theirs, connections, &values).await?];
 
@@ -157,7 +158,8 @@ async fn take_turns(
                 }
             }
         }
-        let server = zookeeper::leader(ensemble).await?.address().to_string();
+        let entrance = Entrances::to([zookeeper::leader(ensemble).await?]).await?;
+        let server = entrance.joined();
         for (kind, load) in [(Kind::Append, "put"), (Kind::Read, "range")] {
             let case = Case { kind, ..Case::writes(SMALL_BYTES, 1) };
             let measured = load::zookeeper::measure(&server, Via::Sessions(1), values, case, plan.timing).await?;

@@ -86,8 +86,7 @@ async fn measure(name: &'static str, options: &Options, deployment: &Deployment<
     let ensemble = deployment.zookeeper(3, WARM_UP_MAX).await?;
     if name == "embedded" {
         let nodes =
-            node::embed(&format!("zk://{}/overload", ensemble.addresses()), &deployment.dir, &["busy", "quiet"])
-                .await?;
+            node::embed(deployment, &format!("zk://{}/overload", ensemble.addresses()), &["busy", "quiet"]).await?;
         return sweep.run(name, &System::Embedded(&nodes[0].1)).await;
     }
     let mut nodes = deployment.nodes(name, &ensemble, &options.program.find()?)?;

@@ -109,7 +109,9 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     let ended = async {
         let tails = tails.into_iter().map(Source::Tail).filter(|_| has(Part::Tails));
         for source in tails.chain(snapshots.into_iter().map(Source::Snapshot).filter(|_| has(Part::Snapshots))) {
-            let measure = async |deployment| recovery::measure(&deployment, program, source, repeat).await;
+            let measure = async |deployment: Deployment<'_>| {
+                recovery::measure(&deployment.closed()?, program, source, repeat).await
+            };
             recoveries.push(Deployment::part(run, &source.title(), measure).await?);
         }
         if has(Part::Aged) {

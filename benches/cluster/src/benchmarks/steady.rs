@@ -107,7 +107,8 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
         for contender in CONTENDERS.into_iter().filter(|name| selects(&options.only, &name.to_string())) {
             let default = run.quick_or(1 << 20, if contender == "embedded" { STATE_BYTES_MAX } else { 200 << 20 });
             let trial = Trial { options, contender, state: options.state.unwrap_or(default), length, values: &values };
-            rows.push(Deployment::part(run, contender, async |deployment| trial.deploy(&deployment).await).await?);
+            let deploy = async |deployment: Deployment<'_>| trial.deploy(&deployment.closed()?).await;
+            rows.push(Deployment::part(run, contender, deploy).await?);
         }
         Ok(())
     };
@@ -137,7 +138,7 @@ impl Trial<'_> {
         let ensemble = deployment.zookeeper(3, WARM_UP_MAX).await?;
         let mut servers: Vec<u32> = ensemble.servers().iter().filter_map(ZooKeeperServer::pid).collect();
         if self.contender == "embedded" {
-            let nodes = node::embed(&format!("zk://{}/steady", ensemble.addresses()), &deployment.dir, &["kv"]).await?;
+            let nodes = node::embed(deployment, &format!("zk://{}/steady", ensemble.addresses()), &["kv"]).await?;
             let (monitor, client) = (nodes[0].0.monitor(), nodes[0].1[0].client());
             servers.push(std::process::id());
             return self
@@ -151,10 +152,10 @@ impl Trial<'_> {
             arguments.push(format!("--snapshot-store=file://{}", store.canonicalize()?.display()));
         }
         let leader = nodes.launch(default_limits(), &arguments.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-        let address = nodes.cluster.nodes[leader].http;
-        let metrics = async || Counters::of_node(address).await.map(Some);
+        let leader = &nodes.cluster.nodes[leader];
+        let metrics = async || Counters::of_node(leader).await.map(Some);
         servers.extend(nodes.cluster.nodes.iter().filter_map(Node::pid));
-        self.measure(Transport::Grpc(Connection::open(address).await?), servers, metrics).await
+        self.measure(Transport::Grpc(Connection::open(leader).await?), servers, metrics).await
     }
 
     /// `servers` are process IDs. `metrics` reads the leader's, unless the system is etcd.

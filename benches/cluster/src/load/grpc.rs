@@ -13,6 +13,7 @@ use bequest::etcd::proto::{
     CompactionRequest, MoveLeaderRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
 use bequest::security::ClientCredentials;
+use bequest_harness::Node;
 use http::uri::{PathAndQuery, Uri};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -44,6 +45,19 @@ impl From<SocketAddr> for Server {
     }
 }
 
+impl From<&Node> for Server {
+    fn from(node: &Node) -> Self {
+        Self { address: node.http, credentials: node.credentials.clone() }
+    }
+}
+
+impl Server {
+    /// Opens a stream for HTTP/2, with TLS if the credentials have it.
+    pub(crate) async fn dial(&self) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>> {
+        self.credentials.connect(&self.address.to_string(), b"h2").await.context("cannot connect")
+    }
+}
+
 /// One connection. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
@@ -54,16 +68,15 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) async fn open(server: impl Into<Server>) -> Result<Self> {
-        let Server { address, credentials } = server.into();
-        let stream = credentials.connect(&address.to_string(), b"h2").await.context("cannot connect")?;
-        let authorization = credentials.current_token().map(|token| format!("Bearer {token}").parse()).transpose()?;
-        Ok(Self { authorization, ..Self::over(stream, address).await? })
+        let server = server.into();
+        Self::over(server.dial().await?, &server).await
     }
 
     pub(crate) async fn over(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        server: SocketAddr,
+        Server { address, credentials }: &Server,
     ) -> Result<Self> {
+        let authorization = credentials.current_token().map(|token| format!("Bearer {token}").parse()).transpose()?;
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
@@ -73,7 +86,7 @@ impl Connection {
             .await?;
         // A connection error is reported by the next request.
         tokio::spawn(connection);
-        Ok(Self { sender, origin: format!("http://{server}").parse()?, authorization: None })
+        Ok(Self { sender, origin: format!("http://{address}").parse()?, authorization })
     }
 
     /// Makes one unary call, without retries.

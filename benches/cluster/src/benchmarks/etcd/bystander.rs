@@ -1,6 +1,5 @@
 //! The latency of a quiet client, alone and beside clients that read large pages slowly.
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -9,12 +8,11 @@ use bequest::etcd::proto::{PutRequest, RangeRequest};
 use bequest_harness::stats::Latencies;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::system::System;
-use crate::load::grpc::Connection;
+use crate::load::grpc::{Connection, Server};
 
 const PREFIX: &str = "paged/";
 const KEYS: u64 = 500;
@@ -48,7 +46,7 @@ pub(super) async fn fill(system: &System) -> Result<()> {
 pub(super) async fn measure(system: &System, pages: usize, length: Duration) -> Result<Bystander> {
     let (alone_ms, mut tasks) = (p99_ms(system, length).await?, JoinSet::new());
     for _ in 0..SLOW_READERS {
-        let connection = connect_slowly(system.leader, &mut tasks).await?;
+        let connection = connect_slowly(&system.leader, &mut tasks).await?;
         (0..pages).for_each(|_| drop(tasks.spawn(read_pages(connection.clone()))));
     }
     // The server first builds as many pages as it is willing to hold.
@@ -83,8 +81,8 @@ async fn read_pages(connection: Connection) -> Result<()> {
     }
 }
 
-async fn connect_slowly(server: SocketAddr, tasks: &mut JoinSet<Result<()>>) -> Result<Connection> {
-    let (mut responses, requests) = TcpStream::connect(server).await?.into_split();
+async fn connect_slowly(server: &Server, tasks: &mut JoinSet<Result<()>>) -> Result<Connection> {
+    let (mut responses, requests) = tokio::io::split(server.dial().await?);
     let (paced, mut pacer) = tokio::io::duplex(STEP_BYTES);
     tasks.spawn(async move {
         let (mut steps, mut buffer) = (interval(STEP_INTERVAL), vec![0; STEP_BYTES]);

@@ -1,12 +1,12 @@
 //! A cluster behind etcd's API, through the library's client, which also has watches.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use bequest::etcd::client::Client;
 
+use crate::load::grpc::Server;
 use crate::load::values::{SMALL_BYTES, Values};
 use crate::load::{self, Case, Kind, Measured, Target, Timing, grpc};
 use crate::machine::resident_mib;
@@ -17,23 +17,18 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const REST: Duration = Duration::from_millis(200);
 
 pub(super) struct System {
-    pub(super) leader: SocketAddr,
+    pub(super) leader: Server,
     pids: Vec<u32>,
     clients: Vec<Client>,
     pub(super) values: Values,
 }
 
 impl System {
-    /// Connects to the leader among these addresses and processes.
-    pub(super) async fn connect(
-        nodes: Vec<(SocketAddr, u32)>,
-        connections: usize,
-        values: &Values,
-    ) -> Result<Arc<Self>> {
-        let (addresses, pids): (Vec<_>, _) = nodes.into_iter().unzip();
-        let leader = addresses[grpc::leader(&addresses).await?];
-        let connect = |_| Ok(Client::new([leader.to_string()])?.with_timeouts(CALL_TIMEOUT, CALL_TIMEOUT));
-        let clients = (0..connections).map(connect).collect::<Result<_>>()?;
+    /// Connects to the leader among these servers and processes.
+    pub(super) async fn connect(nodes: Vec<(Server, u32)>, connections: usize, values: &Values) -> Result<Arc<Self>> {
+        let (servers, pids): (Vec<_>, _) = nodes.into_iter().unzip();
+        let leader = servers[grpc::leader(&servers).await?].clone();
+        let clients = (0..connections).map(|_| client_of(&leader)).collect::<Result<_>>()?;
         Ok(Arc::new(Self { leader, pids, clients, values: values.clone() }))
     }
 
@@ -41,7 +36,7 @@ impl System {
     pub(super) async fn measure(self: &Arc<Self>, kind: Kind, in_flight: usize, timing: Timing) -> Result<Measured> {
         let measured = load::measure(self, Case { kind, bytes: SMALL_BYTES, in_flight, writers: 0 }, timing).await?;
         if kind == Kind::Append {
-            grpc::compact(self.leader, true).await?;
+            grpc::compact(self.leader.clone(), true).await?;
             tokio::time::sleep(REST).await;
         }
         Ok(measured)
@@ -54,6 +49,19 @@ impl System {
     pub(super) fn largest_node_mib(&self) -> u64 {
         self.pids.iter().copied().map(resident_mib).max().unwrap_or(0)
     }
+}
+
+fn client_of(Server { address, credentials }: &Server) -> Result<Client> {
+    let mut builder = Client::builder();
+    if let Some(token) = credentials.current_token() {
+        builder = builder.token(token);
+    }
+    let credentials = credentials.clone();
+    let builder = builder.connector(move |address| {
+        let credentials = credentials.clone();
+        async move { credentials.connect(&address, b"h2").await }
+    });
+    Ok(builder.build([address.to_string()])?.with_timeouts(CALL_TIMEOUT, CALL_TIMEOUT))
 }
 
 impl Target for System {

@@ -14,12 +14,14 @@ use crate::cost::Cost;
 use crate::deployment::Deployment;
 use crate::deployment::nodes::Nodes;
 use crate::deployment::warm_up::{self, Compilers};
+use crate::load::bare::Entrances;
 use crate::load::values::SMALL_BYTES;
 use crate::load::{self, reader};
 use crate::options::{size, size_in_words};
 use crate::report::{Axis, Bound, MIB, Measure, Report, median, millis};
 use crate::wait::poll;
 
+const CLUSTER: &str = "rebirth";
 /// The allowance for starting processes, opening sessions and the first write.
 const FIXED_MS: f64 = 150.0;
 const VALUE_BYTES: usize = 4096;
@@ -159,28 +161,31 @@ pub(super) async fn measure(
     repeat: usize,
 ) -> Result<Series> {
     let ensemble = deployment.zookeeper(1, warm_up::LIMIT).await?;
-    let mut nodes = deployment.nodes("rebirth", &ensemble, program)?;
+    let mut nodes = deployment.nodes(CLUSTER, &ensemble, program)?;
     nodes.timeout *= 3;
     source.prepare(&mut nodes).await?;
+    let entrances = Entrances::to(ensemble.servers()).await?;
+    let place = format!("{}/{CLUSTER}", entrances.joined());
     if !deployment.run.common.quick {
         let (mut compilers, mut count) = (Compilers::watch(ensemble.servers(), warm_up::LIMIT), 0);
         while count < WARM_UP_REBIRTHS_MAX && compilers.are_busy() {
-            compare(&mut nodes, source, true).await?;
-            compare(&mut nodes, source, false).await?;
+            compare(&mut nodes, &place, source, true).await?;
+            compare(&mut nodes, &place, source, false).await?;
             count += 2;
         }
         println!("warm-up: {count} rebirths in {compilers}");
     }
     let mut reborn = Vec::new();
     for repetition in 0..repeat {
-        let one = compare(&mut nodes, source, repetition % 2 == 0).await?;
+        let one = compare(&mut nodes, &place, source, repetition % 2 == 0).await?;
         println!("{:>12.1} ms, bare reader {:>10.1} ms", one.ours, one.bare);
         reborn.push(one);
     }
     Ok(Series { load: source, reborn })
 }
 
-async fn compare(nodes: &mut Nodes, source: Source, ours_first: bool) -> Result<Reborn> {
+/// The bare reader connects to `place`.
+async fn compare(nodes: &mut Nodes, place: &str, source: Source, ours_first: bool) -> Result<Reborn> {
     let mut one = Reborn::default();
     for is_ours in [ours_first, !ours_first] {
         if is_ours {
@@ -192,7 +197,7 @@ async fn compare(nodes: &mut Nodes, source: Source, ours_first: bool) -> Result<
         nodes.cluster.kill().await?;
         let together = if matches!(source, Source::Tail(Tail::Entries(_))) { reader::TOGETHER } else { 1 };
         let before = Cost::so_far();
-        let fetched = reader::fetch(&nodes.place, together).await?;
+        let fetched = reader::fetch(place, together).await?;
         one.bare_cost = Cost::so_far().since(before);
         (one.bare, one.bytes, one.znodes) = (millis(fetched.took), fetched.bytes, fetched.znodes);
         ensure!(

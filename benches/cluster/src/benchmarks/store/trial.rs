@@ -135,7 +135,7 @@ impl Trial {
 
     async fn uploaded_bytes(&self) -> Result<u64> {
         let mut bytes = 0;
-        for node in self.nodes.cluster.addresses() {
+        for node in &self.nodes.cluster.nodes {
             bytes += Counters::of_node(node).await?.get(UPLOADED)? as u64;
         }
         Ok(bytes)
