@@ -147,3 +147,16 @@ impl Frame {
         FileError::Corrupt { offset: self.offset, what }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_source_of_an_import_opens() {
+        let fixture: &[u8] = include_bytes!("fixtures/metadata-1-etcd.bin");
+        let origin = Origin { etcd: Some(EtcdSource { cluster: 7, revision: 9 }) };
+        assert_eq!(origin.encode_to_vec(), fixture);
+        assert_eq!(Origin::decode(fixture), Ok(origin));
+    }
+}

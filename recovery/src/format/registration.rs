@@ -68,4 +68,11 @@ mod tests {
         let found: Registration = record::open(&stored, Some(Uuid([7; 16]))).expect("it is valid");
         assert_eq!((found.incarnation, found.host_locks), (2, vec![5, 6]));
     }
+
+    #[test]
+    fn a_stored_registration_has_its_peer_key_and_exposure() {
+        let stored = Bytes::from_static(include_bytes!("fixtures/registration-1-key.bin"));
+        let found: Registration = record::open(&stored, Some(Uuid([7; 16]))).expect("it is valid");
+        assert_eq!((&found.peer_key[..], found.is_exposed), (&b"key"[..], true));
+    }
 }
