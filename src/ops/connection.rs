@@ -142,6 +142,12 @@ impl Connection {
         lock(&self.state).granted_timeout
     }
 
+    /// Whether no server has opened a session or rejected the credentials so far.
+    pub(super) fn is_silent(&self) -> bool {
+        let state = lock(&self.state);
+        state.granted_timeout.is_none() && state.rejected_since.is_none()
+    }
+
     /// The number of connections that were lost.
     pub(super) fn disconnects(&self) -> u64 {
         lock(&self.state).disconnects

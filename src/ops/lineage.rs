@@ -1,5 +1,7 @@
 //! Finds a group and the groups that have replaced it, which may be in other clusters, and retires them.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bequest_recovery::address::{self, Address};
@@ -8,12 +10,35 @@ use bequest_recovery::history::{Cause, Successor};
 use bequest_recovery::record::Uuid;
 
 use super::admin::Admin;
+use crate::driver::sync::lock;
 use crate::security::Credentials;
 
 /// How long to wait for a cluster that may be gone for good.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each restore points every group that it reaches at the new one, so real chains are far shorter.
 const GROUPS_MAX: usize = 64;
+
+/// The clusters that one command has waited for in vain, with one handle for each address. Clones share them.
+///
+/// A handle keeps dialling. Until it gets an answer, the command's other groups do not wait for that cluster again.
+#[derive(Clone, Debug, Default)]
+pub struct SilentClusters(Arc<Mutex<BTreeMap<String, (Admin, AdminError)>>>);
+
+impl SilentClusters {
+    async fn reach(&self, admin: &Admin, name: &str) -> Result<GroupView, AdminError> {
+        let address = admin.public_address();
+        if let Some((_, error)) = lock(&self.0).get(&address).filter(|(first, _)| first.connection.is_silent()) {
+            return Err(error.clone());
+        }
+        let result = reach(admin, name).await;
+        if let Err(error) = &result
+            && admin.connection.is_silent()
+        {
+            lock(&self.0).insert(address, (admin.clone(), error.clone()));
+        }
+        result
+    }
+}
 
 /// Opens sessions with the clusters that a backup or a ballot names.
 pub(super) struct Dialler<'a> {
@@ -22,18 +47,30 @@ pub(super) struct Dialler<'a> {
     /// The credentials for any other ensemble.
     credentials: Credentials,
     login: Option<address::Credentials>,
+    silent: SilentClusters,
 }
 
 impl<'a> Dialler<'a> {
     /// Returns a dialler for addresses from the cluster of `admin`, whose znodes are trusted. It lends them its passwords.
     pub(super) fn trusting(admin: &'a Admin) -> Self {
         let login = admin.address.as_ref().and_then(|address| address.credentials.clone());
-        Self { known: vec![admin], credentials: admin.connection.credentials().clone(), login }
+        Self {
+            known: vec![admin],
+            credentials: admin.connection.credentials().clone(),
+            login,
+            silent: SilentClusters::default(),
+        }
     }
 
     /// Returns a dialler for addresses from a file. It sends passwords only to the ensemble of `admin`.
     pub(super) fn wary(admin: &'a Admin) -> Self {
-        Self { known: vec![admin], credentials: admin.connection.credentials().without_passwords(), login: None }
+        let credentials = admin.connection.credentials().without_passwords();
+        Self { known: vec![admin], credentials, login: None, silent: SilentClusters::default() }
+    }
+
+    /// Shares the record of the clusters that have not answered.
+    pub(super) fn sharing(self, silent: &SilentClusters) -> Self {
+        Self { silent: silent.clone(), ..self }
     }
 
     /// Adds an ensemble that has its own credentials.
@@ -92,7 +129,8 @@ impl Lineage {
         let mut lineage = Self::default();
         let mut named: Option<Successor> = None;
         while lineage.groups.len() < GROUPS_MAX {
-            let view = match reach(&admin, named.as_ref().map_or(name, |successor| &successor.name)).await {
+            let name = named.as_ref().map_or(name, |successor| &successor.name);
+            let view = match dialler.silent.reach(&admin, name).await {
                 Ok(view) => view,
                 Err(AdminError::NoSuchCluster | AdminError::NoSuchGroup { .. }) => break,
                 Err(error) => {

@@ -11,7 +11,7 @@ pub(crate) mod group_builder;
 #[cfg(feature = "http")]
 pub(crate) mod http;
 pub(crate) mod kind;
-mod lineage;
+pub(crate) mod lineage;
 pub(crate) mod monitor;
 mod quota;
 mod retirement;

@@ -10,7 +10,7 @@ use bequest_recovery::record::Uuid;
 use crate::driver::runtime;
 use crate::ops::admin::Admin;
 use crate::ops::connection::TIMEOUT;
-use crate::ops::lineage::{Dialler, Found, Lineage, successor};
+use crate::ops::lineage::{Dialler, Found, Lineage, SilentClusters, successor};
 
 const ANSWER_POLL: Duration = Duration::from_millis(50);
 
@@ -43,9 +43,15 @@ pub(super) struct Search<'a> {
     pub(super) has_group: bool,
     /// The group that an earlier run of the restore has created.
     pub(super) own: Option<Uuid>,
+    pub(super) silent: &'a SilentClusters,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    /// Returns the dialler for the address that the backup records.
+    fn wary(&self) -> Dialler<'a> {
+        Dialler::wary(self.target).sharing(self.silent)
+    }
+
     /// Starts at the address that the backup records.
     async fn recorded(&self, dialler: &Dialler<'_>) -> Lineage {
         let Some(source) = dialler.dial(&self.backup.address) else { return Lineage::default() };
@@ -55,7 +61,7 @@ impl Search<'_> {
 
     /// Starts at the cluster that the caller has named.
     async fn named(&self, source: &Admin) -> Result<Lineage, RestoreError> {
-        let dialler = Dialler::trusting(source).knowing(self.target);
+        let dialler = Dialler::trusting(source).knowing(self.target).sharing(self.silent);
         let belongs =
             |so_far: &Lineage, view: &GroupView| so_far.groups.is_empty() || self.backup.is_related_to(&view.ballot);
         let mut lineage = Lineage::read(source.clone(), &self.backup.name, &dialler, self.own, belongs).await;
@@ -68,7 +74,7 @@ impl Search<'_> {
         }
         // The caller may have mistyped the path.
         if lineage.groups.is_empty() && lineage.unread.is_none() {
-            lineage = self.recorded(&Dialler::wary(self.target).knowing(source)).await;
+            lineage = self.recorded(&self.wary().knowing(source)).await;
         }
         match denial(&lineage) {
             Some((address, error)) => {
@@ -106,7 +112,7 @@ impl Predecessors {
             Intent::Replace(source) => Ok(Self { lineage: search.named(source).await?, ..Self::default() }),
             Intent::Unstated if search.name != search.backup.name => Ok(Self::of_copy()),
             Intent::Unstated => {
-                let lineage = search.recorded(&Dialler::wary(search.target)).await;
+                let lineage = search.recorded(&search.wary()).await;
                 if denial(&lineage).is_some() || is_any_in_service(&lineage).await {
                     return Ok(Self::of_copy());
                 }

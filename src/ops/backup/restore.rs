@@ -21,6 +21,7 @@ use crate::node::settings::check_rate_cap;
 use crate::ops::admin::Admin;
 use crate::ops::bootstrap::BootstrapError;
 use crate::ops::footprint::Footprint;
+use crate::ops::lineage::SilentClusters;
 use crate::ops::quota;
 use crate::ops::store_access::StoreAccess;
 use crate::ops::store_admin;
@@ -70,6 +71,7 @@ pub struct RestoreJob {
     /// See [`Plan::of_state`].
     pub(super) state: Bytes,
     intent: Intent,
+    silent: SilentClusters,
     /// The restore is part of a move.
     pub(super) needs_every_write: bool,
 }
@@ -94,6 +96,7 @@ impl RestoreJob {
             observer: Observer::default(),
             state: Bytes::new(),
             intent: Intent::Unstated,
+            silent: SilentClusters::default(),
             needs_every_write: false,
         }
     }
@@ -258,7 +261,14 @@ impl RestoreJob {
         }
         let own = own.map(|own| own.uuid);
         let has_group = input.info.imported.is_none();
-        let search = Search { target: admin, name: &name, backup: &input.summary.metadata, has_group, own };
+        let search = Search {
+            target: admin,
+            name: &name,
+            backup: &input.summary.metadata,
+            has_group,
+            own,
+            silent: &self.silent,
+        };
         let predecessors = caller.block_on(Predecessors::find(&self.intent, &search))?.map_err(BackupError::Restore)?;
         plan.check_epoch_above(predecessors.epoch_max(own)).map_err(BackupError::Restore)?;
         Ok(Prepared { input, plan, predecessors, is_promotion })
@@ -284,6 +294,11 @@ struct Prepared {
     predecessors: Predecessors,
     /// An earlier run has created a copy, which is now to replace its source.
     is_promotion: bool,
+}
+
+/// Lets the jobs of one command wait only once for an old cluster that does not answer.
+pub fn with_silent_clusters(job: RestoreJob, silent: &SilentClusters) -> RestoreJob {
+    RestoreJob { silent: silent.clone(), ..job }
 }
 
 /// Makes the checks of a restore, such as those of its epoch and its store. Changes no group.

@@ -12,6 +12,7 @@ use crate::support::embedded::{Cluster, await_status};
 use crate::support::program::{bequest, check, command, json_of};
 use crate::support::sum::Sum;
 use crate::support::wait::TIMEOUT;
+use crate::support::zookeeper::ZooKeeper;
 
 const SHARDS: [&str; 3] = ["a", "b", "c"];
 const LIST: &str = include_str!("all_groups/groups-1.json");
@@ -165,5 +166,28 @@ async fn conflicting_flags_bad_directories_and_an_empty_cluster_are_refused() ->
     let admin = cluster.admin().await?;
     admin.delete_group("orders", admin.group("orders").await?.uuid).await?;
     check(all("backup --output ."), 1, "the cluster has no groups").await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_groups_are_restored_without_their_zookeeper_and_retired_once_it_returns() -> TestResult {
+    let (mut zookeeper, new) = (ZooKeeper::own().await, Cluster::empty().await);
+    let old = zookeeper.url();
+    let run = async |url, line: &str, part| {
+        check(command(url, line).env("BEQUEST_LOG", "warn").dir(new.scratch.path()), 0, part).await
+    };
+    // A wait for each of these groups would take minutes.
+    for group in 0..12 {
+        run(&old, &format!("init --group shard-{group} --voters 1,2"), "").await;
+    }
+    run(&old, "backup --all-groups --output saved", "12 of 12").await;
+    zookeeper.server_mut().stop().await?;
+    let restore = "restore --all-groups --input saved --epoch 1";
+    let output = run(&new.url, restore, "restored 12 of 12").await;
+    assert_eq!(output.matches("THE OLD GROUP IS NOT RETIRED").count(), 12, "{output}");
+
+    zookeeper.server_mut().restart().await?;
+    let output = run(&new.url, &format!("{restore} --replaces {old}"), "restored 12 of 12").await;
+    assert_eq!(output.lines().filter(|line| line.contains("retired=[") && line.contains(&old)).count(), 12, "{output}");
     Ok(())
 }

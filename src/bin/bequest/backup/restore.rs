@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use bequest::Admin;
 use bequest::backup::{BackupError, BackupInfo, Dropped, RestoreError, RestoreJob, Restored, format_indexes};
-use bequest::unstable::check_restore;
+use bequest::unstable::{SilentClusters, check_restore, with_silent_clusters};
 
 use super::{caveats, describe_import, directory, log_caveats, log_progress, until_signal, warn};
 use crate::all_groups;
@@ -75,7 +75,11 @@ async fn restore_all(options: &Restore, keys: &Keys) -> Result<()> {
     let names = directory::read_list(dir)?;
     let admin = keys.admin(&cluster.zk).await?.insecure(options.access.insecure);
     let old = old_cluster(options, keys).await?;
-    let job = |name: &str| restore_job(options, old.as_ref(), &directory::file(dir, name), None);
+    let silent = SilentClusters::default();
+    let job = |name: &str| {
+        let job = restore_job(options, old.as_ref(), &directory::file(dir, name), None);
+        with_silent_clusters(job, &silent)
+    };
     // Check every group before restoring any. The operator must change flags to fix the errors below, and a repetition
     // with other flags would refuse the groups that were already restored.
     let mut obstacle = None;
