@@ -192,16 +192,27 @@ impl Pair {
     }
 
     async fn start_with(hosts: [Host; 2], configure: fn(NodeBuilder) -> NodeBuilder) -> Result<Self> {
+        let pair = Self::launch(hosts, configure).await?;
+        pair.settle().await?;
+        Ok(pair)
+    }
+
+    /// Starts both nodes, and does not wait until they are healthy.
+    async fn launch(hosts: [Host; 2], configure: fn(NodeBuilder) -> NodeBuilder) -> Result<Self> {
         let [first, second] = hosts;
         let hosts = [first, second, Host::default()].map(|host| Arc::new(Mutex::new(host)));
         let shared = hosts.clone();
         let builder = Cluster::builder(move |node, dir| List::open(dir, &shared[node as usize - 1]))
             .limits(Limits { wal_bytes: 64 << 10, ..default_limits() })
             .configure(move |node| configure(node.election_timeout(2 * SECOND)));
-        let pair = Self { cluster: builder.start().await?, hosts };
-        pair.codes_become([ReasonCode::Ok; 2]).await;
-        pair.client(pair.cluster.leader().await?).client().election().transfer_to(1).await?;
-        Ok(pair)
+        Ok(Self { cluster: builder.start().await?, hosts })
+    }
+
+    /// Waits until both nodes are healthy, and makes node 1 the leader.
+    async fn settle(&self) -> Result<()> {
+        self.codes_become([ReasonCode::Ok; 2]).await;
+        self.client(self.cluster.leader().await?).client().election().transfer_to(1).await?;
+        Ok(())
     }
 
     fn host(&self, node: u64) -> MutexGuard<'_, Host> {

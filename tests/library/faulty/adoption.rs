@@ -74,11 +74,13 @@ async fn other_data_reaches_the_first_snapshots_or_is_kept_as_a_copy() -> Result
 #[tokio::test]
 async fn other_data_reaches_the_first_snapshots_although_its_copy_has_failed() -> Result<()> {
     let host = || Host { cannot_copy: true, ..with_data(&[7], true) };
-    let mut pair = Pair::start_with([host(), host()], |node| node).await?;
+    // The first snapshot can fail too, so the nodes may be unhealthy until they can copy.
+    let mut pair = Pair::launch([host(), host()], |node| node).await?;
     for node in [1, 2] {
         pair.host(node).cannot_copy = false;
         assert!(!pair.host(node).dir.join("bequest-found").exists());
     }
+    pair.settle().await?;
     pair.push(1, 8).await?;
     pair.until("two snapshots", async || pair.stored().await.is_ok_and(|found| found.snapshots.len() == 2)).await;
     assert_eq!(pair.rebirth().await?, Some(vec![7, 8]));
