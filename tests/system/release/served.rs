@@ -226,11 +226,13 @@ async fn released_backups_restore_whole() -> TestResult {
             expected.as_object_mut().ok_or("not an object")?.remove("api");
             assert_includes(&site.verify(&group.backup_file()).await?, &expected, &group.name);
         }
+        // The address that a backup records may belong to another test's server.
+        let options = "--epoch 2 --already-retired";
         if site.dir.join(BACKUPS).join("groups.json").exists() {
-            site.run(&format!("restore --all-groups --input {BACKUPS} --epoch 2")).await;
+            site.run(&format!("restore --all-groups --input {BACKUPS} {options}")).await;
         } else {
             for group in &fixture.groups {
-                site.run(&format!("restore --input {} --epoch 2", group.backup_file())).await;
+                site.run(&format!("restore --input {} {options}", group.backup_file())).await;
             }
         }
         assert_restored(&site, &fixture.groups).await?;
