@@ -149,7 +149,7 @@ async fn rolling_upgrade_under_load_loses_no_acknowledged_write() -> TestResult 
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released program in BEQUEST_RELEASED_BIN"]
-async fn rolling_upgrade_under_load_fails_no_call_and_closes_the_peer_port() -> TestResult {
+async fn rolling_upgrade_under_load_fails_no_call_and_leaves_the_cluster_closed() -> TestResult {
     let released = std::env::var("BEQUEST_RELEASED_BIN").or(Err("set BEQUEST_RELEASED_BIN to a released `bequest`"))?;
     // Whichever node is upgraded first dials, or is dialled by, one of the earlier release.
     for order in [[0, 1], [1, 0]] {
@@ -186,8 +186,6 @@ async fn rolling_upgrade_under_load_fails_no_call_and_closes_the_peer_port() -> 
             upgraded = Box::pin(upgrade) => upgraded?,
         }
         assert_eq!(answer_to_plaintext(&zookeeper.url(), cluster.nodes[0].listen).await, "this port requires TLS");
-        check(command(&zookeeper.url(), "doctor"), 1, "error     access").await;
-        check(command(&zookeeper.url(), "access closed"), 0, "recorded").await;
         check(command(&zookeeper.url(), "doctor"), 0, "ok        access").await;
     }
     Ok(())
